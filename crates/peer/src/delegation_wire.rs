@@ -190,7 +190,7 @@ mod tests {
             let bytes = encode(&message);
             assert!(crate::engine_wire::decode(bytes.clone()).is_err(), "{message:?}");
             assert!(crate::witness_wire::decode(bytes.clone()).is_err(), "{message:?}");
-            assert_eq!(decode(bytes), Ok(message));
+            assert_eq!(crate::message_wire::decode(bytes), Ok(message.into()));
         }
     }
 }

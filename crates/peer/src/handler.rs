@@ -149,8 +149,8 @@ pub trait Handler: Send + Sync + 'static {
         Bytes::new()
     }
 
-    /// Handles an engine message, which [`engine_wire`](crate::engine_wire) decodes. The messages of one connection
-    /// arrive in order.
+    /// Handles an engine message, which [`engine_wire`](crate::engine_wire) or [`witness_wire`](crate::witness_wire)
+    /// decodes. The messages of one connection arrive in order.
     fn engine(&self, from: &Arc<Remote>, message: Bytes);
 
     /// Handles a client's request that `from` forwarded.

@@ -13,8 +13,7 @@
 mod calls;
 mod config;
 mod connection;
-#[doc(hidden)]
-pub mod delegation_wire;
+mod delegation_wire;
 mod describe;
 mod dial;
 pub mod engine_wire;
@@ -24,6 +23,8 @@ mod hub;
 mod inbox;
 mod link;
 mod listen;
+#[doc(hidden)]
+pub mod message_wire;
 mod outbox;
 mod peers;
 mod replicate;

@@ -1,5 +1,6 @@
 //! The settings and stored state from which an [`Engine`](crate::engine::Engine) starts.
 
+use crate::delegation::Elections;
 use crate::manifest::ProcessId;
 use crate::reconcile::Runs;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
@@ -110,6 +111,10 @@ pub(crate) struct Config {
     pub(crate) cluster_id: String,
     pub(crate) address: String,
     pub(crate) settings: Settings,
+    /// The setting for the first manifest.
+    pub(crate) initial_elections: Elections,
+    /// This node never leaves the voters when it stops.
+    pub(crate) keeps_vote: bool,
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 

@@ -1,7 +1,8 @@
 //! The protocol state machine of one process, without I/O.
 //!
-//! A driver calls [`Engine::handle`] or one of the direct methods below, then drains the commands with
-//! [`Engine::next_command`]. `docs/decisions/0006-protocol-engine.md` specifies how it must execute them.
+//! A driver passes an input to `Engine::step`, or calls [`Engine::appended`] or [`Engine::read_begin`], which return a
+//! result. It then drains `Engine::next_output`. `docs/decisions/0006-protocol-engine.md` specifies how it must execute
+//! the outputs. [`Engine::handle`], [`Engine::next_command`] and the other released methods wrap these.
 //!
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows
 //! what else it needs. Logic that spans several is a handler struct, such as `CommitHandler`, whose fields show what it
@@ -9,20 +10,20 @@
 //! process's role. Each is in the folder of its subject: `election` (R2, R4, R6, R12, section 4), `replication` (R5,
 //! R7, R8), `read` (R9), `membership` (R10, R11) and `delegation` (R15 to R18). `manifest_view` has those of R1.
 
-use crate::command::Command;
+use crate::compat::ReleasedOutputs;
 use crate::config::{Config, Millis, Start};
 use crate::delegation::Delegations;
 use crate::disk::Disk;
 use crate::election::failover::Failover;
 use crate::election::steady::Steadiness;
-use crate::event::{CallId, Event, LocalSeq, StoreResult, StreamId};
+use crate::event::{CallId, Event, LocalSeq, StoreResult};
 use crate::invariants::Watermarks;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
-use crate::manifest_view::ManifestView;
+use crate::manifest_view::{ManifestRead, ManifestView};
 use crate::membership::registry::Registry;
-use crate::message::{Message, Receipt, ToPrimary};
-use crate::mutant::mutant;
+use crate::message::{Message, ToPrimary};
+use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
 use crate::read::index::{ReplicaReads, confirm_response};
@@ -31,9 +32,10 @@ use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use crate::replication::watch_floor::WatchFloor;
+use crate::step::{Boot, Input, Output, PeerMessage};
 use crate::store_health::StoreHealth;
 use crate::witness::Witness;
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
+use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// Whether the writer may create entries now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,30 +74,26 @@ pub struct Engine {
     pub(crate) witness: Witness,
     pub(crate) delegations: Delegations,
     pub(crate) watermarks: Watermarks,
+    pub(crate) released: ReleasedOutputs,
 }
 
+/// R9: a Primary that serves has waited for the read leases of its predecessors.
+fn has_waited_out_leases(primary: &Primary, now: Millis, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, LeaseWaitForWritesOnly) {
+        return now >= primary.lease_wait_until;
+    }
+    true
+}
+
+#[doc(hidden)]
 impl Engine {
-    /// Creates an engine from the stored state. The first commands are available immediately.
-    pub fn new(now: Millis, start: Start) -> Self {
-        let mut engine = Self::with(now, start);
-        engine.begin();
-        engine
-    }
-
-    /// Like [`new`](Self::new), but with one rule deliberately broken.
-    #[cfg(feature = "mutants")]
-    pub fn broken(now: Millis, start: Start, mutant: Option<crate::mutant::Mutant>) -> Self {
-        let mut engine = Self::with(now, start);
-        engine.config.mutant = mutant;
-        engine.begin();
-        engine
-    }
-
-    fn with(now: Millis, start: Start) -> Self {
+    /// Creates an engine from the stored state. The first outputs are available immediately.
+    pub fn boot(now: Millis, boot: Boot) -> Self {
+        let Boot { start, stamps, delegation, initial_elections, keeps_vote, unregistered, mutant } = boot;
         let Start { cluster_id, me, address, settings, stored, seed, nodes } = start;
         let mut random = Random::new(seed);
         let reads = ReplicaReads::new(random.next() >> 1);
-        Self {
+        let mut engine = Self {
             now,
             random,
             outbox: Outbox::new(me.node_id.clone()),
@@ -111,27 +109,68 @@ impl Engine {
             primary: None,
             reads,
             watches: WatchFloor::default(),
-            witness: Witness::default(),
-            delegations: Delegations::default(),
+            witness: Witness::new(stamps, unregistered, mutant),
+            delegations: Delegations::new(delegation),
             watermarks: Watermarks::default(),
-            config: Config { me, cluster_id, address, settings, mutant: None },
+            released: ReleasedOutputs::default(),
+            config: Config { me, cluster_id, address, settings, initial_elections, keeps_vote, mutant },
+        };
+        if engine.nodes.has_peers() {
+            engine.nodes.publish(&mut engine.outbox);
         }
+        engine.step(now, Event::Tick.into());
+        engine
     }
 
-    fn begin(&mut self) {
-        if self.nodes.has_peers() {
-            self.publish_nodes();
-        }
-        self.tick();
-        self.end_step();
-    }
-
-    /// Handles one event.
-    pub fn handle(&mut self, now: Millis, event: Event) {
+    /// Handles one input.
+    pub fn step(&mut self, now: Millis, input: Input) {
         self.now = self.now.max(now);
         if self.lifecycle.ended {
             return;
         }
+        match input {
+            Input::Event(event) => self.on_event(event),
+            Input::Message(from, message) => self.on_peer_message(from, message),
+            Input::ManifestRead(call, state) => {
+                if let Some(purpose) = self.outbox.complete(call) {
+                    self.store.record_success(self.now);
+                    self.on_manifest_read(purpose, ManifestRead::Found(state));
+                }
+            }
+            Input::PrimaryHeard(stream) => {
+                if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
+                    current.last_heard = self.now;
+                }
+            }
+            Input::ChunkUploaded { term, seq, last } => {
+                self.store.record_success(self.now);
+                self.on_chunk_uploaded(term, seq, last);
+            }
+            Input::ChunkTaken { term, by } => self.on_chunk_taken(term, by),
+            Input::ChunkFailed(term) => self.on_chunk_failed(term),
+            Input::EntriesFrom(first) => self.log.entries_from = first,
+            Input::EntryBytes(bytes) => self.log.entry_bytes = bytes,
+            Input::Registered => self.on_registered(),
+            Input::PublishNodes => self.nodes.publish(&mut self.outbox),
+            Input::ListNodes => self.nodes.refresh_soon(self.now),
+            Input::HoldLearner { node, held } => self.nodes.hold_learner(&node, held),
+            Input::Level2 { steady_after } => self.steadiness.after = Some(steady_after),
+            Input::SetElections(elections) => self.on_set_elections(elections),
+            Input::RewriteManifest => self.primary.iter_mut().for_each(|primary| primary.wanted.rewrite = true),
+            Input::StopWithBucketCheck => self.on_stop_with_bucket_check(),
+            Input::BucketChecked(term) => self.on_bucket_checked(term),
+        }
+        self.end_step();
+    }
+
+    /// Takes the next output for the driver.
+    pub fn next_output(&mut self) -> Option<Output> {
+        self.outbox.next_output()
+    }
+}
+
+impl Engine {
+    fn on_event(&mut self, event: Event) {
         match event {
             Event::Tick => self.tick(),
             Event::Message { from, message } => self.on_message(from, message),
@@ -171,28 +210,22 @@ impl Engine {
                 self.follower_handler().send_alive();
             }
         }
-        self.end_step();
     }
 
     /// Handles the messages that this node sent to itself, then checks the invariants.
-    pub(crate) fn end_step(&mut self) {
-        loop {
-            if let Some(message) = self.outbox.next_loopback() {
-                self.on_message(self.config.me.node_id.clone(), message);
-            } else if let Some(message) = self.outbox.next_witness_loopback() {
-                self.on_witness_message(self.config.me.node_id.clone(), message);
-            } else if let Some(message) = self.outbox.next_delegation_loopback() {
-                self.on_delegation_message(self.config.me.node_id.clone(), message);
-            } else {
-                break;
-            }
+    fn end_step(&mut self) {
+        while let Some(message) = self.outbox.next_loopback() {
+            self.on_peer_message(self.config.me.node_id.clone(), message);
         }
         self.check_invariants();
     }
 
-    /// Takes the next command for the driver.
-    pub fn next_command(&mut self) -> Option<Command> {
-        self.outbox.next_command()
+    fn on_peer_message(&mut self, from: NodeId, message: PeerMessage) {
+        match message {
+            PeerMessage::Core(message) => self.on_message(from, message),
+            PeerMessage::Witness(message) => self.on_witness_message(from, message),
+            PeerMessage::Delegation(message) => self.on_delegation_message(from, message),
+        }
     }
 
     fn on_message(&mut self, from: NodeId, message: Message) {
@@ -245,7 +278,7 @@ impl Engine {
         }
     }
 
-    fn tick(&mut self) {
+    pub(crate) fn tick(&mut self) {
         self.manifest.tick(self.now, &mut self.outbox);
         self.tick_steadiness();
         self.nodes.tick(self.now, self.failover.lock.held, self.steadiness.is_steady(self.now), &mut self.outbox);
@@ -275,30 +308,16 @@ impl Engine {
         let Some(purpose) = self.outbox.complete(call) else { return };
         self.store.record(self.now, &result);
         match purpose {
-            Purpose::RefreshManifest => {
-                self.on_manifest_read(&result);
-                self.manifest.refresh_if_behind(self.now, &mut self.outbox);
-                if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty())
-                    && let Some(mut handler) = self.change_handler()
-                {
-                    handler.plan_voters();
-                }
-                self.announce_term();
-                self.revoke_if_wanted();
-                self.check_poll();
-            }
-            Purpose::ReadConfirmation { term, covers, sent } => {
-                self.on_manifest_read(&result);
-                if let Some(mut handler) = self.read_handler() {
-                    handler.on_manifest_confirmation(term, covers, sent, &result);
-                }
+            Purpose::RefreshManifest
+            | Purpose::ReadConfirmation { .. }
+            | Purpose::ChangeRead(_)
+            | Purpose::ElectionRead(_) => {
+                self.on_manifest_read(purpose, result.into());
             }
             Purpose::ChangeSwap(nonce) => self.on_change_swap(nonce, result),
-            Purpose::ChangeRead(nonce) => self.on_change_read(nonce, result),
             Purpose::FirstManifest(manifest) => self.on_first_manifest(*manifest, result),
             Purpose::Announce(manifest) => self.on_announced(*manifest, &result),
             Purpose::ElectionSwap(election) => self.on_election_swap(election, result),
-            Purpose::ElectionRead(election) => self.on_election_read(election, result),
             Purpose::LockRead => self.on_lock_read(result),
             Purpose::LockSwap(lock) => self.on_lock_swap(*lock, result),
             Purpose::Nodes => self.nodes.on_listed(self.now, result, &mut self.outbox),
@@ -310,18 +329,47 @@ impl Engine {
         }
     }
 
-    // ---- the direct methods ----
-
-    /// Issues [`Command::Nodes`] now. Otherwise it is issued when the known nodes change.
-    pub fn publish_nodes(&mut self) {
-        self.nodes.publish(&mut self.outbox);
+    fn on_manifest_read(&mut self, purpose: Purpose, read: ManifestRead) {
+        match purpose {
+            Purpose::ChangeRead(nonce) => self.on_change_read(nonce, read),
+            Purpose::ElectionRead(election) => self.on_election_read(election, read),
+            Purpose::ReadConfirmation { term, covers, sent } => {
+                let found = read.manifest().cloned();
+                self.observe_read(read);
+                if let Some(mut handler) = self.read_handler() {
+                    handler.on_manifest_confirmation(term, covers, sent, found.as_ref());
+                }
+            }
+            _ => {
+                self.observe_read(read);
+                self.manifest.refresh_if_behind(self.now, &mut self.outbox);
+                if self.primary.as_ref().is_some_and(|primary| !primary.leaving.is_empty())
+                    && let Some(mut handler) = self.change_handler()
+                {
+                    handler.plan_voters();
+                }
+                self.announce_term();
+                self.revoke_if_wanted();
+                self.check_poll();
+            }
+        }
     }
 
-    /// The former name of [`publish_nodes`](Self::publish_nodes).
-    #[deprecated(note = "renamed to `publish_nodes`")]
-    pub fn tell_nodes(&mut self) {
-        self.publish_nodes();
+    fn on_chunk_taken(&mut self, term: Term, by: Option<Term>) {
+        if self.primary.as_ref().is_some_and(|p| p.term == term) {
+            self.step_down();
+            self.manifest.refresh_for(self.now, by.unwrap_or(term), &mut self.outbox);
+        }
     }
+
+    fn on_chunk_failed(&mut self, term: Term) {
+        self.store.record_upload_failure(self.now);
+        if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
+            primary.uploads_failing_since.get_or_insert(self.now);
+        }
+    }
+
+    // ---- calls that return a result ----
 
     /// Whether the writer may create entries in `term`. Call it before evaluating a batch.
     pub fn may_create(&self, term: Term) -> Creating {
@@ -330,8 +378,8 @@ impl Engine {
                 if self.promised_later_term() || self.lifecycle.has_left() {
                     return Creating::No;
                 }
-                let paused = mutant!(self.config, LeaseWaitForWritesOnly) && self.now < primary.lease_wait_until
-                    || self.lifecycle.writes_paused();
+                let paused =
+                    self.lifecycle.writes_paused() || !has_waited_out_leases(primary, self.now, self.config.mutant);
                 if paused { Creating::Paused } else { Creating::Yes }
             }
             _ => Creating::No,
@@ -354,79 +402,11 @@ impl Engine {
         Ok(seq)
     }
 
-    /// Reports all local operations through `seq` as durable. Equivalent to `Event::LocalDone`.
-    pub fn local_done(&mut self, now: Millis, seq: LocalSeq) {
-        self.now = self.now.max(now);
-        if !self.lifecycle.ended {
-            self.on_local_done(seq);
-            self.end_step();
-        }
-    }
-
-    /// Handles a replica's receipt. Equivalent to `Event::FromReplica` with a receipt.
-    pub fn receipt(&mut self, now: Millis, stream: StreamId, receipt: Receipt) {
-        self.now = self.now.max(now);
-        if !self.lifecycle.ended {
-            self.on_receipt(stream, receipt);
-            self.end_step();
-        }
-    }
-
-    /// Records that the Primary of `stream` is alive: part of a frame arrived, or a frame is waiting to be handled.
-    pub fn primary_heard(&mut self, now: Millis, stream: StreamId) {
-        self.now = self.now.max(now);
-        if let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) {
-            current.last_heard = self.now;
-        }
-    }
-
-    /// The former name of [`primary_heard`](Self::primary_heard).
-    #[deprecated(note = "renamed to `primary_heard`")]
-    pub fn heard(&mut self, now: Millis, stream: StreamId) {
-        self.primary_heard(now, stream);
-    }
-
     /// Whether a new chunk may be uploaded in `term` (R2, R3). Check it before each chunk, but not before a retry.
     pub fn may_start_chunk(&self, term: Term) -> bool {
         let primary = self.primary.as_ref();
         primary.is_some_and(|p| p.term == term && p.uploads() && self.now >= p.uploads_paused_until)
             && !self.promised_later_term()
-    }
-
-    /// Reports that chunk `seq` of `term`, which ends at index `last`, was uploaded.
-    pub fn chunk_uploaded(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
-        self.now = self.now.max(now);
-        if !self.lifecycle.ended {
-            self.store.record_success(self.now);
-            self.on_chunk_uploaded(term, seq, last);
-            self.end_step();
-        }
-    }
-
-    /// The former name of [`chunk_uploaded`](Self::chunk_uploaded).
-    #[deprecated(note = "renamed to `chunk_uploaded`")]
-    pub fn chunk_landed(&mut self, now: Millis, term: Term, seq: ChunkSeq, last: LogIndex) {
-        self.chunk_uploaded(now, term, seq, last);
-    }
-
-    /// Reports that another chunk took the next sequence number, which ends `term` (R3). `by` is that chunk's term, or
-    /// `None` if it has been garbage-collected.
-    pub fn chunk_taken(&mut self, now: Millis, term: Term, by: Option<Term>) {
-        self.now = self.now.max(now);
-        if !self.lifecycle.ended && self.primary.as_ref().is_some_and(|p| p.term == term) {
-            self.step_down();
-            self.manifest.refresh_for(self.now, by.unwrap_or(term), &mut self.outbox);
-            self.end_step();
-        }
-    }
-
-    /// Reports that an upload of `term` failed and will be retried.
-    pub fn chunk_failed(&mut self, now: Millis, term: Term) {
-        self.now = self.now.max(now);
-        self.store.record_upload_failure(self.now);
-        if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
-            primary.uploads_failing_since.get_or_insert(self.now);
-        }
     }
 
     /// Starts a linearizable read (R9).
@@ -449,16 +429,6 @@ impl Engine {
             ReadTicket::Own(term) => primary.term == term,
             ReadTicket::Lease(term) => primary.term == term && primary.lease.is_valid(now),
         }
-    }
-
-    /// Sets the first index that can still be streamed to replicas.
-    pub fn set_entries_from(&mut self, first: LogIndex) {
-        self.log.entries_from = first;
-    }
-
-    /// Sets the average entry size in bytes, from which a Primary estimates how far behind a replica is.
-    pub fn set_entry_bytes(&mut self, bytes: u64) {
-        self.log.entry_bytes = bytes;
     }
 
     /// The commit index known to this node, whether Primary or replica.

@@ -10,6 +10,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
 pub mod command;
+mod compat;
 pub mod config;
 #[doc(hidden)]
 pub mod delegation;
@@ -35,6 +36,8 @@ mod random;
 pub mod read;
 mod replication;
 pub mod status;
+#[doc(hidden)]
+pub mod step;
 mod store_health;
 
 pub use membership::{quorum, witness};

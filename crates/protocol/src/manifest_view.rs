@@ -1,28 +1,52 @@
 //! This node's view of the manifest, and how it learns of new terms (R1).
 
 use crate::command::{Report, StoreCall};
-use crate::config::{Millis, Settings};
+use crate::config::{Config, Millis, Settings};
 use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId};
-use crate::mutant::mutant;
+use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
-use netsy_api::ids::{Nonce, Term};
+use crate::step::ClusterState;
+use netsy_api::ids::Term;
 
 /// A manifest read without a response after this long may have stalled, so another may start alongside it.
 pub(crate) const READ_STALLED: Millis = 500;
 const REFRESH_INTERVAL: Millis = 2_000;
 const REFRESH_RETRY: Millis = 300;
 
+/// The result of a `ReadManifest`.
+#[allow(clippy::large_enum_variant)] // Few exist at a time.
+pub(crate) enum ManifestRead {
+    Found(ClusterState),
+    Absent,
+    Failed,
+}
+
+impl ManifestRead {
+    pub(crate) fn manifest(&self) -> Option<&Manifest> {
+        if let Self::Found(state) = self { Some(&state.manifest) } else { None }
+    }
+}
+
+impl From<StoreResult> for ManifestRead {
+    fn from(result: StoreResult) -> Self {
+        match result {
+            StoreResult::Manifest(Some(manifest)) => {
+                Self::Found(ClusterState { manifest, elections: Elections::Bucket })
+            }
+            StoreResult::Manifest(None) => Self::Absent,
+            _ => Self::Failed,
+        }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct ManifestView {
     latest: Option<Manifest>,
-    /// The setting of `latest`. The released [`Manifest`] has no field for it.
+    /// The setting of `latest`.
     elections: Elections,
-    /// The setting of the manifest that was last read, and of the last one that a change or a creation wrote.
-    pub(crate) read_elections: Option<(Nonce, Elections)>,
-    pub(crate) written_elections: Option<(Nonce, Elections)>,
     /// When `latest`, or the absence of a manifest, was last confirmed.
     confirmed_at: Millis,
     config_differs: bool,
@@ -69,8 +93,15 @@ impl ManifestView {
         (self.latest, self.confirmed_at) = (None, now);
     }
 
-    /// Adopts `manifest`. Returns false, and changes nothing, if a newer one is already known.
-    pub(crate) fn update(&mut self, now: Millis, manifest: Manifest, settings: &Settings, outbox: &mut Outbox) -> bool {
+    /// Adopts `state`. Returns false, and changes nothing, if a newer one is already known.
+    pub(crate) fn update(
+        &mut self,
+        now: Millis,
+        state: ClusterState,
+        settings: &Settings,
+        outbox: &mut Outbox,
+    ) -> bool {
+        let ClusterState { manifest, elections } = state;
         if self.latest.as_ref().is_some_and(|known| known.config_version > manifest.config_version) {
             return false;
         }
@@ -82,10 +113,7 @@ impl ManifestView {
             }
             self.config_differs = differs;
         }
-        // An election keeps the setting of the manifest that it replaces.
-        let mut known = self.read_elections.iter().chain(&self.written_elections);
-        self.elections = known.find(|(nonce, _)| *nonce == manifest.nonce).map_or(self.elections, |(_, e)| *e);
-        self.latest = Some(manifest);
+        (self.latest, self.elections) = (Some(manifest), elections);
         true
     }
 
@@ -137,20 +165,33 @@ impl ManifestView {
     }
 }
 
+/// R1: whether the manifest names this process as the Primary. A term belongs to one session.
+fn names_this_process(primary: &ProcessId, last_led: Term, config: &Config) -> bool {
+    if is_mutant!(config.mutant, ResumeTerm) && last_led == Term(0) {
+        return primary.node_id == config.me.node_id;
+    }
+    *primary == config.me
+}
+
 impl Engine {
-    pub(crate) fn on_manifest_read(&mut self, result: &StoreResult) {
-        match result {
-            StoreResult::Manifest(Some(manifest)) => self.observe_manifest(manifest.clone()),
-            StoreResult::Manifest(None) => self.on_manifest_absent(),
-            _ => self.manifest.retry_soon(self.now),
+    pub(crate) fn observe_read(&mut self, read: ManifestRead) {
+        match read {
+            ManifestRead::Found(state) => self.observe_cluster(state),
+            ManifestRead::Absent => self.on_manifest_absent(),
+            ManifestRead::Failed => self.manifest.retry_soon(self.now),
         }
     }
 
-    /// Acts on a manifest that this process read, or wrote with a certain outcome (R1).
+    /// Acts on a manifest of a new term, which keeps the setting of the one that it replaces.
     pub(crate) fn observe_manifest(&mut self, manifest: Manifest) {
-        let (term, primary) = (manifest.term, manifest.primary.clone());
+        self.observe_cluster(ClusterState { manifest, elections: self.manifest.elections });
+    }
+
+    /// Acts on a manifest that this process read, or wrote with a certain outcome (R1).
+    pub(crate) fn observe_cluster(&mut self, state: ClusterState) {
+        let (term, primary) = (state.manifest.term, state.manifest.primary.clone());
         let is_new_term = self.manifest.latest().is_some_and(|known| known.term < term);
-        if !self.manifest.update(self.now, manifest, &self.config.settings, &mut self.outbox) {
+        if !self.manifest.update(self.now, state, &self.config.settings, &mut self.outbox) {
             return;
         }
         if is_new_term {
@@ -164,10 +205,7 @@ impl Engine {
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term) {
             primary.uploads_paused_until = 0;
         }
-        let mine = primary == self.config.me
-            || mutant!(self.config, ResumeTerm)
-                && primary.node_id == self.config.me.node_id
-                && self.lifecycle.last_led == Term(0);
+        let mine = names_this_process(&primary, self.lifecycle.last_led, &self.config);
         // R2: a term below the promise must not start.
         if mine && self.primary.is_none() && term > self.lifecycle.last_led && self.log.promised() <= term {
             self.take_over();

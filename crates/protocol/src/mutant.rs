@@ -29,8 +29,8 @@ pub(crate) use mutant;
 
 /// Without the feature there are no mutants, so an `Option<Mutant>` is always `None` and takes no space.
 #[cfg(not(feature = "mutants"))]
-#[derive(Clone, Copy)]
-pub(crate) enum Mutant {}
+#[derive(Clone, Copy, Debug)]
+pub enum Mutant {}
 
 /// Always false. The name argument keeps clippy from flagging a condition on two mutants as a duplicate.
 #[cfg(not(feature = "mutants"))]
@@ -51,6 +51,11 @@ macro_rules! mutants {
         impl Mutant {
             /// Every mutant, with its name and description.
             pub const ALL: &[(Mutant, &str, &str)] = &[$((Mutant::$name, stringify!($name), $text),)*];
+
+            /// The mutant of this name.
+            pub fn named(name: &str) -> Option<Self> {
+                Self::ALL.iter().find(|(_, known, _)| *known == name).map(|(mutant, ..)| *mutant)
+            }
         }
     };
 }

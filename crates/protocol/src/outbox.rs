@@ -1,13 +1,13 @@
-//! The engine's output: commands for the driver, in order, and the object storage calls that await a response.
+//! The engine's outputs for the driver, in order, and the object storage calls that await a response.
 
 use crate::command::{Command, LocalOp, Report, StoreCall};
 use crate::config::Millis;
-use crate::delegation::DelegationMessage;
+use crate::delegation::{Elections, NoOp};
 use crate::event::{CallId, LocalSeq, StreamId};
 use crate::manifest::{ElectorLock, Manifest};
-use crate::message::Message;
 use crate::read::ReadId;
-use crate::witness::WitnessMessage;
+use crate::replication::local_log::LocalLog;
+use crate::step::{Note, Output, PeerMessage};
 use netsy_api::ids::{ChunkSeq, NodeId, Nonce, Term};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,11 +39,9 @@ pub(crate) enum Purpose {
 
 pub(crate) struct Outbox {
     me: NodeId,
-    commands: VecDeque<Command>,
+    outputs: VecDeque<Output>,
     /// Messages to this node itself. The engine handles them before it returns to the driver.
-    loopback: VecDeque<Message>,
-    witness_messages: VecDeque<(NodeId, WitnessMessage)>,
-    delegation_messages: VecDeque<(NodeId, DelegationMessage)>,
+    loopback: VecDeque<PeerMessage>,
     calls: BTreeMap<CallId, Purpose>,
     last_call: CallId,
     last_stream: StreamId,
@@ -53,10 +51,8 @@ impl Outbox {
     pub(crate) fn new(me: NodeId) -> Self {
         Self {
             me,
-            commands: VecDeque::new(),
+            outputs: VecDeque::new(),
             loopback: VecDeque::new(),
-            witness_messages: VecDeque::new(),
-            delegation_messages: VecDeque::new(),
             calls: BTreeMap::new(),
             last_call: CallId(0),
             last_stream: StreamId(0),
@@ -64,49 +60,23 @@ impl Outbox {
     }
 
     pub(crate) fn push(&mut self, command: Command) {
-        self.commands.push_back(command);
+        self.outputs.push_back(Output::Command(command));
     }
 
-    pub(crate) fn next_command(&mut self) -> Option<Command> {
-        self.commands.pop_front()
+    pub(crate) fn next_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
     }
 
-    pub(crate) fn send(&mut self, to: &NodeId, message: Message) {
+    pub(crate) fn send(&mut self, to: &NodeId, message: impl Into<PeerMessage>) {
         if *to == self.me {
-            self.loopback.push_back(message);
+            self.loopback.push_back(message.into());
         } else {
-            self.push(Command::Send { to: to.clone(), message });
+            self.outputs.push_back(Output::Send(to.clone(), message.into()));
         }
     }
 
-    pub(crate) fn next_loopback(&mut self) -> Option<Message> {
+    pub(crate) fn next_loopback(&mut self) -> Option<PeerMessage> {
         self.loopback.pop_front()
-    }
-
-    pub(crate) fn send_witness(&mut self, to: &NodeId, message: WitnessMessage) {
-        self.witness_messages.push_back((to.clone(), message));
-    }
-
-    pub(crate) fn next_witness_loopback(&mut self) -> Option<WitnessMessage> {
-        let own = self.witness_messages.iter().position(|(to, _)| *to == self.me)?;
-        self.witness_messages.remove(own).map(|(_, message)| message)
-    }
-
-    pub(crate) fn next_witness_message(&mut self) -> Option<(NodeId, WitnessMessage)> {
-        self.witness_messages.pop_front()
-    }
-
-    pub(crate) fn send_delegation(&mut self, to: &NodeId, message: DelegationMessage) {
-        self.delegation_messages.push_back((to.clone(), message));
-    }
-
-    pub(crate) fn next_delegation_loopback(&mut self) -> Option<DelegationMessage> {
-        let own = self.delegation_messages.iter().position(|(to, _)| *to == self.me)?;
-        self.delegation_messages.remove(own).map(|(_, message)| message)
-    }
-
-    pub(crate) fn next_delegation_message(&mut self) -> Option<(NodeId, DelegationMessage)> {
-        self.delegation_messages.pop_front()
     }
 
     pub(crate) fn report(&mut self, report: Report) {
@@ -117,13 +87,41 @@ impl Outbox {
         self.push(Command::Local { seq, op });
     }
 
+    /// Stores `note`, and returns the local operation that does.
+    pub(crate) fn note(&mut self, log: &mut LocalLog, note: Note) -> LocalSeq {
+        let promised = log.promised();
+        let (seq, _) = log.promise(promised);
+        self.outputs.push_back(Output::Note { seq, promised, note });
+        seq
+    }
+
+    pub(crate) fn no_op(&mut self, no_op: NoOp) {
+        self.outputs.push_back(Output::NoOp(no_op));
+    }
+
     /// Starts an object storage call. It is in flight until it is completed or abandoned.
     pub(crate) fn store(&mut self, purpose: Purpose, what: StoreCall) -> CallId {
-        self.last_call = CallId(self.last_call.0 + 1);
-        let call = self.last_call;
-        self.calls.insert(call, purpose);
+        let call = self.begin_call(purpose);
         self.push(Command::Store { call, what });
         call
+    }
+
+    /// Starts the call that [`Output::SwapManifest`] describes.
+    pub(crate) fn swap_manifest(
+        &mut self,
+        purpose: Purpose,
+        expected: Option<Nonce>,
+        manifest: Manifest,
+        elections: Option<Elections>,
+    ) {
+        let call = self.begin_call(purpose);
+        self.outputs.push_back(Output::SwapManifest { call, expected, manifest: Box::new(manifest), elections });
+    }
+
+    fn begin_call(&mut self, purpose: Purpose) -> CallId {
+        self.last_call = CallId(self.last_call.0 + 1);
+        self.calls.insert(self.last_call, purpose);
+        self.last_call
     }
 
     pub(crate) fn in_flight(&self, which: impl Fn(&Purpose) -> bool) -> bool {

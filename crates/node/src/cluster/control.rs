@@ -21,6 +21,7 @@ use netsy_protocol::command::StoreCall;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::StoreResult;
 use netsy_protocol::manifest::{ElectorLock, Manifest};
+use netsy_protocol::step::ClusterState;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,11 +36,16 @@ pub(crate) trait ControlEvents: Sync {
     fn has_entries(&self) -> bool;
     /// Whether this node is stopping, or draining before a stop.
     fn is_leaving(&self) -> bool;
-    /// Who elects according to the manifest with `nonce`. `None` keeps the setting of the one that it replaces.
-    fn elections_to_write(&self, nonce: Nonce) -> Option<Elections>;
     fn registrations_read(&self, began: Instant, found: Vec<Registration>);
     /// Another process has registered under this node's name, or its cluster runs on another copy of the bucket.
     fn displaced(&self, why: String);
+}
+
+/// The outcome of one of the engine's requests.
+#[allow(clippy::large_enum_variant)] // Few exist at a time.
+pub(crate) enum Response {
+    Manifest(ClusterState),
+    Other(StoreResult),
 }
 
 /// Objects that were read or written, by nonce. Keeps the version for compare-and-swap, and fields unknown to this
@@ -80,28 +86,29 @@ pub(crate) struct ControlCalls {
 }
 
 impl ControlCalls {
-    /// Executes a coordination request. Also returns who elects according to the manifest that was read, if one was.
+    /// Executes a coordination request. `elections` is the setting that a swap of the manifest writes.
     pub(crate) async fn call(
         &self,
         what: StoreCall,
+        elections: Option<Elections>,
         driver: &dyn ControlEvents,
-    ) -> (StoreResult, Option<(Nonce, Elections)>) {
+    ) -> Response {
         if let StoreCall::SwapManifest { manifest, .. } = &what
             && !self.may_elect(manifest, driver).await
         {
             // The engine reads the manifest and tries again.
-            return (StoreResult::Lost, None);
+            return Response::Other(StoreResult::Lost);
         }
-        let (mut waiting, mut elections) = (self.health.control.call(), None);
+        let mut waiting = self.health.control.call();
         let result = match what {
-            StoreCall::ReadManifest => self.read_manifest(driver).await.map(|found| {
-                elections = found.as_ref().map(|(manifest, elections)| (manifest.nonce, *elections));
-                StoreResult::Manifest(found.map(|(manifest, _)| manifest))
-            }),
-            StoreCall::SwapManifest { expected, manifest } => {
-                let elections = driver.elections_to_write(manifest.nonce);
-                self.swap_manifest(expected, *manifest, elections).await
-            }
+            StoreCall::ReadManifest => match self.read_manifest(driver).await {
+                Ok(Some(state)) => {
+                    settle(&mut waiting, None);
+                    return Response::Manifest(state);
+                }
+                absent => absent.map(|_| StoreResult::Manifest(None)),
+            },
+            StoreCall::SwapManifest { expected, manifest } => self.swap_manifest(expected, *manifest, elections).await,
             StoreCall::ReadLock => self.read_lock().await,
             StoreCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock).await,
             StoreCall::ListNodes => self.list_nodes(driver).await,
@@ -109,14 +116,12 @@ impl ControlCalls {
                 mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| StoreResult::Done)
             }
             StoreCall::LoadLog | StoreCall::CreateSeal { .. } | StoreCall::CheckSeal { .. } => {
-                return (
-                    StoreResult::Refused("not a coordination call: it belongs to the object log".to_string()),
-                    None,
-                );
+                let why = "not a coordination call: it belongs to the object log";
+                return Response::Other(StoreResult::Refused(why.to_string()));
             }
         };
         settle(&mut waiting, result.as_ref().err());
-        (result.unwrap_or_else(crate::cluster::convert::failed_call), elections)
+        Response::Other(result.unwrap_or_else(crate::cluster::convert::failed_call))
     }
 
     /// R13: holds back an election that no voter takes part in.
@@ -134,7 +139,7 @@ impl ControlCalls {
         })
     }
 
-    async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<(Manifest, Elections)>, StartError> {
+    async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<ClusterState>, StartError> {
         // Check before the read, because a cluster may be created during it.
         let cluster_exists = self.registry.manifest().is_some() || driver.has_entries();
         let found = self.registry.store.read_versioned().await?;
@@ -151,7 +156,7 @@ impl ControlCalls {
             let (known, elections) = (from_stored(&manifest), elections_of(&manifest));
             self.registry.observe_manifest(&known);
             self.manifests.put(manifest.nonce, manifest, version);
-            (known, elections)
+            ClusterState { manifest: known, elections }
         }))
     }
 

@@ -1,11 +1,12 @@
 //! Runs the engine's bucket requests, each in a task of its own.
 
+use crate::cluster::control::Response;
 use crate::driver::{Driver, Workers};
 use crate::telemetry::faults::Subject;
-use netsy_api::ids::Nonce;
 use netsy_protocol::command::StoreCall;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::{CallId, Event, StoreResult};
+use netsy_protocol::step::Input;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -14,7 +15,8 @@ use tokio::sync::oneshot;
 const CREATE_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 impl Driver {
-    pub(super) fn begin_call(&self, call: CallId, request: StoreCall) {
+    /// `elections` is the setting that a swap of the manifest writes, if it does not keep the stored one.
+    pub(super) fn begin_call(&self, call: CallId, request: StoreCall, elections: Option<Elections>) {
         let (cancel, mut cancelled) = oneshot::channel();
         let subject = Subject::of(&request);
         self.context.health.faults.begun(subject);
@@ -25,14 +27,18 @@ impl Driver {
             self.cancellations.lock().insert(call, cancel);
         }
         self.spawn("a call to object storage", |driver| async move {
-            let (result, elections) = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                result = driver.call(call, request) => result,
-                Ok(()) = &mut cancelled, if cancellable => (StoreResult::Unknown, None),
+                response = driver.call(call, request, elections) => response,
+                Ok(()) = &mut cancelled, if cancellable => Response::Other(StoreResult::Unknown),
+            };
+            let result = match &response {
+                Response::Manifest(_) => &StoreResult::Done,
+                Response::Other(result) => result,
             };
             let progress = &driver.workers.loader.progress;
-            driver.context.health.faults.ended(subject, &result, loads && progress.is_refused_here());
-            let pause = if loads { progress.pause_after(&result) } else { Duration::ZERO };
+            driver.context.health.faults.ended(subject, result, loads && progress.is_refused_here());
+            let pause = if loads { progress.pause_after(result) } else { Duration::ZERO };
             if !pause.is_zero() {
                 let _ = tokio::time::timeout(pause, cancelled).await;
             }
@@ -40,11 +46,9 @@ impl Driver {
                 tokio::time::sleep(CREATE_RETRY_PAUSE).await;
             }
             driver.cancellations.lock().remove(&call);
-            driver.step(|engine, now| {
-                if let Some((nonce, elections)) = elections {
-                    engine.manifest_has_elections(nonce, elections);
-                }
-                engine.handle(now, Event::StoreDone { call, result });
+            driver.handle(match response {
+                Response::Manifest(state) => Input::ManifestRead(call, state),
+                Response::Other(result) => Event::StoreDone { call, result }.into(),
             });
         });
     }
@@ -61,15 +65,13 @@ impl Driver {
         }
     }
 
-    /// Also returns who elects according to the manifest that was read, if one was.
-    async fn call(&self, call: CallId, request: StoreCall) -> (StoreResult, Option<(Nonce, Elections)>) {
+    async fn call(&self, call: CallId, request: StoreCall, elections: Option<Elections>) -> Response {
         let Workers { loader, control, .. } = &self.workers;
-        let result = match request {
+        Response::Other(match request {
             StoreCall::LoadLog => loader.load_log(self, call).await,
             StoreCall::CreateSeal { seq, term } => loader.create_seal(self, call, seq, term).await,
             StoreCall::CheckSeal { seq } => loader.check_seal(seq).await,
-            other => return control.call(other, self).await,
-        };
-        (result, None)
+            other => return control.call(other, elections, self).await,
+        })
     }
 }

@@ -3,17 +3,13 @@
 use crate::driver::{Context, Driver};
 use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;
-use netsy_api::ids::{LogIndex, NodeId, Nonce};
-use netsy_protocol::delegation::{DelegationMessage, Elections, NoOp};
+use netsy_api::ids::LogIndex;
+use netsy_protocol::delegation::NoOp;
 use netsy_protocol::quorum::Voter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Driver {
-    pub(crate) fn delegation_message(&self, from: NodeId, message: DelegationMessage) {
-        self.step(|engine, now| engine.delegation_message(now, from, message));
-    }
-
     /// The state of a term that begins with `no_op`. It exists before the seal, and uploads only after it.
     pub(super) fn primary_with(&self, no_op: NoOp) -> Arc<Primary> {
         let Context { config, state, .. } = &self.context;
@@ -28,10 +24,6 @@ impl Driver {
         self.query(|engine, _| engine.needs_entry())
     }
 
-    pub(super) fn elections_to_write(&self, nonce: Nonce) -> Option<Elections> {
-        self.query(|engine, _| engine.elections_to_write(nonce))
-    }
-
     /// Whether the voters could elect a Primary without the bucket, as far as this node knows.
     pub(crate) fn is_delegated(&self) -> bool {
         self.notices.delegated.load(Ordering::Relaxed)
@@ -43,8 +35,8 @@ impl Driver {
     }
 
     /// Whether this node relies on the delegation, because it does not reach the bucket.
-    pub(crate) fn is_without_bucket(&self) -> bool {
-        self.query(|engine, _| engine.is_without_bucket())
+    pub(crate) fn lacks_bucket(&self) -> bool {
+        self.query(|engine, _| engine.lacks_bucket())
     }
 
     pub(crate) fn primary_reaches_bucket(&self) -> bool {

@@ -13,17 +13,17 @@ use crate::write::LogEvents;
 use crate::write::primary::Primary;
 use crate::write::queue::Payload;
 use bytes::Bytes;
-use netsy_api::ids::{LogIndex, NodeId, Nonce, Term};
+use netsy_api::ids::{LogIndex, NodeId, Term};
 use netsy_api::log::Entry;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::LogPoint;
 use netsy_peer::ForwardReply;
-use netsy_protocol::delegation::Elections;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
 use netsy_protocol::message::PrimaryHeartbeat;
 use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
+use netsy_protocol::step::Input;
 use netsy_runtime::simulation::is_mutant;
 use netsy_runtime::simulation::observe;
 use std::sync::Arc;
@@ -39,13 +39,13 @@ impl LogEvents for Driver {
 
     fn durable(&self, seq: LocalSeq) {
         self.step(|engine, now| {
-            engine.local_done(now, seq);
+            engine.step(now, Event::LocalDone(seq).into());
             observe(|| Observation::Durable { reported: engine.durable(), stored: self.context.local.durable_index() });
         });
     }
 
     fn first_entry_changed(&self, index: LogIndex) {
-        self.step(|engine, _| engine.set_entries_from(index));
+        self.handle(Input::EntriesFrom(index));
     }
 
     fn installing(&self) {
@@ -77,7 +77,7 @@ impl ApplyEvents for Driver {
         self.step(|engine, now| {
             self.report_watch_needs(&needs, engine, now);
             // Read under the engine's lock: one snapshot may be installed while another is applied.
-            engine.handle(now, Event::Building(self.context.state.is_building()));
+            engine.step(now, Event::Building(self.context.state.is_building()).into());
         });
     }
 
@@ -89,8 +89,8 @@ impl ApplyEvents for Driver {
 impl StreamEvents for Driver {
     fn accepted(&self, stream: StreamId, hello: Hello, entry_bytes: u64) {
         self.step(|engine, now| {
-            engine.set_entry_bytes(entry_bytes);
-            engine.handle(now, Event::StreamHello { stream, hello: Box::new(hello) });
+            engine.step(now, Input::EntryBytes(entry_bytes));
+            engine.step(now, Event::StreamHello { stream, hello: Box::new(hello) }.into());
         });
     }
 
@@ -100,23 +100,20 @@ impl StreamEvents for Driver {
     }
 
     fn heard(&self, stream: StreamId) {
-        self.step(|engine, now| engine.primary_heard(now, stream));
+        self.handle(Input::PrimaryHeard(stream));
     }
 
     fn primary_frame(&self, stream: StreamId, frame: ToReplica, entries: Vec<Arc<Entry>>) {
         let changes_leader = matches!(frame, ToReplica::Welcome(_) | ToReplica::Refused { .. });
         let payload = Payload { entries, ..Payload::default() };
-        self.step_with(payload, |engine, now| engine.handle(now, Event::FromPrimary { stream, frame }));
+        self.handle_with(payload, Event::FromPrimary { stream, frame }.into());
         if changes_leader {
             self.emit(Output::RefreshRole);
         }
     }
 
     fn replica_frame(&self, stream: StreamId, frame: ToPrimary) {
-        match frame {
-            ToPrimary::Receipt(receipt) => self.step(|engine, now| engine.receipt(now, stream, receipt)),
-            frame => self.handle(Event::FromReplica { stream, frame }),
-        }
+        self.handle(Event::FromReplica { stream, frame });
     }
 
     fn heartbeat(&self, stream: StreamId) -> PrimaryHeartbeat {
@@ -142,18 +139,11 @@ impl UploadEvents for Driver {
     }
 
     fn chunk_failed(&self, term: Term) {
-        self.step(|engine, now| engine.chunk_failed(now, term));
+        self.handle(Input::ChunkFailed(term));
     }
 
     fn chunk_uploaded(&self, term: Term, end: &LogPoint) {
-        let (mut term, mut end) = (term, *end);
-        if is_mutant("UploadAnswerOfAnyTerm")
-            && let Some(later) = self.role.acting().filter(|acting| acting.term != term)
-        {
-            let local = &self.context.local;
-            (term, end.seq, end.last_index) = (later.term, local.uploaded().seq.next(), local.durable_index());
-        }
-        self.step(|engine, now| engine.chunk_uploaded(now, term, end.seq, end.last_index));
+        self.handle(self.upload_result(term, end));
     }
 }
 
@@ -171,7 +161,7 @@ impl LoadEvents for Driver {
     }
 
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq> {
-        self.step_with(payload, |engine, now| engine.handle(now, Event::LogPiece { call, piece })).1
+        self.handle_with(payload, Event::LogPiece { call, piece }.into())
     }
 
     fn halt(&self, why: String) {
@@ -188,10 +178,6 @@ impl ControlEvents for Driver {
         self.context.host.is_stopping() || self.status().stopping
     }
 
-    fn elections_to_write(&self, nonce: Nonce) -> Option<Elections> {
-        Driver::elections_to_write(self, nonce)
-    }
-
     fn registrations_read(&self, began: tokio::time::Instant, found: Vec<Registration>) {
         self.observe_registrations(began, found);
     }
@@ -202,6 +188,21 @@ impl ControlEvents for Driver {
 }
 
 impl Driver {
+    /// R3: the result of an upload applies only to the chunk that it was sent for.
+    fn upload_result(&self, term: Term, end: &LogPoint) -> Input {
+        if is_mutant("UploadAnswerOfAnyTerm")
+            && let Some(later) = self.role.acting().filter(|acting| acting.term != term)
+        {
+            let local = &self.context.local;
+            return Input::ChunkUploaded {
+                term: later.term,
+                seq: local.uploaded().seq.next(),
+                last: local.durable_index(),
+            };
+        }
+        Input::ChunkUploaded { term, seq: end.seq, last: end.last_index }
+    }
+
     pub(crate) async fn serve_last_chunk(&self, request: Bytes) -> ForwardReply {
         self.workers.uploader.serve_last_chunk(self, request).await
     }
@@ -224,7 +225,7 @@ impl Driver {
                     %why,
                     "another process is writing the object log"
                 );
-                self.step(|engine, now| engine.chunk_taken(now, primary.term, by));
+                self.handle(Input::ChunkTaken { term: primary.term, by });
             }
             UploadEnd::Failed(why) => {
                 tracing::error!(event = "log_not_writable", %why, "this node cannot write the object log");

@@ -40,15 +40,13 @@ use crate::telemetry::elections::Elections;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
-use crate::write::queue::{Notes, Payload, QueueItem};
-use netsy_api::ids::{NodeId, Revision, Term};
+use crate::write::queue::{Op, Payload, QueueItem};
+use netsy_api::ids::{Revision, Term};
 use netsy_localdb::CommitMark;
-use netsy_peer::{delegation_wire, witness_wire};
 use netsy_protocol::command::Command;
-use netsy_protocol::delegation::DelegationMessage;
 use netsy_protocol::engine::Engine;
-use netsy_protocol::event::{CallId, Event, LocalSeq};
-use netsy_protocol::witness::WitnessMessage;
+use netsy_protocol::event::{CallId, LocalSeq};
+use netsy_protocol::step::{self, Input};
 use netsy_runtime::simulation::{self, Work};
 use parking_lot::Mutex;
 use quorum_loss::QuorumLoss;
@@ -105,15 +103,21 @@ pub(crate) struct Driver {
 }
 
 enum Output {
-    Engine(Command),
-    Witness(NodeId, WitnessMessage),
-    Delegation(NodeId, DelegationMessage),
+    Engine(step::Output),
     /// The voters have elected this node.
     Elected(Arc<Primary>),
     /// The log thread accepts proposals for this term.
     Leading(Arc<Primary>),
     /// Takes the term and the Primary from the engine's status.
     RefreshRole,
+}
+
+/// What one step has queued.
+#[derive(Default)]
+struct Queued {
+    wakes_log_thread: bool,
+    has_outputs: bool,
+    last_local: Option<LocalSeq>,
 }
 
 #[derive(Default)]
@@ -211,69 +215,70 @@ impl Driver {
         query(&self.engine.lock(), boot_millis())
     }
 
-    fn handle(&self, event: Event) {
-        self.step(|engine, now| engine.handle(now, event));
+    fn handle(&self, input: impl Into<Input>) {
+        self.handle_with(Payload::default(), input.into());
     }
 
-    /// Calls the engine, and executes the resulting commands.
+    /// Like [`handle`](Self::handle), with the data that the input refers to. Returns the last local operation that results.
+    fn handle_with(&self, payload: Payload, input: Input) -> Option<LocalSeq> {
+        self.step_with(payload, |engine, now| engine.step(now, input)).1
+    }
+
+    /// Calls the engine, and executes the resulting outputs.
     fn step<T>(&self, input: impl FnOnce(&mut Engine, u64) -> T) -> T {
         self.step_with(Payload::default(), input).0
     }
 
-    /// Like [`step`](Self::step), with the data that the input refers to. Also returns the last local operation that results.
     fn step_with<T>(&self, mut payload: Payload, input: impl FnOnce(&mut Engine, u64) -> T) -> (T, Option<LocalSeq>) {
         let _fail_stop = FailStop(&self.context.host, "engine");
-        let log_thread = &self.workers.log_thread;
-        let (mut wake, mut last_local) = (false, None);
-        let (result, has_outputs) = {
-            let mut engine = self.engine.lock();
-            // Dropped before the lock is released, so that no other caller acts on a half-changed engine.
-            let _fail_stop = FailStop(&self.context.host, "engine");
-            let result = input(&mut engine, boot_millis());
-            if self.context.host.has_panicked() {
-                while engine.next_command().is_some() {}
-                return (result, None);
-            }
-            payload.notes =
-                Notes { stamps: engine.take_unsaved_stamps(), delegation: engine.take_unsaved_delegation() };
-            payload.no_op = engine.take_no_op().map(|no_op| (no_op, self.primary_with(no_op)));
-            let mut outputs = None;
-            while let Some(command) = engine.next_command() {
-                match command {
-                    Command::Local { seq, op } => {
-                        if let Some((_, primary)) = payload.no_op.as_ref().filter(|(no_op, _)| no_op.seq == seq) {
-                            outputs
-                                .get_or_insert_with(|| self.outputs.lock())
-                                .queue
-                                .push_back(Output::Elected(primary.clone()));
-                        }
-                        wake |= log_thread.queue.push(seq, op, &mut payload);
-                        last_local = Some(seq);
-                        continue;
-                    }
-                    // The log thread rolls the state back, in order with its other operations.
-                    Command::StepDown { term, shown } => {
-                        wake |= log_thread.queue.push_item(QueueItem::StepDown { term, applied: shown });
-                    }
-                    _ => {}
+        let mut engine = self.engine.lock();
+        // Dropped before the lock is released, so that no other caller acts on a half-changed engine.
+        let fail_stop = FailStop(&self.context.host, "engine");
+        let result = input(&mut engine, boot_millis());
+        let queued = self.queue_outputs(&mut engine, &mut payload);
+        drop(fail_stop);
+        drop(engine);
+        self.run_queued(&queued);
+        (result, queued.last_local)
+    }
+
+    /// Moves the engine's outputs to the log thread's queue and the driver's own.
+    fn queue_outputs(&self, engine: &mut Engine, payload: &mut Payload) -> Queued {
+        let (local, mut queued, mut outputs) = (&self.workers.log_thread.queue, Queued::default(), None);
+        let mut push = |output| outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(output);
+        let has_panicked = self.context.host.has_panicked();
+        while let Some(output) = engine.next_output() {
+            let (seq, op) = match output {
+                _ if has_panicked => continue,
+                step::Output::Command(Command::Local { seq, op }) => (seq, payload.complete(op)),
+                step::Output::Note { seq, promised, note } => (seq, Op::Note(promised, note)),
+                step::Output::NoOp(no_op) => {
+                    let primary = self.primary_with(no_op);
+                    push(Output::Elected(primary.clone()));
+                    (no_op.seq, Op::OpenTerm(no_op, primary))
                 }
-                outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Engine(command));
-            }
-            while let Some((to, message)) = engine.next_witness_message() {
-                outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Witness(to, message));
-            }
-            while let Some((to, message)) = engine.next_delegation_message() {
-                outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(Output::Delegation(to, message));
-            }
-            (result, outputs.is_some())
-        };
-        if wake {
-            log_thread.wake();
+                output => {
+                    // The log thread rolls the state back, in order with its other operations.
+                    if let step::Output::Command(Command::StepDown { term, shown }) = output {
+                        queued.wakes_log_thread |= local.push_item(QueueItem::StepDown { term, applied: shown });
+                    }
+                    push(Output::Engine(output));
+                    continue;
+                }
+            };
+            queued.wakes_log_thread |= local.push(seq, op);
+            queued.last_local = Some(seq);
         }
-        if has_outputs {
+        Queued { has_outputs: outputs.is_some(), ..queued }
+    }
+
+    fn run_queued(&self, queued: &Queued) {
+        if queued.wakes_log_thread {
+            self.workers.log_thread.wake();
+        }
+        if queued.has_outputs {
             self.drain();
         }
-        (result, last_local)
     }
 
     /// Executes `output` after those that are already queued.
@@ -304,9 +309,7 @@ impl Driver {
             };
             for output in batch {
                 match output {
-                    Output::Engine(command) => self.execute(command),
-                    Output::Witness(to, message) => self.workers.peers.send(&to, witness_wire::encode(&message)),
-                    Output::Delegation(to, message) => self.workers.peers.send(&to, delegation_wire::encode(&message)),
+                    Output::Engine(output) => self.execute(output),
                     Output::Elected(primary) => drop(self.role.set_acting(Some(primary))),
                     Output::Leading(primary) => self.begin_serving(&primary),
                     Output::RefreshRole => self.refresh_role(),

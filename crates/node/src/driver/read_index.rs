@@ -59,8 +59,7 @@ impl Driver {
             match start {
                 Start::Leased(ticket, committed) => {
                     drop(wait);
-                    // A replica may apply a committed entry before the Primary does.
-                    if !is_mutant("LeasedReadBeforeApply") {
+                    if leased_read_waits_for_apply() {
                         state.wait_applied(committed).await?;
                     }
                     return Ok(ReadPermit(Some(ticket)));
@@ -73,7 +72,7 @@ impl Driver {
                     }
                     if let ReadOutcome::Ready(index) = outcome {
                         drop(wait);
-                        if !is_mutant("ReadsBeforeShown") {
+                        if confirmed_read_waits_for_apply() {
                             state.wait_applied(index).await?;
                         }
                         return Ok(ReadPermit(None));
@@ -140,6 +139,22 @@ impl Driver {
             Unavailable::NotPrimary
         }
     }
+}
+
+/// R9: a replica may apply a committed entry before the Primary does, so even a read under a lease waits for that.
+fn leased_read_waits_for_apply() -> bool {
+    if is_mutant("LeasedReadBeforeApply") {
+        return false;
+    }
+    true
+}
+
+/// R9: a read is served only once its read index is applied.
+fn confirmed_read_waits_for_apply() -> bool {
+    if is_mutant("ReadsBeforeShown") {
+        return false;
+    }
+    true
 }
 
 enum Start {

@@ -2,6 +2,7 @@
 
 use crate::driver::Driver;
 use netsy_objects::manifest::Registration;
+use netsy_protocol::step::Input;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -20,7 +21,7 @@ impl Driver {
         }
         *newest = Some(began);
         for (node_id, member) in found.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
-            self.step(|engine, _| engine.hold_learner(node_id, member.learner || member.removed));
+            self.handle(Input::HoldLearner { node: node_id.clone(), held: member.learner || member.removed });
         }
         self.context.registry.set_registrations(found);
     }
@@ -54,7 +55,7 @@ impl Driver {
                     "could not read node registrations; using the cached list"
                 );
                 registry.registrations_unavailable(Instant::now());
-                self.step(|engine, now| engine.list_nodes_soon(now));
+                self.handle(Input::ListNodes);
             }
         }
         registry.registrations()

@@ -6,8 +6,8 @@ use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::Event;
-use netsy_protocol::message::Message;
 use netsy_protocol::status::Status;
+use netsy_protocol::step::{Input, PeerMessage};
 use netsy_protocol::witness::WitnessMessage;
 use netsy_runtime::simulation::observe;
 use std::future::Future;
@@ -63,11 +63,14 @@ impl Driver {
         self.notices.elections.lock().recent()
     }
 
-    pub(crate) fn peer_message(&self, from: NodeId, message: Message) {
-        self.handle(Event::Message { from, message });
+    pub(crate) fn peer_message(&self, from: NodeId, message: PeerMessage) {
+        match message {
+            PeerMessage::Witness(message) => self.witness_message(from, message),
+            message => self.handle(Input::Message(from, message)),
+        }
     }
 
-    pub(crate) fn witness_message(&self, from: NodeId, message: WitnessMessage) {
+    fn witness_message(&self, from: NodeId, message: WitnessMessage) {
         // Such a backup is quarantined when the bucket returns, and with it every copy that it acknowledged.
         if let WitnessMessage::Request { process, boot } = &message
             && self
@@ -81,7 +84,7 @@ impl Driver {
         }
         let became_witnessed = self.step(|engine, now| {
             let before = engine.is_witnessed();
-            engine.witness_message(now, from, message);
+            engine.step(now, Input::Message(from, message.into()));
             !before && engine.is_witnessed()
         });
         if became_witnessed {
@@ -92,7 +95,7 @@ impl Driver {
     /// A process that started without the bucket has now registered.
     pub(crate) fn registered(&self) {
         self.context.registry.is_registered.store(true, Ordering::Relaxed);
-        self.step(|engine, _| engine.registered());
+        self.handle(Input::Registered);
     }
 
     pub(crate) fn peer_up(&self, peer: NodeId) {
@@ -105,7 +108,7 @@ impl Driver {
 
     /// Connects to the nodes that the engine announced before this node listened.
     pub(crate) fn peers_started(&self) {
-        self.step(|engine, _| engine.publish_nodes());
+        self.handle(Input::PublishNodes);
     }
 
     /// Whether it is this node's task to write snapshots.
@@ -130,7 +133,7 @@ impl Driver {
     }
 
     pub(crate) fn request_manifest_rewrite(&self) {
-        self.step(|engine, _| engine.request_manifest_rewrite());
+        self.handle(Input::RewriteManifest);
     }
 
     /// Waits until the object log covers `index`. The Primary uploads it at once.
@@ -163,7 +166,7 @@ impl Driver {
         match request {
             OperatorRequest::MovePrimary(to) => self.handle(Event::MovePrimary(to)),
             OperatorRequest::SetCluster { quorum, copies_min } => self.handle(Event::SetCluster { quorum, copies_min }),
-            OperatorRequest::SetElections(elections) => self.step(|engine, now| engine.set_elections(now, elections)),
+            OperatorRequest::SetElections(elections) => self.handle(Input::SetElections(elections)),
             OperatorRequest::RemoveNode(node_id) => self.handle(Event::RemoveNode(node_id)),
             OperatorRequest::Recover { lost } => self.handle(Event::Recover { lost }),
         }
@@ -184,7 +187,7 @@ impl Driver {
 
     /// Starts a graceful stop. Resolves when the cluster no longer needs this node, or with what was left undone.
     pub(crate) fn leave(&self) -> impl Future<Output = Result<(), String>> {
-        self.step(|engine, now| engine.stop_with_bucket_check(now));
+        self.handle(Input::StopWithBucketCheck);
         let mut left = self.notices.left.subscribe();
         async move {
             tokio::select! {
@@ -221,6 +224,6 @@ impl Driver {
     }
 
     pub(crate) fn bucket_checked(&self, term: Term) {
-        self.step(|engine, now| engine.bucket_checked(now, term));
+        self.handle(Input::BucketChecked(term));
     }
 }

@@ -7,6 +7,7 @@ use netsy_api::ids::Revision;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::Event;
+use netsy_protocol::step::Input;
 use netsy_runtime::simulation::limit;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
@@ -84,11 +85,11 @@ impl Driver {
         let has_level_2 = self.context.registry.store.feature_level() > FeatureLevel::MIN;
         let needs_entry = self.step(|engine, now| {
             if has_level_2 {
-                engine.enable_level_2(limit(STEADY_AFTER_MS, 1_500));
+                engine.step(now, Input::Level2 { steady_after: limit(STEADY_AFTER_MS, 1_500) });
             }
-            engine.handle(now, Event::DiskTask(task));
+            engine.step(now, Event::DiskTask(task).into());
             self.report_watch_needs(&needs, engine, now);
-            engine.handle(now, Event::Tick);
+            engine.step(now, Event::Tick.into());
             engine.needs_entry()
         });
         if let Some(primary) = self.role.primary().filter(|_| needs_entry) {
@@ -110,7 +111,7 @@ impl Driver {
 
     pub(super) fn report_watch_needs(&self, needs: &WatchNeeds, engine: &mut Engine, now: u64) {
         if self.is_current(needs) {
-            engine.handle(now, Event::WatchLowest(needs.lowest));
+            engine.step(now, Event::WatchLowest(needs.lowest).into());
         }
     }
 }

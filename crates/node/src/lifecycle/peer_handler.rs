@@ -17,7 +17,7 @@ use netsy_peer::net::Listeners;
 use netsy_peer::tls::PeerTls;
 use netsy_peer::{
     DialError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers,
-    Remote, delegation_wire, engine_wire, witness_wire,
+    Remote, message_wire,
 };
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::quorum::Voter;
@@ -89,7 +89,7 @@ impl Handler for PeerHandler {
         let (admission, remote) = (self.admission.clone(), remote.clone());
         let is_delegated =
             node.driver.is_delegated_voter(&Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation });
-        let is_outage = node.driver.is_without_bucket();
+        let is_outage = node.driver.lacks_bucket();
         async move { admission.check(&node.registry, &node.peers, &node.object_log, &remote, is_delegated, is_outage).await }
             .boxed()
     }
@@ -112,16 +112,9 @@ impl Handler for PeerHandler {
 
     fn engine(&self, from: &Arc<Remote>, message: Bytes) {
         let Some(node) = self.node.upgrade() else { return };
-        let error = match engine_wire::decode(message.clone()) {
-            Ok(message) => return node.driver.peer_message(from.node_id.clone(), message),
-            Err(error) => error,
-        };
-        if let Ok(message) = delegation_wire::decode(message.clone()) {
-            return node.driver.delegation_message(from.node_id.clone(), message);
-        }
-        match witness_wire::decode(message) {
-            Ok(message) => node.driver.witness_message(from.node_id.clone(), message),
-            Err(_) => tracing::error!(
+        match message_wire::decode(message) {
+            Ok(message) => node.driver.peer_message(from.node_id.clone(), message),
+            Err(error) => tracing::error!(
                 event = "peer_message_unknown",
                 peer = %from.node_id,
                 %error,
@@ -160,7 +153,7 @@ impl Handler for PeerHandler {
 
     fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
         let Some(node) = self.node.upgrade() else { return ready(()).boxed() };
-        // Use a separate task, so that the engine learns of the stream's end even if the connection closes first.
+        // Not the connection's future: the engine must learn of the stream's end even if the connection closes first.
         let from = from.clone();
         node.host.clone().spawn_inline("a follower's stream", async move {
             // An unknown replica may be a learner, which the engine must know before it catches up.

@@ -48,11 +48,12 @@ use netsy_mvcc::WriteRequest;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::{Buckets, elections};
-use netsy_peer::delegation_wire::decode_record;
-use netsy_peer::witness_wire::decode_stamps;
+use netsy_peer::message_wire::{decode_record, decode_stamps};
 use netsy_protocol::config::{Settings, Start, Stored};
+use netsy_protocol::delegation::Elections;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::manifest::ProcessId;
+use netsy_protocol::step::Boot;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -132,24 +133,16 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     let Local { db, readers, identity, commit_mark, point, store } = local;
     let me =
         ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
-    let mut engine = new_engine(&config, me.clone(), &db, store.visible_index(), &registrations)?;
-    let stamps = decode_stamps(&db.note(STAMPS_NOTE)?.unwrap_or_default());
-    engine.restore_stamps(
-        stamps.map_err(|e| StartError::Local(format!("the note {STAMPS_NOTE} in the local database: {e}")))?,
-    );
-    let record = decode_record(&db.note(DELEGATION_NOTE)?.unwrap_or_default());
-    engine.restore_delegation(
-        record.map_err(|e| StartError::Local(format!("the note {DELEGATION_NOTE} in the local database: {e}")))?,
-    );
-    if manifest.initial_feature_level >= elections::LEVEL {
-        engine.set_initial_elections(opened.options.elections);
-    }
-    if opened.options.keep_vote_on_stop {
-        engine.keep_vote_on_stop();
-    }
-    if !is_registered {
-        engine.start_unregistered(identity.boot_counter);
-    }
+    let boot = Boot {
+        initial_elections: match manifest.initial_feature_level >= elections::LEVEL {
+            true => opened.options.elections,
+            false => Elections::Bucket,
+        },
+        keeps_vote: opened.options.keep_vote_on_stop,
+        unregistered: (!is_registered).then_some(identity.boot_counter),
+        ..stored_boot(&config, me.clone(), &db, store.visible_index(), &registrations)?
+    };
+    let engine = Engine::boot(boot_millis(), boot);
 
     let (config, host, health) =
         (Arc::new(config), Arc::new(Host::new(contains_panics)), Arc::new(BucketHealth::new()));
@@ -284,13 +277,13 @@ async fn write_no_ops(primary: &Primary, driver: &Driver, proposer: &Proposer) {
     }
 }
 
-fn new_engine(
+fn stored_boot(
     config: &NodeConfig,
     me: ProcessId,
     db: &localdb::Writer,
     applied: LogIndex,
     registrations: &[Registration],
-) -> Result<Engine, StartError> {
+) -> Result<Boot, StartError> {
     let runs = engine_runs(db.term_runs(), db.end().index)?;
     let start = Start {
         cluster_id: config.cluster_id.clone(),
@@ -301,13 +294,16 @@ fn new_engine(
         seed: random_128()?,
         nodes: registrations.iter().map(registered).collect(),
     };
-    #[cfg(feature = "simulation")]
-    if let Some((mutant, ..)) =
-        netsy_protocol::mutant::Mutant::ALL.iter().find(|(_, name, _)| netsy_runtime::simulation::is_mutant(name))
-    {
-        return Ok(Engine::broken(boot_millis(), start, Some(*mutant)));
-    }
-    Ok(Engine::new(boot_millis(), start))
+    let invalid = |note, error| StartError::Local(format!("the note {note} in the local database: {error}"));
+    Ok(Boot {
+        stamps: decode_stamps(&db.note(STAMPS_NOTE)?.unwrap_or_default()).map_err(|e| invalid(STAMPS_NOTE, e))?,
+        delegation: decode_record(&db.note(DELEGATION_NOTE)?.unwrap_or_default())
+            .map_err(|e| invalid(DELEGATION_NOTE, e))?,
+        #[cfg(feature = "simulation")]
+        mutant: netsy_runtime::simulation::current()
+            .and_then(|simulator| netsy_protocol::mutant::Mutant::named(simulator.mutant()?)),
+        ..start.into()
+    })
 }
 
 fn settings(config: &NodeConfig) -> Settings {

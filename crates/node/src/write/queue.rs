@@ -6,9 +6,9 @@ use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::Entry;
 use netsy_localdb as localdb;
 use netsy_protocol::command::LocalOp;
-use netsy_protocol::delegation::{DelegationRecord, NoOp};
+use netsy_protocol::delegation::NoOp;
 use netsy_protocol::event::LocalSeq;
-use netsy_protocol::witness::Stamp;
+use netsy_protocol::step::Note;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,16 +25,6 @@ pub(crate) struct Payload {
     pub(crate) entries: Vec<Arc<Entry>>,
     /// The snapshot that the event describes, built beside the database.
     pub(crate) snapshot: Option<Box<Snapshot>>,
-    pub(crate) notes: Notes,
-    /// The entry that the log thread must create, and the term that it starts.
-    pub(crate) no_op: Option<(NoOp, Arc<Primary>)>,
-}
-
-/// Those of the engine's notes that have changed. They are stored with a promise.
-#[derive(Default)]
-pub(crate) struct Notes {
-    pub(crate) stamps: Option<Vec<Stamp>>,
-    pub(crate) delegation: Option<DelegationRecord>,
 }
 
 /// A snapshot that is ready to replace the database.
@@ -57,7 +47,9 @@ pub(crate) enum QueueItem {
 }
 
 pub(crate) enum Op {
-    Promise(Term, Notes),
+    Promise(Term),
+    /// With the current promise.
+    Note(Term, Note),
     Truncate(LogIndex),
     Led(netsy_api::ids::Session, Term),
     Store(Vec<Arc<Entry>>),
@@ -89,32 +81,35 @@ fn cost(op: &Op) -> usize {
     }
 }
 
-impl OpQueue {
-    /// Call it under the engine's lock, to preserve the engine's order. Returns whether to wake the log thread.
-    pub(crate) fn push(&self, seq: LocalSeq, op: LocalOp, payload: &mut Payload) -> bool {
-        let op = match op {
-            _ if let Some((no_op, primary)) = payload.no_op.take_if(|(no_op, _)| no_op.seq == seq) => {
-                Op::OpenTerm(no_op, primary)
-            }
-            LocalOp::Promise(term) => Op::Promise(term, std::mem::take(&mut payload.notes)),
+impl Payload {
+    /// Adds the data that `op` refers to.
+    pub(crate) fn complete(&mut self, op: LocalOp) -> Op {
+        match op {
+            LocalOp::Promise(term) => Op::Promise(term),
             LocalOp::Truncate { after } => Op::Truncate(after),
             LocalOp::Led(session, term) => Op::Led(session, term),
             LocalOp::Store { from, through } => {
-                let found = payload.entries.first().map_or(LogIndex(0), |e| e.index);
+                let found = self.entries.first().map_or(LogIndex(0), |e| e.index);
                 let skip = from.0.checked_sub(found.0).filter(|_| found.0 > 0).map(|skip| skip as usize);
                 let count = (through.0 + 1).saturating_sub(from.0) as usize;
-                match skip.and_then(|skip| payload.entries.get(skip..skip + count)) {
+                match skip.and_then(|skip| self.entries.get(skip..skip + count)) {
                     Some(entries) => Op::Store(entries.to_vec()),
                     None => {
                         Op::Missing(format!("entries {from} to {through} cannot be stored: they were not received"))
                     }
                 }
             }
-            LocalOp::InstallSnapshot { index } => match payload.snapshot.take() {
+            LocalOp::InstallSnapshot { index } => match self.snapshot.take() {
                 Some(snapshot) => Op::Install(snapshot),
                 None => Op::Missing(format!("snapshot {index} cannot be installed: it was not read")),
             },
-        };
+        }
+    }
+}
+
+impl OpQueue {
+    /// Call it under the engine's lock, to preserve the engine's order. Returns whether to wake the log thread.
+    pub(crate) fn push(&self, seq: LocalSeq, op: Op) -> bool {
         let mut state = self.state.lock();
         state.bytes += cost(&op);
         state.items.push_back(QueueItem::Op { seq, op });

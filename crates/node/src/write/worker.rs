@@ -8,8 +8,8 @@ use crate::apply::history::StoredValues;
 use crate::cluster::Registry;
 use crate::host::clock::boot_millis;
 use crate::host::observation::Observation;
-use netsy_peer::delegation_wire::encode_record;
-use netsy_peer::witness_wire::encode_stamps;
+use netsy_peer::message_wire::{encode_record, encode_stamps};
+use netsy_protocol::step::Note;
 use netsy_runtime::simulation::{self, Work, is_mutant, observe};
 use netsy_runtime::{activity, inline, sleep_thread};
 
@@ -19,7 +19,7 @@ use crate::log::entries::entry_cost;
 use crate::log::progress::{contains, to_uploaded};
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
-use crate::write::queue::{Notes, Op, QueueItem};
+use crate::write::queue::{Op, QueueItem};
 use crate::write::{LogEvents, LogThread};
 use netsy_api::ids::{LogIndex, Position, Revision, Term};
 use netsy_api::log::Entry;
@@ -168,20 +168,26 @@ impl LogWorker {
         self.store(&mut entries, stored).await
     }
 
+    async fn store_promise(&mut self, term: Term) -> Result<(), String> {
+        self.write_with_retry(|db| db.set_promised_term(term)).await?;
+        failpoint::hit("start.promised");
+        Ok(())
+    }
+
     async fn execute(&mut self, op: Op) -> Result<(), String> {
         match op {
-            Op::Promise(term, Notes { stamps, delegation }) => {
-                if let Some(note) = stamps.as_deref().map(encode_stamps) {
-                    self.write_with_retry(|db| db.set_note(STAMPS_NOTE, &note)).await?;
+            Op::Promise(term) => self.store_promise(term).await?,
+            Op::Note(promised, Note::Stamps(stamps)) => {
+                let note = encode_stamps(&stamps);
+                self.write_with_retry(|db| db.set_note(STAMPS_NOTE, &note)).await?;
+                self.store_promise(promised).await?;
+            }
+            Op::Note(promised, Note::Delegation(record)) => {
+                let note = encode_record(&record);
+                self.write_with_retry(|db| db.set_note(DELEGATION_NOTE, &note)).await?;
+                if self.db.promised_term() != promised {
+                    self.store_promise(promised).await?;
                 }
-                if let Some(note) = delegation.as_ref().map(encode_record) {
-                    self.write_with_retry(|db| db.set_note(DELEGATION_NOTE, &note)).await?;
-                    if self.db.promised_term() == term {
-                        return Ok(());
-                    }
-                }
-                self.write_with_retry(|db| db.set_promised_term(term)).await?;
-                failpoint::hit("start.promised");
             }
             Op::Truncate(after) => {
                 self.applier.truncate(after);
@@ -441,8 +447,8 @@ mod tests {
         let entry = Entry { index, term: Term(1), time: UnixMillis(0), revision: Revision(1 << 40), mutations: vec![] };
         let mut payload = Payload { entries: vec![Arc::new(entry)], ..Payload::default() };
         let queue = &node.0.log_thread.queue;
-        queue.push(seq, LocalOp::Store { from: index, through: index }, &mut payload);
-        queue.push(LocalSeq(seq.0 + 1), LocalOp::Promise(Term(1 << 40)), &mut payload);
+        queue.push(seq, payload.complete(LocalOp::Store { from: index, through: index }));
+        queue.push(LocalSeq(seq.0 + 1), Op::Promise(Term(1 << 40)));
         let promised = node.0.log_thread.with(|db| db.promised_term()).await;
         assert!(promised.is_err(), "{promised:?}");
         assert!(node.0.host.is_ended());

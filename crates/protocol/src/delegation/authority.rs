@@ -1,13 +1,12 @@
 //! A Primary delegates elections to the voters (R15), and revokes that when it needs the bucket alone (R16).
 
-use super::rules::revocations_needed;
+use super::rules::{self, revocations_needed};
 use super::{Delegation, DelegationMessage, Delegations, Elections};
 use crate::command::Command;
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::lifecycle::Lifecycle;
 use crate::manifest_view::ManifestView;
-use crate::mutant::mutant;
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
 use crate::replication::local_log::LocalLog;
@@ -147,25 +146,21 @@ impl AuthorityHandler<'_> {
         self.primary.delegating.elections == Elections::Voters
             && self.primary.phase == Phase::Ready
             && self.primary.manifest.kept.is_none()
-            && (self.primary.change.is_none() || mutant!(self.config, DelegatesDuringChange))
+            && rules::voters_are_settled(self.primary.change.is_some(), self.config.mutant)
             && !self.primary.late
             && self.lifecycle.transfer.is_none()
             && !self.lifecycle.writes_paused()
     }
 
-    /// R15: only an entry of this term makes the logs that hold it outrank all that lack what the bucket committed.
-    /// Nothing is committed in a log that has always been empty.
     fn has_own_entry(&self) -> bool {
-        let end = self.log.end();
-        end.term == self.primary.term
-            || end.last_index == LogIndex(0) && self.primary.manifest.recovered.is_none()
-            || mutant!(self.config, DelegatesWithoutEntry)
+        let was_recovered = self.primary.manifest.recovered.is_some();
+        rules::has_own_entry(self.log.end(), self.primary.term, was_recovered, self.config.mutant)
     }
 
     fn finish_preparing(&mut self) {
         let Authority::Preparing { through } = self.primary.delegating.authority else { return };
         let on_quorum = self.primary.tracker.as_ref().and_then(|tracker| tracker.quorum_index());
-        if on_quorum.is_some_and(|index| index >= through) || mutant!(self.config, DelegatesBeforeQuorum) {
+        if rules::is_prepared(on_quorum, through, self.config.mutant) {
             self.delegate();
         }
     }
@@ -201,7 +196,7 @@ impl AuthorityHandler<'_> {
         let asks_all = delegating.authority == Authority::Delegated && self.store.is_unreachable(self.now);
         delegating.stored.retain(|voter| all.contains(voter) && !asks_all);
         for voter in all.difference(&delegating.stored) {
-            self.outbox.send_delegation(&voter.node_id, DelegationMessage::Store(self.delegations.record.clone()));
+            self.outbox.send(&voter.node_id, DelegationMessage::Store(self.delegations.record.clone()));
         }
     }
 
@@ -291,7 +286,7 @@ impl Engine {
         {
             return;
         }
-        if mutant!(handler.config, BucketElectionSkipsRevoke) {
+        if !rules::revokes_after_seal(handler.config.mutant) {
             handler.primary.delegating.authority = Authority::Revoked;
             return;
         }

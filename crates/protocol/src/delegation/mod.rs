@@ -3,9 +3,6 @@
 //! A Primary *delegates* elections to the voters, and *revokes* that before it relies on the bucket alone. Each node
 //! stores the newest [`DelegationRecord`] that it has seen. `authority` has the Primary's side, `poll` the voters'
 //! failure detection, and `term` the start of a term that the voters elected.
-//!
-//! The driver exchanges [`DelegationMessage`]s like other messages. `docs/decisions/0006-protocol-engine.md` lists its
-//! other duties.
 
 pub(crate) mod authority;
 mod driver;
@@ -18,10 +15,10 @@ use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::manifest::{Manifest, ProcessId, Recovered};
 use crate::manifest_view::ManifestView;
-use crate::mutant::mutant;
 use crate::outbox::Outbox;
 use crate::quorum::{QuorumRule, Voter};
 use crate::replication::local_log::LocalLog;
+use crate::step::Note;
 use crate::store_health::StoreHealth;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::BTreeMap;
@@ -193,7 +190,7 @@ pub enum DelegationMessage {
 /// The first entry of a term that the voters elected. It changes no state, and commits the entries before it (R5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoOp {
-    /// The `LocalOp::Store` that stores it.
+    /// The local operation that stores it.
     pub seq: LocalSeq,
     /// Its term.
     pub term: Term,
@@ -205,7 +202,6 @@ pub struct NoOp {
 #[derive(Default)]
 pub(crate) struct Delegations {
     record: DelegationRecord,
-    unsaved: bool,
     /// The local operation that stores `record`.
     saved_by: LocalSeq,
     /// The Primary that waits for `Stored`.
@@ -214,14 +210,13 @@ pub(crate) struct Delegations {
     highest_term: Term,
     /// The last election by the voters that got this process's promise: its node and ID.
     pub(crate) granted: Option<(NodeId, u64)>,
-    no_op: Option<NoOp>,
-    /// The setting for the first manifest.
-    pub(crate) initial: Elections,
-    /// This node never leaves the voters when it stops.
-    pub(crate) keeps_vote: bool,
 }
 
 impl Delegations {
+    pub(crate) fn new(record: DelegationRecord) -> Self {
+        Self { record, ..Self::default() }
+    }
+
     /// The delegation under which the voters may elect, as far as this node knows.
     pub(crate) fn in_force(&self, log: &LocalLog, manifest: &ManifestView) -> Option<&Delegation> {
         let delegation = self.record.delegation.as_ref()?;
@@ -246,18 +241,15 @@ impl Delegations {
 
     /// Stores `record` if it is the newest.
     fn merge(&mut self, record: DelegationRecord, log: &mut LocalLog, config: &Config, outbox: &mut Outbox) {
-        let overrides = mutant!(config, RevocationForgotten) && record.delegation.is_some() && record != self.record;
-        if record.place() <= self.record.place() && !overrides {
+        if !rules::supersedes(&record, &self.record, config.mutant) {
             return;
         }
         // The node that reported a later epoch may be gone. Otherwise it reports that again.
         if !rules::same_epoch(record.term, self.highest_term) {
             self.highest_term = record.term;
         }
-        (self.record, self.unsaved) = (record, true);
-        let op = log.promise(log.promised());
-        self.saved_by = op.0;
-        outbox.local(op);
+        self.saved_by = outbox.note(log, Note::Delegation(record.clone()));
+        self.record = record;
     }
 
     /// Stores the next record of the Primary of `term`, which is this process.
@@ -286,7 +278,7 @@ impl Delegations {
         let DelegationRecord { term, number, .. } = self.record;
         if rules::may_acknowledge(term, log.promised(), config.mutant) {
             let (incarnation, reaches_bucket) = (config.me.incarnation, store.responds(now));
-            outbox.send_delegation(&primary, DelegationMessage::Stored { term, number, incarnation, reaches_bucket });
+            outbox.send(&primary, DelegationMessage::Stored { term, number, incarnation, reaches_bucket });
         }
     }
 }
@@ -294,11 +286,6 @@ impl Delegations {
 impl Engine {
     pub(crate) fn delegation(&self) -> Option<&Delegation> {
         self.delegations.in_force(&self.log, &self.manifest)
-    }
-
-    /// Whether this node takes part in the cluster without reaching the bucket.
-    pub(crate) fn lacks_bucket(&self) -> bool {
-        self.delegation().is_some() && (self.witness.unregistered || self.store.is_out(self.now))
     }
 
     fn merge_record(&mut self, record: DelegationRecord) {

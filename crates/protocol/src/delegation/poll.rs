@@ -135,9 +135,9 @@ impl PollHandler<'_> {
         let (incarnation, promised) = (self.config.me.incarnation, self.log.promised());
         if primary == PrimaryState::Lost && self.delegations.is_voided_by_report(promised) {
             // This node would not promise, and its response could not show why. If too few count, the Elector acts.
-            return self.outbox.send_delegation(&from, DelegationMessage::Store(record));
+            return self.outbox.send(&from, DelegationMessage::Store(record));
         }
-        self.outbox.send_delegation(&from, DelegationMessage::Polled { record, incarnation, promised, primary });
+        self.outbox.send(&from, DelegationMessage::Polled { record, incarnation, promised, primary });
     }
 
     /// Returns whether this node should start an election now.
@@ -162,7 +162,7 @@ impl PollHandler<'_> {
             round.backoff = (round.backoff * 2).min(RETRY_MAX);
             self.outbox.push(Command::Wake(round.retry_at));
             for voter in others() {
-                self.outbox.send_delegation(&voter.node_id, DelegationMessage::Poll(self.delegations.record.clone()));
+                self.outbox.send(&voter.node_id, DelegationMessage::Poll(self.delegations.record.clone()));
             }
         }
         round.responses.insert(me.clone(), (true, now));

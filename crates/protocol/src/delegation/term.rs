@@ -1,15 +1,14 @@
 //! A term that the voters elect: its promises and its start (R17), and its announcement in the manifest (R18).
 
 use super::authority::{Authority, Delegating};
-use super::rules::{follows_record, may_promise, same_epoch, voter_term};
+use super::rules::{follows_record, may_promise, same_epoch, upholds, voter_term, voters_can_pass};
 use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
-use crate::command::{ElectionEnd, StoreCall};
+use crate::command::ElectionEnd;
 use crate::election::INCOMPLETE_REASON;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::Manifest;
 use crate::message::Message;
-use crate::mutant::mutant;
 use crate::outbox::Purpose;
 use crate::reconcile::Run;
 use crate::replication::primary::{Primary, Seal};
@@ -41,8 +40,7 @@ impl Engine {
 
     /// Whether this node's newest record still allows what `record` allows.
     fn upholds(&self, record: &DelegationRecord) -> bool {
-        let both = self.usable_delegation().zip(record.delegation.as_ref());
-        both.is_some_and(|(own, theirs)| own.matches(theirs)) || mutant!(self.config, ElectionIgnoresRevoked)
+        upholds(self.usable_delegation(), record, self.config.mutant)
     }
 
     /// R17: promises only while this node's newest record is a delegation to the same voters.
@@ -63,7 +61,7 @@ impl Engine {
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
         if !self.upholds(&record) || !same_epoch(term, record.term) {
-            return self.outbox.send_delegation(&from, DelegationMessage::Store(self.delegations.record.clone()));
+            return self.outbox.send(&from, DelegationMessage::Store(self.delegations.record.clone()));
         }
         self.delegations.granted = requester;
         self.promise_handler().grant(from, election, term);
@@ -81,9 +79,8 @@ impl Engine {
         self.follower.stop(&mut self.outbox);
         let inherited = self.log.end().last_index;
         let index = inherited.next();
-        let Ok(op) = self.log.store(index, &[Run { term, last_index: index }]) else { return };
-        self.delegations.no_op = Some(NoOp { seq: op.0, term, index });
-        self.outbox.local(op);
+        let Ok((seq, _)) = self.log.store(index, &[Run { term, last_index: index }]) else { return };
+        self.outbox.no_op(NoOp { seq, term, index });
         self.lifecycle.last_led = term;
         self.follower.target = Some((term, self.config.me.clone()));
         let mut primary =
@@ -118,7 +115,7 @@ impl Engine {
         if known.term >= primary.term || !has_same_voters || self.manifest.elections() == Elections::Bucket {
             return self.abandon_delegation();
         }
-        let new = Box::new(Manifest {
+        let new = Manifest {
             term: primary.term,
             primary: self.config.me.clone(),
             previous: Some(known.primary.clone()),
@@ -126,9 +123,8 @@ impl Engine {
             config_version: known.config_version + 1,
             nonce: self.random.nonce(),
             ..known.clone()
-        });
-        let what = StoreCall::SwapManifest { expected: Some(known.nonce), manifest: new.clone() };
-        self.outbox.store(Purpose::Announce(new), what);
+        };
+        self.outbox.swap_manifest(Purpose::Announce(Box::new(new.clone())), Some(known.nonce), new, None);
     }
 
     pub(crate) fn on_announced(&mut self, manifest: Manifest, result: &StoreResult) {
@@ -156,10 +152,8 @@ impl Engine {
     /// A promise of a later epoch is left to the Elector. It would void the Primary's delegation, even during an outage.
     pub(crate) fn report_later_promise(&mut self, announcer: &NodeId, term: Term) {
         let promised = self.log.promised();
-        let voters_can_pass = self.manifest.elections() == Elections::Voters
-            && same_epoch(term, promised)
-            && !mutant!(self.config, LearnerPromiseUnreported);
-        if term < promised && (voters_can_pass || self.delegation().is_some()) {
+        let can_pass = voters_can_pass(promised, term, self.manifest.elections(), self.config.mutant);
+        if term < promised && (can_pass || self.delegation().is_some()) {
             self.outbox.send(announcer, Message::HigherTerm { term: promised, exists: false });
         }
     }

@@ -21,7 +21,7 @@ use crate::election::lock::Lock;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId};
-use crate::manifest_view::ManifestView;
+use crate::manifest_view::{ManifestRead, ManifestView};
 use crate::membership::registry::Registry;
 use crate::message::{Message, TransferReason};
 use crate::mutant::mutant;
@@ -32,6 +32,7 @@ use crate::reconcile::Run;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
 use crate::status::QuorumLost;
+use crate::step::ClusterState;
 use crate::store_health::StoreHealth;
 use crate::witness::{Stamp, Stamps, WitnessMessage};
 use netsy_api::ids::{NodeId, Term};
@@ -158,8 +159,7 @@ impl Election {
     fn swap(&mut self, outbox: &mut Outbox) {
         let Some(new) = self.new.clone() else { return };
         self.step = Step::Swapping;
-        let what = StoreCall::SwapManifest { expected: Some(self.manifest.nonce), manifest: Box::new(new) };
-        outbox.store(Purpose::ElectionSwap(self.id), what);
+        outbox.swap_manifest(Purpose::ElectionSwap(self.id), Some(self.manifest.nonce), new, None);
     }
 
     fn read_outcome(&mut self, outbox: &mut Outbox) {
@@ -260,7 +260,7 @@ impl ElectionHandler<'_> {
         // R11: such a promise is from an earlier process or from a backup. Its node gets another request.
         current.promises.retain(|node, promise| {
             let newer = current.stamps.of(&promise.process.voter()).filter(|s| s.supersedes(promise.stamp.as_ref()));
-            newer.map(|stamp| self.outbox.send_witness(node, WitnessMessage::Superseded(stamp.clone()))).is_none()
+            newer.map(|stamp| self.outbox.send(node, WitnessMessage::Superseded(stamp.clone()))).is_none()
         });
         if !stopping {
             self.nodes.mark_running(&from, self.outbox);
@@ -348,10 +348,9 @@ impl ElectionHandler<'_> {
                         election.requested.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
                     for node in open {
                         match election.delegated.clone() {
-                            Some(record) => self.outbox.send_delegation(
-                                &node,
-                                DelegationMessage::PromiseRequest { election: id, term, record },
-                            ),
+                            Some(record) => self
+                                .outbox
+                                .send(&node, DelegationMessage::PromiseRequest { election: id, term, record }),
                             None => self.outbox.send(&node, Message::PromiseAsk { election: id, term }),
                         }
                     }
@@ -378,8 +377,7 @@ impl ElectionHandler<'_> {
     fn notify_winner(&mut self, term: Term, primary: ProcessId, record: DelegationRecord) {
         self.failover.end_election(ElectionEnd::Won, "", self.outbox);
         self.failover.poll.wait_for(primary.node_id.clone(), self.now, self.config);
-        self.outbox
-            .send_delegation(&primary.node_id, DelegationMessage::Won { term, session: primary.session, record });
+        self.outbox.send(&primary.node_id, DelegationMessage::Won { term, session: primary.session, record });
         self.outbox.report(Report::Elected { term, primary });
     }
 
@@ -498,9 +496,8 @@ impl Engine {
             recovered: None,
             kept: None,
         };
-        self.manifest.written_elections = Some((manifest.nonce, self.delegations.initial));
-        let what = StoreCall::SwapManifest { expected: None, manifest: Box::new(manifest.clone()) };
-        self.outbox.store(Purpose::FirstManifest(Box::new(manifest)), what);
+        let purpose = Purpose::FirstManifest(Box::new(manifest.clone()));
+        self.outbox.swap_manifest(purpose, None, manifest, Some(self.config.initial_elections));
     }
 
     /// Whether this process is writing the first manifest.
@@ -511,7 +508,7 @@ impl Engine {
     pub(crate) fn on_first_manifest(&mut self, manifest: Manifest, result: StoreResult) {
         self.manifest.creation_in_doubt |= result == StoreResult::Unknown;
         if result == StoreResult::Done {
-            self.observe_manifest(manifest);
+            self.observe_cluster(ClusterState { manifest, elections: self.config.initial_elections });
         } else {
             self.manifest.refresh(self.now, &mut self.outbox);
         }
@@ -539,27 +536,27 @@ impl Engine {
         election.read_outcome(&mut self.outbox);
     }
 
-    pub(crate) fn on_election_read(&mut self, id: u64, result: StoreResult) {
+    pub(crate) fn on_election_read(&mut self, id: u64, read: ManifestRead) {
         let now = self.now;
         let Some(election) = self.failover.election.as_mut().filter(|e| e.id == id) else {
-            if let StoreResult::Manifest(Some(found)) = result {
-                self.observe_manifest(found);
+            if let ManifestRead::Found(found) = read {
+                self.observe_cluster(found);
             }
             return;
         };
-        match result {
-            StoreResult::Manifest(Some(found)) if election.new.as_ref().is_some_and(|n| n.nonce == found.nonce) => {
+        match read {
+            ManifestRead::Found(found) if election.new.as_ref().is_some_and(|n| n.nonce == found.manifest.nonce) => {
                 self.elected();
             }
-            StoreResult::Manifest(Some(found)) if found.nonce == election.manifest.nonce => {
+            ManifestRead::Found(found) if found.manifest.nonce == election.manifest.nonce => {
                 election.swap(&mut self.outbox)
             }
-            StoreResult::Manifest(Some(found)) => {
+            ManifestRead::Found(found) => {
                 // Another write won. Any retry starts from that manifest.
                 let (recover, term) = (election.recover.take(), election.manifest.term);
-                let went_on = found.term != term;
+                let went_on = found.manifest.term != term;
                 self.failover.end_election(ElectionEnd::Overtaken, "a concurrent manifest write won", &mut self.outbox);
-                self.observe_manifest(found);
+                self.observe_cluster(found);
                 match recover {
                     // A regular election succeeded, or another node ran the same recovery.
                     Some(_) if went_on => {
@@ -569,11 +566,11 @@ impl Engine {
                     None => {}
                 }
             }
-            StoreResult::Manifest(None) => {
+            ManifestRead::Absent => {
                 self.failover.end_election(ElectionEnd::Overtaken, "the manifest no longer exists", &mut self.outbox);
                 self.on_manifest_absent();
             }
-            _ => election.step = Step::ReadAt(now + RETRY),
+            ManifestRead::Failed => election.step = Step::ReadAt(now + RETRY),
         }
     }
 
@@ -747,7 +744,8 @@ mod tests {
     fn elected(promises: [(&str, u64, bool); 3]) -> String {
         let mut engine = Engine::new(1_000, start("n1"));
         let manifest = manifest(&promises.map(|(name, ..)| name), -1);
-        engine.manifest.update(engine.now, manifest, &engine.config.settings, &mut engine.outbox);
+        let state = ClusterState { manifest, elections: Elections::Bucket };
+        engine.manifest.update(engine.now, state, &engine.config.settings, &mut engine.outbox);
         engine.election_handler().start("a test", None, None);
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
         for (name, last, building) in promises {

@@ -141,7 +141,7 @@ impl PromiseHandler<'_> {
             };
             match self.witness.stamps.to_vec() {
                 stamps if stamps.is_empty() => self.outbox.send(&response.to, message),
-                stamps => self.outbox.send_witness(&response.to, WitnessMessage::Promised(Box::new(message), stamps)),
+                stamps => self.outbox.send(&response.to, WitnessMessage::Promised(Box::new(message), stamps)),
             }
         }
     }

@@ -36,17 +36,6 @@ impl Steadiness {
 }
 
 impl Engine {
-    /// Enables the behaviour that needs feature level 2 on every node: leadership transfers without the Elector, and fewer
-    /// requests to object storage once all has been well for `steady_after`.
-    pub fn enable_level_2(&mut self, steady_after: Millis) {
-        self.steadiness.after = Some(steady_after);
-    }
-
-    /// The driver could not read the registrations, so the engine does, with retries.
-    pub fn list_nodes_soon(&mut self, now: Millis) {
-        self.nodes.refresh_soon(now);
-    }
-
     pub(crate) fn tick_steadiness(&mut self) {
         let versions = (self.manifest.latest().map_or(0, |manifest| manifest.config_version), self.nodes.version());
         if std::mem::replace(&mut self.steadiness.versions, versions) != versions || !self.is_all_well() {

@@ -7,7 +7,7 @@ use crate::election::failover::Failover;
 use crate::election::lock::Lock;
 use crate::election::steady::Steadiness;
 use crate::engine::Engine;
-use crate::event::{Event, StoreResult};
+use crate::event::StoreResult;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::ProcessId;
 use crate::message::{Message, TransferReason};
@@ -356,13 +356,11 @@ impl Engine {
 
     // ---- graceful shutdown ----
 
-    /// Like [`Event::Stop`], but the last Primary keeps its vote until [`bucket_checked`](Self::bucket_checked).
-    pub fn stop_with_bucket_check(&mut self, now: Millis) {
-        self.now = self.now.max(now);
+    pub(crate) fn on_stop_with_bucket_check(&mut self) {
+        self.begin_stop(BucketCheck::Required);
         if !self.lifecycle.ended {
-            self.begin_stop(BucketCheck::Required);
+            self.tick();
         }
-        self.handle(now, Event::Tick);
     }
 
     /// The term of this Primary, if its stop is waiting for a check of the bucket.
@@ -371,14 +369,13 @@ impl Engine {
         (self.lifecycle.stop.as_ref()?.bucket_check == BucketCheck::Requested(term)).then_some(term)
     }
 
-    /// The check requested in `term` found that the bucket can be restored from.
-    pub fn bucket_checked(&mut self, now: Millis, term: Term) {
+    pub(crate) fn on_bucket_checked(&mut self, term: Term) {
         if let Some(stop) =
             self.lifecycle.stop.as_mut().filter(|stop| stop.bucket_check == BucketCheck::Requested(term))
         {
             stop.bucket_check = BucketCheck::Passed(term);
         }
-        self.handle(now, Event::Tick);
+        self.tick();
     }
 
     pub(crate) fn on_stop(&mut self) {
@@ -439,7 +436,7 @@ impl Engine {
         }
         let (left, keeps_vote) = (stop.left, stop.keeps_vote);
         if keeps_vote {
-            return self.stopped(if self.delegations.keeps_vote { String::new() } else { KEEPS_VOTE.to_owned() });
+            return self.stopped(if self.config.keeps_vote { String::new() } else { KEEPS_VOTE.to_owned() });
         }
         if left && self.lacks_bucket() {
             return self.stopped(NOT_MARKED.to_owned());
@@ -482,7 +479,7 @@ impl Engine {
     /// While the voters can elect, a node that cannot leave them, or is set not to, exits like an etcd member.
     fn stops_without_leaving(&mut self, waited: Millis) -> bool {
         let Some(delegation) = self.delegation() else { return false };
-        let (now, is_set) = (self.now, self.delegations.keeps_vote);
+        let (now, is_set) = (self.now, self.config.keeps_vote);
         let is_out = self.lacks_bucket();
         if self.failover.election.is_some() {
             return false;
@@ -513,7 +510,7 @@ impl Engine {
         let end = self.log.end().last_index;
         let committed = self.committed();
         let silence = self.config.heartbeat_timeout();
-        let keeps_vote = self.delegations.keeps_vote && self.delegation().is_some();
+        let keeps_vote = self.config.keeps_vote && self.delegation().is_some();
         let Some(primary) = &self.primary else { return };
         let needed = primary.manifest.rule().election > 0 || primary.manifest.kept.is_some();
         if !primary.serves() && !needed && waited >= CATCH_UP_MAX {

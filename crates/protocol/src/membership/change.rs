@@ -11,13 +11,14 @@ use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
-use crate::manifest_view::ManifestView;
+use crate::manifest_view::{ManifestRead, ManifestView};
 use crate::membership::registry::Registry;
 use crate::mutant::{Mutant, is_mutant, mutant};
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
+use crate::step::ClusterState;
 use crate::store_health::StoreHealth;
 use crate::witness::Stamps;
 use netsy_api::ids::{LogIndex, Nonce};
@@ -86,8 +87,7 @@ impl Change {
         self.step = Step::Swapping;
         let blind = mutant!(config, BlindManifestWrite);
         let expected = if blind { manifest.latest().map(|m| m.nonce) } else { Some(self.from) };
-        let what = StoreCall::SwapManifest { expected, manifest: Box::new(self.new.clone()) };
-        outbox.store(Purpose::ChangeSwap(self.new.nonce), what);
+        outbox.swap_manifest(Purpose::ChangeSwap(self.new.nonce), expected, self.new.clone(), Some(self.elections));
     }
 
     fn read_outcome(&mut self, outbox: &mut Outbox) {
@@ -175,7 +175,6 @@ impl ChangeHandler<'_> {
             nonce = crate::mutant_support::content_nonce(&new);
         }
         new.nonce = nonce;
-        self.manifest.written_elections = Some((nonce, elections));
         let target = if early { committed } else { target };
         let from = self.primary.manifest.nonce;
         let mut upload_target = LogIndex(0);
@@ -229,26 +228,27 @@ impl Engine {
         change.read_outcome(&mut self.outbox);
     }
 
-    pub(crate) fn on_change_read(&mut self, nonce: Nonce, result: StoreResult) {
+    pub(crate) fn on_change_read(&mut self, nonce: Nonce, read: ManifestRead) {
         let now = self.now;
         let failed = mutant!(self.config, OldManifestMeansFailed);
         let Some(change) = self.primary.as_mut().and_then(|p| p.change_of(nonce)) else { return };
         let from = change.from;
-        match result {
-            StoreResult::Manifest(Some(found)) if found.nonce == nonce => self.change_done(nonce),
+        match read {
+            ManifestRead::Found(found) if found.manifest.nonce == nonce => self.change_done(nonce),
             // The swap may still take effect, so stay joint and retry the same swap.
-            StoreResult::Manifest(Some(found)) if found.nonce == from => {
+            ManifestRead::Found(found) if found.manifest.nonce == from => {
                 if !failed {
                     change.swap(&self.manifest, &self.config, &mut self.outbox);
                 } else if let Some(mut handler) = self.commit_handler() {
                     handler.cancel_change();
                 }
             }
-            StoreResult::Manifest(Some(found)) => {
+            ManifestRead::Found(state) => {
+                let found = state.manifest.clone();
                 // Another write won, so this swap can no longer succeed.
                 self.outbox.report(Report::ChangeLost);
                 let (term, same) = (found.term, self.primary.as_ref().is_some_and(|p| p.term == found.term));
-                self.observe_manifest(found.clone());
+                self.observe_cluster(state);
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
                     primary.manifest = found.clone();
                     self.end_joint(&found);
@@ -275,7 +275,7 @@ impl Engine {
                 primary.voter_heard.entry(voter.clone()).or_insert(now);
             }
         }
-        self.observe_manifest(change.new.clone());
+        self.observe_cluster(ClusterState { manifest: change.new.clone(), elections: change.elections });
         self.end_joint(&change.new);
         if let Some(primary) = &mut self.primary {
             primary.confirm_leaves(&mut self.outbox);

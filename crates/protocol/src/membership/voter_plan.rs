@@ -330,28 +330,9 @@ impl Engine {
         handler.plan_now();
     }
 
-    /// Makes a Primary write the manifest again under R10, with the same voters and quorum, so that the driver can
-    /// update fields that the engine does not know. Best effort: the caller repeats it until the write is visible.
-    pub fn request_manifest_rewrite(&mut self) {
-        if let Some(primary) = &mut self.primary {
-            primary.wanted.rewrite = true;
-        }
-    }
-
-    /// Sets whether `node` stays a learner after catching up. This only delays a promotion: a voter keeps its vote.
-    pub fn hold_learner(&mut self, node: &NodeId, held: bool) {
-        self.nodes.hold_learner(node, held);
-    }
-
     /// The durable index of `node`, voter or learner, if it follows this Primary.
     pub fn durable_index_of(&self, node: &NodeId) -> Option<LogIndex> {
         self.primary.as_ref()?.streams.values().filter(|r| r.process.node_id == *node).map(|r| r.durable).max()
-    }
-
-    /// The former name of [`durable_index_of`](Self::durable_index_of).
-    #[deprecated(note = "renamed to `durable_index_of`")]
-    pub fn held_by_replica(&self, node: &NodeId) -> Option<LogIndex> {
-        self.durable_index_of(node)
     }
 
     pub(crate) fn on_remove_node(&mut self, node: NodeId) {

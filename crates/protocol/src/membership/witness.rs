@@ -4,9 +4,6 @@
 //! the process a [`Stamp`], and the voter counts once it and `Qc` other voters have stored that stamp. Every election
 //! quorum contains one of them, and ignores the voter's promise unless it carries the stamp. See
 //! `docs/decisions/0027-witnesses.md`.
-//!
-//! The driver exchanges [`WitnessMessage`]s like other messages, and stores [`Engine::take_unsaved_stamps`] with the
-//! next promise.
 
 use crate::command::Command;
 use crate::commit::VoterConfig;
@@ -16,12 +13,13 @@ use crate::engine::Engine;
 use crate::event::{LocalSeq, StreamId};
 use crate::manifest::ProcessId;
 use crate::message::Message;
-use crate::mutant::mutant;
+use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
+use crate::step::Note;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,6 +87,12 @@ impl Stamps {
         is_newest
     }
 
+    pub(crate) fn extend(&mut self, stamps: Vec<Stamp>) {
+        for stamp in stamps {
+            self.merge(stamp);
+        }
+    }
+
     pub(crate) fn of(&self, voter: &Voter) -> Option<&Stamp> {
         self.0.get(&voter.node_id).filter(|stamp| stamp.voter == *voter)
     }
@@ -109,7 +113,6 @@ impl Stamp {
 #[derive(Default)]
 pub(crate) struct Witness {
     pub(crate) stamps: Stamps,
-    unsaved: bool,
     /// Responses that wait for the disk: the newest request for each stamped node, and its sender.
     waiting: BTreeMap<NodeId, (LocalSeq, NodeId, Stamp)>,
     pub(crate) unregistered: bool,
@@ -122,6 +125,24 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
+    /// `unregistered` is the boot counter of a process that has not registered.
+    pub(crate) fn new(stamps: Vec<Stamp>, unregistered: Option<u64>, mutant: Option<Mutant>) -> Self {
+        let mut witness = Self::default();
+        witness.stamps.extend(stamps);
+        if let Some(boot) = unregistered {
+            witness.start_unregistered(boot, mutant);
+        }
+        witness
+    }
+
+    /// R11: from now on this process needs witnesses.
+    pub(crate) fn start_unregistered(&mut self, boot: u64, mutant: Option<Mutant>) {
+        if is_mutant!(mutant, UnregisteredCounts) {
+            return;
+        }
+        (self.unregistered, self.boot) = (true, boot);
+    }
+
     /// Whether this process may send receipts and read confirmations for `term`.
     pub(crate) fn counts_in(&self, term: Term) -> bool {
         !self.unregistered
@@ -133,7 +154,7 @@ impl Witness {
     pub(crate) fn request_stamp(&self, follower: &Follower, config: &Config, outbox: &mut Outbox) {
         if let Some(stream) = follower.stream.as_ref().filter(|s| s.welcomed && !self.counts_in(s.term)) {
             let (process, boot) = (config.me.clone(), self.boot);
-            outbox.send_witness(&stream.primary.node_id, WitnessMessage::Request { process, boot });
+            outbox.send(&stream.primary.node_id, WitnessMessage::Request { process, boot });
         }
     }
 
@@ -148,8 +169,7 @@ impl Witness {
         outbox: &mut Outbox,
     ) {
         let is_own = stamp.voter.node_id == config.me.node_id;
-        // A backup must not learn the stamp of the process that it has forgotten.
-        known.retain(|other| other.voter.node_id != config.me.node_id && !mutant!(config, StampsStayForgotten));
+        known.retain(|other| may_learn(other, config));
         let mut changed = self.stamps.merge(stamp.clone());
         if changed && is_own && self.unregistered {
             self.own = Some((stamp.clone(), false));
@@ -158,9 +178,7 @@ impl Witness {
             changed |= self.stamps.merge(other);
         }
         if changed {
-            self.unsaved = true;
-            let op = log.promise(log.promised());
-            outbox.local(op);
+            outbox.note(log, Note::Stamps(self.stamps.to_vec()));
         }
         // A repeated request keeps its place, or it would never be due on a disk that is always busy.
         if self.waiting.get(&stamp.voter.node_id).is_none_or(|(.., waiting)| *waiting != stamp) {
@@ -177,7 +195,7 @@ impl Witness {
 
     fn send_stored(&self, primary: &NodeId, stamp: Stamp, config: &Config, outbox: &mut Outbox) {
         let (witness, registered) = (config.me.clone(), !self.unregistered);
-        outbox.send_witness(primary, WitnessMessage::Stored { stamp, witness, registered });
+        outbox.send(primary, WitnessMessage::Stored { stamp, witness, registered });
     }
 }
 
@@ -244,11 +262,11 @@ impl Primary {
             self.stamped.processes.remove(&process.node_id);
             self.delegating.trusted.insert(process.node_id.clone(), process.session);
             let trusted = DelegationMessage::Trusted { term: self.term, session: process.session };
-            return outbox.send_delegation(&process.node_id, trusted);
+            return outbox.send(&process.node_id, trusted);
         }
         match self.stamped.of(process) {
             Some(stamped) if stamped.counted => {
-                outbox.send_witness(&process.node_id, WitnessMessage::Counted(stamped.stamp.clone()));
+                outbox.send(&process.node_id, WitnessMessage::Counted(stamped.stamp.clone()));
             }
             None if follows && self.rules_of(&voter).next().is_some() => {
                 self.stamped.last_number += 1;
@@ -273,7 +291,7 @@ impl Primary {
             let nodes: BTreeSet<_> = missing.chain([&stamped.stamp.voter]).map(|voter| &voter.node_id).collect();
             for node in nodes {
                 let (stamp, session, known) = (stamped.stamp.clone(), stamped.session, stamps.to_vec());
-                outbox.send_witness(node, WitnessMessage::Store { stamp, session, known });
+                outbox.send(node, WitnessMessage::Store { stamp, session, known });
             }
         }
     }
@@ -289,8 +307,7 @@ impl Primary {
         config: &Config,
         outbox: &mut Outbox,
     ) -> Option<StreamId> {
-        let (any_witness, counts_itself) = (mutant!(config, UnregisteredWitness), mutant!(config, WitnessesItself));
-        let is_trusted = registered || any_witness || self.stamped.of(witness).is_some_and(|own| own.counted);
+        let is_trusted = may_witness(registered, self.stamped.of(witness), config.mutant);
         let node = &stamp.voter.node_id;
         let stamped = self.stamped.processes.get_mut(node).filter(|s| s.stamp == *stamp)?;
         if witness.session == stamped.session && registered {
@@ -298,7 +315,7 @@ impl Primary {
             return self.stream_of(node);
         }
         if witness.session == stamped.session && !std::mem::replace(&mut stamped.stored, true) {
-            stamped.witnesses.extend(counts_itself.then(|| witness.voter()));
+            stamped.witnesses.extend(first_witness(witness, config.mutant));
             self.request_witnesses(stamps, config, outbox);
             return None;
         }
@@ -310,7 +327,7 @@ impl Primary {
         let rules: Vec<_> = self.rules_of(&stamp.voter).collect();
         if !rules.is_empty() && rules.iter().all(|rule| rule.commits(|voter| witnesses.contains(voter))) {
             self.stamped.processes.entry(node.clone()).and_modify(|stamped| stamped.counted = true);
-            outbox.send_witness(node, WitnessMessage::Counted(stamp.clone()));
+            outbox.send(node, WitnessMessage::Counted(stamp.clone()));
             return self.stream_of(node);
         }
         None
@@ -324,57 +341,52 @@ impl Primary {
 /// R11: a node witnesses nothing below its promise, and takes as its own only a stamp that names its session.
 fn may_store(stamp: &Stamp, session: Session, promised: Term, config: &Config) -> bool {
     let is_own = stamp.voter.node_id == config.me.node_id;
-    (promised <= stamp.term || mutant!(config, WitnessBelowPromise)) && (!is_own || session == config.me.session)
+    !is_below_promise(stamp, promised, config.mutant) && (!is_own || session == config.me.session)
+}
+
+fn is_below_promise(stamp: &Stamp, promised: Term, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, WitnessBelowPromise) {
+        return false;
+    }
+    stamp.term < promised
+}
+
+/// R11: a backup gets back the stamps that it witnessed, but not that of the process that it has forgotten.
+fn may_learn(stamp: &Stamp, config: &Config) -> bool {
+    if is_mutant!(config.mutant, StampsStayForgotten) {
+        return false;
+    }
+    stamp.voter.node_id != config.me.node_id
+}
+
+/// R11: a witness has registered, or has witnesses of its own.
+fn may_witness(registered: bool, own: Option<&StampedProcess>, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, UnregisteredWitness) {
+        return true;
+    }
+    registered || own.is_some_and(|own| own.counted)
+}
+
+/// R11: a process that has stored its own stamp has no witness yet.
+fn first_witness(stamped: &ProcessId, mutant: Option<Mutant>) -> Option<Voter> {
+    if is_mutant!(mutant, WitnessesItself) {
+        return Some(stamped.voter());
+    }
+    None
 }
 
 impl Engine {
-    /// Restores the stamps of the local database. Call it before any event.
-    pub fn restore_stamps(&mut self, stamps: Vec<Stamp>) {
-        for stamp in stamps {
-            self.witness.stamps.merge(stamp);
-        }
-    }
-
-    /// Declares that this process, with the boot counter `boot`, has not registered. Call it before any event. Every
-    /// store call must fail until [`registered`](Self::registered).
-    pub fn start_unregistered(&mut self, boot: u64) {
-        self.witness.boot = boot;
-        self.witness.unregistered = !mutant!(self.config, UnregisteredCounts);
-    }
-
-    /// This process has now registered (R11).
-    pub fn registered(&mut self) {
+    pub(crate) fn on_registered(&mut self) {
         self.witness.unregistered = false;
         if let (Some((stamp, _)), Some((_, primary))) = (self.witness.own.take(), self.follower.target.clone()) {
             self.witness.send_stored(&primary.node_id, stamp, &self.config, &mut self.outbox);
         }
         self.log_handler().send_receipt();
-        self.end_step();
     }
 
     /// Whether this process is unregistered, but counts in its Primary's quorums.
     pub fn is_witnessed(&self) -> bool {
         self.witness.own.as_ref().is_some_and(|(_, counted)| *counted)
-    }
-
-    /// All stamps, if they have changed since the last call. They must become durable with the next
-    /// [`LocalOp::Promise`](crate::command::LocalOp::Promise).
-    pub fn take_unsaved_stamps(&mut self) -> Option<Vec<Stamp>> {
-        std::mem::take(&mut self.witness.unsaved).then(|| self.witness.stamps.to_vec())
-    }
-
-    /// The next message to send, with its recipient.
-    pub fn next_witness_message(&mut self) -> Option<(NodeId, WitnessMessage)> {
-        self.outbox.next_witness_message()
-    }
-
-    /// Handles a peer's message.
-    pub fn witness_message(&mut self, now: Millis, from: NodeId, message: WitnessMessage) {
-        self.now = self.now.max(now);
-        if !self.lifecycle.ended {
-            self.on_witness_message(from, message);
-            self.end_step();
-        }
     }
 
     pub(crate) fn on_witness_message(&mut self, from: NodeId, message: WitnessMessage) {

@@ -5,7 +5,7 @@
 use crate::command::{Command, StoreCall};
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::manifest::Manifest;
 use crate::manifest_view::READ_STALLED;
 use crate::message::Message;
 use crate::mutant::mutant;
@@ -339,13 +339,19 @@ impl ReadHandler<'_> {
         }
     }
 
-    pub(crate) fn on_manifest_confirmation(&mut self, term: Term, covers: ReadId, sent: Millis, result: &StoreResult) {
+    pub(crate) fn on_manifest_confirmation(
+        &mut self,
+        term: Term,
+        covers: ReadId,
+        sent: Millis,
+        found: Option<&Manifest>,
+    ) {
         let late = mutant!(self.config, LeaseFromAnswer);
         let me = self.config.me.session;
         if self.primary.term != term {
             return;
         }
-        if let StoreResult::Manifest(Some(found)) = result
+        if let Some(found) = found
             && found.term == term
             && found.primary.session == me
             && self.manifest_can_confirm()

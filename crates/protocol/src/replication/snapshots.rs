@@ -78,10 +78,4 @@ impl Engine {
             }
         }
     }
-
-    /// The former name of [`writes_snapshots`](Self::writes_snapshots).
-    #[deprecated(note = "renamed to `writes_snapshots`")]
-    pub fn makes_snapshots(&self) -> bool {
-        self.writes_snapshots()
-    }
 }

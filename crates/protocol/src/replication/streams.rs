@@ -186,7 +186,7 @@ impl HandshakeHandler<'_> {
         }
         // R11: a backup that lacks its stamp should find out now, not in an election, when its vote is needed.
         if let Some(stamp) = self.stamps.of(&voter) {
-            self.outbox.send_witness(&voter.node_id, WitnessMessage::Superseded(stamp.clone()));
+            self.outbox.send(&voter.node_id, WitnessMessage::Superseded(stamp.clone()));
         }
         // One stream per node: close any older one.
         for (id, _) in self.primary.streams.extract_if(.., |_, r| r.process.node_id == hello.process.node_id) {

@@ -1,9 +1,9 @@
 //! A test bench that drives a single engine, shared by the scripted schedules.
 
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Session, Term};
-use netsy_protocol::command::{Command, StoreCall};
+use netsy_protocol::command::{Command, LocalOp, StoreCall};
 use netsy_protocol::config::{RegisteredNode, Settings, Start, Stored};
-use netsy_protocol::delegation::Elections;
+use netsy_protocol::delegation::{DelegationMessage, DelegationRecord, Elections, NoOp};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, ChunkMeta, Event, LocalSeq, LogPiece, StoreResult, StreamId};
 use netsy_protocol::manifest::{ElectorLock, Manifest, ProcessId};
@@ -11,6 +11,8 @@ use netsy_protocol::message::{Hello, Message, Receipt, ToPrimary, ToReplica, Wel
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
 use netsy_protocol::reconcile::{Run, Runs};
+use netsy_protocol::step::{Boot, ClusterState, Input, Note, Output, PeerMessage};
+use netsy_protocol::witness::WitnessMessage;
 use std::collections::BTreeMap;
 
 pub(crate) fn node(n: u8) -> NodeId {
@@ -99,7 +101,12 @@ pub(crate) struct Bench {
     pub(crate) elector: bool,
     /// Nodes whose registrations are marked as stopped.
     pub(crate) stopped: Vec<u8>,
+    /// The outputs, as the commands that correspond to them.
     pub(crate) seen: Vec<Command>,
+    pub(crate) witness_messages: Vec<(NodeId, WitnessMessage)>,
+    pub(crate) delegation_messages: Vec<DelegationMessage>,
+    pub(crate) notes: Vec<Note>,
+    pub(crate) no_op: Option<NoOp>,
 }
 
 impl Bench {
@@ -140,10 +147,19 @@ impl Bench {
             stopped: vec![],
             log_end: ChunkMeta { seq: ChunkSeq(3), term: Term(1), last_index: LogIndex(uploaded) },
             seen: vec![],
+            witness_messages: vec![],
+            delegation_messages: vec![],
+            notes: vec![],
+            no_op: None,
         };
         adjust(&mut bench);
         bench.pump();
         bench
+    }
+
+    /// Replaces the engine with one whose database holds `delegation`.
+    pub(crate) fn boot_with(&mut self, start: Start, delegation: DelegationRecord, mutant: Option<Mutant>) {
+        self.engine = Engine::boot(self.now, Boot { delegation, mutant, ..start.into() });
     }
 
     pub(crate) fn handle(&mut self, event: Event) {
@@ -162,8 +178,31 @@ impl Bench {
         }
     }
 
+    fn command_of(&mut self, output: Output) -> Option<Command> {
+        match output {
+            Output::Command(command) => return Some(command),
+            Output::Send(to, PeerMessage::Core(message)) => return Some(Command::Send { to, message }),
+            Output::Send(to, PeerMessage::Witness(message)) => self.witness_messages.push((to, message)),
+            Output::Send(_, PeerMessage::Delegation(message)) => self.delegation_messages.push(message),
+            Output::Note { seq, promised, note } => {
+                self.notes.push(note);
+                return Some(Command::Local { seq, op: LocalOp::Promise(promised) });
+            }
+            Output::NoOp(no_op) => {
+                self.no_op = Some(no_op);
+                let op = LocalOp::Store { from: no_op.index, through: no_op.index };
+                return Some(Command::Local { seq: no_op.seq, op });
+            }
+            Output::SwapManifest { call, expected, manifest, .. } => {
+                return Some(Command::Store { call, what: StoreCall::SwapManifest { expected, manifest } });
+            }
+        }
+        None
+    }
+
     pub(crate) fn pump(&mut self) {
-        while let Some(command) = self.engine.next_command() {
+        while let Some(output) = self.engine.next_output() {
+            let Some(command) = self.command_of(output) else { continue };
             self.seen.push(command.clone());
             match command {
                 Command::Local { seq, .. } if self.hold_disk => self.held.push(seq),
@@ -189,8 +228,8 @@ impl Bench {
             _ if self.bucket_down => StoreResult::Unknown,
             StoreCall::ReadManifest if self.hold_reads => return self.held_reads.push(call),
             StoreCall::ReadManifest => {
-                self.engine.manifest_has_elections(self.manifest.nonce, self.elections);
-                StoreResult::Manifest(Some(self.manifest.clone()))
+                let state = ClusterState { manifest: self.manifest.clone(), elections: self.elections };
+                return self.engine.step(self.now, Input::ManifestRead(call, state));
             }
             StoreCall::SwapManifest { .. } | StoreCall::SwapLock { .. } if self.read_only => StoreResult::Unknown,
             StoreCall::SwapManifest { expected, manifest } => {

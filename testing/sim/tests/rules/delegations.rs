@@ -9,6 +9,7 @@ use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::message::{Message, NodeReport, PrimaryHeartbeat, ToReplica};
 use netsy_protocol::mutant::Mutant;
+use netsy_protocol::step::{Input, Note};
 
 const LOG: &[(u64, u64)] = &[(1, 10)];
 
@@ -25,13 +26,13 @@ fn revocation(number: u64) -> DelegationRecord {
 impl Bench {
     /// Delivers a message, and returns those that the engine has sent since the last call.
     fn delegate(&mut self, from: u8, message: DelegationMessage) -> Vec<DelegationMessage> {
-        self.engine.delegation_message(self.now, node(from), message);
+        self.engine.step(self.now, Input::Message(node(from), message.into()));
         self.pump();
         self.delegation_messages()
     }
 
     fn delegation_messages(&mut self) -> Vec<DelegationMessage> {
-        std::iter::from_fn(|| self.engine.next_delegation_message()).map(|(_, message)| message).collect()
+        std::mem::take(&mut self.delegation_messages)
     }
 
     /// Node `n` has stored this Primary's record with that number.
@@ -89,7 +90,7 @@ fn delegated(mutant: Option<Mutant>) -> Bench {
 fn voter(mutant: Option<Mutant>, voters: &[u8]) -> Bench {
     Bench::with(manifest(4, 1, voters, -1), LOG, 8, mutant, |bench| {
         bench.elections = Elections::Voters;
-        bench.engine.restore_delegation(delegation(1, voters));
+        bench.boot_with(start(LOG, 8), delegation(1, voters), mutant);
     })
 }
 
@@ -115,7 +116,7 @@ fn elected(mutant: Option<Mutant>) -> Bench {
         building: false,
     };
     bench.message(2, promised);
-    assert_eq!(bench.engine.take_no_op().map(|no_op| (no_op.term, no_op.index)), Some((term, LogIndex(11))));
+    assert_eq!(bench.no_op.map(|no_op| (no_op.term, no_op.index)), Some((term, LogIndex(11))));
     // The bench speaks for the replicas in the manifest's term.
     bench.manifest.term = term;
     bench.hello(2, 1, &[(1, 9)], false);
@@ -242,7 +243,7 @@ fn a_revocation_is_acknowledged_only_once_it_is_durable() {
     bench.delegation_messages();
     bench.hold_disk = true;
     assert_eq!(bench.delegate(1, DelegationMessage::Store(revocation(2))), []);
-    assert_eq!(bench.engine.take_unsaved_delegation(), Some(revocation(2)));
+    assert_eq!(bench.notes, [Note::Delegation(revocation(2))]);
     bench.sync();
     assert!(matches!(bench.delegation_messages()[..], [DelegationMessage::Stored { number: 2, .. }]));
 }
@@ -285,7 +286,7 @@ fn one_of_two_voters_cannot_elect_without_the_bucket() {
         bench.bucket_down = true;
         bench.handle(Event::PeerDown(node(1)));
         bench.advance(2_000);
-        bench.engine.take_no_op().is_none()
+        bench.no_op.is_none()
     });
 }
 
@@ -294,7 +295,7 @@ fn the_elector_breaks_the_tie_in_a_term_that_the_voters_never_use() {
     holds(Mutant::ElectorSharesTerms, |mutant| {
         let mut bench = Bench::with(manifest(4, 1, &[0, 1], -1), LOG, 8, mutant, |bench| {
             (bench.elections, bench.elector) = (Elections::Voters, true);
-            bench.engine.restore_delegation(delegation(1, &[0, 1]));
+            bench.boot_with(start(LOG, 8), delegation(1, &[0, 1]), mutant);
         });
         bench.handle(Event::PeerDown(node(1)));
         bench.advance(200);
@@ -340,7 +341,7 @@ fn an_old_copy_of_the_bucket_stops_uploads_but_not_service() {
         (bench.elections, bench.manifest.config_version) = (Elections::Voters, 9);
         let mut record = delegation(1, &[0]);
         record.delegation.iter_mut().for_each(|delegation| delegation.copies_min = 1);
-        bench.engine.restore_delegation(record);
+        bench.boot_with(start(LOG, 10), record, None);
     });
     bench.advance(2_000);
     let writes = |command: &Command| {
@@ -538,7 +539,7 @@ fn a_learner_without_the_delegation_reports_a_later_promise_of_the_same_epoch() 
 fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_outage() {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), LOG, 8, None, |bench| {
         bench.elections = Elections::Voters;
-        bench.engine.restore_delegation(DelegationRecord { term: Term(5), ..delegation(1, &[0, 1, 2]) });
+        bench.boot_with(start(LOG, 8), DelegationRecord { term: Term(5), ..delegation(1, &[0, 1, 2]) }, None);
     });
     let follows = |command: &Command| if let Command::Follow { stream, .. } = command { Some(*stream) } else { None };
     let stream = bench.seen.iter().rev().find_map(follows).expect("it follows n1");

@@ -6,6 +6,7 @@ use netsy_protocol::command::Command;
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Message, ToPrimary};
 use netsy_protocol::mutant::Mutant;
+use netsy_protocol::step::Note;
 use netsy_protocol::witness::{Stamp, WitnessMessage};
 
 fn stamp(n: u8, number: u64) -> Stamp {
@@ -21,7 +22,12 @@ impl Bench {
     fn witness(&mut self, from: u8, message: WitnessMessage) -> Vec<WitnessMessage> {
         self.engine.witness_message(self.now, node(from), message);
         self.pump();
-        std::iter::from_fn(|| self.engine.next_witness_message()).map(|(_, message)| message).collect()
+        self.witness_messages.drain(..).map(|(_, message)| message).collect()
+    }
+
+    /// The last stamps that were stored since the last call.
+    fn stored_stamps(&mut self) -> Option<Vec<Stamp>> {
+        self.notes.drain(..).rev().find_map(|note| if let Note::Stamps(stamps) = note { Some(stamps) } else { None })
     }
 
     /// Node `n` asks this Primary for its `number`th stamp, and stores it.
@@ -118,10 +124,10 @@ fn a_witness_responds_once_the_stamp_is_durable_unless_it_promised_a_later_term(
         let (mut bench, _) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
         bench.hold_disk = true;
         assert_eq!(bench.witness(1, store(2, 1, vec![])), []);
-        assert_eq!(bench.engine.take_unsaved_stamps(), Some(vec![stamp(2, 1)]));
+        assert_eq!(bench.stored_stamps(), Some(vec![stamp(2, 1)]));
         bench.hold_disk = false;
         bench.sync();
-        assert!(matches!(bench.engine.next_witness_message(), Some((_, WitnessMessage::Stored { .. }))));
+        assert!(matches!(bench.witness_messages.remove(0), (_, WitnessMessage::Stored { .. })));
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         !bench.witness(1, store(2, 2, vec![])).iter().any(|sent| matches!(sent, WitnessMessage::Stored { .. }))
     });
@@ -133,9 +139,9 @@ fn a_stamped_process_learns_the_other_stamps_but_none_of_another_process_of_its_
         let mut bench = unregistered(mutant);
         bench.witness(1, WitnessMessage::Store { stamp: stamp(0, 9), session: Session(1), known: vec![] });
         bench.witness(1, store(2, 3, vec![stamp(0, 2)]));
-        assert_eq!(bench.engine.take_unsaved_stamps(), Some(vec![stamp(2, 3)]));
+        assert_eq!(bench.stored_stamps(), Some(vec![stamp(2, 3)]));
         bench.witness(1, store(0, 4, vec![stamp(3, 1)]));
-        bench.engine.take_unsaved_stamps() == Some(vec![stamp(0, 4), stamp(2, 3), stamp(3, 1)])
+        bench.stored_stamps() == Some(vec![stamp(0, 4), stamp(2, 3), stamp(3, 1)])
     });
 }
 
@@ -210,7 +216,7 @@ fn a_returning_voter_receives_its_stamp() {
     let mut bench = primary(None);
     bench.start_unregistered(1, 1);
     bench.hello(1, 3, &[(1, 10)], false);
-    assert_eq!(bench.engine.next_witness_message(), Some((node(1), WitnessMessage::Superseded(stamp(1, 1)))));
+    assert_eq!(bench.witness_messages[0], (node(1), WitnessMessage::Superseded(stamp(1, 1))));
 }
 
 #[test]

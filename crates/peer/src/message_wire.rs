@@ -1,0 +1,61 @@
+//! Encodes and decodes every message of the engine, and the notes that it stores.
+
+use crate::engine_wire::{self, InvalidMessage};
+use crate::{delegation_wire, witness_wire};
+use bytes::Bytes;
+use netsy_protocol::step::PeerMessage;
+
+pub use crate::delegation_wire::{decode_record, encode_record};
+pub use crate::witness_wire::{decode_stamps, encode_stamps};
+
+/// Encodes a message.
+pub fn encode(message: &PeerMessage) -> Bytes {
+    match message {
+        PeerMessage::Core(message) => engine_wire::encode(message),
+        PeerMessage::Witness(message) => witness_wire::encode(message),
+        PeerMessage::Delegation(message) => delegation_wire::encode(message),
+    }
+}
+
+/// A message is one field, and `netsy/engine.proto` gives each family its own range of field numbers.
+pub fn decode(bytes: Bytes) -> Result<PeerMessage, InvalidMessage> {
+    match prost::encoding::decode_key(&mut &bytes[..]) {
+        Ok((64..80, _)) => witness_wire::decode(bytes).map(PeerMessage::Witness),
+        Ok((80..96, _)) => delegation_wire::decode(bytes).map(PeerMessage::Delegation),
+        _ => engine_wire::decode(bytes).map(PeerMessage::Core),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::{Incarnation, NodeId, Session, Term};
+    use netsy_protocol::delegation::{DelegationMessage, DelegationRecord};
+    use netsy_protocol::manifest::ProcessId;
+    use netsy_protocol::message::Message;
+    use netsy_protocol::witness::WitnessMessage;
+
+    #[test]
+    fn the_first_and_last_message_of_each_family_is_decoded() {
+        let (node_id, session) = (NodeId::new("n1").expect("valid"), Session(8));
+        let process = ProcessId { node_id, incarnation: Incarnation(7), session };
+        let left = Message::Left { process: process.clone() };
+        for message in [
+            PeerMessage::from(Message::PromiseAsk { election: 1, term: Term(2) }),
+            left.clone().into(),
+            WitnessMessage::Request { process, boot: 1 }.into(),
+            WitnessMessage::Promised(Box::new(left), vec![]).into(),
+            DelegationMessage::Store(DelegationRecord::default()).into(),
+            DelegationMessage::Trusted { term: Term(7), session }.into(),
+        ] {
+            assert_eq!(decode(encode(&message)), Ok(message));
+        }
+    }
+
+    #[test]
+    fn an_unknown_message_is_an_error() {
+        for bytes in [&b""[..], b"\xff", b"\xf2\x01\0", b"\xf2\x04\0", b"\xf2\x05\0", b"\xf2\x07\0"] {
+            assert!(decode(Bytes::from_static(bytes)).is_err(), "{bytes:?}");
+        }
+    }
+}
