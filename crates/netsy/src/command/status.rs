@@ -76,6 +76,10 @@ fn format_status(before: &Value, now: &Value) -> String {
         };
         out.push_str(&format!("the voters elect the Primary, {needs}\n"));
     }
+    if cluster["electorate"]["why"].is_string() {
+        let who = if cluster["electorate"]["who"] == "elector" { "only the Elector" } else { "nobody" };
+        out.push_str(&format!("{who} may elect now: {}\n", text(&cluster["electorate"]["why"])));
+    }
     if let Some(key) = cluster["encryption"]["key"].as_str() {
         let plaintext = if cluster["encryption"]["plaintext_remains"] == true {
             "older plaintext remains"
@@ -363,6 +367,19 @@ mod tests {
         // The node restarted between the samples.
         let again = format_status(&status(3_000, 100, 50), &status(500, 3, 1));
         assert!(again.contains("writes      unknown: the node restarted"), "{again}");
+    }
+
+    #[test]
+    fn the_reason_is_printed_unless_the_voters_elect() {
+        let line = |electorate: Value| {
+            let mut status = status(1_000, 100, 50);
+            status["cluster"]["electorate"] = electorate;
+            format_status(&status, &status).lines().find(|line| line.contains("may elect")).map(str::to_owned)
+        };
+        assert_eq!(line(json!({ "who": "elector", "why": "a" })).as_deref(), Some("only the Elector may elect now: a"));
+        assert_eq!(line(json!({ "who": "nobody", "why": "b" })).as_deref(), Some("nobody may elect now: b"));
+        assert_eq!(line(json!({ "who": "voters", "why": null })), None);
+        assert_eq!(line(Value::Null), None, "a node of an earlier release");
     }
 
     #[test]

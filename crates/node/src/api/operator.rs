@@ -251,6 +251,12 @@ impl Node {
         self.0.driver.is_delegated()
     }
 
+    /// Who may elect a Primary now, as far as this node knows.
+    #[doc(hidden)]
+    pub fn electorate(&self) -> netsy_protocol::delegation::Electorate {
+        self.0.driver.electorate()
+    }
+
     /// Changes who elects the Primary (R10), and waits for the change.
     #[doc(hidden)]
     pub async fn set_elections(&self, wanted: Elections) -> Result<(), String> {

@@ -4,7 +4,7 @@ use crate::driver::{Context, Driver};
 use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::ids::LogIndex;
-use netsy_protocol::delegation::NoOp;
+use netsy_protocol::delegation::{Electorate, NoOp};
 use netsy_protocol::quorum::Voter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,6 +27,10 @@ impl Driver {
     /// Whether the voters could elect a Primary without the bucket, as far as this node knows.
     pub(crate) fn is_delegated(&self) -> bool {
         self.notices.delegated.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn electorate(&self) -> Electorate {
+        self.query(|engine, _| engine.electorate())
     }
 
     /// Whether the delegation in force names `voter`.

@@ -44,11 +44,6 @@ impl Engine {
         self.delegation().map_or(&[], |delegation| &delegation.voters)
     }
 
-    /// Whether this node takes part in the cluster without reaching the bucket.
-    pub fn lacks_bucket(&self) -> bool {
-        self.delegation().is_some() && (self.witness.unregistered || self.store.is_out(self.now))
-    }
-
     /// Whether another node is the Primary and has reached the bucket lately, according to its heartbeats.
     pub fn primary_reaches_bucket(&self, now: Millis) -> bool {
         self.primary.is_none() && self.follower.primary_store_age(now).is_some_and(|age| age <= SILENCE_MAX)

@@ -2,19 +2,21 @@
 //!
 //! A Primary *delegates* elections to the voters, and *revokes* that before it relies on the bucket alone. Each node
 //! stores the newest [`DelegationRecord`] that it has seen. `authority` has the Primary's side, `poll` the voters'
-//! failure detection, and `term` the start of a term that the voters elected.
+//! failure detection, and `term` the start of a term that the voters elected. `electorate` decides who may elect now.
 
 pub(crate) mod authority;
 mod driver;
+mod electorate;
 pub(crate) mod poll;
 pub(crate) mod rules;
 mod term;
+
+pub use electorate::{Electorate, NotElector, NotVoters};
 
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::manifest::{Manifest, ProcessId, Recovered};
-use crate::manifest_view::ManifestView;
 use crate::outbox::Outbox;
 use crate::quorum::{QuorumRule, Voter};
 use crate::replication::local_log::LocalLog;
@@ -217,18 +219,6 @@ impl Delegations {
         Self { record, ..Self::default() }
     }
 
-    /// The delegation under which the voters may elect, as far as this node knows.
-    pub(crate) fn in_force(&self, log: &LocalLog, manifest: &ManifestView) -> Option<&Delegation> {
-        let delegation = self.record.delegation.as_ref()?;
-        let known = manifest.latest();
-        let newest_term = log.promised().max(self.highest_term).max(known.map_or(Term(0), |known| known.term));
-        let is_outdated = known.is_some_and(|known| {
-            known.config_version > delegation.config_version
-                && (manifest.elections() == Elections::Bucket || !delegation.matches(&Delegation::of(known)))
-        });
-        (rules::same_epoch(self.record.term, newest_term) && !is_outdated).then_some(delegation)
-    }
-
     /// Whether a peer's promise of a later epoch voids the delegation, although this node has made no such promise.
     fn is_voided_by_report(&self, promised: Term) -> bool {
         let is_later = |term: Term| term > self.record.term && !rules::same_epoch(self.record.term, term);
@@ -284,10 +274,6 @@ impl Delegations {
 }
 
 impl Engine {
-    pub(crate) fn delegation(&self) -> Option<&Delegation> {
-        self.delegations.in_force(&self.log, &self.manifest)
-    }
-
     fn merge_record(&mut self, record: DelegationRecord) {
         self.delegations.merge(record, &mut self.log, &self.config, &mut self.outbox);
     }

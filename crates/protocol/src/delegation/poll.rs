@@ -197,14 +197,6 @@ impl PollHandler<'_> {
 }
 
 impl Engine {
-    /// The delegation under which this node may poll, promise and elect now.
-    ///
-    /// It first reads the manifest if it can, because only the manifest shows a recovery that declared it lost (R12).
-    pub(super) fn usable_delegation(&self) -> Option<&Delegation> {
-        let has_tried = self.manifest.latest().is_some() || self.store.is_failing() || self.store.is_out(self.now);
-        self.delegation().filter(|_| (has_tried || self.witness.unregistered) && !self.lifecycle.has_left())
-    }
-
     pub(super) fn poll_handler(&mut self) -> PollHandler<'_> {
         let me = self.config.me.voter();
         let takes_part = self.usable_delegation().is_some_and(|d| d.voters.contains(&me) || self.failover.lock.held);
@@ -225,7 +217,8 @@ impl Engine {
     }
 
     pub(crate) fn tick_poll(&mut self) {
-        let delegation = self.delegations.in_force(&self.log, &self.manifest);
+        let is_delegated = self.delegation().is_some();
+        let delegation = self.delegations.record.delegation.as_ref().filter(|_| is_delegated);
         self.nodes.set_delegated(self.now, delegation.map_or(&[], |d| &d.voters), &mut self.outbox);
         self.failover.poll.discount_pause(self.now, &self.config);
         self.check_poll();

@@ -1,6 +1,6 @@
 //! A term that the voters elect: its promises and its start (R17), and its announcement in the manifest (R18).
 
-use super::authority::{Authority, Delegating};
+use super::authority::Delegating;
 use super::rules::{follows_record, may_promise, same_epoch, upholds, voter_term, voters_can_pass};
 use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::command::ElectionEnd;
@@ -139,13 +139,6 @@ impl Engine {
         }
     }
 
-    /// Whether this process is a Primary whose successor the voters can elect.
-    pub(crate) fn has_delegated(&self) -> bool {
-        let is_delegated =
-            |primary: &Primary| primary.replicates() && primary.delegating.authority == Authority::Delegated;
-        self.primary.as_deref().is_some_and(is_delegated) && self.delegation().is_some()
-    }
-
     /// Reports to the node that announced `term` that a promise keeps this node from following. A learner in that state
     /// may never have received the delegation.
     ///
@@ -156,14 +149,6 @@ impl Engine {
         if term < promised && (can_pass || self.delegation().is_some()) {
             self.outbox.send(announcer, Message::HigherTerm { term: promised, exists: false });
         }
-    }
-
-    /// Whether the Elector can leave elections to the voters. They cannot pass the promise of an abandoned recovery,
-    /// which is in a later epoch (R17).
-    pub(crate) fn voters_can_elect(&self) -> bool {
-        let term = self.delegations.record.term;
-        let promised = || self.failover.peers.greatest_promise(self.now, self.config.heartbeat_timeout());
-        self.delegation().is_some() && self.failover.poll.too_few().is_none() && same_epoch(term, promised().max(term))
     }
 
     /// A node that promised a later term in an election that failed cannot follow. A new term brings it back.

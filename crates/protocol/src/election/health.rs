@@ -2,7 +2,7 @@
 
 use crate::command::{Report, StoreCall};
 use crate::config::{Config, Millis};
-use crate::delegation::Elections;
+use crate::delegation::{Elections, Electorate};
 use crate::election::failover::Failover;
 use crate::election::lock::Lock;
 use crate::engine::Engine;
@@ -476,7 +476,7 @@ impl Engine {
     }
 
     fn health_handler(&mut self) -> HealthHandler<'_> {
-        let voters_elect = self.voters_can_elect();
+        let voters_elect = self.electorate() == Electorate::Voters;
         let Self { failover, nodes, outbox, manifest, log, primary, follower, lifecycle, config, now, .. } = self;
         let Failover { peers, quorum_lost, lock, election, .. } = failover;
         HealthHandler {

@@ -46,7 +46,7 @@ fn to_json(service: &Service, overview: &Overview) -> Value {
     let mut archive = service.node().archive_status();
     archive.damage.clone_from(&overview.bucket.damage);
     let nodes = cluster.nodes.iter().zip(&overview.progress);
-    let migration = service.migration_view();
+    let (migration, electorate) = (service.migration_view(), service.node().electorate());
     let cannot_follow = Vec::from_iter(text(&migration.problem).map(|why| format!("cannot follow etcd: {why}")));
     // Fails only if the clock is before 1970.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -64,6 +64,7 @@ fn to_json(service: &Service, overview: &Overview) -> Value {
             "copies_min": cluster.copies_min,
             "elections": service.node().elections().name(),
             "elects_without_bucket": service.node().elects_without_bucket(),
+            "electorate": { "who": electorate.name(), "why": electorate.reason() },
             "encryption": service.node().encryption(),
             "migration": migration.migration.map(|record| json!({ "state": record.state_name(), "from": record.endpoints })),
             "survives": text(&cluster.survives),

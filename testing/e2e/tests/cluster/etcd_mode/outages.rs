@@ -192,7 +192,9 @@ async fn an_operator_switches_who_elects() {
         assert!(output.trim_end().ends_with(&format!("elections {elections}")), "{output}");
         let is_switched = |server: &Server| {
             let cluster = &status(server)["cluster"];
-            cluster["elections"] == elections && cluster["elects_without_bucket"] == (elections == "voters")
+            cluster["elections"] == elections
+                && cluster["elects_without_bucket"] == (elections == "voters")
+                && cluster["electorate"]["who"] == if elections == "voters" { "voters" } else { "elector" }
         };
         eventually(elections, || cluster.members.servers.iter().all(is_switched)).await;
     }
