@@ -1,7 +1,7 @@
 //! Checks that a stored database of each schema version still opens.
 //!
-//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-localdb --test fixtures` writes a missing fixture. Do that only for a
-//! new schema version, under a new name.
+//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-localdb --test localdb fixtures::` writes a missing fixture. Do that
+//! only for a new schema version, under a new name.
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Term, UnixMillis};

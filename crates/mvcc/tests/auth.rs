@@ -1,6 +1,6 @@
 //! Range permissions against a naive model, and the life of system records in the store.
 
-mod common;
+use crate::common;
 
 use common::{Harness, load, put, range};
 use netsy_api::authpb::Permission;

@@ -1,7 +1,7 @@
 //! Fuzzes with entries and rows that decode correctly but that no Primary would write. Each must be rejected, or give a
 //! state that can be read, compacted and rolled back without a panic. See `netsy_fuzz`.
 
-mod common;
+use crate::common;
 
 use common::{Harness, alarm, compare, load, op_delete, op_put, op_range, range, txn};
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

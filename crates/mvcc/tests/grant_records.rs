@@ -1,6 +1,6 @@
 //! Grants as records of their own against grants inside users and roles, and superseded rows without a compaction.
 
-mod common;
+use crate::common;
 
 use common::{Harness, load, put};
 use netsy_api::authpb::Permission;

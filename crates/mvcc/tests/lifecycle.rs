@@ -1,6 +1,6 @@
 //! Visibility, rollback, entry validation, lease timing, physical compaction and pathological requests.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

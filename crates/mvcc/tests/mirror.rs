@@ -1,6 +1,6 @@
 //! The entries of a cluster that follows etcd: on the Primary, on a replica, after a rollback and after a load.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_api::ids::{LeaseId, Revision, UnixMillis};

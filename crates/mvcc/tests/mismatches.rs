@@ -1,6 +1,6 @@
 //! The state machine semantics that reimplementations of etcd most often get wrong. Each test pins etcd's behaviour.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

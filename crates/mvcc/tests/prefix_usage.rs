@@ -1,6 +1,6 @@
 //! The largest prefixes and the count of existing keys.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_mvcc::PrefixScan;

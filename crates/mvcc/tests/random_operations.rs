@@ -1,6 +1,6 @@
 //! Runs random operations on a store, a replica and a naive model, which must all agree.
 
-mod common;
+use crate::common;
 
 use common::model::{Keys, Kv, OpOut, State};
 use common::{Harness, config};

@@ -1,6 +1,7 @@
 //! A revision bump and a backup's placeholder as this version writes them, which later versions must read.
 //!
-//! `cargo test -p netsy-objects --test backup_fixtures -- --ignored` writes the fixtures. Do that only under new names.
+//! `cargo test -p netsy-objects --test objects -- --ignored backup_fixtures::` writes the fixtures.
+//! Do that only under new names.
 
 use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};

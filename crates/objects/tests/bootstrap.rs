@@ -1,6 +1,6 @@
 //! Bootstrapping a new cluster, on an in-memory bucket.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use netsy_api::file::FileHeader;

@@ -1,6 +1,6 @@
 //! Metrics of bucket calls and of the HTTP requests that they cause.
 
-mod common;
+use crate::common;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

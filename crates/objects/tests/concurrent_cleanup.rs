@@ -3,7 +3,7 @@
 //! The bucket delays calls, and applies some creates and deletes a second time, late. It must be restorable at every
 //! moment, and no checked snapshot may ever lack a part.
 
-mod support;
+use crate::support;
 
 use async_trait::async_trait;
 use bytes::Bytes;

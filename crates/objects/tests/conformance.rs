@@ -1,6 +1,6 @@
 //! The conformance suite against the fake stores, through the real providers.
 
-mod common;
+use crate::common;
 
 use std::time::Duration;
 

@@ -3,21 +3,18 @@
 //! They read the environment, so each case runs in its own process. That process writes one object, and the fake store
 //! reports which credentials it used.
 
-#[path = "credentials/azure.rs"]
 mod azure;
-mod common;
-#[path = "credentials/outages.rs"]
 mod outages;
-#[path = "credentials/tls.rs"]
 mod tls;
 
 use std::process::{Command, Output};
 
 use bytes::Bytes;
-use common::token_server::TokenServer;
 use netsy_fakestore::{BUCKET, Calls, Dialect, FakeStore, Fault, FaultKind};
 use netsy_objects::read::retried;
 use netsy_objects::{Encryption, Provider, StorageConfig, open};
+
+use crate::common::token_server::TokenServer;
 
 const CHILD_ENDPOINT: &str = "NETSY_TEST_ENDPOINT";
 const CHILD_AZURE: &str = "NETSY_TEST_AZURE";
@@ -99,7 +96,7 @@ impl Case {
     /// Returns the credentials that signed the write, or the error.
     async fn run(&self) -> Result<String, String> {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "child_writes", "--nocapture"]).env_clear();
+        command.args(["--exact", "credentials::child_writes", "--nocapture"]).env_clear();
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("HOME", self.home.path()).env(CHILD_ENDPOINT, self.fake.endpoint());
         // No test may contact the machine's real metadata service.

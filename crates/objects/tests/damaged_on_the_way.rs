@@ -1,7 +1,7 @@
 //! Objects that are intact in the bucket but corrupted in transit are read again.
 
-mod common;
-mod support;
+use crate::common;
+use crate::support;
 
 use common::fake::{config, start};
 use futures::StreamExt;

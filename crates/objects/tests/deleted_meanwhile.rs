@@ -2,7 +2,7 @@
 //!
 //! One that another node garbage-collected is not reported. One that is really missing is.
 
-mod support;
+use crate::support;
 
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 //!
 //! `NETSY_WRITE_FIXTURES=1` writes the fixture bucket if it is missing.
 
-mod support;
+use crate::support;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -1,6 +1,6 @@
 //! The file provider: conformance, several processes, and what it refuses.
 
-mod common;
+use crate::common;
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::{Command, Stdio};
@@ -61,7 +61,7 @@ async fn several_processes_lose_no_update() {
     let children: Vec<_> = (0..PROCESSES)
         .map(|_| {
             Command::new(std::env::current_exe().unwrap())
-                .args(["--exact", "child_counts"])
+                .args(["--exact", "file_provider::child_counts"])
                 .env(CHILD_DIR, dir.path())
                 .stdout(Stdio::null())
                 .spawn()
@@ -86,7 +86,7 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
     for round in 0..=20 {
         let before = log_length().await;
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "child_counts"])
+            .args(["--exact", "file_provider::child_counts"])
             .env(CHILD_DIR, dir.path())
             .stdout(Stdio::null())
             .spawn()

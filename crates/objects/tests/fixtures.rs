@@ -1,10 +1,10 @@
 //! Files as this version writes them, which later versions must read, and Netsy 1.0 files built from its documented
 //! format.
 //!
-//! `cargo test -p netsy-objects --test fixtures -- --ignored` rewrites them. Do that only for a new schema version, and
-//! under new names.
+//! `cargo test -p netsy-objects --test objects -- --ignored --exact fixtures::write_fixtures` rewrites them. Do that
+//! only for a new schema version, and under new names.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Session, Term};

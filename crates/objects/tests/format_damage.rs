@@ -1,7 +1,7 @@
 //! Damaged and foreign input. Every flipped bit and truncation is detected, and no input makes a decoder panic or
 //! allocate more than its size justifies.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use netsy_api::file::{Compression, FileFooter, FileHeader, Kind};

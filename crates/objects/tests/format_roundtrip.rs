@@ -1,6 +1,6 @@
 //! Files round-trip, their encoding is deterministic, and their records match `prost`'s.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Session, Term, UnixMillis};

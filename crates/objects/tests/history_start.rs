@@ -1,6 +1,6 @@
 //! The start of the restorable range, as the bucket check reports it.
 
-mod support;
+use crate::support;
 
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
 use netsy_objects::keys;

@@ -1,6 +1,6 @@
 //! The object log and restores on an in-memory bucket: R3, R4, gaps, bad objects and alternative restore paths.
 
-mod support;
+use crate::support;
 
 use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term};
 use netsy_objects::object_log::{Created, ListedChunk, LogPoint, ObjectLog};

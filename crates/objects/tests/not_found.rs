@@ -1,6 +1,6 @@
 //! A 404 means that something is missing only if it has the store's own error code.
 
-mod common;
+use crate::common;
 
 use std::time::Duration;
 

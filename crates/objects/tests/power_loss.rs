@@ -3,7 +3,7 @@
 //! The power is cut before each file operation of a short history, with several random outcomes for unsynced data.
 //! Whatever was acknowledged or observed must survive, and no object may be torn.
 
-mod common;
+use crate::common;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

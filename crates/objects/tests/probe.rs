@@ -1,6 +1,6 @@
 //! The startup probe: suitable stores pass and are left clean, and each defect is rejected with the name of its check.
 
-mod common;
+use crate::common;
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 

@@ -1,6 +1,6 @@
 //! Real servers. Suitable ones pass the conformance suite and the startup probe, and the probe rejects the others.
 
-mod common;
+use crate::common;
 
 use std::time::Instant;
 

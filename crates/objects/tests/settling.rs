@@ -1,7 +1,7 @@
 //! The pitfalls of conditional writes over a network, on every dialect. Whatever happens to a response, the write is
 //! applied once and its writer learns the outcome.
 
-mod common;
+use crate::common;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

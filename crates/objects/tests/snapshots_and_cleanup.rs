@@ -1,6 +1,6 @@
 //! Snapshots and garbage collection, including a crash at every call to the bucket.
 
-mod support;
+use crate::support;
 
 use netsy_api::ids::{ChunkSeq, LogIndex, Session, UnixMillis};
 use netsy_api::log::Row;

@@ -1,6 +1,6 @@
 //! TLS with etcd's rules, and plain certificates beside netsy's identities.
 
-mod support;
+use crate::support;
 
 use netsy_peer::net::{Socket, Stream};
 use netsy_peer::tls::{

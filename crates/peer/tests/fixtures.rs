@@ -1,6 +1,7 @@
 //! Encoded messages, by the protocol version that introduced them. Every later release must decode them.
 //!
-//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-peer --test fixtures` writes missing fixtures, and never overwrites one.
+//! `NETSY_WRITE_FIXTURES=1 cargo test -p netsy-peer --test peer fixtures::` writes missing fixtures, and never
+//! overwrites one.
 
 use netsy_api::peer::*;
 use prost::Message;

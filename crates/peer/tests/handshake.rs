@@ -1,6 +1,6 @@
 //! The peer handshake: which connections are accepted, and the errors that both sides get.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use netsy_api::peer::{

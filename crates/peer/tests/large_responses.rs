@@ -1,6 +1,6 @@
 //! Forwarded responses that exceed the peer message size limit.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use futures::FutureExt;

@@ -1,6 +1,6 @@
 //! Validation of a node's own certificates, and their reloading while it runs.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use netsy_peer::tls::{Expiry, OperatorTls, Reload, TlsFiles, TlsStore};

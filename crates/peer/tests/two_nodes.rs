@@ -1,6 +1,6 @@
 //! Two nodes on loopback, with and without TLS: messages, streams, calls, and how each ends.
 
-mod support;
+use crate::support;
 
 use bytes::Bytes;
 use futures::FutureExt;

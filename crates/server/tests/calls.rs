@@ -1,6 +1,6 @@
 //! The responses of every RPC: headers, status codes, error texts and limits.
 
-mod common;
+use crate::common;
 
 use bytes::Bytes;
 use common::{Running, all, assert_full, key, put, start, start_with};

@@ -1,7 +1,7 @@
 //! gzip requests and unsupported encodings are accepted or rejected as by grpc-go's server, which etcd uses.
 //! `malformed_timeouts` is here because `grpc-timeout` is the other header that is checked before the call.
 
-mod common;
+use crate::common;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::{Running, key, put, start, start_with};

@@ -1,6 +1,6 @@
 //! Requests with arbitrary content get a response or an error, and the server keeps serving.
 
-mod common;
+use crate::common;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::{Running, key, put, start};

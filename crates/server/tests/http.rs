@@ -1,6 +1,6 @@
 //! Plain HTTP on both ports.
 
-mod common;
+use crate::common;
 
 use bytes::Bytes;
 use common::{Running, http, http_get, key, node_config, put, serve, start, start_with};

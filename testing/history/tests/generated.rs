@@ -1,6 +1,6 @@
 //! Generated histories of a correct store pass, even long ones, and any single mutation makes them fail.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_api::etcdserverpb::RangeRequest;

@@ -1,6 +1,6 @@
 //! Histories that keep or violate the lease guarantees.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_api::etcdserverpb::PutRequest;

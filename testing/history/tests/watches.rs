@@ -1,6 +1,6 @@
 //! Histories that keep or violate etcd's six watch guarantees.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_api::etcdserverpb::WatchCreateRequest;

@@ -1,6 +1,6 @@
 //! Histories that keep or violate each KV guarantee.
 
-mod common;
+use crate::common;
 
 use common::*;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};

@@ -1,5 +1,4 @@
 //! Shared test code: a store with an in-memory stand-in for netsy-localdb.
-#![allow(dead_code)]
 
 pub mod model;
 

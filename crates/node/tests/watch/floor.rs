@@ -1,6 +1,6 @@
 //! The watch floor, which is announced before an automatic compaction.
 
-use crate::world::World;
+use crate::watch::world::World;
 use bytes::Bytes;
 use futures::task::noop_waker;
 use netsy_api::ids::Revision;

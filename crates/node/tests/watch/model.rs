@@ -3,8 +3,8 @@
 //! An observer on each stream checks etcd's watch guarantees. Events arrive in order, once, without gaps and in whole
 //! revisions, and a progress notification never overtakes them.
 
-use crate::observer::Observer;
-use crate::world::World;
+use crate::watch::observer::Observer;
+use crate::watch::world::World;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
 use netsy_mvcc::Event;

@@ -1,6 +1,6 @@
 //! A client that checks every item of a watch stream against the true history.
 
-use crate::world::World;
+use crate::watch::world::World;
 use futures::task::noop_waker;
 use netsy_api::ids::Revision;
 use netsy_mvcc::{Event, EventKind, KeyRange};

@@ -1,8 +1,8 @@
 //! Runs the watch hub with its real threads while other threads write, compact, watch and cancel. In addition to the
 //! observers' checks, it detects lost wakeups.
 
-use crate::observer::Observer;
-use crate::world::World;
+use crate::watch::observer::Observer;
+use crate::watch::world::World;
 use bytes::Bytes;
 use netsy_api::ids::Revision;
 use netsy_node::watch::{NewWatch, WatchHub, WatchOptions};

@@ -35,7 +35,8 @@ pub fn config(fake: &FakeStore) -> StorageConfig {
 /// Sets the dummy credentials that every test server accepts.
 pub fn credentials() {
     static ONCE: std::sync::Once = std::sync::Once::new();
-    // SAFETY: each test calls this first, and nothing else in these binaries writes the environment.
+    // SAFETY: nothing else in this binary writes the environment. A test that opens a cloud provider calls this first,
+    // and the others read it only through `std`, which locks it.
     ONCE.call_once(|| unsafe {
         std::env::set_var("AWS_ACCESS_KEY_ID", "test");
         std::env::set_var("AWS_SECRET_ACCESS_KEY", "testtest");

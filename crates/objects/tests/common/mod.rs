@@ -1,8 +1,5 @@
 //! The bucket conformance suite. The same assertions run against the file provider, the fake stores and real servers.
 
-// Each test binary uses only part of this module.
-#![allow(dead_code)]
-
 pub mod fake;
 pub mod sim_fs;
 pub mod token_server;

@@ -4,8 +4,8 @@ use netsy_fakestore::Dialect;
 use netsy_fakestore::azure::{ACCOUNT, ACCOUNT_KEY, sas_token};
 use netsy_fakestore::real::RealServer;
 
+use super::{CHILD_AZURE, CHILD_ENDPOINT, Case};
 use crate::common::token_server::TokenServer;
-use crate::{CHILD_AZURE, CHILD_ENDPOINT, Case};
 
 pub async fn case() -> Case {
     Case::of(Dialect::Azure).await.env(CHILD_AZURE, "1").env("AZURE_STORAGE_ACCOUNT", ACCOUNT)

@@ -2,9 +2,9 @@
 
 use netsy_fakestore::Dialect;
 
+use super::tls::{self_signed, trusting};
+use super::{CHILD_READS, Case, EXPIRES};
 use crate::common::token_server::TokenServer;
-use crate::tls::{self_signed, trusting};
-use crate::{CHILD_READS, Case, EXPIRES};
 
 type Failure = (u16, &'static str);
 
@@ -33,7 +33,7 @@ async fn web_identity(failures: usize, failure: Failure) -> Case {
 }
 
 async fn managed_identity(failures: usize, failure: Failure) -> Case {
-    crate::azure::case().await.env("IDENTITY_ENDPOINT", oauth_service(failures, failure).endpoint)
+    super::azure::case().await.env("IDENTITY_ENDPOINT", oauth_service(failures, failure).endpoint)
 }
 
 /// Google's credentials are used only over TLS.

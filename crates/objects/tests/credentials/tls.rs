@@ -7,7 +7,7 @@ use rcgen::{
     date_time_ymd,
 };
 
-use crate::{CHILD_AZURE, CHILD_GCS, Case};
+use super::{CHILD_AZURE, CHILD_GCS, Case};
 
 type Identity = (Certificate, KeyPair);
 

@@ -1,5 +1,4 @@
 //! Test support: in-process nodes, generated certificates, and a handler that records what it receives.
-#![allow(dead_code)]
 
 pub mod pki;
 pub mod raw;

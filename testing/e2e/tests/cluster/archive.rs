@@ -1,6 +1,6 @@
 //! Objects that vanish from the bucket or rot in it, and commits lost to a rolled-back disk.
 
-use crate::metrics::{scrape, until};
+use crate::cluster::metrics::{scrape, until};
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{Kind, Server, eventually, netsy_only, ops};
 use std::fs;

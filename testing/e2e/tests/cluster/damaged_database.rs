@@ -1,7 +1,7 @@
 //! When a node with a damaged database rebuilds itself, and when it refuses to.
 
-use crate::archive::{files, log, status};
-use crate::metrics::until;
+use crate::cluster::archive::{files, log, status};
+use crate::cluster::metrics::until;
 use netsy_api::etcdserverpb::HashRequest;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{Server, eventually, netsy_only};

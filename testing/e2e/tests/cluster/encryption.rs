@@ -1,6 +1,6 @@
 //! Client-side encryption on real nodes, with key files.
 
-use crate::archive::{files, log};
+use crate::cluster::archive::{files, log};
 use netsy_api::etcdserverpb::AuthUserAddRequest;
 use netsy_api::etcdserverpb::auth_client::AuthClient;
 use netsy_e2e::nodes::Nodes;

@@ -10,6 +10,7 @@ mod outages;
 mod pki;
 mod supervisors;
 
+use crate::cluster::metrics;
 use members::{Members, await_log, member};
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::Nodes;
@@ -25,7 +26,7 @@ use std::time::{Duration, Instant};
 async fn conflicts(server: &Server) -> f64 {
     let is_conflict =
         |series: &str| series.starts_with("netsy_object_storage_writes_total") && series.contains("conflict");
-    crate::metrics::scrape(server).await.iter().filter(|(series, _)| is_conflict(series)).map(|(_, count)| count).sum()
+    metrics::scrape(server).await.iter().filter(|(series, _)| is_conflict(series)).map(|(_, count)| count).sum()
 }
 
 #[test]

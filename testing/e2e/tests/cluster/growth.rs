@@ -1,7 +1,7 @@
 //! What would grow until it stops a cluster: compacted rows during a bucket outage, history, and superseded records.
 
-use crate::archive::{files, log};
-use crate::metrics::{scrape, until};
+use crate::cluster::archive::{files, log};
+use crate::cluster::metrics::{scrape, until};
 use netsy_api::authpb::Permission;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::auth_client::AuthClient;

@@ -1,6 +1,6 @@
 //! A crashed voter that returns with its data directory under another node id.
 
-use crate::archive::log;
+use crate::cluster::archive::log;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{Server, netsy_only};
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Mutual TLS on every connection, with certificates from `netsy certs`, etcdctl as the client, and certificate
 //! rotation under load.
 
+use crate::cluster::metrics;
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{eventually, netsy_only};
@@ -85,7 +86,7 @@ fn trust(cas: &[&Ca], root: &Path, nodes: usize) -> PathBuf {
 
 /// The days until n1's certificates expire: the server's, the one for connecting to peers, and the CA's.
 async fn days_left(nodes: &mut Nodes) -> [f64; 3] {
-    let found = crate::metrics::scrape_at(nodes.node(1).health_address()).await;
+    let found = metrics::scrape_at(nodes.node(1).health_address()).await;
     ["server", "client", "ca"].map(|name| {
         let left = found.get(&format!("netsy_certificate_ttl_seconds{{certificate=\"{name}\"}}"));
         (left.expect("the node has certificates") / 86_400.0).ceil()

@@ -1,6 +1,6 @@
 //! Request traces, as an OpenTelemetry collector receives them.
 
-use crate::metrics::{scrape, until};
+use crate::cluster::metrics::{scrape, until};
 use netsy_api::etcdserverpb::PutResponse;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;

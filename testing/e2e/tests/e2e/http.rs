@@ -1,5 +1,6 @@
 //! The health, version and metrics endpoints on the client port.
 
+use crate::e2e::check;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::rt::TokioExecutor;
@@ -69,8 +70,8 @@ async fn health_under_an_alarm() {
     assert_eq!(ready.0, 503);
     assert!(ready.1.contains("[-]data_corruption failed"), "{ready:?}");
     let refused = client.try_put(netsy_e2e::ops::put("a", "1")).await;
-    crate::check::fails(refused, Code::DataLoss, "etcdserver: corrupt cluster");
-    crate::check::fails(client.try_grant(60, 0).await, Code::DataLoss, "etcdserver: corrupt cluster");
+    check::fails(refused, Code::DataLoss, "etcdserver: corrupt cluster");
+    check::fails(client.try_grant(60, 0).await, Code::DataLoss, "etcdserver: corrupt cluster");
     client.try_get("a").await.expect("reads go on");
     alarm(2, pb::AlarmType::Corrupt as i32).await;
     client.put("a", "1").await;

@@ -1,6 +1,6 @@
 //! Details of etcd's leases, limits, membership and maintenance that a reimplementation easily gets wrong.
 
-use crate::check::{fails, revision};
+use crate::e2e::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::ops::{delete, get, op, prefix, put, txn};
 use netsy_e2e::watch::all_short;

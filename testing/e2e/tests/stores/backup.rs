@@ -1,7 +1,7 @@
 //! Backup and restore between providers.
 
-use crate::everything::write;
-use crate::setup::{Setting, environment, server};
+use crate::stores::everything::write;
+use crate::stores::setup::{Setting, environment, server};
 use netsy_e2e::ops::range;
 use netsy_e2e::{Kind, http, retry};
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};

@@ -1,6 +1,6 @@
 //! Stores whose conditional writes differ from Amazon's.
 
-use crate::setup::{Setting, environment, metric, server};
+use crate::stores::setup::{Setting, environment, metric, server};
 use netsy_api::etcdserverpb::MemberAddRequest;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Options, Server, logged, netsy_only, served};

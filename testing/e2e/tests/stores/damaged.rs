@@ -1,6 +1,6 @@
 //! Unusable objects in the bucket: the node logs one error that names the object, and recovers once it is repaired.
 
-use crate::setup::{Setting, server};
+use crate::stores::setup::{Setting, server};
 use netsy_e2e::{Server, logged, netsy_only, ops, served};
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! `netsy inspect` of every kind of file, by path and by object URL.
 
-use crate::everything::write;
-use crate::setup::{Setting, environment, server};
+use crate::stores::everything::write;
+use crate::stores::setup::{Setting, environment, server};
 use netsy_e2e::{Server, netsy_only};
 use netsy_fakestore::{BUCKET, Dialect, FakeStore};
 use std::collections::BTreeSet;

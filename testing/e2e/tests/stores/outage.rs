@@ -1,6 +1,6 @@
 //! A store that is down behind a proxy.
 
-use crate::setup::{Setting, server};
+use crate::stores::setup::{Setting, server};
 use netsy_e2e::{eventually, logged, netsy_only, ops, retry};
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind};
 

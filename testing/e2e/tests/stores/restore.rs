@@ -1,7 +1,7 @@
 //! Write, kill, wipe the local database, restore, compare.
 
-use crate::everything::{observe, write};
-use crate::setup::{Setting, metric, server};
+use crate::stores::everything::{observe, write};
+use crate::stores::setup::{Setting, metric, server};
 use netsy_e2e::{Kind, Server, netsy_only};
 use netsy_fakestore::real::RealServer;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};

@@ -1,6 +1,6 @@
 //! Bucket credentials never appear in the logs.
 
-use crate::setup::{Setting, server};
+use crate::stores::setup::{Setting, server};
 use netsy_e2e::netsy_only;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 

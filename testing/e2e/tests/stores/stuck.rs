@@ -1,6 +1,6 @@
 //! Chunk uploads that get no response.
 
-use crate::setup::{Setting, server};
+use crate::stores::setup::{Setting, server};
 use netsy_e2e::netsy_only;
 use netsy_e2e::ops::put;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};

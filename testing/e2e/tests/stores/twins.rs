@@ -1,6 +1,6 @@
 //! Two processes with one node ID on one bucket, which an operator may start by mistake.
 
-use crate::setup::{Setting, server};
+use crate::stores::setup::{Setting, server};
 use netsy_e2e::ops::put;
 use netsy_e2e::{Server, netsy_only};
 use netsy_fakestore::{Dialect, FakeStore};

@@ -1,5 +1,4 @@
 //! Builders for small histories.
-#![allow(dead_code)]
 
 use bytes::Bytes;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

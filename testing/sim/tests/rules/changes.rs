@@ -1,6 +1,6 @@
 //! R1 and R10: writes of the manifest, changes of voters and quorum.
 
-use crate::bench::{Bench, holds, manifest, primary, process, runs};
+use crate::rules::bench::{Bench, holds, manifest, primary, process, runs};
 use netsy_api::ids::{Incarnation, LogIndex, Session, Term};
 use netsy_protocol::event::{Event, StoreResult, StreamId};
 use netsy_protocol::manifest::ProcessId;

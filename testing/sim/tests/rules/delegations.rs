@@ -1,6 +1,6 @@
 //! R15 to R18: elections by the voters.
 
-use crate::bench::{Bench, holds, manifest, node, process, run, start, welcome};
+use crate::rules::bench::{Bench, holds, manifest, node, process, run, start, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};

@@ -1,6 +1,6 @@
 //! R6: who is elected, and when.
 
-use crate::bench::{Bench, election, holds, manifest, node, process, run};
+use crate::rules::bench::{Bench, election, holds, manifest, node, process, run};
 use netsy_api::ids::{Nonce, Term};
 use netsy_protocol::command::{Command, StoreCall};
 use netsy_protocol::event::{Event, StoreResult};

@@ -1,6 +1,6 @@
 //! Coordinated compaction: every node first refuses new watches below a floor, and then the Primary compacts.
 
-use crate::bench::{Bench, primary, replica, run};
+use crate::rules::bench::{Bench, primary, replica, run};
 use netsy_api::ids::Revision;
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{Event, StreamId};

@@ -1,6 +1,6 @@
 //! R9 (iii): read leases, used when an election needs no promises.
 
-use crate::bench::{Bench, election_with, holds, manifest, process, run, start};
+use crate::rules::bench::{Bench, election_with, holds, manifest, process, run, start};
 use netsy_api::ids::{Session, Term};
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{Event, StoreResult};

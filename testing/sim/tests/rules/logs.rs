@@ -1,6 +1,6 @@
 //! R4, R7 and R8: adopting and sealing the object log, and following a Primary.
 
-use crate::bench::{Bench, holds, manifest, node, primary, replica, run, runs};
+use crate::rules::bench::{Bench, holds, manifest, node, primary, replica, run, runs};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};

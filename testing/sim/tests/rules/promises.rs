@@ -1,6 +1,6 @@
 //! R2 and R11: promises and incarnations.
 
-use crate::bench::{Bench, election, holds, manifest, primary, process, replica, run};
+use crate::rules::bench::{Bench, election, holds, manifest, primary, process, replica, run};
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Session, Term};
 use netsy_protocol::command::{Command, LocalOp, Report};
 use netsy_protocol::engine::Creating;

@@ -1,6 +1,6 @@
 //! R9 (i) and (ii): a read needs a confirmation round, or a read of the manifest, that began after it arrived.
 
-use crate::bench::{Bench, holds, manifest, primary, replica, run, welcome};
+use crate::rules::bench::{Bench, holds, manifest, primary, replica, run, welcome};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{Event, StoreResult};

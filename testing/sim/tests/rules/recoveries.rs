@@ -1,6 +1,6 @@
 //! R12: recovery from quorum loss, and the entries that it discards.
 
-use crate::bench::{Bench, election_with, holds, manifest, node, process, run};
+use crate::rules::bench::{Bench, election_with, holds, manifest, node, process, run};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::{Command, StoreCall};
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece};

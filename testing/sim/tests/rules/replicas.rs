@@ -1,8 +1,8 @@
 //! Section 4 of docs/protocol.md: late quorums, replicas that are far behind, and which replica writes snapshots.
 
-use crate::bench::{Bench, manifest, primary, process, replica, run, welcome};
-use crate::transfers::report_building;
-use crate::transfers::requests_transfer;
+use crate::rules::bench::{Bench, manifest, primary, process, replica, run, welcome};
+use crate::rules::transfers::report_building;
+use crate::rules::transfers::requests_transfer;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::config::Settings;

@@ -1,7 +1,7 @@
 //! Section 4 of docs/protocol.md: how a node learns who is Primary and which nodes exist.
 
-use crate::bench::{Bench, manifest, node, primary, process, replica, run};
-use crate::stops::report;
+use crate::rules::bench::{Bench, manifest, node, primary, process, replica, run};
+use crate::rules::stops::report;
 use netsy_api::ids::Term;
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::engine::Creating;

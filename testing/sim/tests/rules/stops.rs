@@ -1,6 +1,6 @@
 //! Section 4 of docs/protocol.md: graceful shutdown.
 
-use crate::bench::{Bench, manifest, node, process, run};
+use crate::rules::bench::{Bench, manifest, node, process, run};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::engine::Creating;

@@ -1,7 +1,7 @@
 //! Section 4 of docs/protocol.md: leadership transfer, and the disk and bucket faults that cause it.
 
-use crate::bench::{Bench, holds, manifest, node, primary, process, replica, run};
-use crate::stops::report;
+use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run};
+use crate::rules::stops::report;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Term};
 use netsy_protocol::command::{Command, Report};
 use netsy_protocol::engine::Creating;

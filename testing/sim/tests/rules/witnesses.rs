@@ -1,6 +1,6 @@
 //! R11: voters that start without the bucket.
 
-use crate::bench::{Bench, election, holds, manifest, node, primary, process, replica, run, welcome};
+use crate::rules::bench::{Bench, election, holds, manifest, node, primary, process, replica, run, welcome};
 use netsy_api::ids::{LogIndex, Session, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::StreamId;

@@ -2,7 +2,7 @@
 
 use super::user::User;
 use super::{ALICE_PASSWORD, ALLOWED, Cluster, DENIED, ROOT_PASSWORD, outcome};
-use crate::archive::log;
+use crate::cluster::archive::log;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use netsy_e2e::etcdctl::Etcdctl;

@@ -3,8 +3,8 @@
 mod restored;
 mod stopped;
 
-use crate::etcd_mode::members::{Members, assert_refused};
-use crate::etcd_snapshot::{etcdctl, run, tool};
+use crate::cluster::etcd_mode::members::{Members, assert_refused};
+use crate::cluster::etcd_snapshot::{etcdctl, run, tool};
 use netsy_e2e::{Server, eventually};
 use std::path::Path;
 use std::process::Command;

@@ -1,6 +1,7 @@
 //! MemberAdd, MemberPromote, MemberUpdate and MemberRemove.
 
 use super::members::{Members, assert_refused, member, member_at};
+use crate::cluster::metrics;
 use netsy_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
@@ -55,7 +56,7 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     });
     promoted.await.unwrap();
     eventually("it votes", || voters(&members.servers[0]) == 2).await;
-    assert_eq!(crate::metrics::scrape(&members.servers[0]).await["etcd_server_learner_promote_successes"], 1.0);
+    assert_eq!(metrics::scrape(&members.servers[0]).await["etcd_server_learner_promote_successes"], 1.0);
     let settings = second.command(&["cluster", "show", "--endpoints", members.servers[0].address()]).unwrap();
     assert!(settings.contains("copies_min 2:"), "{settings}");
     for command in [&["member", "list"][..], &["status"]] {

@@ -1,7 +1,7 @@
 //! What etcd's alerts and dashboards read. `deploy/grafana/check --etcd` compares the values with real etcd's.
 
 use super::members::{Members, member};
-use crate::metrics::{scrape, until};
+use crate::cluster::metrics::{scrape, until};
 use netsy_api::etcdserverpb::{MemberRemoveRequest, SnapshotRequest};
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::ops::{delete, delete_range, get, op, put, txn, version_is};

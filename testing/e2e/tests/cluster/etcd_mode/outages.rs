@@ -1,6 +1,7 @@
 //! A new cluster's voters elect, so it survives during a bucket outage what etcd survives.
 
 use super::members::{Members, await_log};
+use crate::cluster::metrics;
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::ports::free_address;
@@ -87,7 +88,7 @@ async fn a_lone_member_stops_and_starts_during_an_outage() {
     let server = &cluster.members.servers[0];
     assert_eq!(Etcdctl::new(server).run(&["member", "list"]).lines().count(), 1);
     assert!(Etcdctl::new(server).try_run(&["endpoint", "health"]).ok);
-    let metrics = crate::metrics::scrape(server).await;
+    let metrics = metrics::scrape(server).await;
     assert!(metrics["netsy_primary_chunk_buffer_records"] >= 2.0 && metrics["netsy_elections_delegated"] == 1.0);
 }
 
@@ -180,7 +181,7 @@ async fn a_gibibyte_written_during_an_outage_does_not_stay_in_memory() {
         resident.push(servers.iter().map(Server::resident_bytes).collect::<Vec<_>>());
     }
     assert!(resident[0].iter().zip(&resident[1]).all(|(half, all)| *all < half + (64 << 20)), "{resident:?}");
-    assert!(crate::metrics::scrape(&servers[cluster.primary()]).await["netsy_primary_chunk_buffer_records"] >= 1024.0);
+    assert!(metrics::scrape(&servers[cluster.primary()]).await["netsy_primary_chunk_buffer_records"] >= 1024.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

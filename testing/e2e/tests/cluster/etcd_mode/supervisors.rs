@@ -1,6 +1,7 @@
 //! What service managers, load balancers and start-up scripts expect of etcd.
 
 use super::members::{Members, assert_refused, await_log, member};
+use crate::cluster::archive;
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
@@ -34,7 +35,7 @@ async fn a_member_reports_readiness_only_once_its_cluster_serves() {
     members.servers[0].client().await.put("key", "value").await;
     // The entry point of Bitnami's image waits for this line.
     let line = "established TCP streaming connection";
-    eventually(line, || crate::archive::log(&members.servers[1]).contains(line)).await;
+    eventually(line, || archive::log(&members.servers[1]).contains(line)).await;
     members.servers[0].stop().await;
     assert_eq!(received(&inbox), ["STOPPING=1"]);
 }

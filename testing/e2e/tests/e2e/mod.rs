@@ -1,4 +1,4 @@
-//! All single-server end-to-end tests are in one binary, because each test binary costs a link step.
+//! End-to-end tests of a single server.
 //!
 //! `NETSY_E2E_SERVER=etcd` runs them against real etcd, which verifies their expectations.
 

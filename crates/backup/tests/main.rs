@@ -1,0 +1,4 @@
+//! The integration tests, in one binary because each binary is compiled and linked on its own.
+
+mod go_netsy;
+mod wrong_clocks;

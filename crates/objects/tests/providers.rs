@@ -1,0 +1,14 @@
+//! The tests of the storage providers.
+
+mod calls;
+mod common;
+mod conformance;
+mod credentials;
+mod damaged_on_the_way;
+mod file_provider;
+mod not_found;
+mod power_loss;
+mod probe;
+mod real_servers;
+mod settling;
+mod support;

@@ -1,0 +1,9 @@
+//! The integration tests, in one binary because each binary is compiled and linked on its own.
+
+mod etcd_tls;
+mod fixtures;
+mod handshake;
+mod large_responses;
+mod support;
+mod tls;
+mod two_nodes;

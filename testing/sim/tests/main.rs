@@ -1,0 +1,11 @@
+//! The integration tests, in one binary because each binary is compiled and linked on its own.
+
+mod bucket_use;
+mod determinism;
+mod encryption;
+mod guarantees;
+mod mistakes;
+mod mutants;
+mod outages;
+mod rules;
+mod scenarios;
