@@ -1,12 +1,10 @@
 # shellcheck shell=bash
 # Sourced by scripts/test: runs steps under time limits, counts their results and prints the summary.
 
-for variable in NETSY_TEST_MINUTES NETSY_TEST_START_MINUTES; do
-  if [[ ! ${!variable:-1} =~ ^[1-9][0-9]*$ ]]; then
-    echo "$variable is ${!variable@Q}: set it to a whole number of minutes" >&2
-    exit 2
-  fi
-done
+if [[ ! ${NETSY_TEST_MINUTES:-1} =~ ^[1-9][0-9]*$ ]]; then
+  echo "NETSY_TEST_MINUTES is ${NETSY_TEST_MINUTES@Q}: set it to a whole number of minutes" >&2
+  exit 2
+fi
 end=$((${NETSY_TEST_MINUTES:-1440} * 60))
 passed=0
 failed=0
