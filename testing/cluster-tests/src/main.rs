@@ -67,7 +67,7 @@ struct Machine {
     /// The netsy program.
     #[arg(long, env = "NETSY_BIN")]
     netsy: Option<PathBuf>,
-    /// The releases of netsy, oldest first and separated by colons, for upgrade scenarios (scripts/build-released).
+    /// The releases of netsy for upgrade scenarios, named netsy-COMMIT and separated by colons (scripts/build-released).
     #[arg(long, env = "NETSY_RELEASED_BIN", value_delimiter = ':')]
     released: Vec<PathBuf>,
     /// The etcd program.

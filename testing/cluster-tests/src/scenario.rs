@@ -93,6 +93,9 @@ pub enum Build {
     Bac25d6,
     /// The second release, at feature level 2.
     Af657fd,
+    /// The third release, at feature level 3.
+    #[serde(rename = "1c7a8929")]
+    Commit1c7a8929,
 }
 
 /// Clients and what they do.

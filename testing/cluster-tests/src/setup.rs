@@ -12,20 +12,22 @@ use std::path::{Path, PathBuf};
 pub struct Programs {
     pub netsy: PathBuf,
     pub etcd: PathBuf,
-    /// The releases of netsy, oldest first, for upgrade scenarios.
+    /// The releases of netsy, for upgrade scenarios. Each path ends in its commit.
     pub released: Vec<PathBuf>,
 }
 
 impl Programs {
     /// The netsy binary of that build.
     pub fn of(&self, build: Build) -> Result<&Path> {
-        let release = match build {
+        let commit = match build {
             Build::Current => return Ok(&self.netsy),
-            Build::Bac25d6 => self.released.first(),
-            Build::Af657fd => self.released.get(1),
+            Build::Bac25d6 => "bac25d6",
+            Build::Af657fd => "af657fd",
+            Build::Commit1c7a8929 => "1c7a8929",
         };
+        let release = self.released.iter().find(|path| path.to_string_lossy().ends_with(commit));
         release.map(PathBuf::as_path).with_context(|| {
-            format!("no binary of release {build:?}: set NETSY_RELEASED_BIN to what scripts/build-released prints")
+            format!("no binary of release {commit}: set NETSY_RELEASED_BIN to what scripts/build-released prints")
         })
     }
 }
