@@ -7,9 +7,9 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-MODULE = re.compile(r'^\s*(?:#\[path = "([^"]+)"\]\s*)?(?:pub(?:\(\w+\))? )?mod (\w+);', re.M)
-TEST = re.compile(r"^\s*#\[(?:\w+::)?test\b", re.M)
-FENCE = re.compile(r"^\s*//[/!]\s*```(.*)", re.M)
+MODULE = re.compile(r'^\s*(?:#\[path = "([^"]+)"\]\s*)?(?:pub(?:\(\w+\))? )?mod (\w+);', re.MULTILINE)
+TEST = re.compile(r"^\s*#\[(?:\w+::)?test\b", re.MULTILINE)
+FENCE = re.compile(r"^\s*//[/!]\s*```(.*)", re.MULTILINE)
 
 
 def files(source: Path, is_root: bool = True) -> Iterator[Path]:
