@@ -1,8 +1,6 @@
 //! Fuzzes the bucket's files and JSON objects. Each input is rejected or decoded, and what is decoded can be encoded
 //! again and applied. See `netsy_fuzz`.
 
-use crate::support;
-
 use bytes::Bytes;
 use netsy_api::file::{Compression, FileFooter, FileHeader};
 use netsy_api::ids::NodeId;
