@@ -39,5 +39,5 @@ else
 fi
 [ $# -gt 0 ] || set -- ci
 # With a test target, cargo resolves the same features as in scripts/test, and shares its build.
-cargo build --workspace --bin netsy --bin netsy-cluster-tests --test one_node
+cargo build --profile test --workspace --bin netsy --bin netsy-cluster-tests --test one_node
 exec "$target/debug/netsy-cluster-tests" run "$@" --server "$server"

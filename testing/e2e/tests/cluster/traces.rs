@@ -81,7 +81,7 @@ impl Collector {
             server = server.tls_config(tls).expect("a certificate and its key");
         }
         let service = TraceServiceServer::new(collector.clone());
-        tokio::spawn(server.add_service(service).serve_with_incoming(TcpListenerStream::new(listener)));
+        tokio::spawn(server.serve_with_incoming(service, TcpListenerStream::new(listener)));
         collector
     }
 
