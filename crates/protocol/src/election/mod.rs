@@ -1,13 +1,14 @@
 //! Elections (R6, R17), the creation of the first manifest (R1), and recovery from quorum loss (R12).
 //!
-//! `choice` has the decisions. The other submodules cover the rest of a change of Primary: the elector lock, failure
-//! detection, promises (R2), the takeover (R4) and leadership transfers.
+//! `choice` and `rules` have the decisions. The other submodules cover the rest of a change of Primary: the elector
+//! lock, failure detection, promises (R2), the takeover (R4) and leadership transfers.
 
 mod choice;
 pub(crate) mod failover;
 pub(crate) mod health;
 pub(crate) mod lock;
 mod promise;
+pub(crate) mod rules;
 pub(crate) mod steady;
 mod take_over;
 pub(crate) mod transfer;
@@ -24,7 +25,6 @@ use crate::manifest::{Manifest, ProcessId};
 use crate::manifest_view::ManifestView;
 use crate::membership::registry::Registry;
 use crate::message::{Message, TransferReason};
-use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
 use crate::random::Random;
@@ -200,11 +200,9 @@ impl ElectionHandler<'_> {
         let Some(manifest) = self.manifest.latest().cloned() else { return };
         // R1: a term is never reused, even if the manifest was recreated beside an existing log.
         let mut least = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
-        // A learner gets no promise request, so it cannot refuse a term that is too low for it to follow.
-        if !mutant!(self.config, LearnerPromiseIgnored) {
-            least = least.max(self.failover.peers.greatest_promise(self.now, self.config.heartbeat_timeout()));
-        }
         let (elections, mutant) = (self.manifest.elections(), self.config.mutant);
+        let greatest_promise = self.failover.peers.greatest_promise(self.now, self.config.heartbeat_timeout());
+        least = rules::followable_term(least, greatest_promise, mutant);
         if recover.is_some() {
             least = recovery_term(least, manifest.term, elections, mutant);
         }
@@ -240,7 +238,6 @@ impl ElectionHandler<'_> {
         let Message::Promised { election, term, process, end, stopping, store_age, building } = message else { return };
         let stamp = stamps.iter().find(|stamp| stamp.voter == process.voter()).cloned();
         let promise = Promise { process, end, stopping, store_age, building, stamp };
-        let ignores_stamps = mutant!(self.config, StampsIgnored);
         let Some(current) = self.failover.election.as_mut().filter(|e| e.id == election && e.term == term) else {
             return;
         };
@@ -254,12 +251,12 @@ impl ElectionHandler<'_> {
             ));
         }
         current.promises.insert(from.clone(), promise);
-        for stamp in stamps.into_iter().filter(|_| !ignores_stamps) {
+        for stamp in stamps {
             current.stamps.merge(stamp);
         }
-        // R11: such a promise is from an earlier process or from a backup. Its node gets another request.
+        // The node of a superseded promise gets another request.
         current.promises.retain(|node, promise| {
-            let newer = current.stamps.of(&promise.process.voter()).filter(|s| s.supersedes(promise.stamp.as_ref()));
+            let newer = rules::newer_stamp(promise, &current.stamps, self.config.mutant);
             newer.map(|stamp| self.outbox.send_witness(node, WitnessMessage::Superseded(stamp.clone()))).is_none()
         });
         if !stopping {
@@ -384,13 +381,8 @@ impl ElectionHandler<'_> {
     }
 
     fn swap_election(&mut self, mut new: Manifest) {
-        new.nonce = self.random.nonce();
-        if mutant!(self.config, ElectionWritesQuorum) {
-            new.quorum = self.config.settings.quorum;
-        }
-        if mutant!(self.config, AbaEtag) {
-            new.nonce = crate::mutant_support::content_nonce(&new);
-        }
+        new.quorum = rules::elected_quorum(&new, self.config.settings.quorum, self.config.mutant);
+        new.nonce = rules::nonce_of(&new, self.random.nonce(), self.config.mutant);
         let Some(election) = &mut self.failover.election else { return };
         election.new = Some(new);
         election.swap(self.outbox);
@@ -404,8 +396,8 @@ impl ElectionHandler<'_> {
         if self.failover.quorum_lost.as_ref() != Some(&lost) {
             self.failover.quorum_lost = Some(lost.clone());
             let QuorumLost { needed, answered, missing } = lost;
-            if mutant!(self.config, RecoverByTimer) {
-                self.recover(&missing);
+            if let Some(lost) = rules::lost_by_timeout(&missing, self.config.mutant) {
+                self.recover(lost);
             }
             self.outbox.report(Report::QuorumLost { needed, answered, missing });
         }
@@ -437,7 +429,6 @@ impl Primary {
         outbox: &mut Outbox,
     ) {
         let bound = self.promised_later_term(log, config);
-        let (left, kept) = (mutant!(config, HalfElectionLeft), mutant!(config, StoreLossKept));
         let interval = config.settings.heartbeat_interval;
         let lasts = |since: Option<Millis>, least| since.is_some_and(|at| now.saturating_sub(at) >= least);
         let Some(elector) = lock.elector().cloned() else { return };
@@ -452,11 +443,7 @@ impl Primary {
         let failing = lasts(failing_since, crate::election::health::STORE_TIMEOUT)
             || waits && lasts(self.uploads_failing_since, UPLOAD_FAILURE_TIMEOUT);
         let refused = lasts(self.refused.map(|(since, _)| since), interval);
-        let reason = if (bound || refused) && !left {
-            TransferReason::Refused
-        } else if failing && !self.late && !kept {
-            TransferReason::StoreUnreachable
-        } else {
+        let Some(reason) = rules::transfer_reason(bound || refused, failing && !self.late, config.mutant) else {
             return;
         };
         self.next_transfer_request = now + interval;
@@ -605,9 +592,9 @@ impl Engine {
     /// Handles an operator's declaration that these voters are permanently lost. Any node may run the recovery, and two
     /// concurrent ones are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
-        match self.recovery_rejection(&lost) {
-            Some(why) if !mutant!(self.config, RecoverByTimer) => self.outbox.report(Report::Declined(why)),
-            _ => self.election_handler().recover(&lost),
+        match rules::declined_recovery(self.recovery_rejection(&lost), self.config.mutant) {
+            Some(why) => self.outbox.report(Report::Declined(why)),
+            None => self.election_handler().recover(&lost),
         }
     }
 
@@ -721,11 +708,9 @@ impl Engine {
     pub(crate) fn on_higher_term(&mut self, term: Term, exists: bool) {
         let now = self.now;
         self.delegations.observe_term(term);
-        let pause = if mutant!(self.config, HigherTermUnheeded) { 0 } else { 1_000 };
         if let Some(primary) = self.primary.as_mut().filter(|p| p.term < term) {
             if exists {
-                // Pause uploads until a manifest read settles it.
-                primary.uploads_paused_until = now + pause;
+                primary.uploads_paused_until = rules::upload_pause_end(now, self.config.mutant);
                 self.manifest.refresh_for(self.now, term, &mut self.outbox);
             } else {
                 primary.on_refused(now, term);

@@ -4,11 +4,12 @@ use crate::config::{Config, Millis};
 use crate::delegation::poll::Poll;
 use crate::election::failover::Failover;
 use crate::election::health::Peers;
+use crate::election::rules;
 use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::lifecycle::Lifecycle;
 use crate::message::Message;
-use crate::mutant::mutant;
+use crate::mutant::is_mutant;
 use crate::outbox::Outbox;
 use crate::reconcile::Run;
 use crate::replication::follower::Follower;
@@ -25,7 +26,7 @@ pub(crate) struct PromiseResponse {
     to: NodeId,
     election: u64,
     term: Term,
-    /// The log end that the `PromiseBeforeSync` mutant reports.
+    /// See [`rules::end_before_sync`].
     early: Option<Run>,
 }
 
@@ -35,7 +36,10 @@ const RESPONSES_MAX: usize = 64;
 impl Primary {
     /// Whether this Primary has promised a later term. It then creates no entry, confirms no read and starts no chunk.
     pub(crate) fn promised_later_term(&self, log: &LocalLog, config: &Config) -> bool {
-        log.promised() > self.term && !mutant!(config, PrimaryIgnoresOwnPromise)
+        if is_mutant!(config.mutant, PrimaryIgnoresOwnPromise) {
+            return false;
+        }
+        log.promised() > self.term
     }
 }
 
@@ -63,12 +67,8 @@ impl PromiseHandler<'_> {
         if term <= self.log.promised() {
             return;
         }
-        let op = self.log.promise(term);
-        if mutant!(self.config, PromiseNotDurable) {
-            self.outbox.local((op.0, crate::command::LocalOp::Promise(Term(0))));
-        } else {
-            self.outbox.local(op);
-        }
+        let (seq, promise) = self.log.promise(term);
+        self.outbox.local((seq, rules::stored_promise(promise, self.config.mutant)));
         self.follower.leave_old_primary(term, self.outbox);
         if let Some(primary) = &mut self.primary
             && primary.term < term
@@ -80,11 +80,8 @@ impl PromiseHandler<'_> {
 
     /// Whether anything of `term` may be accepted (R2). If so, raises the promise to it.
     pub(crate) fn accepts(&mut self, term: Term) -> bool {
-        if term < self.log.promised() {
-            return mutant!(self.config, AcceptBelowPromise);
-        }
         self.raise(term);
-        true
+        rules::may_accept(term, self.log.promised(), self.config.mutant)
     }
 
     pub(crate) fn on_request(&mut self, from: NodeId, election: u64, term: Term) {
@@ -93,9 +90,8 @@ impl PromiseHandler<'_> {
         if self.lifecycle.has_left() || self.witness.unregistered && !self.trusts_disk {
             return;
         }
-        // The same term may be promised again. Otherwise a lost response would block the election forever.
-        if term < self.log.promised() || mutant!(self.config, PromiseOnce) && term == self.log.promised() {
-            let promised = self.log.promised();
+        let promised = self.log.promised();
+        if !rules::may_grant(term, promised, self.config.mutant) {
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
         }
         self.grant(from, election, term);
@@ -106,7 +102,7 @@ impl PromiseHandler<'_> {
         if from != self.config.me.node_id {
             self.poll.wait_for(from.clone(), self.now, self.config);
         }
-        let early = mutant!(self.config, PromiseBeforeSync).then(|| self.log.durable_end());
+        let early = rules::end_before_sync(self.log.durable_end(), self.config.mutant);
         if from != self.config.me.node_id && term > self.log.promised() {
             self.peers.yield_to_other_election(self.now);
         }

@@ -3,12 +3,13 @@
 use crate::command::{Command, Report, StoreCall};
 use crate::config::{Config, Millis};
 use crate::delegation::authority::Delegating;
+use crate::election::rules;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::message::Message;
-use crate::mutant::mutant;
+use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
-use crate::read::rules::{lease_wait, must_wait_for_lease};
+use crate::read::rules::{lease_wait, must_wait_for_lease, waits_for_lease};
 use crate::reconcile::Run;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary, Seal};
@@ -17,15 +18,27 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 
 /// Delay before retrying a failed object storage request of the takeover.
 const RETRY: Millis = 200;
-/// After losing the race for the seal this many times, notify the old Primary that it is deposed.
-const SEAL_LOSSES_BEFORE_NOTICE: u32 = 1;
 
 impl Primary {
     /// Whether a chunk of term `chunk` deposes this Primary-elect (R4). Either it is from a later Primary, or the
     /// manifest was lost and recreated, and an earlier Primary led in this same term (R1).
     pub(crate) fn is_deposed_by(&self, chunk: Term, config: &Config) -> bool {
-        let resumes = mutant!(config, ResumeTerm);
-        chunk > self.term || chunk == self.term && !self.seal_tried && !resumes
+        if is_mutant!(config.mutant, SealAfterHigherTerm) || is_mutant!(config.mutant, ResumeTerm) && chunk == self.term
+        {
+            return false;
+        }
+        chunk > self.term || chunk == self.term && !self.seal_tried
+    }
+
+    /// R3, R4: losing the race for the seal deposes only if the winner has a later term. A deleted chunk has none.
+    fn survives(&self, seal: &StoreResult, config: &Config) -> Result<(), Deposed> {
+        if is_mutant!(config.mutant, CleanedUpDeposes) && *seal == StoreResult::SealCleanedUp {
+            return Err(Deposed(None));
+        }
+        match seal {
+            StoreResult::SealTaken(other) if self.is_deposed_by(other.term, config) => Err(Deposed(Some(other.term))),
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn load_object_log(&mut self, outbox: &mut Outbox) {
@@ -48,7 +61,7 @@ struct SealHandler<'a> {
 
 impl SealHandler<'_> {
     fn create_seal(&mut self) {
-        if mutant!(self.config, NoSeal) {
+        if !rules::needs_seal(self.primary.seal, self.config.mutant) {
             return self.sealed();
         }
         // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
@@ -62,12 +75,10 @@ impl SealHandler<'_> {
     }
 
     fn on_seal(&mut self, result: StoreResult) -> Result<(), Deposed> {
-        let past = mutant!(self.config, SealAfterHigherTerm);
-        let (silent, deposed) = (mutant!(self.config, SealRaceUntold), mutant!(self.config, CleanedUpDeposes));
+        self.primary.survives(&result, self.config)?;
         let term = self.primary.term;
         match result {
             StoreResult::Sealed(seal) => self.check_seal(seal.seq),
-            StoreResult::SealTaken(other) if other.term > term && !past => return Err(Deposed(Some(other.term))),
             // Only this process writes in this term, so this is an earlier attempt at the same seal.
             StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
             StoreResult::SealTaken(other) => {
@@ -75,15 +86,13 @@ impl SealHandler<'_> {
                 self.primary.uploaded = self.primary.uploaded.max(other.last_index);
                 self.primary.seal_losses += 1;
                 let previous = self.primary.manifest.previous.clone();
-                let notify = self.primary.seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !silent;
+                let notify = rules::notifies_previous(self.primary.seal_losses, self.config.mutant);
                 self.outbox.report(Report::SealTaken(other.seq));
                 if let Some(previous) = previous.filter(|_| notify) {
-                    // The old Primary is still uploading. Unless it is notified, it could win the race forever.
                     self.outbox.send(&previous.node_id, Message::HigherTerm { term, exists: true });
                 }
                 self.create_seal();
             }
-            StoreResult::SealCleanedUp if deposed => return Err(Deposed(None)),
             StoreResult::SealCleanedUp => self.primary.load_object_log(self.outbox),
             // The object log differs from what was loaded, so reload it. The same seal would be rejected again.
             StoreResult::Refused(_) => self.retry_later(false),
@@ -95,7 +104,7 @@ impl SealHandler<'_> {
     fn check_seal(&mut self, seq: ChunkSeq) {
         let term = self.primary.term;
         self.primary.seq = seq;
-        if mutant!(self.config, NoCheckAfterSeal) {
+        if !rules::needs_check(self.primary.seal, self.config.mutant) {
             return self.sealed();
         }
         self.primary.seal = Seal::Checking;
@@ -156,16 +165,10 @@ impl Engine {
         }
         primary.load_object_log(&mut self.outbox);
         self.primary = Some(Box::new(primary));
-        if mutant!(self.config, ServeBeforeSeal)
-            && let Some(mut handler) = self.handshake_handler()
-        {
-            handler.welcome_waiting_replicas();
-        }
     }
 
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
         let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
-        let past = mutant!(self.config, SealAfterHigherTerm) || mutant!(self.config, SnapshotWithoutTerm);
         let rank = |end: Run| (end.term, end.last_index);
         let own = rank(self.log.end());
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && p.seal == Seal::Loading) else {
@@ -181,8 +184,9 @@ impl Engine {
             return;
         };
         // R4: a snapshot that the local log already covers is not read, so only the end may reveal a later term.
-        if let Some(end) = end.filter(|end| !past && primary.is_deposed_by(end.term, &self.config)) {
-            return self.step_down_for_term(end.term);
+        let last_term = end.map(|end| rules::snapshot_term(end.term, self.config.mutant));
+        if let Some(later) = last_term.filter(|last| primary.is_deposed_by(*last, &self.config)) {
+            return self.step_down_for_term(later);
         }
         (primary.seq, primary.uploaded) = end.map_or((ChunkSeq(0), LogIndex(0)), |end| (end.seq, end.last_index));
         if primary.replicates() || self.truncate_discarded(term) {
@@ -239,14 +243,15 @@ impl Engine {
     /// Completes the takeover once the whole log is uploaded and earlier read leases have expired (R4, R9).
     pub(crate) fn advance_after_tail_upload(&mut self) {
         self.revoke_after_seal();
-        let skip = mutant!(self.config, NoTailUpload) || mutant!(self.config, NoTailNoTermCheck);
-        let now = self.now;
+        let (now, mutant) = (self.now, self.config.mutant);
         let Some(primary) = &mut self.primary else { return };
         let Phase::Tail { through } = primary.phase else { return };
-        if primary.uploaded < through && !skip || primary.delegating.authority.voters_may_elect() {
+        if !rules::is_tail_uploaded(primary.uploaded, through, mutant)
+            || primary.delegating.authority.voters_may_elect()
+        {
             return;
         }
-        if now < primary.lease_wait_until && !mutant!(self.config, LeaseWaitForWritesOnly) {
+        if waits_for_lease(now, primary.lease_wait_until, mutant) {
             primary.phase = Phase::LeaseWait;
             return;
         }

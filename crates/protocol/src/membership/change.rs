@@ -3,21 +3,24 @@
 //! A change stays joint from its start until the outcome of its manifest swap is known.
 
 use crate::command::{Command, Report, StoreCall};
-use crate::commit::VoterConfig;
+use crate::commit::{CommitTracker, VoterConfig};
 use crate::config::{Config, Millis};
 use crate::delegation::authority::Authority;
 use crate::delegation::{Delegation, Elections};
+use crate::election::rules::nonce_of;
 use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
 use crate::manifest_view::ManifestView;
 use crate::membership::registry::Registry;
-use crate::mutant::{Mutant, is_mutant, mutant};
+use crate::membership::rules;
+use crate::mutant::{Mutant, is_mutant};
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
+use crate::read::rules::may_lease;
 use crate::replication::local_log::LocalLog;
-use crate::replication::primary::{Phase, Primary};
+use crate::replication::primary::Primary;
 use crate::store_health::StoreHealth;
 use crate::witness::Stamps;
 use netsy_api::ids::{LogIndex, Nonce};
@@ -82,10 +85,28 @@ impl Change {
             || uploaded >= self.upload_target && on_new_quorum.is_some_and(|index| index >= self.target)
     }
 
+    /// R10 (2): applies [`may_swap`](Self::may_swap) to the tracker's indexes. Without a tracker, nothing is durable.
+    fn has_caught_up(&self, old: &Manifest, tracker: Option<&CommitTracker>, config: &Config) -> bool {
+        if is_mutant!(config.mutant, ChangeBeforeReady) && tracker.is_none() {
+            return true;
+        }
+        tracker.is_some_and(|tracker| {
+            let on_new_quorum = tracker.quorum_index_of(&VoterConfig::of(&self.new, config));
+            self.may_swap(old, tracker.in_object_log(), on_new_quorum, config.mutant)
+        })
+    }
+
+    /// R10: a swap that was sent may still take effect, even after a read has returned the old manifest.
+    fn may_cancel(&self, mutant: Option<Mutant>) -> bool {
+        if is_mutant!(mutant, OldManifestMeansFailed) {
+            return true;
+        }
+        self.step == Step::Waiting
+    }
+
     fn swap(&mut self, manifest: &ManifestView, config: &Config, outbox: &mut Outbox) {
         self.step = Step::Swapping;
-        let blind = mutant!(config, BlindManifestWrite);
-        let expected = if blind { manifest.latest().map(|m| m.nonce) } else { Some(self.from) };
+        let expected = rules::expected_nonce(self.from, manifest.latest(), config.mutant);
         let what = StoreCall::SwapManifest { expected, manifest: Box::new(self.new.clone()) };
         outbox.store(Purpose::ChangeSwap(self.new.nonce), what);
     }
@@ -107,11 +128,7 @@ impl Primary {
     ) {
         let bound = self.promised_later_term(log, config);
         let Some(change) = self.change.as_mut().filter(|change| change.step == Step::Waiting && !bound) else { return };
-        let is_durable = self.tracker.as_ref().map_or(mutant!(config, ChangeBeforeReady), |tracker| {
-            let on_new_quorum = tracker.quorum_index_of(&VoterConfig::of(&change.new, config));
-            change.may_swap(&self.manifest, tracker.in_object_log(), on_new_quorum, config.mutant)
-        });
-        if is_durable {
+        if change.has_caught_up(&self.manifest, self.tracker.as_ref(), config) {
             change.swap(manifest, config, outbox);
         }
     }
@@ -145,22 +162,17 @@ impl ChangeHandler<'_> {
     /// Like [`begin`](Self::begin), and sets who elects.
     pub(super) fn begin_with(&mut self, elections: Elections, apply: impl FnOnce(&mut Manifest)) {
         let bound = self.primary.promised_later_term(self.log, self.config);
-        let mut nonce = self.random.nonce();
-        let target = self.log.end().last_index;
-        let (now, committed) = (self.now, self.primary.committed());
-        let (early, keeps_witnesses) =
-            (mutant!(self.config, ChangeBeforeReady), mutant!(self.config, WitnessesSurviveChange));
-        // Only after the takeover (R4), one at a time, and never after promising a later term (R2).
-        let ready = (self.primary.phase == Phase::Ready || early) && self.primary.uploads();
-        if self.primary.change.is_some() || bound || !ready {
+        let (fresh, now, mutant) = (self.random.nonce(), self.now, self.config.mutant);
+        // One at a time, and never after promising a later term (R2).
+        if self.primary.change.is_some() || bound || !rules::may_change(self.primary, mutant) {
             return;
         }
         let mut new = self.primary.manifest.clone();
         apply(&mut new);
         let delegating = &mut self.primary.delegating;
         if elections != delegating.elections || !Delegation::of(&new).matches(&Delegation::of(&self.primary.manifest)) {
-            // R16: the old voters must no longer be able to elect. The caller tries again after the revocation.
-            if delegating.authority.voters_may_elect() && !mutant!(self.config, ChangesWhileDelegated) {
+            // The caller tries again after the revocation.
+            if rules::must_revoke(delegating.authority.voters_may_elect(), mutant) {
                 delegating.wants_revocation = true;
                 return;
             }
@@ -171,15 +183,13 @@ impl ChangeHandler<'_> {
         // R12: the takeover (R4) has uploaded the log that a recovery kept.
         new.kept = None;
         new.config_version = self.primary.manifest.config_version + 1;
-        if mutant!(self.config, AbaEtag) {
-            nonce = crate::mutant_support::content_nonce(&new);
-        }
+        let nonce = nonce_of(&new, fresh, mutant);
         new.nonce = nonce;
         self.manifest.written_elections = Some((nonce, elections));
-        let target = if early { committed } else { target };
+        let target = rules::catch_up_target(self.log.end().last_index, self.primary.committed(), mutant);
         let from = self.primary.manifest.nonce;
         let mut upload_target = LogIndex(0);
-        if !keeps_witnesses {
+        if !rules::witnesses_count(&self.primary.manifest, &new, mutant) {
             upload_target = self.primary.stamped.acknowledged;
             self.primary.stamped.revoke();
         }
@@ -195,15 +205,11 @@ impl ChangeHandler<'_> {
             flushed: false,
             outcome_was_unknown: false,
         });
-        // R9 (iii): no read lease until the change has finished. Under the new rule a successor might not wait for it.
-        if !mutant!(self.config, LeaseDuringChange) {
+        if !may_lease(self.primary.change.is_some(), mutant) {
             self.primary.lease.invalidate();
         }
-        let voter_config = VoterConfig::of(&new, self.config);
-        if !mutant!(self.config, NoJoint)
-            && let Some(tracker) = &mut self.primary.tracker
-        {
-            tracker.begin_joint(voter_config);
+        if let (Some(tracker), Some(joint)) = (&mut self.primary.tracker, rules::joint_config(&new, self.config)) {
+            tracker.begin_joint(joint);
         }
         self.outbox.report(Report::ChangeBegan);
         self.primary.request_witnesses(self.stamps, self.config, self.outbox);
@@ -231,14 +237,12 @@ impl Engine {
 
     pub(crate) fn on_change_read(&mut self, nonce: Nonce, result: StoreResult) {
         let now = self.now;
-        let failed = mutant!(self.config, OldManifestMeansFailed);
         let Some(change) = self.primary.as_mut().and_then(|p| p.change_of(nonce)) else { return };
         let from = change.from;
         match result {
             StoreResult::Manifest(Some(found)) if found.nonce == nonce => self.change_done(nonce),
-            // The swap may still take effect, so stay joint and retry the same swap.
             StoreResult::Manifest(Some(found)) if found.nonce == from => {
-                if !failed {
+                if !change.may_cancel(self.config.mutant) {
                     change.swap(&self.manifest, &self.config, &mut self.outbox);
                 } else if let Some(mut handler) = self.commit_handler() {
                     handler.cancel_change();

@@ -3,5 +3,6 @@
 pub(crate) mod change;
 pub mod quorum;
 pub(crate) mod registry;
+mod rules;
 mod voter_plan;
 pub mod witness;

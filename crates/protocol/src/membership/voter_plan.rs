@@ -6,9 +6,11 @@ use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::manifest::{ProcessId, Recovered, default_member_id};
 use crate::membership::change::ChangeHandler;
+use crate::membership::rules;
 use crate::message::Message;
 use crate::outbox::{Outbox, Purpose};
 use crate::quorum::{QuorumRule, Voter};
+use crate::read::rules::has_released;
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::streams::Replica;
 use netsy_api::ids::{LogIndex, NodeId};
@@ -74,12 +76,8 @@ impl Primary {
 }
 
 impl ChangeHandler<'_> {
-    /// The maximum number of voters. A static quorum of N allows 2N + 1, so that neither a commit nor an election needs
-    /// more than N + 1. With more, an election would need more voters than a commit.
     fn voters_limit(&self, quorum: i32) -> usize {
-        let unbounded = crate::mutant::mutant!(self.config, StaticQuorumUnbounded);
-        let fixed = usize::try_from(quorum).ok().filter(|n| *n > 0 && !unbounded).map(|n| 2 * n + 1);
-        self.config.settings.voters_max.max(1).min(fixed.unwrap_or(usize::MAX))
+        self.config.settings.voters_max.max(1).min(rules::voters_max(quorum, self.config.mutant))
     }
 
     /// Like [`plan_voters`](Self::plan_voters), without waiting for the interval.
@@ -95,9 +93,7 @@ impl ChangeHandler<'_> {
         if self.primary.phase == Phase::Ready {
             self.primary.discount_pause(now, silence);
         }
-        let early = crate::mutant::mutant!(self.config, ChangeBeforeReady) && self.primary.uploads();
-        if self.primary.phase != Phase::Ready && !early
-            || !self.primary.uploads()
+        if !rules::may_change(self.primary, self.config.mutant)
             || self.primary.change.is_some()
             || bound
             || now < self.primary.next_plan
@@ -124,11 +120,8 @@ impl ChangeHandler<'_> {
         let plan = self.plan();
         // A failed transfer, or an earlier term of this process, released the read lease. That record must be removed
         // before a new lease is taken (R9).
-        let me = self.config.me.session;
-        let lease_back = !self.lifecycle.is_stopping()
-            && !crate::mutant::mutant!(self.config, ReleasedLeaseUsed)
-            && self.primary.manifest.released == Some(me)
-            && self.primary.manifest.rule().election == 0;
+        let released = has_released(&self.primary.manifest, self.config.me.session, self.config.mutant);
+        let lease_back = !self.lifecycle.is_stopping() && released && self.primary.manifest.rule().election == 0;
         let recovered = self.recovered_from();
         // R12: the kept log is uploaded by now, and any change clears `kept`.
         let safe = self.primary.manifest.kept.is_some();
@@ -151,10 +144,9 @@ impl ChangeHandler<'_> {
         }
         let spare: Vec<u64> = plan.iter().flat_map(|p| &p.members).map(|_| self.random.next() >> 1).collect();
         let cluster_id = self.config.cluster_id.clone();
-        let kept = crate::mutant::mutant!(self.config, ReleasedLeaseUsed);
         self.begin_with(elections, |m| {
             (m.quorum, m.copies_min, m.read_lease) = (quorum, copies, read_lease);
-            m.released = m.released.filter(|session| *session != me || kept);
+            m.released = m.released.filter(|_| !released);
             m.recovered = recovered.or(m.recovered);
             let Some(plan) = plan else { return };
             m.voters = plan.voters;

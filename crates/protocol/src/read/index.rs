@@ -8,14 +8,14 @@ use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest_view::READ_STALLED;
 use crate::message::Message;
-use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::quorum::Voter;
-use crate::read::rules::{round_confirms, voters_can_confirm};
+use crate::read::rules::{self, round_confirms, voters_can_confirm};
 use crate::read::{ReadConfirmation, ReadId, ReadStart, ReadTicket};
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
+use crate::replication::rules::counted_voter;
 use crate::witness::Witness;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeSet, VecDeque};
@@ -135,9 +135,9 @@ impl ReplicaReads {
         outbox: &mut Outbox,
     ) {
         // A Primary's own log is the reference, and needs no verification.
-        let unverified = primary.is_some_and(Primary::serves) || mutant!(config, ReadsUnverified);
-        let ready =
-            |grant: &Grant| grant.index <= log.applied() && (grant.term <= follower.verified_term || unverified);
+        let serves = primary.is_some_and(Primary::serves);
+        let is_verified = |term| serves || rules::is_verified(term, follower.verified_term, config.mutant);
+        let ready = |grant: &Grant| grant.index <= log.applied() && is_verified(grant.term);
         // A later grant also covers all earlier reads. After a recovery (R12), its index may be the lower one.
         let Some(last) = self.granted.iter().rposition(ready) else { return };
         let Some(Grant { through, index, .. }) = self.granted.drain(..=last).next_back() else { return };
@@ -187,7 +187,7 @@ pub(crate) fn confirm_response(
     config: &Config,
 ) -> Option<Message> {
     let promised = log.promised();
-    if promised > term && !mutant!(config, ConfirmBelowPromise) {
+    if !rules::may_confirm(term, promised, config.mutant) {
         let exists = follower.target.as_ref().is_some_and(|(known, _)| *known >= promised);
         return Some(Message::HigherTerm { term: promised, exists });
     }
@@ -207,17 +207,13 @@ pub(crate) struct ReadHandler<'a> {
 
 impl ReadHandler<'_> {
     fn begin(&mut self) -> ReadStart {
-        let unchecked = mutant!(self.config, NoReadCheck);
-        let early = mutant!(self.config, ReadBeforeReady)
-            || mutant!(self.config, LeaseWaitForWritesOnly)
-                && matches!(self.primary.phase, Phase::LeaseWait | Phase::Starting);
-        let ready = self.primary.phase == Phase::Ready || early;
-        if !ready || self.promised_later_term() && !unchecked {
-            return ReadStart::Wait(self.reads.next_read());
-        }
-        let confirmation = self.confirmation_needed();
-        if (confirmation == ReadConfirmation::Own && self.primary.change.is_none()) || unchecked {
+        let ready = rules::serves_own_reads(self.primary.phase, self.config.mutant);
+        let (confirmation, bound) = (self.confirmation_needed(), self.promised_later_term());
+        if ready && rules::confirms_alone(confirmation, self.primary.change.is_some(), bound, self.config.mutant) {
             return ReadStart::Now(ReadTicket::Own(self.primary.term));
+        }
+        if !ready || bound {
+            return ReadStart::Wait(self.reads.next_read());
         }
         if confirmation == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now) {
             self.primary.lease_renewed_for_use = true;
@@ -237,15 +233,13 @@ impl ReadHandler<'_> {
         ReadConfirmation::needed(manifest.rule(), &manifest.voters, &self.config.me.voter())
     }
 
-    /// The read lease must not be used during a change (R9 iii).
     fn may_lease(&self) -> bool {
-        self.primary.change.is_none() || mutant!(self.config, LeaseDuringChange)
+        rules::may_lease(self.primary.change.is_some(), self.config.mutant)
     }
 
     /// Starts a leadership confirmation for the waiting reads, by a round or a manifest read, unless one is in flight.
     pub(crate) fn start_reads(&mut self) {
-        let early = mutant!(self.config, ReadBeforeReady) || mutant!(self.config, LeaseWaitForWritesOnly);
-        let ready = self.primary.phase == Phase::Ready || early;
+        let ready = rules::starts_confirmations(self.primary.phase, self.config.mutant);
         if self.promised_later_term() || !ready || self.reads.last <= self.primary.confirmed {
             return;
         }
@@ -295,16 +289,12 @@ impl ReadHandler<'_> {
     }
 
     pub(crate) fn on_confirmed(&mut self, from: NodeId, term: Term, round: u64, incarnation: Incarnation) {
-        let ignore = mutant!(self.config, IgnoreIncarnation);
         if self.primary.term != term {
             return;
         }
-        let named = self.primary.manifest.voters.iter().find(|v| v.node_id == from).cloned();
+        let voter = counted_voter(Voter { node_id: from, incarnation }, &self.primary.manifest, self.config.mutant);
         let Some(current) = self.primary.round.as_mut().filter(|r| r.number == round) else { return };
-        match named {
-            Some(voter) if ignore => current.confirmed.insert(voter),
-            _ => current.confirmed.insert(Voter { node_id: from, incarnation }),
-        };
+        current.confirmed.insert(voter);
         self.advance_round();
     }
 
@@ -312,18 +302,16 @@ impl ReadHandler<'_> {
         if self.promised_later_term() {
             return;
         }
-        let later = mutant!(self.config, RoundServesLaterReads);
         let (Some(round), Some(tracker)) = (&self.primary.round, &self.primary.tracker) else { return };
         if round_confirms(tracker, &round.confirmed, self.config.mutant) {
-            let covers = if later { self.reads.last } else { round.covers };
+            let covers = rules::confirmed_reads(round.covers, self.reads.last, self.config.mutant);
             self.primary.round = None;
             self.confirmed(covers);
         }
     }
 
-    /// R16: the manifest does not show a Primary that the voters have just elected.
     fn manifest_can_confirm(&self) -> bool {
-        !self.primary.delegating.authority.voters_may_elect() || mutant!(self.config, ManifestConfirmsReads)
+        rules::manifest_can_confirm(self.primary.delegating.authority.voters_may_elect(), self.config.mutant)
     }
 
     /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
@@ -340,8 +328,7 @@ impl ReadHandler<'_> {
     }
 
     pub(crate) fn on_manifest_confirmation(&mut self, term: Term, covers: ReadId, sent: Millis, result: &StoreResult) {
-        let late = mutant!(self.config, LeaseFromAnswer);
-        let me = self.config.me.session;
+        let (me, mutant) = (self.config.me.session, self.config.mutant);
         if self.primary.term != term {
             return;
         }
@@ -351,13 +338,10 @@ impl ReadHandler<'_> {
             && self.manifest_can_confirm()
             && !self.promised_later_term()
         {
-            // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait for
-            // it. A session that the manifest records as having released its lease takes none until that record is
-            // removed.
-            let released = found.released == Some(me) && !mutant!(self.config, ReleasedLeaseUsed);
-            let current = found.nonce == self.primary.manifest.nonce && !released;
+            // R9 (iii): take the lease only if the election quorum is 0, because only then does a successor wait.
+            let current = found.nonce == self.primary.manifest.nonce && !rules::has_released(found, me, mutant);
             if found.rule().election == 0 && current && self.may_lease() && self.primary.phase == Phase::Ready {
-                self.primary.lease.renewed(if late { self.now } else { sent }, found.read_lease.unwrap_or(0));
+                self.primary.lease.renewed(rules::lease_start(sent, self.now, mutant), found.read_lease.unwrap_or(0));
             }
             self.confirmed(covers);
         }
@@ -388,7 +372,7 @@ impl ReadHandler<'_> {
     }
 
     pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session) {
-        let ready = self.primary.phase == Phase::Ready || mutant!(self.config, ReadBeforeReady);
+        let ready = rules::gives_read_index(self.primary.phase, self.config.mutant);
         // A Primary that replicates is about to serve, and then confirms the requests that wait.
         if !(ready || self.primary.replicates()) || self.promised_later_term() {
             return self.outbox.send(&from, Message::ReadIndexRefused { id });

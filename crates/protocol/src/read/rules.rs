@@ -1,13 +1,75 @@
-//! The decisions of R9: when a round confirms leadership, and how long a new Primary waits for earlier leases.
+//! The decisions of R9: when reads are served, what confirms leadership, and the use of read leases.
 
-use super::ReadLease;
+use super::{ReadConfirmation, ReadId, ReadLease};
 use crate::commit::{CommitTracker, VoterConfig};
 use crate::config::Millis;
 use crate::manifest::{Manifest, ProcessId};
 use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
-use netsy_api::ids::Session;
+use crate::replication::primary::Phase;
+use netsy_api::ids::{Session, Term};
 use std::collections::BTreeSet;
+
+/// R9: a Primary gives out a read index only after its takeover (R4).
+pub(super) fn gives_read_index(phase: Phase, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ReadBeforeReady) {
+        return true;
+    }
+    phase == Phase::Ready
+}
+
+/// R9: it serves its own reads no earlier, so not while it waits for earlier leases.
+pub(super) fn serves_own_reads(phase: Phase, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, LeaseWaitForWritesOnly) && matches!(phase, Phase::LeaseWait | Phase::Starting) {
+        return true;
+    }
+    gives_read_index(phase, mutant)
+}
+
+/// R9: nor does it start a leadership confirmation earlier.
+pub(super) fn starts_confirmations(phase: Phase, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, LeaseWaitForWritesOnly) {
+        return true;
+    }
+    gives_read_index(phase, mutant)
+}
+
+/// R9: only a Primary that is a quorum by itself, with no change in progress and no later promise, needs no other node.
+pub(super) fn confirms_alone(
+    needed: ReadConfirmation,
+    is_changing: bool,
+    promised_later: bool,
+    mutant: Option<Mutant>,
+) -> bool {
+    if is_mutant!(mutant, NoReadCheck) {
+        return true;
+    }
+    needed == ReadConfirmation::Own && !is_changing && !promised_later
+}
+
+/// R9, R12: a replica serves a read once its log is verified in the term that confirmed the read.
+pub(super) fn is_verified(confirmed_in: Term, verified_in: Term, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ReadsUnverified) {
+        return true;
+    }
+    confirmed_in <= verified_in
+}
+
+/// R2: a node confirms no read for a term below its promise.
+pub(super) fn may_confirm(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ConfirmBelowPromise) {
+        return true;
+    }
+    promised <= term
+}
+
+/// R9 (i): a round confirms only the reads that had arrived when it was sent, and not all up to the `newest`.
+pub(super) fn confirmed_reads(at_send: ReadId, newest: ReadId, mutant: Option<Mutant>) -> ReadId {
+    if is_mutant!(mutant, RoundServesLaterReads) {
+        return newest;
+    }
+    at_send
+}
 
 /// R9 (i): whether `holds` is true of the voters. While a change is joint, it must be true of the old and the new ones.
 fn all_configs(tracker: &CommitTracker, holds: impl Fn(&VoterConfig) -> bool, mutant: Option<Mutant>) -> bool {
@@ -34,6 +96,38 @@ pub(crate) fn voters_can_confirm(tracker: &CommitTracker, mutant: Option<Mutant>
 /// R9 (i): whether the confirmations of one round suffice.
 pub(crate) fn round_confirms(tracker: &CommitTracker, confirmed: &BTreeSet<Voter>, mutant: Option<Mutant>) -> bool {
     all_configs(tracker, |config| is_quorum(config, confirmed, mutant), mutant)
+}
+
+/// R16: the manifest does not show a Primary that the voters have just elected.
+pub(super) fn manifest_can_confirm(voters_may_elect: bool, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ManifestConfirmsReads) {
+        return true;
+    }
+    !voters_may_elect
+}
+
+/// R9 (iii): there is no read lease during a change, as under the new rule a successor might not wait for it.
+pub(crate) fn may_lease(is_changing: bool, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, LeaseDuringChange) {
+        return true;
+    }
+    !is_changing
+}
+
+/// R9 (iii): a lease starts when its manifest read was sent.
+pub(super) fn lease_start(sent: Millis, received: Millis, mutant: Option<Mutant>) -> Millis {
+    if is_mutant!(mutant, LeaseFromAnswer) {
+        return received;
+    }
+    sent
+}
+
+/// R9 (iii): a session that has released its lease takes none until the manifest's record of that is removed.
+pub(crate) fn has_released(manifest: &Manifest, session: Session, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ReleasedLeaseUsed) {
+        return false;
+    }
+    manifest.released == Some(session)
 }
 
 /// R9: whether `me`, newly elected by `manifest`, must wait for an earlier Primary's read lease to expire.
@@ -65,11 +159,19 @@ pub(crate) fn lease_wait(manifest: &Manifest, own: Millis, mutant: Option<Mutant
     ReadLease::takeover_wait_ms(manifest.read_lease.unwrap_or(own))
 }
 
+/// R9: a new Primary serves nothing until its wait for earlier leases ends at `until`.
+pub(crate) fn waits_for_lease(now: Millis, until: Millis, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, LeaseWaitForWritesOnly) {
+        return false;
+    }
+    now < until
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fixtures::{manifest, process};
-    use netsy_api::ids::{LogIndex, Term};
+    use netsy_api::ids::LogIndex;
 
     #[test]
     fn a_round_during_a_joint_change_needs_both_quorums() {

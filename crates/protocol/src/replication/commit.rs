@@ -32,6 +32,14 @@ pub(crate) fn receipt_index(verified: LogIndex, durable: LogIndex, mutant: Optio
     verified.min(durable)
 }
 
+/// R5 (a), R17: copies commit the entries through `inherited` only together with a later one.
+pub(super) fn first_counted(inherited: LogIndex, mutant: Option<Mutant>) -> LogIndex {
+    if is_mutant!(mutant, CountsEarlierTerms) {
+        return LogIndex(0);
+    }
+    inherited.next()
+}
+
 /// A voter configuration: the voters and their quorum rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoterConfig {
@@ -83,6 +91,24 @@ impl CommitTracker {
             uploaded: log_end,
             committed: log_end,
         }
+    }
+
+    /// R4, R5: the takeover has committed the log through its `end`, and not only what was `uploaded` before.
+    pub(super) fn after_takeover(
+        term: Term,
+        voters: VoterConfig,
+        end: LogIndex,
+        uploaded: LogIndex,
+        mutant: Option<Mutant>,
+    ) -> Self {
+        let tracker = Self::new(term, voters.rule, voters.voters, end);
+        if is_mutant!(mutant, NoTailUpload) {
+            return Self { uploaded, committed: uploaded, ..tracker };
+        }
+        if is_mutant!(mutant, NoTailNoTermCheck) {
+            return Self { uploaded, committed: uploaded, first_of_term: LogIndex(0), ..tracker };
+        }
+        tracker
     }
 
     /// Starts tracking a term that the voters elected (R17). Nothing is known to be uploaded.
@@ -249,14 +275,6 @@ impl CommitTracker {
     /// The new configuration during a joint change.
     pub fn joint(&self) -> Option<&VoterConfig> {
         self.joint.as_ref()
-    }
-
-    #[cfg(feature = "mutants")]
-    pub(crate) fn weaken(&mut self, landed: LogIndex, count_all: bool) {
-        (self.uploaded, self.committed) = (landed, landed);
-        if count_all {
-            self.first_of_term = LogIndex(0);
-        }
     }
 
     /// Whether writes currently commit only through the bucket.

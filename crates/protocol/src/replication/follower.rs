@@ -3,17 +3,18 @@
 use crate::command::{Command, StoreCall};
 use crate::config::{Config, Millis};
 use crate::election::health::Peers;
+use crate::election::rules::{may_accept, snapshot_term};
 use crate::engine::Engine;
 use crate::event::{CallId, LogPiece, StoreResult, StreamId};
 use crate::lifecycle::Lifecycle;
-use crate::manifest::{Manifest, ProcessId, Recovered};
+use crate::manifest::{ProcessId, Recovered};
 use crate::message::{Append, Hello, Message, ReplicaHeartbeat, ToPrimary, ToReplica, Welcome};
-use crate::mutant::mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::random::Random;
 use crate::replication::local_log::LocalLog;
 use crate::replication::log_handler::Rejected;
 use crate::replication::watch_floor::WatchFloor;
+use crate::replication::{rules, truncation};
 use crate::store_health::StoreHealth;
 use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
@@ -174,7 +175,7 @@ impl FollowerHandler<'_> {
             || self.follower.load_wanted
             || self.now < self.follower.retry_at;
         let Some((term, primary)) = self.follower.target.clone().filter(|_| !busy) else { return };
-        let below = term < self.log.promised() && !mutant!(self.config, AcceptBelowPromise);
+        let below = !may_accept(term, self.log.promised(), self.config.mutant);
         if primary.node_id == self.config.me.node_id || below {
             return;
         }
@@ -236,8 +237,10 @@ impl Engine {
 
     pub(crate) fn on_frame(&mut self, stream: StreamId, frame: ToReplica) {
         let Some(current) = self.follower.stream.as_mut().filter(|s| s.id == stream) else {
-            if let (true, ToReplica::Append(append)) = (mutant!(self.config, OldMessageTruncates), frame) {
-                self.log_handler().truncate_for_old_message(&append);
+            if let ToReplica::Append(append) = frame
+                && let Some(after) = truncation::against_closed_stream(&self.log, &append, self.config.mutant)
+            {
+                let _ = self.log_handler().truncate(after, append.term);
             }
             return; // The frame is from a closed stream.
         };
@@ -340,13 +343,12 @@ impl Engine {
         }
         let chunk_term = match &piece {
             LogPiece::Chunks { chunks, .. } => chunks.iter().map(|c| c.term).max().unwrap_or_default(),
-            LogPiece::Snapshot { .. } if mutant!(self.config, SnapshotWithoutTerm) => Term(0),
-            LogPiece::Snapshot { covers, .. } => covers.term,
+            LogPiece::Snapshot { covers, .. } => snapshot_term(covers.term, self.config.mutant),
         };
         let deposed = self.primary.as_ref().is_some_and(|p| p.is_deposed_by(chunk_term, &self.config));
         match taking_over {
             // R4: a chunk of a later term, or a snapshot that covers one, deposes this Primary-elect.
-            Some(_) if deposed && !mutant!(self.config, SealAfterHigherTerm) => {
+            Some(_) if deposed => {
                 self.outbox.push(Command::Abandon(call));
                 return self.step_down_for_term(chunk_term);
             }
@@ -357,10 +359,10 @@ impl Engine {
                 }
                 return;
             }
-            Some(_) => {}
-            // R2: accepting anything of a term first raises the promise to it.
-            None if !mutant!(self.config, AdoptWithoutPromise) => self.promise_handler().raise(chunk_term),
-            None => {}
+            None if rules::raises_promise(chunk_term, self.log.promised(), self.config.mutant) => {
+                self.promise_handler().raise(chunk_term)
+            }
+            _ => {}
         }
         let taken = match piece {
             LogPiece::Chunks { prev, runs, .. } => self.log_handler().merge_chunks(prev, &runs, chunk_term),
@@ -372,9 +374,8 @@ impl Engine {
             // predecessor would be looked up in the local log, which lacks the rejected entries.
             self.follower.refused = Some(call);
             self.outbox.push(Command::Abandon(call));
-        } else if mutant!(self.config, ReplicaAheadOfPrimary) && taking_over.is_none() {
-            let end = self.log.end().last_index;
-            self.log_handler().apply(end);
+        } else if let Some(index) = rules::applicable_after_load(&self.log, taking_over.is_none(), self.config.mutant) {
+            self.log_handler().apply(index);
         }
     }
 
@@ -390,12 +391,9 @@ impl Engine {
             self.failover.peers.yield_to_other_election(self.now);
             self.manifest.refresh_for(self.now, term, &mut self.outbox);
         }
-        self.observe_primary(term, primary);
-        if mine
-            && mutant!(self.config, ActsUnread)
-            && let Some(known) = self.manifest.latest().cloned()
-        {
-            self.observe_manifest(Manifest { term, primary: self.config.me.clone(), ..known });
+        self.observe_primary(term, primary.clone());
+        if let Some(manifest) = rules::reported_manifest(self.manifest.latest(), term, &primary, &self.config) {
+            self.observe_manifest(manifest);
         }
         // R1: a process acts in a term only after it has read the manifest itself.
         if mine && self.lifecycle.last_led < term && self.manifest.is_behind(term) {

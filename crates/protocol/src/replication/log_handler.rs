@@ -3,18 +3,18 @@
 use crate::command::Command;
 use crate::commit::receipt_index;
 use crate::config::{Config, Millis};
+use crate::election::rules::may_accept;
 use crate::engine::Engine;
 use crate::manifest_view::ManifestView;
 use crate::message::{Append, PrimaryHeartbeat, Receipt, ToPrimary, Welcome};
-use crate::mutant::mutant;
 use crate::outbox::Outbox;
 use crate::read::index::ReplicaReads;
 use crate::reconcile::{Run, Runs, with_object_log};
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::replication::truncation;
 use crate::replication::watch_floor::WatchFloor;
+use crate::replication::{rules, truncation};
 use crate::witness::Witness;
 use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
@@ -66,9 +66,8 @@ impl LogHandler<'_> {
     pub(super) fn reconcile(&mut self, welcome: &Welcome) -> Result<(), Rejected> {
         self.follower.recovered = welcome.recovered;
         let Welcome { term, common, end, commit, .. } = *welcome;
-        if mutant!(self.config, CommitUnverified) {
-            let applicable = commit.min(self.log.durable());
-            self.apply(applicable);
+        if let Some(index) = rules::applicable_unverified(self.log, commit, self.config.mutant) {
+            self.apply(index);
         }
         let own_end = self.log.end().last_index;
         if common > own_end || common > end.last_index {
@@ -109,13 +108,13 @@ impl LogHandler<'_> {
             );
             let learned = self.manifest.latest();
             let recovered = self.follower.recovered.max(learned.and_then(|m| m.recovered));
-            let welcomed = self.follower.stream.as_ref().is_some_and(|s| s.term >= source_term);
-            if !welcomed && learned.is_none_or(|m| m.term < source_term) && !mutant!(self.config, HaltUnlearned) {
+            let known = self.follower.stream.as_ref().map(|s| s.term).max(learned.map(|m| m.term));
+            if !truncation::may_judge_conflict(source_term, known, self.config.mutant) {
                 // R12: only the manifest shows whether a recovery discarded these entries.
                 self.manifest.refresh_for(self.now, source_term, self.outbox);
                 return Err(Rejected::AwaitsManifest);
             }
-            if recovered.is_some_and(|recovered| term < recovered.term) && !mutant!(self.config, HaltOnRecovered) {
+            if truncation::was_discarded(term, recovered, self.config.mutant) {
                 return Err(Rejected::Discarded(text));
             }
             return Err(Rejected::LostCommits(first..=applied, text));
@@ -147,13 +146,6 @@ impl LogHandler<'_> {
         self.follower.primary_commit = self.follower.primary_commit.max(append.commit);
         self.send_receipt();
         Ok(())
-    }
-
-    pub(super) fn truncate_for_old_message(&mut self, append: &Append) {
-        let end = append.last().last_index;
-        if self.log.promised() == append.term && end < self.log.end().last_index && end >= self.log.applied() {
-            let _ = self.truncate(end, append.term);
-        }
     }
 
     /// Reconciles the local log with the object log (R7). Truncates only from where their terms differ.
@@ -215,7 +207,7 @@ impl LogHandler<'_> {
         self.apply_committed();
         let Some(stream) = self.follower.stream.as_ref().filter(|s| s.welcomed) else { return };
         let held = receipt_index(self.follower.verified, self.log.durable(), self.config.mutant);
-        let kept = self.log.promised() <= stream.term || mutant!(self.config, AcceptBelowPromise);
+        let kept = may_accept(stream.term, self.log.promised(), self.config.mutant);
         if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
             self.follower.receipted = held;

@@ -6,6 +6,7 @@ pub(crate) mod local_log;
 pub(crate) mod log_handler;
 pub(crate) mod primary;
 pub mod reconcile;
+pub(crate) mod rules;
 pub(crate) mod snapshots;
 pub(crate) mod streams;
 pub(crate) mod truncation;

@@ -11,14 +11,15 @@ use crate::manifest_view::ManifestView;
 use crate::membership::change::Change;
 use crate::membership::registry::Registry;
 use crate::message::Hello;
-use crate::mutant::mutant;
 use crate::outbox::Outbox;
 use crate::quorum::Voter;
 use crate::read::index::{RemoteRequest, ReplicaReads, Round};
 use crate::read::{ReadId, ReadLease};
+use crate::replication::commit::first_counted;
 use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::log_handler::apply;
+use crate::replication::rules::counted_voter;
 use crate::replication::snapshots::SnapshotWriter;
 use crate::replication::streams::Replica;
 use crate::replication::watch_floor::FloorRound;
@@ -209,15 +210,16 @@ impl Primary {
         self.seal == Seal::Valid
     }
 
-    fn begin_commits(&mut self, end: LogIndex) {
-        self.tracker = Some(CommitTracker::new(self.term, self.manifest.rule(), self.manifest.voters.clone(), end));
+    fn begin_commits(&mut self, end: LogIndex, config: &Config) {
+        let voters = VoterConfig::of(&self.manifest, config);
+        self.tracker = Some(CommitTracker::after_takeover(self.term, voters, end, self.uploaded, config.mutant));
         (self.caught_up_index, self.next_caught_up_index) = (end, end);
     }
 
     /// R17: starts with a log that ends at `inherited`, of which only `applied` is known to be committed.
     pub(crate) fn begin_with_no_op(&mut self, inherited: LogIndex, applied: LogIndex, config: &Config) {
         (self.phase, self.seal) = (Phase::Committing, Seal::Announcing { failed_at: None });
-        let first_of_term = if mutant!(config, CountsEarlierTerms) { LogIndex(0) } else { inherited.next() };
+        let first_of_term = first_counted(inherited, config.mutant);
         let voters = VoterConfig::of(&self.manifest, config);
         self.tracker = Some(CommitTracker::inheriting(self.term, voters, first_of_term, applied));
         (self.caught_up_index, self.next_caught_up_index) = (inherited, inherited);
@@ -327,23 +329,11 @@ impl CommitHandler<'_> {
     pub(crate) fn lead(&mut self) {
         let term = self.primary.term;
         self.primary.phase = Phase::Starting;
-        self.primary.begin_commits(self.log.end().last_index);
-        #[cfg(feature = "mutants")]
-        self.weaken_commits();
+        self.primary.begin_commits(self.log.end().last_index, self.config);
         self.outbox.local(self.log.led(self.config.me.session, term));
         self.apply(self.primary.committed());
         self.outbox.push(Command::Lead { term });
         self.count_own_copy();
-    }
-
-    #[cfg(feature = "mutants")]
-    fn weaken_commits(&mut self) {
-        let (no_tail, no_check) = (mutant!(self.config, NoTailUpload), mutant!(self.config, NoTailNoTermCheck));
-        let Some(tracker) = &mut self.primary.tracker else { return };
-        let _ = tracker.end_joint(VoterConfig::of(&self.primary.manifest, self.config));
-        if no_tail || no_check {
-            tracker.weaken(self.primary.uploaded, no_check);
-        }
     }
 
     /// Counts the Primary's own durable index. After it promises a later term it appends nothing, so this never exceeds
@@ -368,15 +358,13 @@ impl CommitHandler<'_> {
 
     /// Counts the durable index of the replica on `stream`. Returns false if its receipts do not count (R11).
     pub(crate) fn count_receipts(&mut self, stream: StreamId) -> bool {
-        let (now, ignore) = (self.now, mutant!(self.config, IgnoreIncarnation));
+        let now = self.now;
         let Some(replica) = self.primary.streams.get(&stream) else { return false };
-        let (mut voter, durable) = (replica.process.voter(), replica.durable);
+        let durable = replica.durable;
         if !self.primary.stamped.admit_receipt(&replica.process, durable) {
             return false;
         }
-        if ignore && let Some(named) = self.primary.manifest.voters.iter().find(|v| v.node_id == voter.node_id) {
-            voter = named.clone();
-        }
+        let voter = counted_voter(replica.process.voter(), &self.primary.manifest, self.config.mutant);
         match self.primary.voter_heard.get_mut(&voter) {
             Some(at) => *at = now,
             None => {
@@ -414,7 +402,7 @@ impl CommitHandler<'_> {
         self.primary.update_upload_mode(self.outbox);
     }
 
-    /// Cancels a change whose swap was not sent. Only a mutant cancels one after that.
+    /// Cancels a change whose swap was not sent.
     pub(crate) fn cancel_change(&mut self) {
         self.outbox.report(Report::ChangeLost);
         self.primary.change = None;

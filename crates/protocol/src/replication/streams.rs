@@ -7,11 +7,11 @@ use crate::event::StreamId;
 use crate::manifest::ProcessId;
 use crate::membership::registry::Registry;
 use crate::message::{Hello, Message, PrimaryHeartbeat, Receipt, ReplicaHeartbeat, ToReplica, Welcome};
-use crate::mutant::mutant;
 use crate::outbox::Outbox;
 use crate::reconcile::with_object_log;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
+use crate::replication::rules;
 use crate::store_health::StoreHealth;
 use crate::witness::{Stamps, WitnessMessage};
 use netsy_api::ids::{LogIndex, Revision, Term};
@@ -132,7 +132,6 @@ pub(crate) struct HandshakeHandler<'a> {
 impl HandshakeHandler<'_> {
     /// Returns false if the replica must be refused.
     fn on_hello(&mut self, stream: StreamId, hello: Hello) -> bool {
-        let early = mutant!(self.config, ServeBeforeSeal);
         let mine = self.primary.term == hello.term && self.config.me.session == hello.session;
         let full = self.primary.streams.len() + self.primary.waiting_hellos.len() >= STREAMS_MAX;
         if !mine || hello.promised > self.primary.term || full {
@@ -141,8 +140,7 @@ impl HandshakeHandler<'_> {
             }
             return false;
         }
-        // R4: a Primary serves replicas only after the takeover, which may still change its log.
-        if !self.primary.replicates() && !early {
+        if !rules::serves_replicas(self.primary, self.config.mutant) {
             self.primary.waiting_hellos.insert(stream, hello);
         } else {
             self.welcome(stream, hello);
@@ -170,9 +168,8 @@ impl HandshakeHandler<'_> {
         let gone = common.next() < self.log.entries_from;
         let far_behind = !gone && self.is_far_behind(&hello, common);
         let voter = hello.process.voter();
-        // R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
         let seen = self.primary.tracker.as_ref().and_then(|t| t.durable_index_of(&voter)).unwrap_or_default();
-        if common < seen && !mutant!(self.config, IgnoreIncarnation) {
+        if rules::has_lost_data(common, seen, self.config.mutant) {
             // A Hello that was delayed can arrive after the same process has sent receipts on a newer stream.
             let sender = self.primary.receipts_from.get(&voter.node_id);
             let forgetful = sender != Some(&hello.process.session);

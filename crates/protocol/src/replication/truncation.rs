@@ -1,8 +1,9 @@
-//! The decisions to delete entries from the local log (R7, R12). Each returns the last index to keep, or `None` if
-//! nothing is to be deleted.
+//! The decisions to delete entries from the local log (R7, R12). Those that return an index return the last one to
+//! keep, or `None` if nothing is to be deleted.
 
-use super::local_log::Merge;
+use super::local_log::{LocalLog, Merge};
 use crate::manifest::Recovered;
+use crate::message::Append;
 use crate::mutant::{Mutant, is_mutant};
 use crate::reconcile::Runs;
 use netsy_api::ids::{LogIndex, Term};
@@ -22,6 +23,14 @@ pub(crate) fn against_primary(
     }
     let conflicts = common < end;
     (conflicts || first_unmatched < term).then_some(common)
+}
+
+/// R7: a delayed append from a closed stream deletes nothing.
+pub(super) fn against_closed_stream(log: &LocalLog, append: &Append, mutant: Option<Mutant>) -> Option<LogIndex> {
+    if is_mutant!(mutant, OldMessageTruncates) && log.promised() == append.term {
+        return Some(append.last().last_index).filter(|end| (log.applied()..log.end().last_index).contains(end));
+    }
+    None
 }
 
 /// R7: against chunks of the object log that end at `end`, a node deletes only from where the terms differ.
@@ -54,6 +63,22 @@ pub(crate) fn after_recovery(
     }
     let kept = uploaded.max(recovered.index);
     (own.term_at(kept.next())? < recovered.term).then_some(kept)
+}
+
+/// R12: a conflict with a log of term `source` is judged only by a manifest or a Welcome that is at least as new.
+pub(super) fn may_judge_conflict(source: Term, known: Option<Term>, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, HaltUnlearned) {
+        return true;
+    }
+    known >= Some(source)
+}
+
+/// R12: a conflicting entry from before the last recovery was discarded by it, so its node rebuilds instead of halting.
+pub(super) fn was_discarded(entry: Term, recovered: Option<Recovered>, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, HaltOnRecovered) {
+        return false;
+    }
+    recovered.is_some_and(|recovered| entry < recovered.term)
 }
 
 #[cfg(test)]

@@ -1,0 +1,158 @@
+//! The decisions around an election: promises (R2), the takeover (R4), and when an election or a recovery is requested.
+
+use super::Promise;
+use crate::command::LocalOp;
+use crate::config::Millis;
+use crate::manifest::Manifest;
+use crate::message::TransferReason;
+use crate::mutant::{Mutant, is_mutant};
+use crate::reconcile::Run;
+use crate::replication::primary::Seal;
+use crate::witness::{Stamp, Stamps};
+use netsy_api::ids::{LogIndex, NodeId, Nonce, Term};
+
+/// After losing the race for the seal this many times, notify the old Primary that it is deposed.
+const SEAL_LOSSES_BEFORE_NOTICE: u32 = 1;
+/// The longest pause of a Primary's uploads after a report of a later term.
+const UPLOAD_PAUSE: Millis = 1_000;
+
+/// R1: every write of the manifest carries a `fresh` nonce, so that its contents never repeat.
+pub(crate) fn nonce_of(new: &Manifest, fresh: Nonce, mutant: Option<Mutant>) -> Nonce {
+    if is_mutant!(mutant, AbaEtag) {
+        return crate::mutant_support::content_nonce(new);
+    }
+    fresh
+}
+
+/// R2: a node accepts and acknowledges nothing of a term below its promise.
+pub(crate) fn may_accept(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, AcceptBelowPromise) {
+        return true;
+    }
+    term >= promised
+}
+
+/// R2: the same term may be promised again. Otherwise a lost response would block the election forever.
+pub(super) fn may_grant(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, PromiseOnce) {
+        return term > promised;
+    }
+    term >= promised
+}
+
+/// R2: a promise is stored as it was given.
+pub(super) fn stored_promise(promise: LocalOp, mutant: Option<Mutant>) -> LocalOp {
+    if is_mutant!(mutant, PromiseNotDurable) {
+        return LocalOp::Promise(Term(0));
+    }
+    promise
+}
+
+/// R2: a promise reports no log end before its sync, as entries that were accepted earlier may still become `durable`.
+pub(super) fn end_before_sync(durable: Run, mutant: Option<Mutant>) -> Option<Run> {
+    if is_mutant!(mutant, PromiseBeforeSync) {
+        return Some(durable);
+    }
+    None
+}
+
+/// R4: a snapshot counts as a chunk of the term of the last chunk that it `covers`.
+pub(crate) fn snapshot_term(covers: Term, mutant: Option<Mutant>) -> Term {
+    if is_mutant!(mutant, SnapshotWithoutTerm) {
+        return Term(0);
+    }
+    covers
+}
+
+/// R4: a Primary-elect must create a seal before it uploads anything.
+pub(super) fn needs_seal(seal: Seal, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, NoSeal) {
+        return false;
+    }
+    seal != Seal::Valid
+}
+
+/// R4: a seal that was just created is valid only if a second listing shows nothing after it.
+pub(super) fn needs_check(seal: Seal, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, NoCheckAfterSeal) {
+        return false;
+    }
+    seal != Seal::Valid
+}
+
+/// Section 4: unless it is notified, a previous Primary that still uploads could win the race for the seal forever.
+pub(super) fn notifies_previous(seal_losses: u32, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, SealRaceUntold) {
+        return false;
+    }
+    seal_losses >= SEAL_LOSSES_BEFORE_NOTICE
+}
+
+/// R4: a Primary-elect serves only once its log is uploaded `through` the end that it had at the seal.
+pub(super) fn is_tail_uploaded(uploaded: LogIndex, through: LogIndex, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, NoTailUpload) || is_mutant!(mutant, NoTailNoTermCheck) {
+        return true;
+    }
+    uploaded >= through
+}
+
+/// Section 4: the term is at least every healthy node's promise, as a learner gets no request that it could refuse.
+pub(super) fn followable_term(least: Term, greatest_promise: Term, mutant: Option<Mutant>) -> Term {
+    if is_mutant!(mutant, LearnerPromiseIgnored) {
+        return least;
+    }
+    least.max(greatest_promise)
+}
+
+/// R6: an election keeps the manifest's quorum, whatever the Elector's `own` setting.
+pub(super) fn elected_quorum(manifest: &Manifest, own: i32, mutant: Option<Mutant>) -> i32 {
+    if is_mutant!(mutant, ElectionWritesQuorum) {
+        return own;
+    }
+    manifest.quorum
+}
+
+/// R11: the stamp, if any, that shows `promise` to be from an earlier process or from a backup.
+pub(super) fn newer_stamp<'a>(promise: &Promise, stamps: &'a Stamps, mutant: Option<Mutant>) -> Option<&'a Stamp> {
+    if is_mutant!(mutant, StampsIgnored) {
+        return None;
+    }
+    stamps.of(&promise.process.voter()).filter(|stamp| stamp.supersedes(promise.stamp.as_ref()))
+}
+
+/// R12: no timer declares voters lost, however long they are `missing`.
+pub(super) fn lost_by_timeout(missing: &[NodeId], mutant: Option<Mutant>) -> Option<&[NodeId]> {
+    if is_mutant!(mutant, RecoverByTimer) {
+        return Some(missing);
+    }
+    None
+}
+
+/// R12: an operator's declaration starts no recovery if anything that this node knows contradicts it.
+pub(super) fn declined_recovery(contradiction: Option<String>, mutant: Option<Mutant>) -> Option<String> {
+    if is_mutant!(mutant, RecoverByTimer) {
+        return None;
+    }
+    contradiction
+}
+
+/// Section 4: a Primary requests an election if a later promise blocks it, or else if it cannot reach object storage.
+pub(super) fn transfer_reason(is_blocked: bool, lacks_store: bool, mutant: Option<Mutant>) -> Option<TransferReason> {
+    let blocked = is_blocked.then_some(TransferReason::Refused);
+    let unreachable = lacks_store.then_some(TransferReason::StoreUnreachable);
+    if is_mutant!(mutant, HalfElectionLeft) {
+        return unreachable;
+    }
+    if is_mutant!(mutant, StoreLossKept) {
+        return blocked;
+    }
+    blocked.or(unreachable)
+}
+
+/// Section 4: a Primary that hears of a later term pauses its uploads until this time, or until a manifest read.
+pub(super) fn upload_pause_end(now: Millis, mutant: Option<Mutant>) -> Millis {
+    if is_mutant!(mutant, HigherTermUnheeded) {
+        return now;
+    }
+    now + UPLOAD_PAUSE
+}

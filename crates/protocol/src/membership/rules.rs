@@ -1,0 +1,64 @@
+//! The decisions of a change (R10): when one may start, what it waits for, and how many voters it may add.
+
+use crate::commit::VoterConfig;
+use crate::config::Config;
+use crate::manifest::Manifest;
+use crate::mutant::{Mutant, is_mutant};
+use crate::replication::primary::{Phase, Primary};
+use netsy_api::ids::{LogIndex, Nonce};
+
+/// Section 2: a static quorum of N allows 2N + 1 voters. With more, an election would need more of them than a commit.
+pub(super) fn voters_max(quorum: i32, mutant: Option<Mutant>) -> usize {
+    if is_mutant!(mutant, StaticQuorumUnbounded) {
+        return usize::MAX;
+    }
+    usize::try_from(quorum).ok().filter(|n| *n > 0).map_or(usize::MAX, |n| 2 * n + 1)
+}
+
+/// R10: a change starts only after the takeover (R4).
+pub(super) fn may_change(primary: &Primary, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ChangeBeforeReady) {
+        return primary.uploads();
+    }
+    primary.phase == Phase::Ready && primary.uploads()
+}
+
+/// R16: the old voters must no longer be able to elect when a change to them starts.
+pub(super) fn must_revoke(voters_may_elect: bool, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, ChangesWhileDelegated) {
+        return false;
+    }
+    voters_may_elect
+}
+
+/// R11: witnesses count only until a change begins, that is, under the version of the manifest that they were given in.
+pub(super) fn witnesses_count(given_in: &Manifest, manifest: &Manifest, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, WitnessesSurviveChange) {
+        return true;
+    }
+    given_in.config_version == manifest.config_version
+}
+
+/// R10 (1): during a change, commits and read confirmations also need a quorum of the `new` manifest.
+pub(super) fn joint_config(new: &Manifest, config: &Config) -> Option<VoterConfig> {
+    if is_mutant!(config.mutant, NoJoint) {
+        return None;
+    }
+    Some(VoterConfig::of(new, config))
+}
+
+/// R10 (2): a change waits for the whole log, and not only for what is `committed`.
+pub(super) fn catch_up_target(end: LogIndex, committed: LogIndex, mutant: Option<Mutant>) -> LogIndex {
+    if is_mutant!(mutant, ChangeBeforeReady) {
+        return committed;
+    }
+    end
+}
+
+/// R10 (3): the swap replaces only the manifest that the change started `from`, whichever is the `latest`.
+pub(super) fn expected_nonce(from: Nonce, latest: Option<&Manifest>, mutant: Option<Mutant>) -> Option<Nonce> {
+    if is_mutant!(mutant, BlindManifestWrite) {
+        return latest.map(|manifest| manifest.nonce);
+    }
+    Some(from)
+}
