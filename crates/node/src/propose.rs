@@ -9,9 +9,9 @@ use crate::telemetry::quota;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, MemoryPermit, Proposal, Response, Written};
+use crate::write::rules::confirmation_rule;
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
-use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -80,15 +80,10 @@ impl Proposer {
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
         let time = WriteTimer::begin(&self.metrics, primary);
-        let skips_confirmation =
-            is_mutant("UnprovenAnswers") || is_mutant("CommitBeforeProves") && primary.publisher.waiting() > 0;
+        let needs_confirmation = confirmation_rule(&primary.publisher);
         let result = self.send(primary, request, Some(permit), reservation).await;
         time.ended(&result);
-        let confirmed = match &result {
-            Ok(written) => written.created_entry,
-            Err(error) => !matches!(error, NodeError::Mvcc(_)),
-        };
-        if !confirmed && !skips_confirmation {
+        if needs_confirmation(&result) {
             // Boxed to keep this rare path out of every write's future.
             Box::pin(self.driver.confirm_leadership(primary)).await?;
         }

@@ -16,11 +16,11 @@ use crate::keys::{self, SnapshotKey};
 use crate::manifest::SnapshotManifest;
 use crate::object_log::{ListedChunk, ListedSegment, LogListing, ObjectLog};
 use crate::read::{ReadError, delete_all, list_all, retried};
+use crate::rules;
 use crate::segment::{CheckedSegment, check_segment};
 use crate::snapshot::{CheckedSnapshot, read_snapshot_manifest};
 use futures::stream::{self, StreamExt};
 use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
-use netsy_runtime::simulation::is_mutant;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// Snapshots kept regardless of age, so that a restore can fall back from a damaged one.
@@ -286,7 +286,7 @@ impl GarbageCollector {
 
     /// The chunks in a segment's range that still exist, except known seals and the newest chunk.
     fn deletable(&self, listing: &LogListing, segment: &ListedSegment) -> Vec<ListedChunk> {
-        let newest = listing.chunks.last().map(|chunk| chunk.seq).filter(|_| !is_mutant("GcNewest"));
+        let newest = rules::kept_chunk(listing);
         let begin = listing.chunks.partition_point(|chunk| chunk.seq < segment.first);
         let in_range = listing.chunks.iter().skip(begin).take_while(|chunk| chunk.seq <= segment.last);
         in_range.filter(|chunk| Some(chunk.seq) != newest && !self.seals.contains(&chunk.seq)).copied().collect()
@@ -315,7 +315,7 @@ impl GarbageCollector {
         covered: ChunkSeq,
         report: &mut GcReport,
     ) -> Result<(), StoreError> {
-        let newest = listing.chunks.last().map(|chunk| chunk.seq).filter(|_| !is_mutant("GcNewest"));
+        let newest = rules::kept_chunk(listing);
         let chunks: Vec<ChunkSeq> = listing
             .chunks
             .iter()
@@ -360,7 +360,7 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
         return Ok(None);
     };
     let meta = read_chunk_meta(&bytes).map_err(|e| ReadError::format(&key, &e))?;
-    Ok(Some(meta.is_seal() && !is_mutant("SealsDeleted")))
+    Ok(Some(rules::is_kept_seal(&meta)))
 }
 
 /// Selects the snapshots to delete. `older` ascends by index and excludes the newest, which is always kept.

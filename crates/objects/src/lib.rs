@@ -43,6 +43,7 @@ mod provider;
 pub mod reach;
 pub mod read;
 pub mod restore;
+mod rules;
 pub mod segment;
 pub mod settle;
 pub mod slow;

@@ -7,11 +7,11 @@ use crate::format::encrypted::encrypt;
 use crate::format::{ChunkFile, ChunkMeta, EncodedFile, encode_chunk};
 use crate::keys;
 use crate::read::{ReadError, get, list_all, twice};
+use crate::rules;
 use crate::settle::{Settled, create_hedged};
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term};
 use netsy_api::log::Entry;
-use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
@@ -295,9 +295,9 @@ impl ObjectLog {
         match create_hedged(&*self.bucket, &key, chunk.file.bytes.clone(), &is_mine).await? {
             Settled::Mine(_) => Ok(Created::Landed),
             Settled::Missing => Ok(Created::CleanedUp),
-            Settled::Theirs(_) if is_mutant("SkipOnConflict") => {
+            Settled::Theirs(_) if let Some(seq) = rules::seq_after_conflict(chunk.meta.seq) => {
                 let ours = self.decode(&key, chunk.meta.seq, &chunk.file.bytes).await?;
-                let next = NewChunk::encode(ChunkMeta { seq: ours.meta.seq.next(), ..ours.meta }, &ours.entries);
+                let next = NewChunk::encode(ChunkMeta { seq, ..ours.meta }, &ours.entries);
                 let next = next.map_err(|e| ReadError::format(&key, &e))?;
                 self.bucket.create(&keys::chunk(next.meta.seq), next.file.bytes).await?;
                 Ok(Created::Landed)

@@ -8,12 +8,12 @@ use crate::keys;
 use crate::log_reader::LogFile;
 use crate::object_log::{ListedChunk, ListedSegment, LogListing, ObjectLog, Source};
 use crate::read::{ReadError, get, twice};
+use crate::rules;
 use crate::settle::{Settled, create_settled};
 use crate::snapshot::{first_readable, list_snapshots};
 use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
 use netsy_runtime::low_priority::spawn_throttled;
-use netsy_runtime::simulation::is_mutant;
 use std::collections::HashSet;
 
 /// How many objects may disappear during a merge before that is an error.
@@ -275,7 +275,7 @@ async fn write_segment(
 /// Since the listing, another node may have merged and deleted that chunk, and a void seal may have taken its key.
 /// Nothing continues from such a seal.
 async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadError> {
-    let Some(last) = run.last().filter(|_| !is_mutant("FoldUnchecked")) else { return Ok(()) };
+    let Some(last) = rules::chunk_to_check(run) else { return Ok(()) };
     let next = last.seq.next();
     let after = match log.read_chunk(next).await? {
         Some(chunk) => Some(ChunkInfo::of(&chunk)),

@@ -4,8 +4,7 @@
 //! exists" may refer to the writer's own earlier attempt. Every body carries its writer's token (term, session, nonce),
 //! so reading the object reveals who wrote it.
 
-use crate::keys;
-use netsy_runtime::simulation::is_mutant;
+use crate::rules;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -211,10 +210,7 @@ async fn write_once(
     expected: Option<&Version>,
     bytes: Bytes,
 ) -> Result<Option<Version>> {
-    let blind = match key {
-        keys::CLUSTER => is_mutant(if expected.is_some() { "BlindManifestWrite" } else { "BlindFirstManifest" }),
-        _ => is_mutant("OverwriteChunks") && key.starts_with(keys::LOG),
-    };
+    let blind = rules::may_overwrite(key, expected.is_some());
     let current = if blind { bucket.get(key).await?.map(|found| found.version) } else { None };
     let expected = current.as_ref().or(expected);
     match expected {

@@ -14,10 +14,18 @@ const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 /// A monotonic clock that keeps running while the machine is suspended.
 pub fn boot_time() -> Duration {
     if let Some(simulator) = simulation::current() {
-        return simulator.clock(if is_mutant("ClockStopsAsleep") { Clock::Awake } else { Clock::Boot });
+        return simulator.clock(simulated_boot_clock());
     }
     let time = rustix::time::clock_gettime(BOOT_CLOCK);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// R9 (iii): leases are measured on a clock that counts suspended time.
+fn simulated_boot_clock() -> Clock {
+    if is_mutant("ClockStopsAsleep") {
+        return Clock::Awake;
+    }
+    Clock::Boot
 }
 
 /// Wall-clock time since 1970, or zero if the clock is set earlier. It can jump in both directions.

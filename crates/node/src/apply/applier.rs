@@ -5,9 +5,10 @@
 
 use crate::apply::AppliedState;
 use crate::apply::load::load_snapshot;
+use crate::apply::rules;
 use crate::host::observation::Observation;
 use netsy_runtime::Signal;
-use netsy_runtime::simulation::{self, Work, is_mutant, limit, observe};
+use netsy_runtime::simulation::{self, Work, limit, observe};
 
 use crate::host::failpoint;
 use crate::log::LocalLog;
@@ -186,7 +187,7 @@ impl Applier {
             Step::ReadBack { from, target } => match self.read_back(from, target) {
                 Ok(entries) => self.apply(&entries),
                 // A snapshot has replaced these entries in the meantime.
-                Err(_) if self.state.store.installed() >= from && !is_mutant("ApplyIgnoresInstall") => Ok(()),
+                Err(_) if rules::is_in_snapshot(from, self.state.store.installed()) => Ok(()),
                 Err(why) => Err(why),
             },
             Step::Load(end) => self.load(end, driver).await,
@@ -216,8 +217,7 @@ impl Applier {
             simulation::delay(Work::Load).await;
             load_snapshot(end, &self.local.readers, self.config)
         };
-        // If another snapshot was installed during the load, the rows were a mix of both.
-        if self.state.store.installed() == end.index || is_mutant("ApplyIgnoresInstall") {
+        if rules::is_consistent_load(end.index, self.state.store.installed()) {
             self.state.replace(loaded.map_err(|error| error.to_string())?);
             driver.building_changed();
         }

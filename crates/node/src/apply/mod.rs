@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod compactions;
 pub(crate) mod history;
 pub(crate) mod load;
+pub(crate) mod rules;
 pub(crate) mod store;
 
 use crate::apply::compactions::CompactionHistory;

@@ -5,6 +5,7 @@
 use super::last_chunk;
 use super::peer_snapshot::Transfers;
 use super::restore_sink::{Covers, EngineSink};
+use super::rules;
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
 use crate::cluster::convert::failed_call;
@@ -25,7 +26,6 @@ use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece, StoreResult};
 use netsy_protocol::reconcile::Run;
 use netsy_runtime::low_priority::Urgent;
-use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -254,7 +254,7 @@ impl Loader {
         waiting: &mut Call<'_>,
     ) -> Result<LogPoint, StartError> {
         // Taken before the listing, which a Primary that is still uploading could otherwise overtake.
-        let reach = self.registry.store.reach().filter(|_| driver.is_elected() && !is_mutant("IgnoreReach"));
+        let reach = self.registry.store.reach().filter(|_| rules::must_check_reach(driver.is_elected()));
         let unreached =
             |end: &LogPoint| reach.filter(|r| r.last_index > end.last_index.max(self.local.durable_index()));
         let mut end = self.load(driver, call, waiting).await?;

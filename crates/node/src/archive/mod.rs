@@ -6,6 +6,7 @@ pub(crate) mod last_chunk;
 pub(crate) mod loader;
 pub(crate) mod peer_snapshot;
 mod restore_sink;
+mod rules;
 mod seal;
 #[cfg(test)]
 mod tests;

@@ -2,6 +2,7 @@
 
 use super::loader::fact;
 use super::restore_sink::EngineSink;
+use super::rules;
 use crate::archive::chunk::ChunkWriter;
 use crate::archive::loader::{LoadEvents, Loader};
 use crate::cluster::convert::failed_call;
@@ -13,7 +14,6 @@ use netsy_objects::keys;
 use netsy_objects::log_reader::LogPiece as ReadPiece;
 use netsy_objects::object_log::{Created, NewChunk};
 use netsy_protocol::event::{CallId, StoreResult};
-use netsy_runtime::simulation::is_mutant;
 
 impl Loader {
     /// Creates the seal at the sequence number after the log's end (R4).
@@ -24,8 +24,7 @@ impl Loader {
         seq: ChunkSeq,
         term: Term,
     ) -> StoreResult {
-        // Entries that the takeover discards must leave the database before anything is uploaded (R12).
-        if !is_mutant("SealBeforeTruncate") && self.log_thread.with(|_| ()).await.is_err() {
+        if rules::seal_awaits_truncation() && self.log_thread.with(|_| ()).await.is_err() {
             return StoreResult::Unknown;
         }
         let state = &self.progress;

@@ -34,13 +34,20 @@ fn attendance(registry: &Registry, peers: &PeerLinks) -> (Vec<Registration>, Vec
         .partition(|r| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id))
 }
 
+/// R13: a cluster that lists its members forms only with a majority of them.
+fn has_majority(present: usize, missing: usize) -> bool {
+    if is_mutant("FormWithoutMajority") {
+        return true;
+    }
+    missing == 0 || present > missing
+}
+
 /// Waits a moment for a majority of the listed members, and until `not_before`. Returns whether the cluster may form.
 pub(crate) async fn may_form(registry: &Registry, peers: &PeerLinks, not_before: Instant) -> bool {
     let deadline = Instant::now() + ATTEMPT;
     loop {
         let (present, missing) = attendance(registry, peers);
-        let has_majority = missing.is_empty() || present.len() > missing.len() || is_mutant("FormWithoutMajority");
-        if has_majority && (present.len() > 1 || Instant::now() >= not_before) {
+        if has_majority(present.len(), missing.len()) && (present.len() > 1 || Instant::now() >= not_before) {
             return true;
         }
         if Instant::now() >= deadline {

@@ -1,6 +1,7 @@
 //! Deletes released rows from the local database, once the bucket has the entries that released them.
 
 use super::release::{Cause, Released};
+use super::rules;
 use crate::apply::AppliedState;
 use crate::apply::store::Generation;
 use crate::cluster::Registry;
@@ -13,7 +14,6 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use netsy_api::ids::{LogIndex, Revision};
 use netsy_localdb as localdb;
-use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -127,9 +127,8 @@ impl RowDeleter {
     /// the new state then releases them again.
     async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<bool, String> {
         let (state, visible) = (released.state, released.logged);
-        // Delete rows only after they are uploaded to the object log, so that a restore needs none from this node.
-        if !is_mutant("RowsGoBeforeLogged") {
-            self.driver.wait_uploaded(visible).await?;
+        if let Some(index) = rules::upload_before_deletion(visible) {
+            self.driver.wait_uploaded(index).await?;
         }
         failpoint::hit("compaction.logged");
         if released.rows.is_empty() {
@@ -159,11 +158,8 @@ impl RowDeleter {
                 let (readers, metrics, footprint) =
                     (self.local.readers.clone(), self.metrics.clone(), released.footprint);
                 let deleted = self.log_thread.with(move |db| {
-                    // Check on the thread that installs snapshots. A snapshot may hold older rows of the same keys that
-                    // are already deleted here. Deleting the newer rows would resurrect those.
-                    if store.is_replaced(state)
-                        && (!is_mutant("CompactionDeletesFromSnapshot") || store.read().generation() != state)
-                    {
+                    // Check on the thread that installs snapshots.
+                    if !rules::may_delete(&store, state) {
                         return Ok(None);
                     }
                     let started = Instant::now();

@@ -4,3 +4,4 @@
 pub(crate) mod automatic;
 pub(crate) mod deletion;
 mod release;
+mod rules;

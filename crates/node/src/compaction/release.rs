@@ -4,12 +4,13 @@
 //! the key index.
 
 use super::deletion::RowDeleter;
+use super::rules;
 use crate::apply::store::Generation;
 use crate::error::{NodeError, Unavailable};
 use crate::host::{blocking, failpoint};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_objects::feature_level::FeatureLevel;
-use netsy_runtime::simulation::{is_mutant, limit};
+use netsy_runtime::simulation::limit;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -91,23 +92,19 @@ impl RowDeleter {
     ) -> Result<bool, NodeError> {
         let (began, mut rows, mut total) = (Instant::now(), Vec::new(), 0);
         let (mut versions, mut locked) = (0, Duration::ZERO);
-        let through = if is_mutant("RowsOfNewestGo") { Revision(i64::MAX) } else { revision };
-        let dead_by = if is_mutant("DeadRowsGoBeforeLogged") { LogIndex(u64::MAX) } else { logged };
-        if (through, dead_by) != (revision, logged) {
-            // The mutants need later entries to arrive meanwhile.
-            self.driver.wait_uploaded(logged).await.map_err(|_| Unavailable::Stopped)?;
+        let (through, dead_by) = rules::release_bounds(revision, logged);
+        if let Some(index) = rules::upload_before_release(logged) {
+            self.driver.wait_uploaded(index).await.map_err(|_| Unavailable::Stopped)?;
         }
         loop {
-            // Wait until the state matches the local database, which a snapshot may have replaced.
-            if !is_mutant("CompactionDeletesFromSnapshot") {
-                self.state.wait_applied(self.state.store.installed()).await?;
+            if let Some(index) = rules::apply_before_release(self.state.store.installed()) {
+                self.state.wait_applied(index).await?;
             }
             let step = {
                 let mut store = self.state.store.write();
                 if store.generation() != state {
                     return Ok(false);
                 }
-                // Go no further: the deletion waits only for the upload of `logged`.
                 let (step_began, before) = (Instant::now(), store.compacted_versions());
                 let step = store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by);
                 versions += store.compacted_versions() - before;

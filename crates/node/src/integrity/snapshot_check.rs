@@ -56,10 +56,7 @@ impl SnapshotCheck {
     async fn finish(self) -> Result<(), String> {
         let Self { integrity, state, digest, expected_row_sum, remote } = self;
         if integrity.state.store.is_replaced(state) {
-            if is_mutant("SnapshotAcrossInstall") {
-                return Ok(());
-            }
-            return Err("a restore has replaced the local database".to_owned());
+            return refuse_replaced();
         }
         if digest.row_sum() != expected_row_sum {
             let detail = "the rows read for a snapshot differ from those that were written";
@@ -72,4 +69,12 @@ impl SnapshotCheck {
         }
         Ok(())
     }
+}
+
+/// The rows of a database that was replaced during their scan cannot be checked, so they are not published.
+fn refuse_replaced() -> Result<(), String> {
+    if is_mutant("SnapshotAcrossInstall") {
+        return Ok(());
+    }
+    Err("a restore has replaced the local database".to_owned())
 }

@@ -1,6 +1,14 @@
 //! Leases. Only the Primary keeps their deadlines.
 
 mod expiry;
+/// R9: without an entry in this term, a former Primary that has since expired the lease could be elected again.
+fn renewal_needs_entry(term: Term, last_entry: Term) -> bool {
+    if is_mutant("RenewalLeavesNoEntry") {
+        return false;
+    }
+    last_entry != term
+}
+
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +23,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Written};
 use bytes::Bytes;
-use netsy_api::ids::{LeaseId, LogIndex};
+use netsy_api::ids::{LeaseId, LogIndex, Term};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{Outcome, Renewal, WriteRequest};
 use netsy_runtime::simulation::is_mutant;
@@ -137,9 +145,7 @@ impl Leases {
             }
             Renewal::Renewed { ttl_seconds, reset_checkpoint } => {
                 self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);
-                // A term without entries leaves nothing in the logs that prevents the election of a former Primary,
-                // which may since have expired this lease by its own clock.
-                if reset_checkpoint || last_term != primary.term && !is_mutant("RenewalLeavesNoEntry") {
+                if reset_checkpoint || renewal_needs_entry(primary.term, last_term) {
                     self.proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![id], now_ms: now }).await?;
                 }
                 Ok((Some(ttl_seconds), last_index))

@@ -8,7 +8,6 @@ use crate::host::blocking;
 use crate::host::random::random_128;
 use netsy_api::ids::{ClusterUid, Incarnation};
 use netsy_localdb as localdb;
-use netsy_runtime::simulation::is_mutant;
 use std::path::Path;
 
 pub(super) const NOTE: &str = "cluster_uid";
@@ -41,7 +40,7 @@ impl Binding {
     ) -> Result<Option<ClusterUid>, StartError> {
         let found = store.read_identity().await?;
         match (self.uid, found) {
-            _ if self.is_unused || is_mutant("IgnoreClusterIdentity") => {}
+            _ if super::rules::fits_any_cluster(self.is_unused) => {}
             (Some(own), Some(found)) if own == found => {}
             (Some(own), Some(found)) => return Err(foreign(config, store, own, found)),
             // Without both identities, only the bucket's record of this very database shows that they belong together.

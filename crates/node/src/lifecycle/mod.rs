@@ -14,6 +14,7 @@ mod rebuild;
 mod register;
 pub(crate) mod replacement;
 mod resume;
+mod rules;
 mod start;
 mod stop;
 pub(crate) mod supervise;

@@ -2,7 +2,7 @@
 
 use super::identity::check_known;
 use super::options::OpenOptions;
-use super::{former_vote, takeover};
+use super::{former_vote, rules, takeover};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -11,7 +11,6 @@ use crate::host::random::nonce;
 use netsy_localdb as localdb;
 use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
 use netsy_objects::member::Membership;
-use netsy_runtime::simulation::is_mutant;
 
 /// How the local database compares with the node's registration (R11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +31,7 @@ pub(crate) enum Boot {
 /// may be a copy of one that was started later.
 pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::Identity) -> Boot {
     match registered {
-        Some(r)
-            if r.incarnation == identity.incarnation
-                && r.boot > identity.boot_counter
-                && !is_mutant("ForgetBootCounter") =>
-        {
+        Some(r) if r.incarnation == identity.incarnation && rules::is_backup(identity.boot_counter, r.boot) => {
             Boot::Behind
         }
         Some(r) if r.incarnation != identity.incarnation && !identity.created => Boot::Behind,
@@ -45,8 +40,6 @@ pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::
 }
 
 /// Compares the boot counter with the registration, then raises it, in the database first (R11). Returns the counter.
-///
-/// The comparison must come first, or a restored backup would catch up with its registration through failed starts.
 pub(crate) async fn register(
     store: &ManifestStore,
     config: &NodeConfig,
@@ -71,14 +64,14 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     mut count_start: impl FnMut() -> F,
 ) -> Result<u64, StartError> {
     let mut identity = identity.clone();
-    if is_mutant("RaiseBootFirst") {
-        identity.boot_counter = count_start().await?;
+    let (mut counted, mut tried) = (None, None);
+    if !rules::compares_boot_first() {
+        identity.boot_counter = *counted.insert(count_start().await?);
     }
     let identity = &identity;
     if !identity.created {
         former_vote::check_renamed(config, store, identity.incarnation).await?;
     }
-    let (mut counted, mut tried) = (is_mutant("RaiseBootFirst").then_some(identity.boot_counter), None);
     loop {
         let found = store.registration(&config.node_id).await?;
         if found.is_none() && has_entries {
@@ -92,8 +85,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             )));
         }
         // An earlier attempt may have succeeded without a response, and been marked as stopped before it was read back.
-        let is_own =
-            found.as_ref().is_some_and(|(r, _)| tried == Some(r.nonce)) && !is_mutant("OwnRegistrationLooksNewer");
+        let is_own = found.as_ref().is_some_and(|(r, _)| rules::is_own_registration(r.nonce, tried));
         // Check again after a lost swap: a process started on a copy of the database may have registered meanwhile.
         if !is_own && boot_state(found.as_ref().map(|(r, _)| r), identity) == Boot::Behind {
             return Err(StartError::Behind);

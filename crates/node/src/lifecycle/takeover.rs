@@ -4,6 +4,7 @@
 //! and R11 keeps the cluster safe.
 
 use super::options::OpenOptions;
+use super::rules;
 use crate::cluster::description::{Response, survey};
 use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
@@ -14,7 +15,7 @@ use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_objects::Version;
 use netsy_objects::manifest::{ElectorLock, Registration};
 use netsy_objects::member::UNSTARTED;
-use netsy_runtime::simulation::{self, is_mutant};
+use netsy_runtime::simulation;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
@@ -53,7 +54,7 @@ pub(super) async fn check(
     let is_in_use = |r: &Registration| {
         (!r.stopped || is_new && r.incarnation != UNSTARTED) && !place.is_some_and(|place| r.is_at(place))
     };
-    if is_mutant("TakeOverLiveMember") || !store.registration(me).await?.is_some_and(|(own, _)| is_in_use(&own)) {
+    if !rules::must_check_for_live_member() || !store.registration(me).await?.is_some_and(|(own, _)| is_in_use(&own)) {
         return Ok(());
     }
     let (mut challenge, mut first_evidence) = (None, None);

@@ -10,6 +10,7 @@ mod values;
 
 use crate::apply::AppliedState;
 use crate::apply::history::{StoredValues, stored_at};
+use crate::apply::rules::may_continue_read;
 use crate::apply::store::ReadEpoch;
 use crate::driver::Driver;
 use crate::driver::read_index::READ_ATTEMPTS_MAX;
@@ -21,7 +22,7 @@ use budget::{EXEMPT_BYTES_MAX, Pool};
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
 use netsy_mvcc::{RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult};
-use netsy_runtime::simulation::{self, Work, is_mutant, limit};
+use netsy_runtime::simulation::{self, Work, limit};
 use std::future::Future;
 use std::sync::Arc;
 /// Keys scanned per lock acquisition, so that a long range does not block writers.
@@ -157,15 +158,14 @@ impl Reader {
         Ok(result)
     }
 
-    /// Runs the next step of a read. Fails if the state of `epoch` was replaced: the new state may have compacted the
-    /// read's revision.
+    /// Runs the next step of a read. Fails if the state of `epoch` was replaced.
     fn step(
         &self,
         epoch: &ReadEpoch,
         step: impl FnOnce(&Store) -> Result<bool, netsy_mvcc::Error>,
     ) -> Result<bool, ReadFailure> {
         let store = self.state.store.read();
-        if store.generation() != epoch.state() && !is_mutant("ReadAcrossInstall") {
+        if !may_continue_read(epoch, store.generation()) {
             return Err(ReadFailure::Replaced);
         }
         Ok(step(&store)?)

@@ -6,7 +6,7 @@ use crate::log::entries::runs_of;
 use crate::replication::{StreamEvents, Streams};
 use crate::write::primary::Primary;
 use crate::write::window::{Cursor, EntryBatch, Next};
-use netsy_api::ids::LogIndex;
+use netsy_api::ids::{LogIndex, Term};
 use netsy_api::peer::{PrimaryFrame, ReplicaFrame};
 use netsy_objects::object_log::LogPoint;
 use netsy_peer::{FollowerStream, FrameReceiver, FrameSender, Remote};
@@ -186,8 +186,7 @@ impl Streams {
             }
             simulation::delay(Work::Preemption).await;
             let beat = driver.heartbeat(stream);
-            if beat.term != cursor.primary.term && !is_mutant("DeposedSendsNewCommit") {
-                // Deposed in the meantime: the commit index no longer refers to the log that these entries came from.
+            if !may_send_commit(beat.term, cursor.primary.term) {
                 return;
             }
             let runs = runs_of(&batch.entries);
@@ -305,4 +304,12 @@ async fn receive_from_follower(
             Ok(None) | Err(_) => return,
         }
     }
+}
+
+/// R8: once the Primary of `entries_term` is deposed, the commit index no longer refers to the log that it sends.
+fn may_send_commit(commit_term: Term, entries_term: Term) -> bool {
+    if is_mutant("DeposedSendsNewCommit") {
+        return true;
+    }
+    commit_term == entries_term
 }

@@ -1,7 +1,8 @@
 //! Writes a snapshot of the local database into the bucket.
 
 use super::Last;
-use crate::apply::store::Generation;
+use crate::apply::rules::may_continue_snapshot;
+use crate::apply::store::{Generation, SharedStore};
 use crate::host::clock::unix_millis;
 use crate::host::failpoint;
 use crate::integrity::snapshot_check::SnapshotCheck;
@@ -87,12 +88,7 @@ impl Snapshotter {
         self.state.wait_installed().await.map_err(|e| e.to_string())?;
         // Keeps compaction from deleting this state's rows until their scan has begun.
         let no_deletions = self.local.deletions.lock().await;
-        let mut covers = self.local.uploaded();
-        if is_mutant("SnapshotPastObjectLog") {
-            let store = self.state.store.read();
-            (covers.last_index, covers.last_term) = (store.last_index(), store.last_term());
-            (covers.next_position, covers.revision) = (store.next_position(), store.head_revision());
-        }
+        let covers = snapshot_end(self.local.uploaded(), &self.state.store);
         let bytes = self.entry_bytes();
         self.catch_up(covers).await?;
         let (state, compact_revision) = {
@@ -148,7 +144,7 @@ impl Snapshotter {
         };
         // Abort if the state is replaced: the snapshot cannot succeed.
         let replaced = async {
-            while !self.state.store.is_replaced(state) || is_mutant("SnapshotAcrossInstall") {
+            while may_continue_snapshot(&self.state.store, state) {
                 tokio::time::sleep(REPLACED_POLL_INTERVAL).await;
             }
         };
@@ -217,13 +213,23 @@ impl Snapshotter {
                 let rows = read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 // The snapshot records this state's compaction revision. An installed snapshot may have compacted
                 // further and removed rows.
-                if store.is_replaced(state) && !is_mutant("SnapshotAcrossInstall") {
+                if !may_continue_snapshot(&store, state) {
                     return Err("another snapshot has replaced the local database".to_string());
                 }
                 Ok((!rows.is_empty()).then_some((rows, scan)))
             }
         })
     }
+}
+
+/// Section 6: a snapshot ends at a chunk that is known to be `uploaded`, however far the state is ahead.
+fn snapshot_end(uploaded: LogPoint, store: &SharedStore) -> LogPoint {
+    if is_mutant("SnapshotPastObjectLog") {
+        let store = store.read();
+        let (last_index, last_term, revision) = (store.last_index(), store.last_term(), store.head_revision());
+        return LogPoint { last_index, last_term, next_position: store.next_position(), revision, ..uploaded };
+    }
+    uploaded
 }
 
 /// Reads the next batch of rows in several reads, each of which blocks others for less than a millisecond.

@@ -14,6 +14,7 @@ use crate::telemetry::trace::Span;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
 use crate::write::publisher::{PendingEvents, PendingResponse};
+use crate::write::rules;
 use crate::write::worker::{LogWorker, NotStored, sending_if};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{AlarmKind, Entry, Mutation};
@@ -22,7 +23,7 @@ use netsy_mvcc::mirror::{Mirror, Step};
 use netsy_mvcc::{Applied, Evaluated, Outcome, TxnResult, WriteRequest};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::engine::Creating;
-use netsy_runtime::simulation::{self, Work, is_mutant};
+use netsy_runtime::simulation::{self, Work};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
@@ -230,9 +231,8 @@ impl LogWorker {
         let count = entries.len() as i64;
         let commit = |span: &Span| span.child_span("local commit", [("netsy.entries", count.into())]);
         let commits: Vec<Span> = traced.iter().map(commit).collect();
-        match self.commit(&entries).await {
-            Err(NotStored) if is_mutant("DurableAfterFailedCommit") => return Ok(()),
-            result => result?,
+        if let Err(failure) = self.commit(&entries).await {
+            return rules::after_failed_commit(failure);
         }
         drop(commits);
         failpoint::hit("write.after-local-commit");

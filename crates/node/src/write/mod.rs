@@ -11,6 +11,7 @@ pub(crate) mod proposal;
 pub(crate) mod publisher;
 pub(crate) mod queue;
 mod revision_bump;
+pub(crate) mod rules;
 pub(crate) mod upload_buffer;
 pub(crate) mod window;
 pub(crate) mod worker;

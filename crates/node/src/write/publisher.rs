@@ -7,9 +7,10 @@ use crate::host::observation::Observation;
 use crate::telemetry::metrics::WritePath;
 use crate::telemetry::trace::Span;
 use crate::write::proposal::{Responder, Response};
+use crate::write::rules;
 use netsy_api::ids::LogIndex;
 use netsy_mvcc::Event;
-use netsy_runtime::simulation::{is_mutant, observe};
+use netsy_runtime::simulation::observe;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,9 +62,7 @@ impl Publisher {
         state.events.extend(events);
         let committed = state.committed;
         for pending in waiting {
-            let is_early = is_mutant("ProofAlone")
-                && !pending.result.as_ref().is_ok_and(|response| response.written.created_entry);
-            if pending.index <= committed && state.waiting.is_empty() || is_early {
+            if rules::may_respond(&pending, committed, state.waiting.is_empty()) {
                 pending.reply.send(pending.result);
             } else {
                 state.waiting.push_back(pending);

@@ -10,7 +10,7 @@ use crate::host::clock::boot_millis;
 use crate::host::observation::Observation;
 use netsy_peer::delegation_wire::encode_record;
 use netsy_peer::witness_wire::encode_stamps;
-use netsy_runtime::simulation::{self, Work, is_mutant, observe};
+use netsy_runtime::simulation::{self, Work, observe};
 use netsy_runtime::{activity, inline, sleep_thread};
 
 use crate::host::failpoint;
@@ -20,7 +20,7 @@ use crate::log::progress::{contains, to_uploaded};
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use crate::write::queue::{Notes, Op, QueueItem};
-use crate::write::{LogEvents, LogThread};
+use crate::write::{LogEvents, LogThread, rules};
 use netsy_api::ids::{LogIndex, Position, Revision, Term};
 use netsy_api::log::Entry;
 use netsy_localdb as localdb;
@@ -267,9 +267,8 @@ impl LogWorker {
             position = next;
         }
         failpoint::hit("follow.before-local-commit");
-        match self.commit(&positioned).await {
-            Err(NotStored) if is_mutant("DurableAfterFailedCommit") => return Ok(()),
-            result => result?,
+        if let Err(failure) = self.commit(&positioned).await {
+            return rules::after_failed_commit(failure);
         }
         failpoint::hit("follow.after-local-commit");
         self.changed();
@@ -313,8 +312,8 @@ impl LogWorker {
         let Some(primary) = self.progress.leading.take() else { return };
         // The engine's command to apply these may still be queued. Executed after the rollback, it would report entries
         // as applied and acknowledge their writes, although readers cannot see them.
-        if !is_mutant("RollbackBeforeApply") {
-            primary.apply_through(applied);
+        if let Some(index) = rules::apply_before_rollback(applied) {
+            primary.apply_through(index);
         }
         let visible = {
             let mut store = self.state.store.write();

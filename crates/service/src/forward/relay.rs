@@ -41,6 +41,14 @@ fn is_idempotent(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive | Rpc::OperatorMigrationBarrier)
 }
 
+/// R8: a request whose outcome is unknown may have been executed, so only an idempotent one is forwarded again.
+fn may_forward_again(rpc: Rpc) -> bool {
+    if is_mutant("ForwardAgain") {
+        return true;
+    }
+    is_idempotent(rpc)
+}
+
 /// Whether `rpc` changes state other than keys, so that its response's revision does not show whether this node has
 /// applied it.
 fn changes_more_than_keys(rpc: Rpc) -> bool {
@@ -140,7 +148,7 @@ async fn send(
         Err(CallError::Unknown(NoResponse::Deadline)) => ForwardOutcome::Done(Err(timed_out())),
         Err(CallError::Unknown(reason)) => {
             tracing::debug!(%primary, %reason, "a forwarded request got no response");
-            if is_idempotent(rpc) || is_mutant("ForwardAgain") {
+            if may_forward_again(rpc) {
                 return ForwardOutcome::Retry;
             }
             // The write may have been executed. This is etcd's text for that case.

@@ -102,7 +102,7 @@ impl Join {
                 self.check_replacement(found, &members, urls_are_set).await?;
             }
             let uses_flags = listed.is_none() && urls_are_set && (!self.has_data || self.has_moved(found).await);
-            return Ok(self.resume(found, uses_flags || is_mutant("DefaultPeerUrlWins"), urls_are_set));
+            return Ok(self.resume(found, uses_flags, urls_are_set));
         }
         if removed.iter().any(|r| has_name(&r) || r.node_id == own.node_id) {
             return Err(StartError::Config(format!(
@@ -201,7 +201,7 @@ impl Join {
     }
 
     fn resume(&self, found: &Registration, uses_flags: bool, urls_are_set: bool) -> Joined {
-        let uses_flags = uses_flags || found.peer_urls.is_empty();
+        let uses_flags = advertises_flags(found, uses_flags);
         if urls_are_set && !uses_flags && found.peer_urls != self.peer_urls {
             tracing::warn!(
                 event = "peer_urls_updated",
@@ -236,6 +236,14 @@ fn is_to_this_machine(stream: &Stream) -> bool {
 /// The name itself if it is a valid node id. Otherwise a hash keeps similar names apart.
 fn node_id_of(name: &str) -> Result<NodeId, StartError> {
     NodeId::new(name).or_else(|_| node_id_like(name, fnv1a(name.as_bytes()) as u32))
+}
+
+/// R13: a member advertises its registered peer URLs, unless it has none or its flags replace them.
+fn advertises_flags(found: &Registration, flags_replace: bool) -> bool {
+    if is_mutant("DefaultPeerUrlWins") {
+        return true;
+    }
+    flags_replace || found.peer_urls.is_empty()
 }
 
 #[cfg(test)]

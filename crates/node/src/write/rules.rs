@@ -1,0 +1,43 @@
+//! When a write may be acknowledged or reported as durable (R5, R8, R9).
+
+use super::proposal::Written;
+use super::publisher::{PendingResponse, Publisher};
+use super::worker::NotStored;
+use crate::error::NodeError;
+use netsy_api::ids::LogIndex;
+use netsy_runtime::simulation::is_mutant;
+
+/// R5: the log thread stops after a failed commit, as a later operation's durability would cover the lost entries.
+pub(super) fn after_failed_commit(failure: NotStored) -> Result<(), NotStored> {
+    if is_mutant("DurableAfterFailedCommit") {
+        return Ok(());
+    }
+    Err(failure)
+}
+
+/// R8: a Primary applies what is `committed` before it rolls back.
+pub(super) fn apply_before_rollback(committed: LogIndex) -> Option<LogIndex> {
+    if is_mutant("RollbackBeforeApply") {
+        return None;
+    }
+    Some(committed)
+}
+
+/// R8: a response is sent in log order, once everything that it depends on is committed.
+pub(super) fn may_respond(pending: &PendingResponse, committed: LogIndex, is_next: bool) -> bool {
+    if is_mutant("ProofAlone") && !pending.result.as_ref().is_ok_and(|response| response.written.created_entry) {
+        return true;
+    }
+    pending.index <= committed && is_next
+}
+
+/// R9: whether the result of a request that arrives now needs leadership confirmation, having created no entry.
+pub(crate) fn confirmation_rule(publisher: &Publisher) -> fn(&Result<Written, NodeError>) -> bool {
+    if is_mutant("UnprovenAnswers") || is_mutant("CommitBeforeProves") && publisher.waiting() > 0 {
+        return |_| false;
+    }
+    |result| match result {
+        Ok(written) => !written.created_entry,
+        Err(error) => matches!(error, NodeError::Mvcc(_)),
+    }
+}

@@ -1,0 +1,50 @@
+//! The decisions that keep the bucket restorable: conditional writes (R1, R3, R6), merging and deletion (section 6).
+
+use crate::format::{ChunkInfo, ChunkMeta};
+use crate::keys;
+use crate::object_log::LogListing;
+use netsy_api::ids::ChunkSeq;
+use netsy_runtime::simulation::is_mutant;
+
+/// R1, R3, R6: no write replaces a version that its caller has not read, whether it is a swap or a creation.
+pub(crate) fn may_overwrite(key: &str, is_swap: bool) -> bool {
+    if is_mutant(if is_swap { "BlindManifestWrite" } else { "BlindFirstManifest" }) {
+        return key == keys::CLUSTER;
+    }
+    if is_mutant("OverwriteChunks") {
+        return key.starts_with(keys::LOG);
+    }
+    false
+}
+
+/// R3: a chunk whose sequence number is `taken` gets no other, because its writer is deposed.
+pub(crate) fn seq_after_conflict(taken: ChunkSeq) -> Option<ChunkSeq> {
+    if is_mutant("SkipOnConflict") {
+        return Some(taken.next());
+    }
+    None
+}
+
+/// Section 6: the last chunk of a run is merged only if the log continues from it.
+pub(crate) fn chunk_to_check(run: &[ChunkInfo]) -> Option<&ChunkInfo> {
+    if is_mutant("FoldUnchecked") {
+        return None;
+    }
+    run.last()
+}
+
+/// R4: the newest chunk is never deleted, as it marks the log's end.
+pub(crate) fn kept_chunk(listing: &LogListing) -> Option<ChunkSeq> {
+    if is_mutant("GcNewest") {
+        return None;
+    }
+    listing.chunks.last().map(|chunk| chunk.seq)
+}
+
+/// R4: a seal is never deleted, as it fences the earlier Primary.
+pub(crate) fn is_kept_seal(chunk: &ChunkMeta) -> bool {
+    if is_mutant("SealsDeleted") {
+        return false;
+    }
+    chunk.is_seal()
+}
