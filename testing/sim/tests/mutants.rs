@@ -182,3 +182,57 @@ fn scripts() -> String {
     all += checks.split_once("mod tests").expect("its tests").1;
     all
 }
+
+/// The most lines that the body of a function with a switch may have.
+const RULE_LINES_MAX: usize = 12;
+
+/// The line numbers of the switches in formatted `code` that are not the condition of an early return, at the top level
+/// of a short function that is not async.
+fn misplaced_switches(code: &str) -> Vec<usize> {
+    let lines: Vec<(usize, &str)> =
+        code.lines().map(|line| (line.len() - line.trim_start().len(), line.trim_start())).collect();
+    // `is_mutant(name` is the definition, or the choice of the engine's mutant.
+    let is_switch = |text: &str| {
+        let calls = text.contains("mutant!(") || text.contains("is_mutant(") && !text.contains("is_mutant(name");
+        calls && !text.starts_with("//") && !text.contains('$')
+    };
+    let is_placed = |at: usize| {
+        let head = lines[..at].iter().rposition(|(_, text)| text.contains("fn ") && !text.starts_with("//"))?;
+        let (depth, signature) = lines[head];
+        let open = (head..at).find(|line| lines[*line].1.ends_with('{'))?;
+        let close = (at..lines.len()).find(|line| lines[*line] == (depth, "}"))?;
+        let statement = (open + 1..=at).rfind(|line| lines[*line].0 == depth + 4)?;
+        let then = (statement..close).find(|line| lines[*line].1.ends_with('{'))?;
+        let end = (then..close).find(|line| lines[*line] == (depth + 4, "}"))?;
+        let returns = lines[then..end].iter().any(|(indent, text)| *indent == depth + 8 && text.starts_with("return"));
+        let is_short = close - open - 1 <= RULE_LINES_MAX && !signature.contains("async fn");
+        Some(is_short && lines[statement].1.starts_with("if ") && at <= then && returns)
+    };
+    (0..lines.len()).filter(|at| is_switch(lines[*at].1) && is_placed(*at) != Some(true)).map(|at| at + 1).collect()
+}
+
+#[test]
+fn every_switch_is_an_early_return_of_a_short_function() {
+    let (mut paths, mut misplaced) =
+        (vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates")], vec![]);
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(path.read_dir().expect("a directory").map(|entry| entry.expect("an entry").path()));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let code = std::fs::read_to_string(&path).expect("a source file");
+            misplaced.extend(misplaced_switches(&code).into_iter().map(|line| format!("{}:{line}", path.display())));
+        }
+    }
+    assert!(misplaced.is_empty(), "move these switches into rules of their own (docs/simulator.md): {misplaced:#?}");
+}
+
+#[test]
+fn misplaced_switches_are_found() {
+    let rule = "fn rule() -> bool {\n    if is_mutant(\"A\") {\n        return true;\n    }\n    real()\n}\n";
+    assert!(misplaced_switches(rule).is_empty());
+    assert_eq!(misplaced_switches(&format!("async {rule}")), [2]);
+    assert_eq!(misplaced_switches(&rule.replace("return true", "step()")), [2]);
+    assert_eq!(misplaced_switches(&rule.replace("real()", "real() || is_mutant!(mutant, B)")), [5]);
+    assert_eq!(misplaced_switches(&rule.replace("true", "is_mutant(\"B\")")), [3]);
+    assert_eq!(misplaced_switches(&rule.replace("    real()\n", &"    step();\n".repeat(RULE_LINES_MAX))), [2]);
+}
