@@ -1,11 +1,17 @@
-//! The errors of requests and of startup, and the reasons for which a node ends.
+//! The errors of requests, of background tasks and of startup, and the reasons for which a node ends.
 
+use netsy_api::ids::LogIndex;
 use netsy_localdb as localdb;
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_objects::format::FormatError;
 use netsy_objects::manifest::ManifestError;
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::RestoreError;
+use netsy_objects::snapshot::WriteError;
 use netsy_objects::{StoreError, probe};
+use std::time::Duration;
 use thiserror::Error;
+use tokio::task::JoinError;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Error)]
@@ -45,6 +51,79 @@ pub enum Unavailable {
     #[error("etcdserver: request timed out")]
     Storage(String),
 }
+
+/// Why the Primary did not complete a change of the cluster's settings or of a migration.
+#[derive(Debug, Error)]
+pub enum ChangeError {
+    #[error(
+        "{feature} needs feature level {needed}, and the cluster is at level {level}: upgrade every node and unset \
+         --feature-level-max"
+    )]
+    FeatureLevel { feature: &'static str, needed: FeatureLevel, level: FeatureLevel },
+    #[error("this node is no longer Primary: see `netsy status`, and try again")]
+    Deposed,
+    /// The problem of each node that did not accept it.
+    #[error("{}", .0.join("; "))]
+    Nodes(Vec<String>),
+    /// The engine or the state machine rejected it.
+    #[error("{0}")]
+    Declined(String),
+    #[error(transparent)]
+    Write(#[from] NodeError),
+    #[error(transparent)]
+    Stopping(#[from] Stopping),
+}
+
+/// Why a round of background work failed, such as a snapshot, a digest comparison or a row deletion. A later one may succeed.
+#[derive(Debug, Error)]
+pub(crate) enum TaskError {
+    #[error(transparent)]
+    Stopping(#[from] Stopping),
+    #[error(transparent)]
+    LogStopped(#[from] LogStopped),
+    #[error(transparent)]
+    Aborted(#[from] JoinError),
+    #[error(transparent)]
+    Database(#[from] localdb::Error),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+    /// From code that startup shares.
+    #[error(transparent)]
+    Shared(#[from] StartError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    #[error(transparent)]
+    Manifest(#[from] ManifestStoreError),
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    PeerRequest(#[from] prost::DecodeError),
+    #[error("snapshot {0}: {1}")]
+    Snapshot(LogIndex, Box<WriteError>),
+    /// Says what is missing, such as an entry, a peer or the state that the round began with.
+    #[error("{0}")]
+    Missing(String),
+    #[error("timed out after {0:?}")]
+    TimedOut(Duration),
+    #[error("{0}: {1}")]
+    InStep(&'static str, Box<TaskError>),
+}
+
+impl TaskError {
+    /// For `map_err`: names the step that failed.
+    pub(crate) fn in_step<E: Into<Self>>(step: &'static str) -> impl FnOnce(E) -> Self {
+        move |error| Self::InStep(step, Box::new(error.into()))
+    }
+}
+
+/// A wait was given up.
+#[derive(Clone, Copy, Debug, Error)]
+#[error("the node is stopping")]
+pub struct Stopping;
 
 /// Why a node has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -63,12 +63,8 @@ pub use api::status::{NodeStatus, stats};
 pub use api::{Node, export, membership};
 pub use cluster::cache::ClusterCache;
 pub use cluster::identity::Identity;
-#[doc(hidden)]
-pub use cluster::token_keys::{TokenKey, TokenKeys};
 pub use config::{NodeConfig, REQUEST_TIMEOUT};
 pub use error::{Ended, ManifestStoreError, NodeError, StartError, Unavailable};
-#[doc(hidden)]
-pub use host::observation::Observation;
 pub use host::{failpoint, open_files};
 pub use integrity::IntegrityStatus;
 pub use lease::LeaseInfo;
@@ -78,10 +74,6 @@ pub use lifecycle::options::OpenOptions;
 pub use lifecycle::peer_handler::{PeerEndpoint, PeerListen};
 pub use lifecycle::replacement::{check_replaceable, refusal_if_running};
 pub use lifecycle::supervise::{Exit, wait_for_storage};
-#[doc(hidden)]
-pub use netsy_objects::encryption::{EncryptionState, KeyId};
-#[doc(hidden)]
-pub use netsy_protocol::delegation::Elections;
 pub use propose::WAITING_BYTES_MAX;
 pub use read::KEYS_PER_STEP;
 pub use read::budget::{Reservation, ResponseBudget};
@@ -91,6 +83,15 @@ pub use telemetry::elections::ElectionSeen;
 pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};
 pub use write::proposal::Written;
+
+#[doc(hidden)]
+pub use {
+    cluster::token_keys::{TokenKey, TokenKeys},
+    error::ChangeError,
+    host::observation::Observation,
+    netsy_objects::encryption::{EncryptionState, KeyId},
+    netsy_protocol::delegation::Elections,
+};
 
 /// Deprecated: the former name of [`stats`].
 pub use api::status::stats as figures;

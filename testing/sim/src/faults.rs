@@ -271,7 +271,7 @@ impl World {
 async fn rotate_key(process: Arc<Process>, primary: Node) -> Result<(), String> {
     let (bucket, settings) = (bucket::buckets(&process).data, key_service::settings(&process.world));
     let key = manage::create(&bucket, &settings, None, Others::Keep).await.map_err(|error| error.to_string())?;
-    primary.set_data_key(key.id).await
+    primary.set_data_key(key.id).await.map_err(|error| error.to_string())
 }
 
 async fn request(primary: Node, fault: Fault) -> Result<(), String> {
@@ -279,7 +279,7 @@ async fn request(primary: Node, fault: Fault) -> Result<(), String> {
         Fault::MoveTo { node } => primary.move_primary(Some(node_id(node))).await.map(drop),
         Fault::SetQuorum { quorum } => primary.set_cluster(Some(quorum), None).await,
         Fault::SetCopies { copies } => primary.set_cluster(None, Some(copies)).await,
-        Fault::SetElections { elections } => primary.set_elections(elections).await,
+        Fault::SetElections { elections } => primary.set_elections(elections).await.map_err(|error| error.to_string()),
         Fault::Remove { node } => primary.remove_node(node_id(node)).await,
         _ => primary.move_primary(None).await.map(drop),
     }

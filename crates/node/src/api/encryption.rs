@@ -2,8 +2,10 @@
 
 use crate::api::Node;
 use crate::cluster::encryption::load_everywhere;
+use crate::error::ChangeError;
 use netsy_objects::encryption::{EncryptionState, KeyId, LEVEL, usage};
 use netsy_objects::keys;
+use std::error::Error;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -21,7 +23,7 @@ impl Node {
     }
 
     /// Makes the cluster write with a data key that is in the bucket, once every node has unwrapped it. Only the Primary can.
-    pub async fn set_data_key(&self, key: KeyId) -> Result<(), String> {
+    pub async fn set_data_key(&self, key: KeyId) -> Result<(), ChangeError> {
         self.require_level("encryption", LEVEL)?;
         load_everywhere(&self.0.registry, &self.0.peers, key).await?;
         let with_key = |state: Option<EncryptionState>| {
@@ -30,7 +32,7 @@ impl Node {
         self.change_encryption(with_key).await?;
         tracing::info!(event = "data_key_changed", %key, "new objects are encrypted with another data key");
         // The snapshot under the new key needs an entry that the last one lacks, and must cover every earlier chunk.
-        self.write_no_op().await?;
+        self.0.proposer.no_op().await?;
         self.0.driver.wait_uploaded(self.0.state.applied_index()).await?;
         // A node that misses this reads the manifest before its next snapshot.
         drop(load_everywhere(&self.0.registry, &self.0.peers, key).await);
@@ -41,14 +43,14 @@ impl Node {
     async fn change_encryption(
         &self,
         change: impl Fn(Option<EncryptionState>) -> Option<EncryptionState>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeError> {
         let store = &self.0.registry.store;
         let _one_at_a_time = store.encryption_change.lock().await;
         let Some(wanted) = change(store.encryption()) else { return Ok(()) };
         let _proposal = store.propose_encryption(wanted);
         while store.encryption() != Some(wanted) {
             if !self.is_primary() {
-                return Err("this node is no longer Primary: see `netsy status`, and try again".to_owned());
+                return Err(ChangeError::Deposed);
             }
             self.0.driver.request_manifest_rewrite();
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -70,24 +72,20 @@ impl Node {
         }
     }
 
-    async fn check_plaintext(&self) -> Result<(), String> {
-        match usage::find_plaintext(&**self.0.object_log.bucket()).await.map_err(|error| error.to_string())? {
+    /// The error is only logged.
+    async fn check_plaintext(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
+        match usage::find_plaintext(&**self.0.object_log.bucket()).await? {
             // Only an operator removes it.
             Some(name) if name == keys::BOOTSTRAP => Ok(()),
             // Garbage collection keeps two snapshots, and an idle cluster would write no second one.
-            Some(_) => self.write_no_op().await,
+            Some(_) => Ok(self.0.proposer.no_op().await?),
             None => {
                 let without =
                     |state: Option<EncryptionState>| Some(EncryptionState { plaintext_remains: false, ..state? });
-                let changed = tokio::time::timeout(CHANGE_TIMEOUT, self.change_encryption(without)).await;
-                changed.map_err(|error| error.to_string())??;
+                tokio::time::timeout(CHANGE_TIMEOUT, self.change_encryption(without)).await??;
                 tracing::info!(event = "plaintext_gone", "the bucket holds no more plaintext");
                 Ok(())
             }
         }
-    }
-
-    async fn write_no_op(&self) -> Result<(), String> {
-        self.0.proposer.no_op().await.map_err(|error| error.to_string())
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::api::Node;
 use crate::cluster::broadcast::call_everywhere;
-use crate::error::NodeError;
+use crate::error::{ChangeError, NodeError};
 use crate::read::budget::Reservation;
 use crate::write::proposal::Change;
 use bytes::Bytes;
@@ -50,12 +50,12 @@ impl Node {
 
     /// Appends the entries of `steps` with no other entry between them, if this node still leads `term`, and waits for
     /// their commit. After an error, the steps before the failed one may still commit.
-    pub async fn mirror(&self, term: Term, steps: Vec<Step>) -> Result<(), String> {
+    pub async fn mirror(&self, term: Term, steps: Vec<Step>) -> Result<(), ChangeError> {
         self.require_level("a migration", LEVEL)?;
         match self.0.proposer.propose(Caller::Node, Change::Mirror(term, steps), &mut Reservation::default()).await {
             Ok(_) => Ok(()),
-            Err(NodeError::Storage(why)) => Err(why),
-            Err(error) => Err(error.to_string()),
+            Err(NodeError::Storage(why)) => Err(ChangeError::Declined(why)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -71,7 +71,7 @@ impl Node {
     }
 
     /// Sends [`CHECK_ETCD_PATH`](Self::CHECK_ETCD_PATH) to the other nodes. The error names each that has a problem.
-    pub async fn check_etcd_on_peers(&self, request: Bytes) -> Result<(), String> {
-        call_everywhere(&self.0.registry, &self.0.peers, Self::CHECK_ETCD_PATH, request, async { Ok(()) }).await
+    pub async fn check_etcd_on_peers(&self, request: Bytes) -> Result<(), ChangeError> {
+        call_everywhere(&self.0.registry, &self.0.peers, Self::CHECK_ETCD_PATH, request, async { None }).await
     }
 }

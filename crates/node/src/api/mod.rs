@@ -24,7 +24,7 @@ use crate::cluster::token_keys::TokenKeys;
 use crate::compaction::deletion::RowDeleter;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
-use crate::error::{Ended, NodeError, Unavailable};
+use crate::error::{ChangeError, Ended, NodeError, Unavailable};
 use crate::host::Host;
 use crate::integrity::{Integrity, IntegrityStatus};
 use crate::lease::Leases;
@@ -162,15 +162,9 @@ impl Node {
         self.0.registry.store.feature_level()
     }
 
-    fn require_level(&self, feature: &str, needed: FeatureLevel) -> Result<(), String> {
+    fn require_level(&self, feature: &'static str, needed: FeatureLevel) -> Result<(), ChangeError> {
         let level = self.feature_level();
-        if level < needed {
-            return Err(format!(
-                "{feature} needs feature level {needed}, and the cluster is at level {level}: upgrade every node and \
-                 unset --feature-level-max"
-            ));
-        }
-        Ok(())
+        if level < needed { Err(ChangeError::FeatureLevel { feature, needed, level }) } else { Ok(()) }
     }
 
     /// The highest feature level that this node accepts.

@@ -2,6 +2,7 @@
 
 use crate::api::{Components, Node};
 use crate::driver::requests::OperatorRequest;
+use crate::error::ChangeError;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
 use netsy_objects::elections;
 use netsy_objects::manifest::Registration;
@@ -253,12 +254,12 @@ impl Node {
 
     /// Changes who elects the Primary (R10), and waits for the change.
     #[doc(hidden)]
-    pub async fn set_elections(&self, wanted: Elections) -> Result<(), String> {
+    pub async fn set_elections(&self, wanted: Elections) -> Result<(), ChangeError> {
         if wanted == Elections::Voters {
             self.require_level("elections \"voters\"", elections::LEVEL)?;
         }
         let is_set = || (self.elections() == wanted).then_some(());
-        self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await
+        self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await.map_err(ChangeError::Declined)
     }
 
     /// Removes a node that is not running from the voters and the member list, and waits until both are done.

@@ -5,6 +5,7 @@
 
 use crate::apply::AppliedState;
 use crate::apply::load::load_snapshot;
+use crate::error::StartError;
 use crate::host::observation::Observation;
 use netsy_runtime::Signal;
 use netsy_runtime::simulation::{self, Work, is_mutant, limit, observe};
@@ -15,8 +16,7 @@ use crate::log::entries::entry_cost;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Entry, Mutation};
 use netsy_localdb as localdb;
-use netsy_mvcc::Event;
-use netsy_mvcc::StoreConfig;
+use netsy_mvcc::{ApplyError, Event, StoreConfig};
 use netsy_runtime::low_priority::Urgent;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -74,6 +74,21 @@ enum Step {
     Apply(Vec<(Position, Arc<Entry>)>),
     ReadBack { from: LogIndex, target: LogIndex },
     Load(localdb::LogEnd),
+}
+
+/// Why a step failed. The node halts.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Read(#[from] localdb::Error),
+    #[error(transparent)]
+    Load(#[from] StartError),
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    #[error("entry {0} is committed and reported durable, but is not in the local database")]
+    Missing(LogIndex),
+    #[error("entry {index} is at position {stored}, but the state has it at {applied}")]
+    Misplaced { index: LogIndex, stored: Position, applied: Position },
 }
 
 impl Applier {
@@ -179,7 +194,7 @@ impl Applier {
         }
     }
 
-    async fn execute(&self, step: Step, driver: &dyn ApplyEvents) -> Result<(), String> {
+    async fn execute(&self, step: Step, driver: &dyn ApplyEvents) -> Result<(), StepError> {
         simulation::delay(Work::Apply).await;
         match step {
             Step::Apply(entries) => self.apply(&entries),
@@ -193,7 +208,7 @@ impl Applier {
         }
     }
 
-    fn finish_step(&self, result: Result<(), String>, driver: &dyn ApplyEvents) {
+    fn finish_step(&self, result: Result<(), StepError>, driver: &dyn ApplyEvents) {
         if let Err(why) = result {
             // `applying` stays set, so nothing is applied after the failure.
             return driver.halt(format!("this node's state does not match the log: {why}"));
@@ -208,7 +223,7 @@ impl Applier {
         }
     }
 
-    async fn load(&self, end: localdb::LogEnd, driver: &dyn ApplyEvents) -> Result<(), String> {
+    async fn load(&self, end: localdb::LogEnd, driver: &dyn ApplyEvents) -> Result<(), StepError> {
         let loaded = {
             let _awaited = driver.is_elected().then(Urgent::begin);
             // The previous state's compaction must not delete rows that this one is reading.
@@ -218,22 +233,22 @@ impl Applier {
         };
         // If another snapshot was installed during the load, the rows were a mix of both.
         if self.state.store.installed() == end.index || is_mutant("ApplyIgnoresInstall") {
-            self.state.replace(loaded.map_err(|error| error.to_string())?);
+            self.state.replace(loaded?);
             driver.building_changed();
         }
         Ok(())
     }
 
-    fn read_back(&self, from: LogIndex, target: LogIndex) -> Result<Vec<(Position, Arc<Entry>)>, String> {
-        let read = self.local.readers.entries_from(from, READ_BACK_BYTES).map_err(|e| e.to_string())?;
+    fn read_back(&self, from: LogIndex, target: LogIndex) -> Result<Vec<(Position, Arc<Entry>)>, StepError> {
+        let read = self.local.readers.entries_from(from, READ_BACK_BYTES)?;
         let upto = read.partition_point(|(_, e)| e.index <= target);
         if upto == 0 {
-            return Err(format!("entry {from} is committed and reported durable, but is not in the local database"));
+            return Err(StepError::Missing(from));
         }
         Ok(read.into_iter().take(upto).map(|(position, entry)| (position, Arc::new(entry))).collect())
     }
 
-    fn apply(&self, entries: &[(Position, Arc<Entry>)]) -> Result<(), String> {
+    fn apply(&self, entries: &[(Position, Arc<Entry>)]) -> Result<(), StepError> {
         for entries in entries.chunks(LOCKED_ENTRIES_MAX) {
             let mut events: Vec<Vec<Event>> = Vec::with_capacity(entries.len());
             let Some((_, last)) = entries.last() else { continue };
@@ -246,12 +261,10 @@ impl Applier {
                     if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
                         self.state.compactions.push(entry.index, revision);
                     }
-                    let applied = store.apply(entry.clone()).map_err(|e| e.to_string())?;
+                    let applied = store.apply(entry.clone())?;
                     if applied.first_position != *position {
-                        return Err(format!(
-                            "entry {} is at position {position}, but the state has it at {}",
-                            entry.index, applied.first_position
-                        ));
+                        let (index, stored, applied) = (entry.index, *position, applied.first_position);
+                        return Err(StepError::Misplaced { index, stored, applied });
                     }
                     events.push(applied.events);
                 }

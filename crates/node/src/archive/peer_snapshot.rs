@@ -5,7 +5,7 @@
 
 use super::loader::{LoadEvents, Loader};
 use super::restore_sink::{EngineSink, check_free_space};
-use crate::error::StartError;
+use crate::error::{StartError, TaskError};
 use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::log::progress::known_point;
@@ -60,13 +60,13 @@ impl Loader {
         }
     }
 
-    async fn next_page(self: &Arc<Self>, from: &NodeId, request: Bytes) -> Result<SnapshotPage, String> {
-        let request = SnapshotPageRequest::decode(request).map_err(text)?;
+    async fn next_page(self: &Arc<Self>, from: &NodeId, request: Bytes) -> Result<SnapshotPage, TaskError> {
+        let request = SnapshotPageRequest::decode(request)?;
         let running = self.transfers.0.lock().remove(from).filter(|transfer| transfer.next == request);
         let (page, mut transfer) = match running {
             _ if request.page == 0 => self.begin_transfer(request).await?,
             Some(transfer) => (SnapshotPage { part: self.read_part(&transfer).await?, ..Default::default() }, transfer),
-            None => return Err(format!("page {} belongs to no running transfer", request.page)),
+            None => return Err(TaskError::Missing(format!("page {} belongs to no running transfer", request.page))),
         };
         if request.page == 0 || !page.part.is_empty() {
             transfer.next.page += 1;
@@ -75,37 +75,38 @@ impl Loader {
         Ok(page)
     }
 
-    async fn begin_transfer(&self, next: SnapshotPageRequest) -> Result<(SnapshotPage, Transfer), String> {
+    async fn begin_transfer(&self, next: SnapshotPageRequest) -> Result<(SnapshotPage, Transfer), TaskError> {
         // Rows are deleted only for entries up to the recorded point, so the database has all of that point's state.
         let _no_deletions = self.local.deletions.lock().await;
         let (local, state) = (self.local.clone(), self.state.clone());
         let begun = self.log_thread.with(move |db| {
-            let covers = known_point(db, &local.readers).map_err(text)?.filter(|point| point.last_index.0 > 0);
-            let covers = covers.ok_or("this node does not know where the object log ends")?;
+            let covers = known_point(db, &local.readers)?.filter(|point| point.last_index.0 > 0);
+            let covers = covers
+                .ok_or_else(|| TaskError::Missing("this node does not know where the object log ends".to_owned()))?;
             let runs = local.runs_through(&covers).into_iter();
             let runs = runs.map(|TermRun { term, last_index }| run_to_wire(Run { term, last_index })).collect();
-            let database_bytes = local.readers.in_use_bytes().map_err(text)?;
+            let database_bytes = local.readers.in_use_bytes()?;
             let scan = local.readers.begin_stable_scan(covers.next_position);
             let page = SnapshotPage { covers: Some(wire::point(&covers)), runs, part: Bytes::new(), database_bytes };
             Ok((page, Transfer { next, scan, installed: state.store.installed() }))
         });
-        begun.await.map_err(text)?
+        begun.await?
     }
 
     /// Empty after the last row.
-    async fn read_part(&self, transfer: &Transfer) -> Result<Bytes, String> {
+    async fn read_part(&self, transfer: &Transfer) -> Result<Bytes, TaskError> {
         let (scan, mut part) = (transfer.scan.clone(), PartBuilder::new(&self.registry.identity.cluster_name));
         let encoded = blocking(move || {
-            let rows = scan.next_rows(limit(PAGE_ROWS, 8), PAGE_BYTES).map_err(text)?;
+            let rows = scan.next_rows(limit(PAGE_ROWS, 8), PAGE_BYTES)?;
             if rows.is_empty() {
                 return Ok(Bytes::new());
             }
-            rows.iter().try_for_each(|row| part.push(row).map(drop)).map_err(text)?;
-            Ok(part.finish().map_err(text)?.encode().file.bytes)
+            rows.iter().try_for_each(|row| part.push(row).map(drop))?;
+            Ok(part.finish()?.encode().file.bytes)
         });
-        let encoded = encoded.await.map_err(text)?;
+        let encoded = encoded.await?;
         if self.state.store.installed() != transfer.installed {
-            return Err("a snapshot has replaced the local database".to_owned());
+            return Err(TaskError::Missing("a snapshot has replaced the local database".to_owned()));
         }
         encoded
     }
@@ -161,8 +162,4 @@ impl Loader {
         tracing::info!(event = "peer_snapshot_done", %peer, rows = sink.rows, "restored from a peer");
         Ok(())
     }
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
 }

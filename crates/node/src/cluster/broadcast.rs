@@ -2,6 +2,7 @@
 
 use super::Registry;
 use super::peers::PeerLinks;
+use crate::error::ChangeError;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use netsy_api::ids::NodeId;
@@ -13,24 +14,24 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 const CONNECT_WAIT: Duration = Duration::from_secs(3);
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Sends `request` to every other voter and connected peer, and runs `own` for this node. A response that is not empty
-/// describes a problem. The error names each node that has one.
+/// Sends `request` to every other voter and connected peer, while `own` looks for this node's problem. A response
+/// that is not empty describes a problem. The error names each node that has one.
 pub(crate) async fn call_everywhere(
     registry: &Registry,
     peers: &PeerLinks,
     path: &str,
     request: Bytes,
-    own: impl Future<Output = Result<(), String>>,
-) -> Result<(), String> {
+    own: impl Future<Output = Option<String>>,
+) -> Result<(), ChangeError> {
     let voters = registry.manifest().map(|manifest| manifest.voters.clone()).unwrap_or_default();
     let connected = peers.connected().into_iter().map(|remote| remote.node_id.clone());
     let mut nodes: BTreeSet<_> = voters.into_iter().map(|voter| voter.node_id).chain(connected).collect();
     nodes.remove(&registry.me.node_id);
     let calls = nodes.into_iter().map(|node| problem_of(peers, node, path, request.clone()));
     let (own, others) = join(own, join_all(calls)).await;
-    let own = own.err().map(|problem| format!("node {}: {problem}", registry.me.node_id));
+    let own = own.map(|problem| format!("node {}: {problem}", registry.me.node_id));
     let problems: Vec<_> = own.into_iter().chain(others.into_iter().flatten()).collect();
-    if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+    if problems.is_empty() { Ok(()) } else { Err(ChangeError::Nodes(problems)) }
 }
 
 /// A node that has just restarted may follow this one before this one has dialed it.

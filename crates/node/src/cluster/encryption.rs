@@ -4,7 +4,7 @@ use super::Registry;
 use super::broadcast::call_everywhere;
 use super::manifest_store::ManifestStore;
 use super::peers::PeerLinks;
-use crate::error::StartError;
+use crate::error::{ChangeError, StartError};
 use bytes::Bytes;
 use netsy_objects::encryption::{EncryptionState, KeyId, Keyring, LEVEL, usage};
 use netsy_objects::manifest::ClusterManifest;
@@ -81,15 +81,16 @@ pub(crate) async fn load_current_keys(keyring: Arc<Keyring>) {
 }
 
 /// Makes every voter and connected peer unwrap the key. The error names each that could not.
-pub(crate) async fn load_everywhere(registry: &Registry, peers: &PeerLinks, id: KeyId) -> Result<(), String> {
+pub(crate) async fn load_everywhere(registry: &Registry, peers: &PeerLinks, id: KeyId) -> Result<(), ChangeError> {
     let request = Bytes::from(id.to_string());
-    call_everywhere(registry, peers, PATH, request.clone(), load(&registry.store, &request)).await
+    call_everywhere(registry, peers, PATH, request.clone(), async { load(&registry.store, &request).await.err() }).await
 }
 
 pub(crate) async fn serve(store: &ManifestStore, request: &[u8]) -> ForwardReply {
     ForwardReply::Answer(load(store, request).await.err().unwrap_or_default().into())
 }
 
+/// The error is the text of the response.
 async fn load(store: &ManifestStore, id: &[u8]) -> Result<(), String> {
     store.keyring.key(String::from_utf8_lossy(id).parse()?).await.map_err(|error| error.reason)?;
     store.read().await.map(drop).map_err(|error| error.to_string())

@@ -5,7 +5,7 @@ use crate::apply::AppliedState;
 use crate::apply::store::Generation;
 use crate::cluster::Registry;
 use crate::driver::Driver;
-use crate::error::NodeError;
+use crate::error::{NodeError, TaskError};
 use crate::host::{Host, blocking, failpoint};
 use crate::log::LocalLog;
 use crate::log::progress::save_progress;
@@ -101,7 +101,7 @@ impl RowDeleter {
 
     /// Waits until the database records that the object log reaches `visible`. It then always has the whole state of the
     /// recorded point, which a peer may need as a snapshot. Usually a commit has recorded it already.
-    async fn record_uploaded(&self, state: Generation, visible: LogIndex) -> Result<(), String> {
+    async fn record_uploaded(&self, state: Generation, visible: LogIndex) -> Result<(), TaskError> {
         // A fixed point, which a replica that lags behind the object log reaches eventually.
         let point = self.local.uploaded();
         while point.last_index >= visible && !self.state.store.is_replaced(state) {
@@ -111,11 +111,11 @@ impl RowDeleter {
                 }
                 Ok::<_, localdb::Error>(db.progress().uploaded.index >= visible)
             };
-            match self.log_thread.with(record).await.map_err(|gone| gone.to_string())? {
+            match self.log_thread.with(record).await? {
                 Ok(true) => break,
                 Err(error) if !error.is_transient() => {
                     self.driver.halt(format!("local database: {error}"));
-                    return Err(error.to_string());
+                    return Err(error.into());
                 }
                 Ok(false) | Err(_) => tokio::time::sleep(RECORD_PAUSE).await,
             }
@@ -125,7 +125,7 @@ impl RowDeleter {
 
     /// Deletes the rows, and lowers their footprint as it goes. Returns false if a snapshot has replaced the local database;
     /// the new state then releases them again.
-    async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<bool, String> {
+    async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<bool, TaskError> {
         let (state, visible) = (released.state, released.logged);
         // Delete rows only after they are uploaded to the object log, so that a restore needs none from this node.
         if !is_mutant("RowsGoBeforeLogged") {
@@ -151,7 +151,7 @@ impl RowDeleter {
                 let [size, free] =
                     [&self.metrics.disk_bytes, &self.metrics.disk_bytes_available].map(|n| n.load(Ordering::Relaxed));
                 let has_space = free >= (size / 20).min(FREE_BYTES_MIN);
-                blocking(move || readers.preserve(&rows, has_space)).await.map_err(|e| e.to_string())?;
+                blocking(move || readers.preserve(&rows, has_space)).await?;
             }
             failpoint::hit("compaction.before-delete");
             loop {
@@ -196,9 +196,9 @@ impl RowDeleter {
                     }
                     Ok(Err(error)) => {
                         self.driver.halt(format!("local database: {error}"));
-                        return Err(error.to_string());
+                        return Err(error.into());
                     }
-                    Err(gone) => return Err(gone.to_string()),
+                    Err(gone) => return Err(gone.into()),
                 }
             }
             failpoint::hit("compaction.after-delete");

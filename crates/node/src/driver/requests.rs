@@ -1,6 +1,7 @@
 //! Queries and requests from the rest of the node.
 
 use crate::driver::Driver;
+use crate::error::Stopping;
 use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
@@ -134,7 +135,7 @@ impl Driver {
     }
 
     /// Waits until the object log covers `index`. The Primary uploads it at once.
-    pub(crate) async fn wait_uploaded(&self, index: LogIndex) -> Result<(), String> {
+    pub(crate) async fn wait_uploaded(&self, index: LogIndex) -> Result<(), Stopping> {
         let (mut uploaded, mut leader) = (self.context.local.watch_uploaded(), self.role.watch_leader());
         while uploaded.borrow_and_update().last_index < index {
             leader.mark_unchanged();
@@ -144,7 +145,7 @@ impl Driver {
             // Both senders live as long as `self`.
             tokio::select! {
                 biased;
-                () = self.context.host.stopping() => return Err("the node is stopping".to_string()),
+                () = self.context.host.stopping() => return Err(Stopping),
                 _ = uploaded.changed() => {}
                 _ = leader.changed() => {}
             }

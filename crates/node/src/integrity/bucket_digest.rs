@@ -1,5 +1,6 @@
 //! The state digest of what a restore from the bucket would produce.
 
+use crate::error::TaskError;
 use crate::integrity::Integrity;
 use async_trait::async_trait;
 use netsy_api::ids::Position;
@@ -12,6 +13,7 @@ use netsy_objects::read::ReadError;
 use netsy_objects::restore::{RestoreError, RestoreSink, SinkError, restore};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinError;
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -24,9 +26,9 @@ pub(super) struct BucketDigest {
 
 impl Integrity {
     /// Reads the newest snapshot and the log after it. `Ok(None)` if the bucket is damaged; an error is transient.
-    pub(super) async fn bucket_digest(&self, point: DigestPoint) -> Result<Option<BucketDigest>, String> {
+    pub(super) async fn bucket_digest(&self, point: DigestPoint) -> Result<Option<BucketDigest>, TaskError> {
         let uploaded = tokio::time::timeout(UPLOAD_TIMEOUT, self.driver.wait_uploaded(point.index)).await;
-        uploaded.map_err(|_| format!("entry {} is not uploaded yet", point.index))??;
+        uploaded.map_err(|_| TaskError::Missing(format!("entry {} is not uploaded yet", point.index)))??;
         let mut sink = DigestSink { point, digest: StateDigest::new(point), next: Position(1) };
         match restore(&self.object_log, &mut sink).await {
             Ok(restored) => {
@@ -37,19 +39,19 @@ impl Integrity {
                     .then(|| BucketDigest { digest: sink.digest.finish(), trusted }))
             }
             Err(RestoreError::Read(error)) if !matches!(error, ReadError::Store(_)) => Ok(None),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         }
     }
 }
 
 /// Adds `rows` to `digest` without blocking the runtime, and returns them.
-pub(super) async fn add(digest: &mut StateDigest, rows: Vec<Row>) -> Result<Vec<Row>, String> {
+pub(super) async fn add(digest: &mut StateDigest, rows: Vec<Row>) -> Result<Vec<Row>, JoinError> {
     let mut taken = std::mem::replace(digest, StateDigest::new(digest.point()));
     let added = netsy_runtime::spawn_blocking(move || {
         rows.iter().for_each(|row| taken.push(row));
         (taken, rows)
     });
-    let (taken, rows) = added.await.map_err(|error| error.to_string())?;
+    let (taken, rows) = added.await?;
     *digest = taken;
     Ok(rows)
 }
@@ -73,7 +75,7 @@ impl RestoreSink for DigestSink {
     }
 
     async fn rows(&mut self, rows: Vec<Row>) -> Result<(), SinkError> {
-        add(&mut self.digest, rows).await.map(drop).map_err(SinkError)
+        add(&mut self.digest, rows).await.map(drop).map_err(|error| SinkError(error.to_string()))
     }
 
     async fn entries(&mut self, entries: &[Arc<Entry>], _: &[ChunkInfo], _: &LogPoint) -> Result<(), SinkError> {

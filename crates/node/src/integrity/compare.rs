@@ -4,6 +4,7 @@
 //! itself.
 
 use super::bucket_digest::BucketDigest;
+use crate::error::{LogStopped, TaskError};
 use crate::integrity::Integrity;
 use netsy_localdb::DigestPoint;
 use std::future::Future;
@@ -54,9 +55,9 @@ impl Integrity {
         }
     }
 
-    async fn round(&self, scan_time: &mut Duration) -> Result<Verdict, String> {
+    async fn round(&self, scan_time: &mut Duration) -> Result<Verdict, TaskError> {
         if !self.peers.any_connected() && !self.needs_every_source(None).await? {
-            return Err("no other node is connected".to_owned());
+            return Err(TaskError::Missing("no other node is connected".to_owned()));
         }
         let point = {
             let store = self.state.store.read();
@@ -73,7 +74,8 @@ impl Integrity {
             own
         };
         let (own, first) = tokio::join!(timed, self.any_remote_digest(point));
-        self.compare_with_witnesses(point, own.ok_or("the local digest is unavailable")?, first).await
+        let own = own.ok_or_else(|| TaskError::Missing("the local digest is unavailable".to_owned()))?;
+        self.compare_with_witnesses(point, own, first).await
     }
 
     /// Judges `own`, given the `first` digest from another node, and acts on the verdict. An error is transient.
@@ -82,7 +84,7 @@ impl Integrity {
         point: DigestPoint,
         own: u64,
         first: Option<u64>,
-    ) -> Result<Verdict, String> {
+    ) -> Result<Verdict, TaskError> {
         let (verdict, digests) = if first.is_some_and(|first| first != own) || self.needs_every_source(first).await? {
             self.query_every_source(point, own, first).await?
         } else {
@@ -90,19 +92,17 @@ impl Integrity {
         };
         self.record(verdict, digests);
         if matches!(verdict, Verdict::Confirmed | Verdict::ConfirmedByMajority) {
-            let confirmed = self.log_thread.with(|db| db.confirm_migration()).await.map_err(|gone| gone.to_string())?;
-            confirmed.map_err(|error| error.to_string())?;
+            self.log_thread.with(|db| db.confirm_migration()).await??;
         }
         Ok(verdict)
     }
 
     /// Whether a mismatch is open, or only the bucket can confirm a migrated database.
-    async fn needs_every_source(&self, first: Option<u64>) -> Result<bool, String> {
+    async fn needs_every_source(&self, first: Option<u64>) -> Result<bool, LogStopped> {
         if self.findings.status.lock().mismatch.is_some() {
             return Ok(true);
         }
-        Ok(first.is_none()
-            && self.log_thread.with(|db| db.is_migration_unconfirmed()).await.map_err(|gone| gone.to_string())?)
+        Ok(first.is_none() && self.log_thread.with(|db| db.is_migration_unconfirmed()).await?)
     }
 
     /// Also returns the digests as text.
@@ -111,7 +111,7 @@ impl Integrity {
         point: DigestPoint,
         own: u64,
         first: Option<u64>,
-    ) -> Result<(Verdict, String), String> {
+    ) -> Result<(Verdict, String), TaskError> {
         let witnesses = self.witnesses();
         let requests = futures::future::join_all(witnesses.iter().map(|witness| self.remote_digest(witness, point)));
         let (responses, bucket) = tokio::join!(requests, self.bucket_digest(point));

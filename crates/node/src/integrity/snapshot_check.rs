@@ -2,6 +2,7 @@
 
 use super::bucket_digest;
 use crate::apply::store::Generation;
+use crate::error::TaskError;
 use crate::host::blocking;
 use crate::integrity::Integrity;
 use futures::Stream;
@@ -30,13 +31,12 @@ impl SnapshotCheck {
         state: Generation,
         point: DigestPoint,
         end: Position,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, TaskError> {
         let requester = integrity.clone();
         let (request, remote) = async move { requester.any_remote_digest(point).await }.remote_handle();
         integrity.host.spawn("digest request", request);
         let readers = integrity.local.readers.clone();
-        let sum = blocking(move || readers.row_digest_before(end)).await.map_err(|error| error.to_string())?;
-        let expected_row_sum = sum.map_err(|error| error.to_string())?;
+        let expected_row_sum = blocking(move || readers.row_digest_before(end)).await??;
         Ok(Self { integrity: integrity.clone(), state, digest: StateDigest::new(point), expected_row_sum, remote })
     }
 
@@ -47,7 +47,11 @@ impl SnapshotCheck {
     ) -> impl Stream<Item = Result<Vec<Row>, String>> + Send {
         futures::stream::try_unfold((self, Box::pin(rows)), |(mut check, mut rows)| async move {
             match rows.try_next().await? {
-                Some(batch) => Ok(Some((bucket_digest::add(&mut check.digest, batch).await?, (check, rows)))),
+                Some(batch) => {
+                    let batch =
+                        bucket_digest::add(&mut check.digest, batch).await.map_err(|error| error.to_string())?;
+                    Ok(Some((batch, (check, rows))))
+                }
                 None => check.finish().await.map(|()| None),
             }
         })
@@ -66,7 +70,8 @@ impl SnapshotCheck {
             integrity.local.readers.report_damage(detail);
             return Err(detail.to_owned());
         }
-        integrity.compare_with_witnesses(digest.point(), digest.finish(), remote.await).await?;
+        let compared = integrity.compare_with_witnesses(digest.point(), digest.finish(), remote.await).await;
+        compared.map_err(|error| error.to_string())?;
         if integrity.findings.status.lock().mismatch.is_some() {
             return Err("this node's state digest differs from another source's".to_owned());
         }

@@ -1,6 +1,7 @@
 //! Keeps the history in the bucket within `limits.history_bytes_max`, and reports when that shortens it.
 
 use super::{Last, Snapshotter};
+use crate::error::TaskError;
 use netsy_api::ids::ChunkSeq;
 use netsy_objects::cleanup::{GarbageCollector, SNAPSHOTS_PER_LIMIT};
 use netsy_objects::snapshot::check_snapshot;
@@ -14,9 +15,13 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 impl Snapshotter {
     /// Measures the history that was written before this node took over the snapshots. Returns whether garbage collection
     /// is due.
-    pub(super) async fn adopt_history(&self, cleaner: &mut GarbageCollector, last: &mut Last) -> Result<bool, String> {
+    pub(super) async fn adopt_history(
+        &self,
+        cleaner: &mut GarbageCollector,
+        last: &mut Last,
+    ) -> Result<bool, TaskError> {
         let Some(limit) = self.history_bytes_max else { return Ok(false) };
-        let size = cleaner.history_size().await.map_err(|e| format!("measuring the history: {e}"))?;
+        let size = cleaner.history_size().await.map_err(TaskError::in_step("measuring the history"))?;
         *self.metrics.history_bytes.lock() = Some(size.bytes);
         last.earlier_log_bytes = size.tail_bytes;
         if size.bytes <= limit || last.covers.seq == ChunkSeq(0) {
@@ -49,7 +54,7 @@ impl Snapshotter {
         &self,
         cleaner: &mut GarbageCollector,
         warned: &mut Option<Instant>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TaskError> {
         let Some(limit) = self.history_bytes_max else { return Ok(()) };
         if cleaner.has_shortened_history() {
             self.metrics.history_shortenings.fetch_add(1, Ordering::Relaxed);
@@ -63,7 +68,7 @@ impl Snapshotter {
                 );
             }
         }
-        let size = cleaner.history_size().await.map_err(|e| format!("measuring the history: {e}"))?;
+        let size = cleaner.history_size().await.map_err(TaskError::in_step("measuring the history"))?;
         *self.metrics.history_bytes.lock() = Some(size.bytes);
         Ok(())
     }

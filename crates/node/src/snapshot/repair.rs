@@ -1,6 +1,6 @@
 //! Repairs the bucket with a new chunk and a snapshot that covers it. No object is overwritten or deleted.
 
-use crate::error::NodeError;
+use crate::error::{NodeError, TaskError};
 use crate::snapshot::check::BucketChecker;
 use netsy_api::ids::LeaseId;
 use netsy_mvcc::WriteRequest;
@@ -18,8 +18,8 @@ impl BucketChecker {
         }
     }
 
-    async fn repair(&self) -> Result<(), String> {
-        self.advance_log().await.map_err(|error| format!("appending to the log: {error}"))?;
+    async fn repair(&self) -> Result<(), TaskError> {
+        self.advance_log().await.map_err(TaskError::in_step("appending to the log"))?;
         self.driver.wait_uploaded(self.state.applied_index()).await?;
         self.snapshotter.write_for_repair().await
     }

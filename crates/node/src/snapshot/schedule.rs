@@ -1,6 +1,7 @@
 //! Decides when to merge chunks, write a snapshot and collect garbage.
 
 use super::Last;
+use crate::error::TaskError;
 use crate::host::clock::unix_millis;
 use crate::host::{Host, failpoint};
 use crate::snapshot::Snapshotter;
@@ -91,7 +92,7 @@ impl Snapshotter {
                     // Advance even if some chunks failed to merge. They are retried once enough new chunks have
                     // accumulated.
                     merged_to = tail.seq;
-                    first_error = first_error.or(failed.map(|e| format!("merging chunks: {e}")));
+                    first_error = first_error.or(failed.map(TaskError::in_step("merging chunks")));
                     if !segments.is_empty() {
                         failpoint::hit("segment.created");
                         self.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
@@ -117,7 +118,7 @@ impl Snapshotter {
             let limit = ROUND_TIMEOUT + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
             let done = tokio::time::timeout(limit, work).await;
             let timed_out = done.is_err();
-            let Err(reason) = done.unwrap_or_else(|_| Err(format!("timed out after {limit:?}"))) else {
+            let Err(reason) = done.unwrap_or(Err(TaskError::TimedOut(limit))) else {
                 failures = 0;
                 continue;
             };
@@ -174,9 +175,9 @@ impl Snapshotter {
         &self,
         cleaner: &mut GarbageCollector,
         newest: Option<&CheckedSnapshot>,
-    ) -> Result<(), String> {
+    ) -> Result<(), TaskError> {
         let policy = GcPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
-        let report = cleaner.run(newest, &policy).await.map_err(|e| format!("garbage collection: {e}"))?;
+        let report = cleaner.run(newest, &policy).await.map_err(TaskError::in_step("garbage collection"))?;
         failpoint::hit(if newest.is_some() { "snapshot.cleaned" } else { "segment.cleaned" });
         for wrong in &report.bad {
             tracing::warn!(

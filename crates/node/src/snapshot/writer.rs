@@ -2,6 +2,7 @@
 
 use super::Last;
 use crate::apply::store::Generation;
+use crate::error::TaskError;
 use crate::host::clock::unix_millis;
 use crate::host::failpoint;
 use crate::integrity::snapshot_check::SnapshotCheck;
@@ -37,10 +38,10 @@ const BYTES_PER_READ: usize = 256 << 10;
 const READS_PER_BATCH: usize = 16;
 
 impl Snapshotter {
-    pub(super) async fn newest(&self) -> Result<Last, String> {
+    pub(super) async fn newest(&self) -> Result<Last, TaskError> {
         let found = newest_snapshot(&**self.object_log.bucket(), &self.config.cluster_id)
             .await
-            .map_err(|e| format!("the newest snapshot: {e}"))?;
+            .map_err(TaskError::in_step("the newest snapshot"))?;
         let (covers, size, age_ms) = match &found {
             Some(manifest) => {
                 let age_ms = unix_millis().0.saturating_sub(manifest.created_at.0).max(0);
@@ -58,11 +59,11 @@ impl Snapshotter {
     }
 
     /// The data key of the snapshot at `covers`.
-    async fn key_of(&self, covers: LogPoint) -> Result<Option<KeyId>, String> {
+    async fn key_of(&self, covers: LogPoint) -> Result<Option<KeyId>, TaskError> {
         if self.registry.store.keyring.current().is_none() {
             return Ok(None);
         }
-        snapshot_key(&**self.object_log.bucket(), covers.last_index).await.map_err(|error| error.to_string())
+        Ok(snapshot_key(&**self.object_log.bucket(), covers.last_index).await?)
     }
 
     /// Records the newest snapshot in the metrics.
@@ -76,15 +77,15 @@ impl Snapshotter {
     }
 
     /// Writes a snapshot now. It reuses parts of the newest snapshot only if all of them read back intact.
-    pub(crate) async fn write_for_repair(&self) -> Result<(), String> {
+    pub(crate) async fn write_for_repair(&self) -> Result<(), TaskError> {
         self.snapshot(&self.newest().await?).await.map(drop)
     }
 
     /// Writes a snapshot. Returns `None` if the previous or next snapshot writer wrote one concurrently.
-    pub(super) async fn snapshot(&self, last: &Last) -> Result<Option<Last>, String> {
+    pub(super) async fn snapshot(&self, last: &Last) -> Result<Option<Last>, TaskError> {
         let started = Instant::now();
         // Loading an installed snapshot needs the lock below.
-        self.state.wait_installed().await.map_err(|e| e.to_string())?;
+        self.state.wait_installed().await?;
         // Keeps compaction from deleting this state's rows until their scan has begun.
         let no_deletions = self.local.deletions.lock().await;
         let mut covers = self.local.uploaded();
@@ -99,8 +100,9 @@ impl Snapshotter {
             let store = self.state.store.read();
             (store.generation(), self.state.compactions.at(covers.last_index))
         };
-        let compact_revision = compact_revision
-            .ok_or_else(|| format!("the compaction revision at index {} is no longer known", covers.last_index))?;
+        let compact_revision = compact_revision.ok_or_else(|| {
+            TaskError::Missing(format!("the compaction revision at index {} is no longer known", covers.last_index))
+        })?;
         let spec = SnapshotSpec {
             cluster_id: self.config.cluster_id.clone(),
             node_id: self.config.node_id.clone(),
@@ -118,7 +120,7 @@ impl Snapshotter {
         drop(no_deletions);
         let write = async {
             // An entry that was encrypted with a new key must not be written with an older one, or with none.
-            self.registry.store.read().await.map_err(|error| error.to_string())?;
+            self.registry.store.read().await?;
             let (known, mut options) = (last.checked.as_ref(), SnapshotOptions::default());
             options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
             let schema = self.registry.store.feature_level().schema_version();
@@ -143,7 +145,7 @@ impl Snapshotter {
                     );
                     Ok(None)
                 }
-                checked => checked.map(Some).map_err(|e| format!("snapshot {index}: {e}")),
+                checked => checked.map(Some).map_err(|error| TaskError::Snapshot(index, Box::new(error))),
             }
         };
         // Abort if the state is replaced: the snapshot cannot succeed.
@@ -155,7 +157,7 @@ impl Snapshotter {
         let checked = tokio::select! {
             biased;
             written = write => written?,
-            () = replaced => return Err("another snapshot has replaced the local database".to_string()),
+            () = replaced => return Err(TaskError::Missing("another snapshot has replaced the local database".to_owned())),
         };
         let Some(checked) = checked else { return Ok(None) };
         failpoint::hit("snapshot.manifest-written");
@@ -185,21 +187,22 @@ impl Snapshotter {
 
     /// Waits until the object log's entries up to `covers` are durable and applied on this node. A replica may lag
     /// briefly, and entries that its Primary has not confirmed may not belong to the log.
-    async fn catch_up(&self, covers: LogPoint) -> Result<(), String> {
+    async fn catch_up(&self, covers: LogPoint) -> Result<(), TaskError> {
         let caught_up = async {
             self.state.wait_applied(covers.last_index).await?;
             self.local.wait_durable(covers.last_index).await
         };
         match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
-            Ok(reached) => reached.map_err(|e| e.to_string())?,
-            Err(_) => return Err(format!("entry {} has not reached this node yet", covers.last_index)),
+            Ok(reached) => reached?,
+            Err(_) => {
+                return Err(TaskError::Missing(format!("entry {} has not reached this node yet", covers.last_index)));
+            }
         }
-        let in_log = self.log_thread.with(move |db| contains(db, &covers)).await.map_err(|gone| gone.to_string())?;
-        if in_log {
-            Ok(())
-        } else {
-            Err(format!("entry {} does not have term {} on this node", covers.last_index, covers.last_term))
+        if self.log_thread.with(move |db| contains(db, &covers)).await? {
+            return Ok(());
         }
+        let (index, term) = (covers.last_index, covers.last_term);
+        Err(TaskError::Missing(format!("entry {index} does not have term {term} on this node")))
     }
 
     /// Streams all rows of `state` below `end`, in order, including those that compaction deletes after this

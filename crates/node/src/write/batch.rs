@@ -127,7 +127,7 @@ impl LogWorker {
                 self.state.compactions.push(entry.index, to);
                 batch.entries.push((position, entry));
             }
-            Err(why) => self.driver.halt(why),
+            Err(error) => self.driver.halt(format!("cannot bump the revision: {error}")),
         }
     }
 
@@ -200,7 +200,10 @@ impl LogWorker {
             self.take(primary, batch, Evaluated { entry, first_position, outcome: outcome(), events, revision });
         };
         let mut mirror = Mirror { store, term, time: unix_millis(), now_ms: boot_millis(), appended };
-        steps.into_iter().try_for_each(|step| mirror.step(step)).map_err(NodeError::Storage)?;
+        steps
+            .into_iter()
+            .try_for_each(|step| mirror.step(step))
+            .map_err(|error| NodeError::Storage(error.to_string()))?;
         let (revision, created_entry) = (store.head_revision(), store.last_index() > before);
         Ok(Written { outcome: outcome(), revision, term, created_entry, refusal: None })
     }

@@ -8,7 +8,7 @@ use crate::write::worker::LogWorker;
 use netsy_api::ids::{Position, Revision, Term};
 use netsy_api::log::Entry;
 use netsy_api::revision_bump::unreachable_revision;
-use netsy_mvcc::Store;
+use netsy_mvcc::{ApplyError, Store};
 use netsy_objects::feature_level::FeatureLevel;
 use std::sync::Arc;
 
@@ -36,10 +36,10 @@ impl LogWorker {
 }
 
 /// Applies the bump to the newest state. Returns its entry with its position.
-pub(super) fn apply(store: &mut Store, term: Term, to: Revision) -> Result<(Position, Arc<Entry>), String> {
+pub(super) fn apply(store: &mut Store, term: Term, to: Revision) -> Result<(Position, Arc<Entry>), ApplyError> {
     let from = store.head_revision();
     let entry = Arc::new(Entry::bump(store.last_index().next(), term, unix_millis(), from, to));
-    let applied = store.apply(entry.clone()).map_err(|error| format!("cannot bump the revision: {error}"))?;
+    let applied = store.apply(entry.clone())?;
     tracing::warn!(
         event = "revision_bumped",
         from = from.0,

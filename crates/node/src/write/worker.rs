@@ -25,6 +25,7 @@ use netsy_api::ids::{LogIndex, Position, Revision, Term};
 use netsy_api::log::Entry;
 use netsy_localdb as localdb;
 use netsy_protocol::event::LocalSeq;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -150,16 +151,14 @@ impl LogWorker {
             bytes = 0;
             match item {
                 QueueItem::Op { op: Op::OpenTerm(no_op, primary), .. } => self.store_no_op(no_op, &primary).await?,
+                QueueItem::Op { op: Op::Missing(what), .. } => return Err(self.halt(&what)),
                 QueueItem::Op { seq, op } => match self.execute(op).await {
                     Ok(()) => {
                         simulation::delay(Work::Preemption).await;
                         self.changed();
                         self.report_durable(seq);
                     }
-                    Err(why) => {
-                        self.driver.halt(format!("local database: {why}"));
-                        return Err(NotStored);
-                    }
+                    Err(error) => return Err(self.halt(&error)),
                 },
                 QueueItem::Lead(primary) => self.lead(primary),
                 QueueItem::StepDown { term, applied } => self.retire(term, applied),
@@ -168,7 +167,12 @@ impl LogWorker {
         self.store(&mut entries, stored).await
     }
 
-    async fn execute(&mut self, op: Op) -> Result<(), String> {
+    fn halt(&self, why: &dyn Display) -> NotStored {
+        self.driver.halt(format!("local database: {why}"));
+        NotStored
+    }
+
+    async fn execute(&mut self, op: Op) -> Result<(), localdb::Error> {
         match op {
             Op::Promise(term, Notes { stamps, delegation }) => {
                 if let Some(note) = stamps.as_deref().map(encode_stamps) {
@@ -196,7 +200,7 @@ impl LogWorker {
                 let visible_index = self.state.applied_index();
                 let end = localdb::RestoreEnd { visible_index, uploaded: snapshot.uploaded };
                 let sync_began = Instant::now();
-                let restored = self.db.complete_restore(snapshot.built, &end).map_err(|e| e.to_string())?;
+                let restored = self.db.complete_restore(snapshot.built, &end)?;
                 self.metrics.etcd.snapshot_syncs.observe_duration(sync_began.elapsed());
                 self.applier.installing(snapshot_end);
                 // Report it before it is durable, so that the Primary knows before it gets a receipt for the snapshot's
@@ -205,8 +209,7 @@ impl LogWorker {
                 self.write_with_retry(|db| db.install(&restored)).await?;
                 self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
-            Op::Missing(what) => return Err(what),
-            Op::Store(_) | Op::OpenTerm(..) => {}
+            Op::Store(_) | Op::OpenTerm(..) | Op::Missing(_) => {}
         }
         Ok(())
     }
@@ -215,7 +218,7 @@ impl LogWorker {
     async fn write_with_retry(
         &mut self,
         mut change: impl FnMut(&mut localdb::Writer) -> Result<(), localdb::Error>,
-    ) -> Result<(), String> {
+    ) -> Result<(), localdb::Error> {
         loop {
             simulation::delay(Work::DiskWrite).await;
             match change(&mut self.db) {
@@ -224,7 +227,7 @@ impl LogWorker {
                     return Ok(());
                 }
                 Err(error) if error.is_transient() && !self.handle.host.is_ended() => self.back_off(&error).await,
-                Err(error) => return Err(error.to_string()),
+                Err(error) => return Err(error),
             }
         }
     }
