@@ -9,6 +9,7 @@ use crate::{Service, cluster as members};
 use netsy_api::ids::NodeId;
 use netsy_api::operator as wire;
 use netsy_node::Elections;
+use std::fmt::Display;
 
 /// The cluster as this node sees it.
 pub(crate) async fn cluster(service: &Service, cx: &RequestContext, _: wire::ClusterRequest) -> Result<Body, Status> {
@@ -135,7 +136,7 @@ fn node_id(name: &str) -> Result<NodeId, Status> {
     NodeId::new(name).map_err(|e| Status::new(Code::InvalidArgument, format!("netsy: {e}")))
 }
 
-pub(crate) fn declined(why: String) -> Status {
+pub(crate) fn declined(why: impl Display) -> Status {
     Status::new(Code::FailedPrecondition, format!("netsy: {why}"))
 }
 

@@ -9,27 +9,27 @@ use std::time::Duration;
 pub(crate) fn timeout_of(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let mut timeout = None;
     for value in headers.get_all("grpc-timeout") {
-        let parsed = parse(value).map_err(|why| Status::internal(format!("malformed grpc-timeout: {why}")))?;
-        timeout = Some(parsed);
+        timeout = Some(parse(value)?);
     }
     Ok(timeout)
 }
 
-fn parse(value: &HeaderValue) -> Result<Duration, String> {
+fn parse(value: &HeaderValue) -> Result<Duration, Status> {
+    let malformed = |why: String| Status::internal(format!("malformed grpc-timeout: {why}"));
     let text = value.as_bytes();
     let quoted = || format!("{:?}", String::from_utf8_lossy(text));
     let (digits, unit) = match text {
-        [] | [_] => return Err(format!("transport: timeout string is too short: {}", quoted())),
+        [] | [_] => return Err(malformed(format!("transport: timeout string is too short: {}", quoted()))),
         [digits @ .., unit] if digits.len() <= 8 => (digits, unit),
-        _ => return Err(format!("transport: timeout string is too long: {}", quoted())),
+        _ => return Err(malformed(format!("transport: timeout string is too long: {}", quoted()))),
     };
-    let nanoseconds =
-        unit_nanoseconds(*unit).ok_or_else(|| format!("transport: timeout unit is not recognized: {}", quoted()))?;
+    let nanoseconds = unit_nanoseconds(*unit)
+        .ok_or_else(|| malformed(format!("transport: timeout unit is not recognized: {}", quoted())))?;
     let mut number = 0u64;
     for digit in digits {
         if !digit.is_ascii_digit() {
             let digits = String::from_utf8_lossy(digits);
-            return Err(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax"));
+            return Err(malformed(format!("strconv.ParseUint: parsing {digits:?}: invalid syntax")));
         }
         number = number * 10 + u64::from(digit - b'0');
     }

@@ -8,7 +8,7 @@ use netsy_node::Node;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-type Reading = Shared<BoxFuture<'static, Result<Arc<AuthState>, String>>>;
+type Reading = Shared<BoxFuture<'static, Result<Arc<AuthState>, Status>>>;
 
 /// Reads it once. A request that gives up leaves the reading for the next one to continue.
 #[derive(Default)]
@@ -17,14 +17,15 @@ pub(super) struct BucketAuth(Mutex<Option<Reading>>);
 impl BucketAuth {
     pub(super) async fn get(&self, node: &Node) -> Result<Arc<AuthState>, Status> {
         let node = node.clone();
-        let read = async move { node.auth_in_bucket().await.map_err(|error| error.to_string()) };
+        let read = async move {
+            node.auth_in_bucket().await.map_err(|error| {
+                let message = format!(
+                    "netsy: cannot read users and roles from the bucket ({error}): use a node that has its database"
+                );
+                Status::new(Code::Unavailable, message)
+            })
+        };
         let reading = self.0.lock().get_or_insert_with(|| read.boxed().shared()).clone();
-        reading.await.map_err(|error| {
-            *self.0.lock() = None;
-            let message = format!(
-                "netsy: cannot read users and roles from the bucket ({error}): use a node that has its database"
-            );
-            Status::new(Code::Unavailable, message)
-        })
+        reading.await.inspect_err(|_| *self.0.lock() = None)
     }
 }

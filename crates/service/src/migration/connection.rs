@@ -30,20 +30,35 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 /// The most that etcd sends.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
-#[derive(Debug)]
+/// Why a request to etcd failed, and whether it may be sent again.
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// The request had no effect, and may succeed on another connection.
+    #[error("{0}")]
     NotRun(String),
     /// The request may have been executed.
+    #[error("{0}")]
     Unknown(String),
     /// A CORRUPT alarm refused the request.
+    #[error("etcd has a CORRUPT alarm: see `etcdctl alarm list`")]
     Fenced,
+    #[error("etcd's authentication is not enabled")]
     AuthNotEnabled,
     /// Any other error of etcd.
+    #[error("{}", .0.message)]
     Status(Status),
 }
 
 impl Failure {
+    pub(super) fn not_run(why: impl ToString) -> Self {
+        Self::NotRun(why.to_string())
+    }
+
+    /// Names the URL that could not be used.
+    pub(super) fn at(self, url: &str) -> Self {
+        Self::NotRun(format!("{url}: {self}"))
+    }
+
     /// The only code that reads etcd's texts, which share their codes.
     fn of(status: tonic::Status) -> Self {
         match status.message() {
@@ -62,17 +77,6 @@ impl Failure {
             }
             text if status.code() == Code::Unavailable => Self::Unknown(text.to_owned()),
             _ => Self::Status(status.into()),
-        }
-    }
-}
-
-impl From<Failure> for String {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::NotRun(why) | Failure::Unknown(why) => why,
-            Failure::Fenced => "etcd has a CORRUPT alarm: see `etcdctl alarm list`".to_owned(),
-            Failure::AuthNotEnabled => "etcd's authentication is not enabled".to_owned(),
-            Failure::Status(status) => status.message.into_owned(),
         }
     }
 }
@@ -97,8 +101,8 @@ pub(super) struct Member {
 
 impl Member {
     /// Connects and logs in.
-    pub(super) async fn connect(url: &str, traffic: Arc<Traffic>) -> Result<Self, String> {
-        let parsed: Url = url.parse()?;
+    pub(super) async fn connect(url: &str, traffic: Arc<Traffic>) -> Result<Self, Failure> {
+        let parsed: Url = url.parse().map_err(Failure::NotRun)?;
         let login = credentials::login(&parsed)?;
         let (socket, origin) = dial(&parsed).await?;
         let (requests, retired) = (handshake(socket).await?, watch::Sender::new(false));
@@ -210,7 +214,7 @@ impl Member {
 }
 
 /// Returns the socket, and the scheme and authority for its requests.
-pub(super) async fn dial(url: &Url) -> Result<(Socket, Uri), String> {
+pub(super) async fn dial(url: &Url) -> Result<(Socket, Uri), Failure> {
     let tls = credentials::tls(url)?;
     let connect = async {
         let stream = Stream::connect(url.target()).await?;
@@ -222,16 +226,16 @@ pub(super) async fn dial(url: &Url) -> Result<(Socket, Uri), String> {
             None => Ok(Socket::Plain(stream)),
         }
     };
-    let late = |_| format!("no connection within {RESPONSE_TIMEOUT:?}");
-    let socket = tokio::time::timeout(RESPONSE_TIMEOUT, connect).await.map_err(late)?.map_err(|e| e.to_string())?;
+    let late = |_| Failure::NotRun(format!("no connection within {RESPONSE_TIMEOUT:?}"));
+    let socket = tokio::time::timeout(RESPONSE_TIMEOUT, connect).await.map_err(late)?.map_err(Failure::not_run)?;
     let origin = if matches!(url.target(), Target::Unix(_)) { "http://localhost".to_owned() } else { url.to_string() };
-    Ok((socket, Uri::try_from(origin).map_err(|error| error.to_string())?))
+    Ok((socket, Uri::try_from(origin).map_err(Failure::not_run)?))
 }
 
-pub(super) async fn handshake(socket: Socket) -> Result<http2::SendRequest<Body>, String> {
+pub(super) async fn handshake(socket: Socket) -> Result<http2::SendRequest<Body>, Failure> {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.initial_stream_window_size(STREAM_WINDOW_BYTES).initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    let (requests, connection) = builder.handshake(TokioIo::new(socket)).await.map_err(|error| error.to_string())?;
+    let (requests, connection) = builder.handshake(TokioIo::new(socket)).await.map_err(Failure::not_run)?;
     netsy_runtime::spawn(connection.map(drop));
     Ok(requests)
 }

@@ -1,6 +1,8 @@
 //! Everything that needs a snapshot of etcd: the first copy, catching up after a compaction, users, and the comparison.
 
 use super::blocking;
+use super::connection::Failure;
+use super::error::{MigrationError, refuse};
 use super::follower::{Follower, transition};
 use super::scratch_file::ScratchFile;
 use super::spool::{SPOOL_BYTES_MAX, Spool};
@@ -28,13 +30,13 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Follower<'_> {
     /// Appends what etcd has beyond this cluster's revision, and starts to follow.
-    pub(super) async fn copy(&self, record: &Arc<Migration>) -> Result<(), String> {
+    pub(super) async fn copy(&self, record: &Arc<Migration>) -> Result<(), MigrationError> {
         self.commit(vec![]).await?;
         let spool = Spool { file: ScratchFile::create(&self.node.config().data_dir)?, bytes_max: SPOOL_BYTES_MAX };
         let member = self.etcd.member().await?;
         let responses = member.watch_all(self.etcd.revision(&member, 0).await?).await?;
         let recording = async {
-            let Err(error) = spool.record(responses.map_err(|status| status.message().to_owned())).await;
+            let Err(error) = spool.record(responses.map_err(|status| Failure::Status(status.into()))).await;
             tracing::warn!(
                 event = "migration_spool_ended",
                 %error,
@@ -49,11 +51,11 @@ impl Follower<'_> {
         }
     }
 
-    async fn copy_and_replay(&self, record: &Arc<Migration>, spool: &Spool) -> Result<(), String> {
+    async fn copy_and_replay(&self, record: &Arc<Migration>, spool: &Spool) -> Result<(), MigrationError> {
         let (mut image, file) = self.download().await?;
         self.shared.report("copy", Ok(()));
         self.commit(vec![Step::Grant(take(&mut image.leases))]).await?;
-        let (own, (batches, mut ready)) = (self.export().await?, mpsc::channel(1));
+        let (own, (batches, mut ready)) = (self.node.export_state().await?, mpsc::channel(1));
         let is_first = own.revision.0 == 1;
         let reading = blocking(move || read_batches(&image, own, &batches).map(|()| image));
         while let Some(batch) = ready.recv().await {
@@ -65,9 +67,9 @@ impl Follower<'_> {
         if is_first {
             drop(image);
         } else {
-            let own = self.export().await?;
+            let own = self.node.export_state().await?;
             if let Some(difference) = blocking(move || image.difference(&own)).await? {
-                return self.abort(format!("{difference}; start again on an empty bucket")).await;
+                return Err(MigrationError::Diverged(format!("{difference}; start again on an empty bucket")));
             }
         }
         file.free().await;
@@ -81,7 +83,7 @@ impl Follower<'_> {
     }
 
     /// Only a snapshot has the password hashes.
-    pub(super) async fn refresh_auth(&self) -> Result<(), String> {
+    pub(super) async fn refresh_auth(&self) -> Result<(), MigrationError> {
         if self.etcd.member().await?.auth_differs(&self.node.auth()).await? {
             let (image, _file) =
                 self.download().await.inspect_err(|_| self.shared.auth_is_stale.store(true, Ordering::Relaxed))?;
@@ -92,18 +94,23 @@ impl Follower<'_> {
     }
 
     /// Fails unless both sides have the same keys. Users and lease TTLs are brought up to date instead.
-    pub(super) async fn compare(&self) -> Result<(), String> {
+    pub(super) async fn compare(&self) -> Result<(), MigrationError> {
         // Taken first, so that no compaction deletes the snapshot's revision.
-        let mut own = self.export().await?;
+        let mut own = self.node.export_state().await?;
         let (mut image, file) = self.download().await?;
         let (leases, records) = (take(&mut image.leases), take(&mut image.records));
-        let late = |_| format!("netsy has not reached etcd's revision {} within {CATCH_UP_TIMEOUT:?}", image.revision);
         let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.node.wait_revision(image.revision));
-        caught_up.await.map_err(late)?.and(own.extend().await).map_err(|error| error.to_string())?;
-        if let Some(difference) = blocking(move || image.difference(&own)).await? {
-            return Err(format!(
-                "{difference}; check etcd with `etcdctl endpoint hashkv --cluster`, and start again on an empty bucket"
+        let Ok(caught_up) = caught_up.await else {
+            return refuse(format!(
+                "netsy has not reached etcd's revision {} within {CATCH_UP_TIMEOUT:?}",
+                image.revision
             ));
+        };
+        caught_up.and(own.extend().await)?;
+        if let Some(difference) = blocking(move || image.difference(&own)).await? {
+            return Err(MigrationError::Diverged(format!(
+                "{difference}; check etcd with `etcdctl endpoint hashkv --cluster`, and start again on an empty bucket"
+            )));
         }
         // Before the fence, whose commits would wait for it.
         file.free().await;
@@ -113,17 +120,15 @@ impl Follower<'_> {
         Ok(())
     }
 
-    async fn export(&self) -> Result<StateExport, String> {
-        self.node.export_state().await.map_err(|error| error.to_string())
-    }
-
     /// The image reads from the file.
-    async fn download(&self) -> Result<(EtcdImage, ScratchFile), String> {
+    async fn download(&self) -> Result<(EtcdImage, ScratchFile), MigrationError> {
         let (progress, directory) = (self.shared.progress.clone(), &self.node.config().data_dir);
         // A connection of its own, so that forwarded requests do not queue behind the snapshot.
         let member = self.etcd.connect(&self.etcd.member().await?.url).await?;
         progress.begin("downloading etcd's snapshot");
-        let failed = |error: String| format!("cannot store etcd's snapshot in {}: {error}", directory.display());
+        let failed = |error: io::Error| {
+            io::Error::other(format!("cannot store etcd's snapshot in {}: {error}", directory.display()))
+        };
         let (file, mut buffer) = (ScratchFile::create(directory)?, vec![]);
         let mut blobs = member.within(BLOB_TIMEOUT, member.stream(Rpc::Snapshot, SnapshotRequest {})).await?;
         while let Some(SnapshotResponse { blob, .. }) = member.within(BLOB_TIMEOUT, member.next(&mut blobs)).await? {

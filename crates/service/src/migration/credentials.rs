@@ -1,5 +1,6 @@
 //! How a node authenticates to etcd. This comes from each node's environment, so that it never reaches the log.
 
+use super::connection::Failure;
 use netsy_api::etcdserverpb::AuthenticateRequest;
 use netsy_net::Url;
 use netsy_net::tls::{KeyPairFiles, OperatorTls};
@@ -15,22 +16,24 @@ const PASSWORD_FILE: &str = "NETSY_MIGRATE_PASSWORD_FILE";
 pub const MIGRATION_VARIABLES: [&str; 5] = [CACERT, CERT, KEY, USER, PASSWORD_FILE];
 
 /// Reads the files again, because they may have been renewed.
-pub(super) fn tls(url: &Url) -> Result<Option<OperatorTls>, String> {
+pub(super) fn tls(url: &Url) -> Result<Option<OperatorTls>, Failure> {
     if !url.is_tls() {
         return Ok(None);
     }
-    let ca = variable(CACERT).ok_or(format!("TLS needs etcd's CA: set {CACERT} on every netsy node"))?;
+    let ca = variable(CACERT)
+        .ok_or_else(|| Failure::NotRun(format!("TLS needs etcd's CA: set {CACERT} on every netsy node")))?;
     let own = pair(CERT, KEY)?.map(|(cert, key)| KeyPairFiles { cert: cert.into(), key: key.into() });
-    OperatorTls::load_by_host(Some(Path::new(&ca)), own.as_ref()).map(Some).map_err(|error| error.to_string())
+    OperatorTls::load_by_host(Some(Path::new(&ca)), own.as_ref()).map(Some).map_err(Failure::not_run)
 }
 
-pub(super) fn login(url: &Url) -> Result<Option<AuthenticateRequest>, String> {
+pub(super) fn login(url: &Url) -> Result<Option<AuthenticateRequest>, Failure> {
     // Otherwise whoever may name a URL could collect the password.
     if !url.is_tls() && variable(CACERT).is_some() {
-        return Err(format!("{CACERT} is set, but the URL has no TLS: use https://, or unset it"));
+        return Err(Failure::NotRun(format!("{CACERT} is set, but the URL has no TLS: use https://, or unset it")));
     }
     let Some((name, file)) = pair(USER, PASSWORD_FILE)? else { return Ok(None) };
-    let text = std::fs::read_to_string(&file).map_err(|error| format!("{PASSWORD_FILE} {file:?}: {error}"))?;
+    let text = std::fs::read_to_string(&file)
+        .map_err(|error| Failure::NotRun(format!("{PASSWORD_FILE} {file:?}: {error}")))?;
     let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned();
     Ok(Some(AuthenticateRequest { name, password }))
 }
@@ -43,9 +46,11 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn pair(one: &str, other: &str) -> Result<Option<(String, String)>, String> {
+fn pair(one: &str, other: &str) -> Result<Option<(String, String)>, Failure> {
     match (variable(one), variable(other)) {
-        (Some(_), None) | (None, Some(_)) => Err(format!("only one of {one} and {other} is set: set both")),
+        (Some(_), None) | (None, Some(_)) => {
+            Err(Failure::NotRun(format!("only one of {one} and {other} is set: set both")))
+        }
         (one, other) => Ok(one.zip(other)),
     }
 }

@@ -1,6 +1,7 @@
 //! Checks that etcd can be left, fences it, and takes over.
 
 use super::connection::Member;
+use super::error::{MigrationError, refuse};
 use super::follower::{Follower, transition};
 use super::other_clients::Census;
 use futures::TryFutureExt;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 impl Follower<'_> {
     /// After an error, the caller must abandon the attempt.
-    pub(super) async fn cutover(&self, options: &Cutover) -> Result<(), String> {
+    pub(super) async fn cutover(&self, options: &Cutover) -> Result<(), MigrationError> {
         let pause_max = Duration::from_millis(options.pause_ms_max.into());
         self.check_own_state()?;
         self.etcd.member().await?.check_alarms(&*self.record()?).await?;
@@ -38,41 +39,42 @@ impl Follower<'_> {
         let (member, record, began) = (self.etcd.member().await?, self.record()?, Instant::now());
         let fencing = Arc::new(record.entering(State::Fencing));
         self.commit(vec![transition(&record, Migration::clone(&fencing))]).await?;
-        let late = |_| {
+        let Ok(steps) = timeout_at(began + pause_max, self.fence(&member, &fencing)).await else {
             // It may have stalled, and the fence must be lifted promptly.
             member.retire();
-            format!("writes would have paused for more than {pause_max:?}: try again, or raise --max-pause")
+            return refuse(format!(
+                "writes would have paused for more than {pause_max:?}: try again, or raise --max-pause"
+            ));
         };
-        let steps = timeout_at(began + pause_max, self.fence(&member, &fencing)).await.map_err(late)??;
-        self.commit(steps).await?;
+        self.commit(steps?).await?;
         let paused_ms = began.elapsed().as_millis() as u64;
         tracing::info!(event = "cutover_done", paused_ms, "etcd is fenced, and this cluster has taken over");
         Ok(())
     }
 
     /// Fails if this cluster would refuse writes.
-    fn check_own_state(&self) -> Result<(), String> {
+    fn check_own_state(&self) -> Result<(), MigrationError> {
         let status = self.node.status();
-        status.ready?;
+        status.ready.map_err(MigrationError::Refused)?;
         if !status.alarms.is_empty() {
-            return Err("netsy has an alarm: see `netsy status`".to_owned());
+            return refuse("netsy has an alarm: see `netsy status`");
         }
         super::preflight::check_quota(self.node, "the copy", status.db_size_in_use)
     }
 
     /// Freezes etcd, and returns the steps that complete the copy and end the migration.
-    async fn fence(&self, member: &Member, fencing: &Arc<Migration>) -> Result<Vec<Step>, String> {
+    async fn fence(&self, member: &Member, fencing: &Arc<Migration>) -> Result<Vec<Step>, MigrationError> {
         member.set_fence(fencing.fence(), AlarmAction::Activate).await?;
         let (revision, auth) = (self.etcd.revision(member, 0).await?, self.node.auth());
         let ((), (), auth_differs, compacted) = tokio::try_join!(
-            self.node.wait_revision(revision).map_err(|error| error.to_string()),
+            self.node.wait_revision(revision).err_into::<MigrationError>(),
             // Of two clusters that fence one etcd, at least the second sees the other's alarm.
             member.check_alarms(fencing),
-            member.auth_differs(&auth).err_into::<String>(),
-            member.compact_revision(self.node.compact_revision(), revision).err_into::<String>(),
+            member.auth_differs(&auth).err_into::<MigrationError>(),
+            member.compact_revision(self.node.compact_revision(), revision).err_into::<MigrationError>(),
         )?;
         if auth_differs {
-            return Err("etcd's users or roles have just changed: try again".to_owned());
+            return refuse("etcd's users or roles have just changed: try again");
         }
         let leases = loop {
             // etcd's leader reports the TTLs, and may apply a grant later than this member.
@@ -82,7 +84,7 @@ impl Follower<'_> {
             }
         };
         if let Some(id) = leases.ended.iter().find(|id| !self.node.lease_keys(**id).is_empty()) {
-            return Err(format!(
+            return refuse(format!(
                 "keys are attached to lease {:x}, which etcd lacks: delete them, or put them again",
                 id.0
             ));

@@ -1,6 +1,7 @@
 //! The etcd cluster that is followed. All requests go to one member until that fails.
 
 use super::connection::{Failure, Member, Traffic};
+use super::error::{MigrationError, refuse};
 use crate::errors::Cause;
 use crate::rpc::Rpc;
 use crate::status::Code;
@@ -46,7 +47,7 @@ impl Etcd {
             *attempts += 1;
             match self.connect(url).await {
                 Ok(member) => return Ok(current.insert(Arc::new(member)).clone()),
-                Err(problem) => problems.push(problem),
+                Err(problem) => problems.push(problem.to_string()),
             }
         }
         problems.sort();
@@ -54,13 +55,13 @@ impl Etcd {
     }
 
     /// A new connection to a member that belongs to the right cluster, and has applied all that netsy has.
-    pub(super) async fn connect(&self, url: &str) -> Result<Member, String> {
+    pub(super) async fn connect(&self, url: &str) -> Result<Member, Failure> {
         let connect = async {
             let member = Member::connect(url, self.traffic.clone()).await?;
             self.revision(&member, 0).await?;
             Ok(member)
         };
-        connect.await.map_err(|why: String| format!("{url}: {why}"))
+        connect.await.map_err(|failure: Failure| failure.at(url))
     }
 
     /// etcd's current revision, by a linearizable read at revision `at`, or 0 for the newest.
@@ -128,9 +129,9 @@ impl Member {
     }
 
     /// Fails if etcd has an alarm that `migration` did not raise.
-    pub(super) async fn check_alarms(&self, migration: &Migration) -> Result<(), String> {
+    pub(super) async fn check_alarms(&self, migration: &Migration) -> Result<(), MigrationError> {
         match self.alarms().await?.iter().find(|alarm| !migration.owns(alarm.member_id)) {
-            Some(alarm) => Err(format!(
+            Some(alarm) => refuse(format!(
                 "etcd has the alarm {} of member {:x}: fix its cause and disarm it, unless another netsy cluster has taken over",
                 alarm.alarm().as_str_name(),
                 alarm.member_id

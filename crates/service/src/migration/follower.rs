@@ -1,6 +1,7 @@
 //! Runs the migration on whichever node is Primary.
 
 use super::Migrator;
+use super::error::MigrationError;
 use super::etcd::Etcd;
 use crate::Service;
 use netsy_api::etcdserverpb::AlarmType;
@@ -78,7 +79,7 @@ async fn until_record(node: &Node, condition: impl Fn(&Migration) -> bool) {
 }
 
 /// Does the work of the current state until that changes.
-async fn lead(node: &Node, shared: &Migrator, term: Term) -> Result<(), String> {
+async fn lead(node: &Node, shared: &Migrator, term: Term) -> Result<(), MigrationError> {
     // Commits what the tasks of the previous state proposed.
     node.mirror(term, vec![]).await?;
     let Some(record) = node.migration() else { return Ok(()) };
@@ -101,25 +102,25 @@ pub(super) fn transition(from: &Arc<Migration>, to: Migration) -> Step {
 }
 
 impl Follower<'_> {
-    pub(super) async fn commit(&self, steps: Vec<Step>) -> Result<(), String> {
-        self.node.mirror(self.term, steps).await
+    pub(super) async fn commit(&self, steps: Vec<Step>) -> Result<(), MigrationError> {
+        Ok(self.node.mirror(self.term, steps).await?)
     }
 
     /// The applied record, unless the migration is done or aborted.
-    pub(super) fn record(&self) -> Result<Arc<Migration>, String> {
+    pub(super) fn record(&self) -> Result<Arc<Migration>, MigrationError> {
         let running = self.node.migration().filter(|record| !matches!(record.state(), State::Done | State::Aborted));
-        running.ok_or_else(|| "the migration has ended".to_owned())
+        running.ok_or(MigrationError::Ended)
     }
 
-    pub(super) async fn abort(&self, reason: String) -> Result<(), String> {
+    pub(super) async fn abort(&self, reason: String) -> Result<(), MigrationError> {
         let record = self.record()?;
         self.commit(vec![transition(&record, Migration { reason, ..record.entering(State::Aborted) })]).await
     }
 
-    async fn work(&self, record: &Arc<Migration>) -> Result<(), String> {
+    async fn work(&self, record: &Arc<Migration>) -> Result<(), MigrationError> {
         match record.state() {
             State::Copying => {
-                while let Err(error) = self.copy(record).await {
+                while let Err(error) = self.copy_or_abort(record).await {
                     self.shared.report("copy", Err(error));
                     sleep(COPY_RETRY_PAUSE).await;
                 }
@@ -138,7 +139,15 @@ impl Follower<'_> {
         }
     }
 
-    async fn abort_if_behind(&self) -> Result<(), String> {
+    /// An error is worth another attempt.
+    async fn copy_or_abort(&self, record: &Arc<Migration>) -> Result<(), MigrationError> {
+        match self.copy(record).await {
+            Err(error) if !error.is_retryable() => self.abort(error.to_string()).await,
+            outcome => outcome,
+        }
+    }
+
+    async fn abort_if_behind(&self) -> Result<(), MigrationError> {
         let why = self.etcd.behind.subscribe().wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
         self.abort(why.unwrap_or_default()).await
     }
@@ -152,7 +161,7 @@ impl Follower<'_> {
         }
     }
 
-    pub(super) async fn poll(&self) -> Result<(), String> {
+    pub(super) async fn poll(&self) -> Result<(), MigrationError> {
         let (member, own) = (self.etcd.member().await?, self.node.revision());
         self.etcd.revision(&member, 0).await?;
         let compacted = member.compact_revision(self.node.compact_revision(), own).await?;
@@ -161,7 +170,7 @@ impl Follower<'_> {
     }
 
     /// Returns after a cutover has taken over. It also copies changed users, so that the two never overlap.
-    async fn serve_cutovers(&self) -> Result<(), String> {
+    async fn serve_cutovers(&self) -> Result<(), MigrationError> {
         let mut requests = self.shared.cutover.subscribe();
         loop {
             let requested = requests.borrow_and_update().clone();
@@ -170,7 +179,7 @@ impl Follower<'_> {
                 tracing::warn!(event = "cutover_failed", %why, "the cutover did not take over; etcd carries on");
                 self.commit(vec![]).await?;
                 self.abandon(&self.record()?).await?;
-                *self.shared.cutover_failure.lock() = why;
+                *self.shared.cutover_failure.lock() = why.to_string();
                 self.shared.cutover.send_replace(None);
             } else if tokio::time::timeout(AUTH_POLL_INTERVAL, requests.changed()).await.is_err() {
                 self.shared.report("users", self.refresh_auth().await);
@@ -180,7 +189,7 @@ impl Follower<'_> {
     }
 
     /// The log must rule out the attempt before its fence is lifted.
-    async fn abandon(&self, record: &Arc<Migration>) -> Result<(), String> {
+    async fn abandon(&self, record: &Arc<Migration>) -> Result<(), MigrationError> {
         if record.state() == State::Fencing {
             self.commit(vec![transition(record, record.entering(State::Following))]).await?;
             self.shared.report("alarms", self.handle_alarms().await);
@@ -203,7 +212,7 @@ impl Follower<'_> {
     }
 
     /// Lifts the fences of abandoned attempts. Behind a foreign fence, reads and keep-alives would be stale, so that aborts.
-    async fn handle_alarms(&self) -> Result<(), String> {
+    async fn handle_alarms(&self) -> Result<(), MigrationError> {
         let Some(record) = self.node.migration() else { return Ok(()) };
         let is_aborted = record.state() == State::Aborted;
         if is_aborted && record.attempts == 0 {
@@ -220,10 +229,7 @@ impl Follower<'_> {
                 ))
                 .await?;
             } else if self.has_forgotten(alarm.member_id).await {
-                return Err("etcd is fenced by a cutover that this cluster's log lacks, as after `netsy recover` or a restore. \
-                            Do not disarm it if a netsy cluster or backup has writes from after that cutover: see \"Undo\" in \
-                            docs/live-migration.md"
-                    .to_owned());
+                return Err(MigrationError::ForgottenFence);
             }
         }
         if record.has_abandoned(record.fence()) {

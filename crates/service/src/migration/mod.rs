@@ -7,6 +7,7 @@ mod connection;
 mod copy;
 mod credentials;
 mod cutover;
+mod error;
 mod etcd;
 mod follower;
 mod leases;
@@ -22,6 +23,7 @@ pub use credentials::MIGRATION_VARIABLES;
 pub(crate) use follower::run;
 
 use crate::status::{Code, Status};
+use error::MigrationError;
 use etcd::Etcd;
 use futures::FutureExt;
 use netsy_api::operator::migrate_request::Cutover;
@@ -30,6 +32,7 @@ use netsy_backup::Progress;
 use netsy_node::Node;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use tokio::sync::watch;
@@ -59,9 +62,9 @@ impl Migrator {
     }
 
     /// Records the outcome of a task's round, and logs a new failure.
-    fn report(&self, task: &'static str, outcome: Result<(), String>) {
+    fn report(&self, task: &'static str, outcome: Result<(), MigrationError>) {
         let mut problems = self.problems.lock();
-        match outcome {
+        match outcome.map_err(|error| error.to_string()) {
             Ok(()) => drop(problems.remove(task)),
             Err(error) if problems.get(task) == Some(&error) => {}
             Err(error) => {
@@ -106,8 +109,8 @@ pub(crate) fn stops_serving(node: &Node) -> impl Future<Output = ()> + Unpin + u
 
 /// Starts `work` at once.
 fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
-) -> impl Future<Output = Result<T, String>> {
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> impl Future<Output = io::Result<T>> {
     let running = netsy_runtime::spawn_blocking(work);
-    async { running.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string()) }
+    async { running.await.map_err(io::Error::other)? }
 }

@@ -1,5 +1,6 @@
 //! The operator's requests: status, follow, cutover and abort.
 
+use super::error::{MigrationError, refuse};
 use super::follower::transition;
 use super::preflight;
 use crate::Service;
@@ -57,18 +58,19 @@ pub(crate) async fn migrate(service: &Service, cx: &RequestContext, request: Mig
     let node = &service.node;
     let (term, _) = node.leadership().ok_or_else(|| status(Unavailable::NotPrimary.into()))?;
     let act = async {
-        match (request.action.ok_or("the request has no action")?, node.migration()) {
-            (_, Some(record)) if !record.is_pending() => Err(format!(
+        let Some(action) = request.action else { return refuse("the request has no action") };
+        match (action, node.migration()) {
+            (_, Some(record)) if !record.is_pending() => refuse(format!(
                 "this cluster took over from etcd at revision {}: to go back, use `etcdctl snapshot save`",
                 record.final_revision
             )),
             (Action::Follow(options), record) => follow(node, term, record, options.endpoints).await,
-            (_, None) => Err("this cluster does not follow etcd: run `netsy migrate follow` first".to_owned()),
+            (_, None) => refuse("this cluster does not follow etcd: run `netsy migrate follow` first"),
             (Action::Cutover(options), Some(record)) => request_cutover(service, &record, options),
             (Action::Abort(_), Some(record)) => {
                 let aborted =
                     Migration { reason: "an operator aborted it".to_owned(), ..record.entering(State::Aborted) };
-                node.mirror(term, vec![transition(&record, aborted)]).await
+                Ok(node.mirror(term, vec![transition(&record, aborted)]).await?)
             }
         }
     };
@@ -77,9 +79,14 @@ pub(crate) async fn migrate(service: &Service, cx: &RequestContext, request: Mig
 }
 
 /// Starts a migration, resumes an aborted one, or changes the URLs of one that runs.
-async fn follow(node: &Node, term: Term, from: Option<Arc<Migration>>, endpoints: Vec<String>) -> Result<(), String> {
+async fn follow(
+    node: &Node,
+    term: Term,
+    from: Option<Arc<Migration>>,
+    endpoints: Vec<String>,
+) -> Result<(), MigrationError> {
     if !(1..=URLS_MAX).contains(&endpoints.len()) {
-        return Err(format!("--from has {} URLs: name each of etcd's members once", endpoints.len()));
+        return refuse(format!("--from has {} URLs: name each of etcd's members once", endpoints.len()));
     }
     let to = match &from {
         Some(record) if record.state() == State::Aborted => record.entering(State::Copying),
@@ -89,7 +96,7 @@ async fn follow(node: &Node, term: Term, from: Option<Arc<Migration>>, endpoints
             node.mirror(term, vec![Step::CheckEmpty]).await?;
             let mut random = [0; 4];
             netsy_runtime::fill_random(&mut random)
-                .map_err(|error| format!("cannot generate random bytes: {error}"))?;
+                .or_else(|error| refuse(format!("cannot generate random bytes: {error}")))?;
             let (etcd_cluster_id, fence_prefix) =
                 (preflight::cluster_id(node, &endpoints[0]).await?, u32::from_le_bytes(random));
             Migration { etcd_cluster_id, fence_prefix, ..Migration::default() }.entering(State::Copying)
@@ -97,15 +104,15 @@ async fn follow(node: &Node, term: Term, from: Option<Arc<Migration>>, endpoints
     };
     let to = Migration { endpoints, ..to };
     preflight::check_everywhere(node, &to).await?;
-    node.mirror(term, vec![Step::Transition { from, to }]).await
+    Ok(node.mirror(term, vec![Step::Transition { from, to }]).await?)
 }
 
-fn request_cutover(service: &Service, record: &Migration, options: Cutover) -> Result<(), String> {
+fn request_cutover(service: &Service, record: &Migration, options: Cutover) -> Result<(), MigrationError> {
     if let Some(why) = record.refusal() {
-        return Err(why.to_owned());
+        return refuse(why);
     }
     if options.metrics_urls.len() > URLS_MAX {
-        return Err(format!(
+        return refuse(format!(
             "--metrics-from has {} URLs: name each of etcd's members once",
             options.metrics_urls.len()
         ));
@@ -118,5 +125,5 @@ fn request_cutover(service: &Service, record: &Migration, options: Cutover) -> R
         }
         is_new
     });
-    if is_new { Ok(()) } else { Err("a cutover is already running: see `netsy migrate status`".to_owned()) }
+    if is_new { Ok(()) } else { refuse("a cutover is already running: see `netsy migrate status`") }
 }

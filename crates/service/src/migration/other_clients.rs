@@ -2,7 +2,8 @@
 //!
 //! A fenced etcd still serves reads and renews leases, so a client left there would keep a lock that netsy gives away.
 
-use super::connection::{RESPONSE_TIMEOUT, dial, handshake};
+use super::connection::{Failure, RESPONSE_TIMEOUT, dial, handshake};
+use super::error::{MigrationError, refuse};
 use super::etcd::Etcd;
 use super::preflight::check_all_named;
 use futures::FutureExt;
@@ -48,7 +49,7 @@ pub(super) struct Census {
 
 impl Census {
     /// Holds netsy's own requests for at most `pause_max`, so that the counters are exact.
-    pub(super) async fn take(etcd: &Etcd, urls: &[String], pause_max: Duration) -> Result<Self, String> {
+    pub(super) async fn take(etcd: &Etcd, urls: &[String], pause_max: Duration) -> Result<Self, MigrationError> {
         let urls = if urls.is_empty() { &etcd.endpoints } else { urls };
         let take = async {
             let scrapes = try_join_all(urls.iter().map(|url| prepare(url))).await?;
@@ -57,22 +58,23 @@ impl Census {
                 let own = etcd.traffic.sent.lock().clone();
                 (own, try_join_all(scrapes).await)
             };
-            let late = |_| format!("etcd's metrics took more than {pause_max:?}, which is --max-pause");
-            let (own, responses) = tokio::time::timeout(pause_max, paused).await.map_err(late)?;
+            let Ok((own, responses)) = tokio::time::timeout(pause_max, paused).await else {
+                return refuse(format!("etcd's metrics took more than {pause_max:?}, which is --max-pause"));
+            };
             // etcd has read its counters before it sends the headers.
             let pages = try_join_all(responses?.into_iter().map(read_page)).await;
             let mut census = Self { own, ..Self::default() };
             urls.iter()
                 .zip(pages?)
-                .try_for_each(|(url, page)| census.add(&page).map_err(|why| format!("{url}: {why}")))?;
+                .try_for_each(|(url, page)| census.add(&page).or_else(|why| refuse(format!("{url}: {why}"))))?;
             check_all_named(&*etcd.member().await?, &census.members).await?;
             Ok(census)
         };
-        take.await.map_err(|why: String| {
-            format!(
+        take.await.or_else(|why| {
+            refuse(format!(
                 "cannot tell whether etcd has other clients: {why}; name every member's metrics URL in --metrics-from, or \
                  block other clients and pass --skip-client-check"
-            )
+            ))
         })
     }
 
@@ -108,15 +110,15 @@ impl Census {
     }
 
     /// Fails if another client made a request since `before`, kept one open throughout, or could lift the fence.
-    pub(super) fn check_since(&self, before: &Self) -> Result<(), String> {
+    pub(super) fn check_since(&self, before: &Self) -> Result<(), MigrationError> {
         if let Some(member) = self.near_quota {
-            return Err(format!(
+            return refuse(format!(
                 "etcd's member {member:x} is within {QUOTA_MARGIN_MIB} MiB of its quota, and before etcd 3.6 a NOSPACE alarm \
                  replaces the fence: compact and defragment it, or raise its --quota-backend-bytes"
             ));
         }
         if self.start_times != before.start_times {
-            return Err("a member of etcd restarted while its clients were counted: try again".to_owned());
+            return refuse("a member of etcd restarted while its clients were counted: try again");
         }
         let foreign = |census: &Self, method: &str| count(&census.started, method) - count(&census.own, method);
         let open = |census: &Self, method: &str| {
@@ -130,7 +132,7 @@ impl Census {
         if found.is_empty() {
             return Ok(());
         }
-        Err(format!("other clients still use etcd (calls: {}): point them at netsy, or stop them", found.join(", ")))
+        refuse(format!("other clients still use etcd (calls: {}): point them at netsy, or stop them", found.join(", ")))
     }
 }
 
@@ -153,34 +155,31 @@ fn label<'a>(series: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Connects, and returns the future that requests the page.
-async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<Response<Incoming>, String>>, String> {
-    let named = move |why: String| format!("{url}: {why}");
-    let parsed: Url = url.parse()?;
+async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<Response<Incoming>, Failure>>, Failure> {
+    let named = move |failure: Failure| failure.at(url);
+    let parsed: Url = url.parse().map_err(Failure::NotRun)?;
     let (socket, origin) = dial(&parsed).await.map_err(named)?;
     let scrape = async move {
         // Without TLS, etcd takes all HTTP/2 for gRPC.
         let response = if parsed.is_tls() {
-            let request = Request::get(format!("{origin}metrics")).body(Body::empty()).map_err(text)?;
+            let request = Request::get(format!("{origin}metrics")).body(Body::empty()).map_err(Failure::not_run)?;
             handshake(socket).await?.send_request(request).await
         } else {
-            let (mut requests, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(text)?;
+            let (mut requests, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(Failure::not_run)?;
             netsy_runtime::spawn(connection.map(drop));
             let request = Request::get("/metrics").header(HOST, origin.host().unwrap_or_default());
-            requests.send_request(request.body(Body::empty()).map_err(text)?).await
+            requests.send_request(request.body(Body::empty()).map_err(Failure::not_run)?).await
         };
-        response.map_err(text)
+        response.map_err(Failure::not_run)
     };
     Ok(scrape.map(move |response| response.map_err(named)).boxed())
 }
 
-async fn read_page(response: Response<Incoming>) -> Result<String, String> {
+async fn read_page(response: Response<Incoming>) -> Result<String, Failure> {
     let page = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect();
-    let page = tokio::time::timeout(RESPONSE_TIMEOUT, page).await.map_err(text)?.map_err(text)?;
+    let page =
+        tokio::time::timeout(RESPONSE_TIMEOUT, page).await.map_err(Failure::not_run)?.map_err(Failure::not_run)?;
     Ok(String::from_utf8_lossy(&page.to_bytes()).into_owned())
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
 }
 
 #[cfg(test)]
@@ -211,7 +210,7 @@ mod tests {
                  etcd_server_quota_backend_bytes {quota}\netcd_mvcc_db_total_size_in_bytes 2.14e+09\n"
             );
             census.add(&page).expect("etcd's metrics");
-            census.check_since(&census).is_err_and(|why| why.contains("member 8e9e is within"))
+            census.check_since(&census).is_err_and(|why| why.to_string().contains("member 8e9e is within"))
         };
         let members =
             [("3.5.36", "2.147483648e+09"), ("3.6.17", "2.147483648e+09"), ("3.4.16", "8e+09"), ("3.4.16", "-1")];
@@ -221,8 +220,8 @@ mod tests {
     #[test]
     fn one_foreign_call_among_a_million_is_found() {
         let before = census(1, "10", 0, 5);
-        assert_eq!(census(1, "1.00001e+06", 1_000_000, 5).check_since(&before), Ok(()));
-        let refusal = |now: Census, before: &Census| now.check_since(before).expect_err("refused");
+        census(1, "1.00001e+06", 1_000_000, 5).check_since(&before).expect("only netsy's calls");
+        let refusal = |now: Census, before: &Census| now.check_since(before).expect_err("refused").to_string();
         assert!(refusal(census(1, "1.000011e+06", 1_000_000, 5), &before).contains("(calls: 1 new Put)"));
         assert!(refusal(census(1, "10", 0, 6), &census(1, "10", 0, 6)).contains("(calls: 1 open Watch)"));
         assert!(refusal(census(2, "10", 0, 5), &before).contains("restarted"));

@@ -172,9 +172,9 @@ impl Proxy<'_> {
                 response.iter().try_for_each(may_read).map_err(refused)?;
                 self.respond(response).await
             }
-            _ if self.rpc.changes_auth() => Err(declined(
-                "this cluster follows etcd: change users and roles there, or after the cutover".to_owned(),
-            )),
+            _ if self.rpc.changes_auth() => {
+                Err(declined("this cluster follows etcd: change users and roles there, or after the cutover"))
+            }
             _ if request.reads_data() => pending(service).map(|_| None),
             _ => Ok(None),
         }

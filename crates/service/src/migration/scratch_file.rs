@@ -21,9 +21,9 @@ pub(super) struct ScratchFile {
 }
 
 impl ScratchFile {
-    pub(super) fn create(directory: &Path) -> Result<Self, String> {
+    pub(super) fn create(directory: &Path) -> io::Result<Self> {
         let file = tempfile::tempfile_in(directory)
-            .map_err(|error| format!("cannot create a file in {}: {error}", directory.display()))?;
+            .map_err(|error| io::Error::other(format!("cannot create a file in {}: {error}", directory.display())))?;
         Ok(Self { file: Arc::new(file), len: AtomicU64::new(0) })
     }
 
@@ -32,7 +32,7 @@ impl ScratchFile {
         self.len.load(Ordering::Acquire)
     }
 
-    pub(super) async fn append(&self, bytes: Vec<u8>) -> Result<(), String> {
+    pub(super) async fn append(&self, bytes: Vec<u8>) -> io::Result<()> {
         let (file, start) = (self.file.clone(), self.len());
         let end = start + bytes.len() as u64;
         blocking(move || {
@@ -48,7 +48,7 @@ impl ScratchFile {
     pub(super) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&File) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> io::Result<T> {
         let file = self.file.clone();
         blocking(move || read(&file)).await
     }
@@ -60,7 +60,7 @@ impl ScratchFile {
 
     /// Closing the file frees whatever an error leaves.
     #[allow(clippy::disallowed_methods, reason = "not simulated")]
-    fn start_freeing(&self) -> impl Future<Output = Result<(), String>> {
+    fn start_freeing(&self) -> impl Future<Output = io::Result<()>> {
         let (file, steps) = (self.file.clone(), self.len.swap(0, Ordering::AcqRel) / STEP_BYTES);
         blocking(move || {
             (0..steps).rev().try_for_each(|step| {

@@ -3,7 +3,9 @@
 //! etcd serves a watch that is behind in passes of 1,000 revisions. Each pass reads the whole backlog and blocks etcd's
 //! writes, so a watch that starts after a long copy may never catch up.
 
+use super::connection::Failure;
 use super::copy::{BATCH_BYTES, BATCH_REVISIONS};
+use super::error::MigrationError;
 use super::scratch_file::ScratchFile;
 use super::tail::Batch;
 use bytes::Bytes;
@@ -14,6 +16,7 @@ use netsy_backup::Progress;
 use netsy_mvcc::mirror::Step;
 use prost::Message;
 use std::convert::Infallible;
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::pin::pin;
 use std::time::Duration;
@@ -33,8 +36,8 @@ impl Spool {
     /// Records until the watch fails or the spool is full. What it recorded before remains valid.
     pub(super) async fn record(
         &self,
-        responses: impl Stream<Item = Result<WatchResponse, String>>,
-    ) -> Result<Infallible, String> {
+        responses: impl Stream<Item = Result<WatchResponse, Failure>>,
+    ) -> Result<Infallible, MigrationError> {
         let mut responses = pin!(responses);
         while self.file.len() < self.bytes_max {
             let (mut frame, mut bytes, due) = (WatchResponse::default(), 0, Instant::now() + FRAME_TIME);
@@ -42,7 +45,7 @@ impl Spool {
                 && frame.events.len() < BATCH_REVISIONS
                 && let Ok(response) = timeout_at(due, responses.try_next()).await
             {
-                let response = response?.filter(|response| !response.canceled).ok_or("etcd ended the watch")?;
+                let response = response?.filter(|response| !response.canceled).ok_or(MigrationError::WatchEnded)?;
                 if !response.events.is_empty() {
                     bytes += response.encoded_len();
                     frame.fragment = response.fragment;
@@ -54,16 +57,16 @@ impl Spool {
                 self.file.append([&(frame.len() as u64).to_le_bytes()[..], &frame].concat()).await?;
             }
         }
-        Err(format!("the recorded changes exceed {} bytes", self.bytes_max))
+        Err(MigrationError::Watch(format!("the recorded changes exceed {} bytes", self.bytes_max)))
     }
 
     /// Commits the recorded revisions to a copy that ends at `last`, until it has caught up with the recorder.
-    pub(super) async fn replay<F: Future<Output = Result<(), String>>>(
+    pub(super) async fn replay<F: Future<Output = Result<(), MigrationError>>>(
         &self,
         mut last: Revision,
         progress: &Progress,
         mut commit: impl FnMut(Vec<Step>) -> F,
-    ) -> Result<(), String> {
+    ) -> Result<(), MigrationError> {
         let (mut batch, mut offset, mut is_behind) = (Batch::default(), 0, true);
         while is_behind {
             while !batch.is_full() && offset < self.file.len() {
@@ -78,7 +81,7 @@ impl Spool {
                 let &Step::Revision(revision, _) = step else { continue };
                 // During a copy, the store would take a gap for a compaction.
                 if revision > last.next() {
-                    return Err(format!("etcd sent revision {revision} after {last}"));
+                    return Err(MigrationError::Watch(format!("etcd sent revision {revision} after {last}")));
                 }
                 last = last.max(revision);
             }
@@ -88,7 +91,7 @@ impl Spool {
     }
 
     /// Also returns the offset of the next frame.
-    async fn frame_at(&self, offset: u64) -> Result<(WatchResponse, u64), String> {
+    async fn frame_at(&self, offset: u64) -> io::Result<(WatchResponse, u64)> {
         let read = self.file.read(move |file| {
             let mut len = [0; size_of::<u64>()];
             file.read_exact_at(&mut len, offset)?;
@@ -97,7 +100,7 @@ impl Spool {
             file.read_exact_at(&mut frame, start)?;
             Ok((WatchResponse::decode(Bytes::from(frame))?, start + len))
         });
-        read.await.map_err(|error| format!("cannot read the recorded changes: {error}"))
+        read.await.map_err(|error| io::Error::other(format!("cannot read the recorded changes: {error}")))
     }
 }
 
@@ -108,7 +111,7 @@ mod tests {
     use netsy_api::mvccpb::{Event, KeyValue};
 
     /// One event, large enough to end its frame and its batch.
-    fn response((mod_revision, fragment): (i64, bool)) -> Result<WatchResponse, String> {
+    fn response((mod_revision, fragment): (i64, bool)) -> Result<WatchResponse, Failure> {
         let kv = Some(KeyValue { mod_revision, value: vec![7; BATCH_BYTES].into(), ..Default::default() });
         Ok(WatchResponse { events: vec![Event { kv, ..Default::default() }], fragment, ..Default::default() })
     }
@@ -118,7 +121,7 @@ mod tests {
     }
 
     /// The revisions, and the number of changes in each.
-    async fn replayed(spool: &Spool, last: i64) -> Result<Vec<(i64, usize)>, String> {
+    async fn replayed(spool: &Spool, last: i64) -> Result<Vec<(i64, usize)>, MigrationError> {
         let mut seen = vec![];
         let commit = |steps: Vec<Step>| {
             seen.extend(steps.iter().map(|step| match step {
@@ -135,9 +138,9 @@ mod tests {
     async fn a_broken_watch_leaves_its_whole_revisions() {
         let spool = spool(SPOOL_BYTES_MAX);
         let responses = stream::iter([(5, false), (6, true), (6, false), (7, false), (8, true)]).map(response);
-        assert_eq!(spool.record(responses).await.unwrap_err(), "etcd ended the watch");
+        assert_eq!(spool.record(responses).await.unwrap_err().to_string(), "etcd ended the watch");
         assert_eq!(replayed(&spool, 6).await.unwrap(), [(5, 1), (6, 2), (7, 1)]);
-        assert_eq!(replayed(&spool, 3).await.unwrap_err(), "etcd sent revision 5 after 3");
+        assert_eq!(replayed(&spool, 3).await.unwrap_err().to_string(), "etcd sent revision 5 after 3");
     }
 
     #[tokio::test]
@@ -163,7 +166,7 @@ mod tests {
     async fn recording_stops_at_the_limit() {
         let spool = spool(5_000_000);
         let responses = stream::iter(2..20).map(|revision| response((revision, false)));
-        assert_eq!(spool.record(responses).await.unwrap_err(), "the recorded changes exceed 5000000 bytes");
+        assert_eq!(spool.record(responses).await.unwrap_err().to_string(), "the recorded changes exceed 5000000 bytes");
         assert_eq!(replayed(&spool, 1).await.unwrap(), [(2, 1), (3, 1), (4, 1)]);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::connection::{Failure, Member, RESPONSE_TIMEOUT};
 use super::copy::{BATCH_BYTES, BATCH_REVISIONS};
+use super::error::MigrationError;
 use super::follower::{Follower, transition};
 use crate::rpc::Rpc;
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use netsy_api::mvccpb::KeyValue;
 use netsy_api::mvccpb::event::EventType;
 use netsy_api::record::migration::State;
 use netsy_mvcc::mirror::Step;
+use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::Streaming;
@@ -24,8 +26,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Follower<'_> {
     /// Returns once etcd has compacted a revision that is still needed, and a new copy is due.
-    pub(super) async fn tail(&self) -> Result<(), String> {
-        while let Err(error) = self.watch_until_compacted().await {
+    pub(super) async fn tail(&self) -> Result<(), MigrationError> {
+        loop {
+            let Err(error) = self.watch().await;
+            if !error.is_retryable() {
+                break;
+            }
             self.shared.report("watch", Err(error));
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -33,7 +39,7 @@ impl Follower<'_> {
         self.commit(vec![transition(&record, record.entering(State::Copying))]).await
     }
 
-    async fn watch_until_compacted(&self) -> Result<(), String> {
+    async fn watch(&self) -> Result<Infallible, MigrationError> {
         let member = self.etcd.member().await?;
         // From a revision that netsy has already, because older versions of etcd lose the deletes at exactly their
         // compaction revision.
@@ -43,18 +49,18 @@ impl Follower<'_> {
         loop {
             let mut next = tokio::select! {
                 biased;
-                () = member.retired() => return Err(format!("{} has failed a request", member.url)),
+                () = member.retired() => return Err(MigrationError::Watch(format!("{} has failed a request", member.url))),
                 response = member.next(&mut responses) => Some(response),
                 () = self.stalled(&member) => continue,
             };
             while let Some(response) = next.take() {
-                let response: WatchResponse = response?.ok_or("etcd ended the watch")?;
+                let response: WatchResponse = response?.ok_or(MigrationError::WatchEnded)?;
                 if response.compact_revision > 0 {
-                    return Ok(());
+                    return Err(MigrationError::Compacted);
                 }
                 if response.canceled {
                     member.retire();
-                    return Err(format!("etcd cancelled the watch: {}", response.cancel_reason));
+                    return Err(MigrationError::Watch(format!("etcd cancelled the watch: {}", response.cancel_reason)));
                 }
                 batch.add(response);
                 next = if batch.is_full() { None } else { member.next(&mut responses).now_or_never() };
