@@ -83,7 +83,7 @@ impl Store {
 
 fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), String> {
     if let Some(record) = mutation.as_record() {
-        return effects.record(record);
+        return effects.record(record).map_err(|error| error.to_string());
     }
     let full = |e: Error| e.to_string();
     match mutation {

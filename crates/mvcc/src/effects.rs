@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::key_index::Version;
 use crate::store::{DeadRow, Mark, Pending, Store, Undo};
+use crate::system_records::RecordError;
 use crate::types::{Event, EventKind, KvRef, ValueRef};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
@@ -254,10 +255,10 @@ impl<'a> Effects<'a> {
     }
 
     /// Sets or deletes a system record.
-    pub(crate) fn record(&mut self, record: Record<'_>) -> Result<(), String> {
+    pub(crate) fn record(&mut self, record: Record<'_>) -> Result<(), RecordError> {
         let row = self.position();
-        let before = (!changes_auth(&self.undo)).then(|| self.store.head_auth.clone());
-        let replaced = Arc::make_mut(&mut self.store.head_auth).apply(record, row)?;
+        let before = (!changes_records(&self.undo)).then(|| self.store.head_records.clone());
+        let replaced = Arc::make_mut(&mut self.store.head_records).apply(record, row)?;
         for dead in replaced.into_iter().chain(record.value.is_empty().then_some(row)) {
             self.dead_row(dead);
         }
@@ -291,13 +292,13 @@ impl<'a> Effects<'a> {
         let next_position = Position(first.0 + mutations.len() as u64);
         let entry = given.unwrap_or_else(|| Arc::new(Entry { index, term, time, revision, mutations }));
         store.head = Mark { index, term, revision, next_position, compact };
-        let auth = changes_auth(&undo).then(|| store.head_auth.clone());
-        store.pending.push_back(Pending { entry: entry.clone(), after: store.head, auth, undo });
+        let records = changes_records(&undo).then(|| store.head_records.clone());
+        store.pending.push_back(Pending { entry: entry.clone(), after: store.head, records, undo });
         Committed { entry: Some(entry), first_position: first, events, revision }
     }
 }
 
-fn changes_auth(undo: &[Undo]) -> bool {
+fn changes_records(undo: &[Undo]) -> bool {
     undo.iter().any(|step| matches!(step, Undo::Record(_)))
 }
 

@@ -17,6 +17,7 @@ mod block;
 mod check;
 mod compaction;
 mod compare;
+mod compat;
 mod effects;
 mod error;
 mod evaluate;
@@ -37,6 +38,8 @@ mod result_size;
 mod rollback;
 mod store;
 mod superseded;
+#[doc(hidden)]
+pub mod system_records;
 mod txn;
 mod txn_reader;
 mod types;

@@ -117,7 +117,7 @@ impl Store {
             compact: end.compact_revision,
         };
         self.visible = self.head;
-        self.visible_auth = self.head_auth.clone();
+        self.visible_records = self.head_records.clone();
         // An earlier process, or the writer of the snapshot, may have deleted any superseded row.
         self.superseded.deleted_through = end.last_index;
         self.cache.set_written_through(Position(end.next_position.0.saturating_sub(1)));
@@ -184,8 +184,11 @@ impl Store {
     fn load_other(&mut self, row: &RowMeta<'_>, mutation: &Mutation, value: Option<Bytes>) -> Result<(), ApplyError> {
         let position = row.position;
         if let Some(record) = mutation.as_record() {
-            let replaced = Arc::make_mut(&mut self.head_auth).apply(record, position);
-            self.dead(row, replaced.map_err(|what| ApplyError::Diverged { index: row.index, what })?);
+            let replaced = Arc::make_mut(&mut self.head_records).apply(record, position);
+            self.dead(
+                row,
+                replaced.map_err(|error| ApplyError::Diverged { index: row.index, what: error.to_string() })?,
+            );
             self.dead(row, record.value.is_empty().then_some(position));
             self.superseded.record_bytes += mutation.payload_bytes();
             return Ok(());

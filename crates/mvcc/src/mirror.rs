@@ -1,8 +1,9 @@
 //! Turns what a running etcd has done into entries, on the Primary of a cluster that follows it.
 
 use crate::apply::Applied;
-use crate::auth::AuthState;
+use crate::error::ApplyError;
 use crate::store::Store;
+use crate::system_records::{RecordError, SystemRecords};
 use netsy_api::ids::{LeaseId, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Record};
 use netsy_api::record::Migration;
@@ -36,6 +37,30 @@ pub enum Step {
     Auth(BTreeMap<Vec<u8>, Vec<u8>>),
 }
 
+/// Why a step was rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum MirrorError {
+    #[error("this cluster does not follow etcd")]
+    NotFollowing,
+    #[error(
+        "this cluster has been written to (revision {revision}, {leases} leases, {users} users): start one on an empty \
+         bucket"
+    )]
+    NotEmpty { revision: Revision, leases: usize, users: usize },
+    #[error("the migration has changed meanwhile: see `netsy migrate status`")]
+    Changed,
+    #[error("etcd was fenced at revision {fenced}, but has reached {revision}")]
+    PastFence { fenced: i64, revision: Revision },
+    #[error("etcd sent revision {revision} after {last}")]
+    Gap { revision: Revision, last: Revision },
+    #[error("etcd's revision {0} does not fit the copy: {1}")]
+    Diverged(Revision, ApplyError),
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+}
+
 /// Appends the entries of steps to a store.
 pub struct Mirror<'a> {
     pub store: &'a mut Store,
@@ -47,26 +72,13 @@ pub struct Mirror<'a> {
     pub appended: &'a mut dyn FnMut(Arc<Entry>, Applied),
 }
 
-impl Store {
-    /// Whether etcd orders the writes at the head.
-    #[doc(hidden)]
-    pub fn is_migrating(&self) -> bool {
-        self.head_auth.migration().is_some_and(|migration| migration.is_pending())
-    }
-
-    /// While this holds, the first remaining row of a key may be a later version or a tombstone.
-    pub(crate) fn is_copying(&self) -> bool {
-        self.head_auth.migration().is_some_and(|migration| migration.state() == State::Copying)
-    }
-}
-
 impl Mirror<'_> {
-    pub fn step(&mut self, step: Step) -> Result<(), String> {
+    pub fn step(&mut self, step: Step) -> Result<(), MirrorError> {
         let store = &*self.store;
         let mutations = match step {
             Step::CheckEmpty => return self.check_empty(),
             Step::Transition { from, to } => return self.transition(from, &to),
-            _ if !store.is_migrating() => return Err("this cluster does not follow etcd".to_owned()),
+            _ if !store.is_migrating() => return Err(MirrorError::NotFollowing),
             Step::Revision(revision, changes) => return self.revision(revision, changes),
             Step::Compact(revision) if revision <= store.head.compact.max(Revision(0)) => vec![],
             Step::Compact(revision) => vec![Mutation::Compact { revision }],
@@ -78,35 +90,32 @@ impl Mirror<'_> {
                 leases.retain(|id| store.lessor.get(*id).is_some_and(|lease| lease.keys.is_empty()));
                 leases.into_iter().map(|id| Mutation::LeaseRevoke { id }).collect()
             }
-            Step::Auth(records) => store.head_auth.replacement(&records)?,
+            Step::Auth(records) => store.head_records.auth.replacement(&records)?,
         };
-        self.append(self.store.head.revision, mutations)
+        Ok(self.append(self.store.head.revision, mutations)?)
     }
 
-    fn check_empty(&self) -> Result<(), String> {
+    fn check_empty(&self) -> Result<(), MirrorError> {
         let store = &*self.store;
         let (revision, leases) = (store.head.revision, store.lessor.len());
-        if revision > Revision(1) || leases > 0 || *store.head_auth != AuthState::default() {
-            let users = store.head_auth.user_names().count();
-            return Err(format!(
-                "this cluster has been written to (revision {revision}, {leases} leases, {users} users): start one on \
-                 an empty bucket"
-            ));
+        if revision > Revision(1) || leases > 0 || *store.head_records != SystemRecords::default() {
+            let users = store.head_records.auth.user_names().count();
+            return Err(MirrorError::NotEmpty { revision, leases, users });
         }
         Ok(())
     }
 
-    fn transition(&mut self, from: Option<Arc<Migration>>, to: &Migration) -> Result<(), String> {
+    fn transition(&mut self, from: Option<Arc<Migration>>, to: &Migration) -> Result<(), MirrorError> {
         let store = &*self.store;
-        if store.head_auth.migration() != from.as_ref() {
-            return Err("the migration has changed meanwhile: see `netsy migrate status`".to_owned());
+        if store.head_records.migration != from {
+            return Err(MirrorError::Changed);
         }
         if from.is_none() {
             self.check_empty()?;
         }
         let revision = store.head.revision;
         if to.state() == State::Done && to.final_revision != revision.0 {
-            return Err(format!("etcd was fenced at revision {}, but has reached {revision}", to.final_revision));
+            return Err(MirrorError::PastFence { fenced: to.final_revision, revision });
         }
         self.append(revision, vec![Record { name: Migration::RECORD.as_bytes(), value: &to.encode_to_vec() }.into()])?;
         if to.state() == State::Done {
@@ -115,7 +124,7 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    fn revision(&mut self, revision: Revision, changes: Vec<Mutation>) -> Result<(), String> {
+    fn revision(&mut self, revision: Revision, changes: Vec<Mutation>) -> Result<(), MirrorError> {
         let head = self.store.head;
         if revision <= head.revision {
             return Ok(());
@@ -123,7 +132,7 @@ impl Mirror<'_> {
         let skipped_through = Revision(revision.0 - i64::from(!changes.is_empty()));
         if skipped_through > head.revision {
             if !self.store.is_copying() {
-                return Err(format!("etcd sent revision {revision} after {}", head.revision));
+                return Err(MirrorError::Gap { revision, last: head.revision });
             }
             self.apply(Entry::bump(head.index.next(), self.term, self.time, head.revision, skipped_through))?;
         }
@@ -132,19 +141,19 @@ impl Mirror<'_> {
             _ => None,
         });
         self.step(Step::Grant(unknown.map(|id| (id, UNKNOWN_TTL_SECONDS)).collect()))?;
-        self.append(revision, changes).map_err(|why| format!("etcd's revision {revision} does not fit the copy: {why}"))
+        self.append(revision, changes).map_err(|error| MirrorError::Diverged(revision, error))
     }
 
-    fn append(&mut self, revision: Revision, mutations: Vec<Mutation>) -> Result<(), String> {
+    fn append(&mut self, revision: Revision, mutations: Vec<Mutation>) -> Result<(), ApplyError> {
         if mutations.is_empty() {
             return Ok(());
         }
         self.apply(Entry { index: self.store.head.index.next(), term: self.term, time: self.time, revision, mutations })
     }
 
-    fn apply(&mut self, entry: Entry) -> Result<(), String> {
+    fn apply(&mut self, entry: Entry) -> Result<(), ApplyError> {
         let entry = Arc::new(entry);
-        let applied = self.store.apply(entry.clone()).map_err(|error| error.to_string())?;
+        let applied = self.store.apply(entry.clone())?;
         (self.appended)(entry, applied);
         Ok(())
     }

@@ -2,12 +2,12 @@
 
 use crate::Error;
 use crate::alarms::Alarms;
-use crate::auth::AuthState;
 use crate::compaction::Compaction;
 use crate::key_index::{KeyIndex, Version};
 use crate::lessor::{Lease, Lessor};
 use crate::pins::{Pin, Pins};
 use crate::superseded::Superseded;
+use crate::system_records::SystemRecords;
 use crate::types::{KvRef, ValueRef, ValueSource};
 use crate::value_cache::ValueCache;
 use bytes::Bytes;
@@ -62,8 +62,8 @@ pub(crate) enum Undo {
     Checkpoint(LeaseId, i64, Option<Position>),
     Compact(Option<Position>),
     Alarm(u64, AlarmKind, Option<Position>),
-    /// The first record of an entry keeps the auth state before it.
-    Record(Option<Arc<AuthState>>),
+    /// The first record of an entry keeps the system records before it.
+    Record(Option<Arc<SystemRecords>>),
 }
 
 /// An entry that is not yet visible to readers.
@@ -72,8 +72,8 @@ pub(crate) struct Pending {
     pub(crate) entry: Arc<Entry>,
     /// The state after it.
     pub(crate) after: Mark,
-    /// The auth state after it, if it changes that.
-    pub(crate) auth: Option<Arc<AuthState>>,
+    /// The system records after it, if it changes them.
+    pub(crate) records: Option<Arc<SystemRecords>>,
     /// One for each mutation that is not a key change, in order.
     pub(crate) undo: Vec<Undo>,
 }
@@ -98,8 +98,8 @@ pub struct Store {
     pub(crate) cache: ValueCache,
     pub(crate) lessor: Lessor,
     pub(crate) alarms: Alarms,
-    pub(crate) head_auth: Arc<AuthState>,
-    pub(crate) visible_auth: Arc<AuthState>,
+    pub(crate) head_records: Arc<SystemRecords>,
+    pub(crate) visible_records: Arc<SystemRecords>,
     pub(crate) head: Mark,
     pub(crate) visible: Mark,
     /// The entries after the visible point, in order. The node's limit on uncommitted entries bounds it.
@@ -131,8 +131,8 @@ impl Store {
             cache: ValueCache::new(config.value_cache_bytes_max),
             lessor: Lessor::default(),
             alarms: Alarms::default(),
-            head_auth: Arc::default(),
-            visible_auth: Arc::default(),
+            head_records: Arc::default(),
+            visible_records: Arc::default(),
             head: start,
             visible: start,
             pending: VecDeque::new(),
@@ -220,8 +220,8 @@ impl Store {
         {
             let Some(next) = self.pending.pop_front() else { return };
             self.visible = next.after;
-            if let Some(auth) = next.auth {
-                self.visible_auth = auth;
+            if let Some(records) = next.records {
+                self.visible_records = records;
             }
             for undo in next.undo {
                 if let Undo::Revoke(id) = undo {

@@ -7,7 +7,7 @@ use netsy_api::ids::{LeaseId, Revision, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
-use netsy_mvcc::mirror::{Mirror, Step};
+use netsy_mvcc::mirror::{Mirror, MirrorError, Step};
 use netsy_mvcc::{Applied, Store};
 use prost::Message;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 const LEASE: LeaseId = LeaseId(7);
 const NOW_MS: u64 = 1_000_000;
 
-fn step(h: &mut Harness, step: Step) -> Result<(), String> {
+fn step(h: &mut Harness, step: Step) -> Result<(), MirrorError> {
     let appended = &mut |entry: Arc<Entry>, applied: Applied| {
         h.db.rows.extend(entry.rows(applied.first_position).map(|row| (row.position, row)));
         h.entries.push(entry);
@@ -23,9 +23,9 @@ fn step(h: &mut Harness, step: Step) -> Result<(), String> {
     Mirror { store: &mut h.store, term: h.term, time: UnixMillis(7), now_ms: NOW_MS, appended }.step(step)
 }
 
-fn enter(h: &mut Harness, state: State) -> Result<(), String> {
+fn enter(h: &mut Harness, state: State) -> Result<(), MirrorError> {
     h.settle();
-    let from = h.store.auth().migration().cloned();
+    let from = h.store.records().migration.clone();
     let to =
         Migration { final_revision: h.store.head_revision().0, ..from.clone().unwrap_or_default().entering(state) };
     step(h, Step::Transition { from, to }).map(|()| h.settle())
@@ -108,7 +108,7 @@ fn a_rollback_restores_the_ttl() {
 fn an_attempt_either_completes_or_is_abandoned() {
     let mut h = following();
     enter(&mut h, State::Fencing).unwrap();
-    let fencing = h.store.auth().migration().cloned().unwrap();
+    let fencing = h.store.records().migration.clone().unwrap();
     let end = |state, final_revision| Step::Transition {
         from: Some(fencing.clone()),
         to: Migration { final_revision, ..fencing.entering(state) },
@@ -125,7 +125,7 @@ fn a_cluster_with_a_key_or_a_lease_cannot_start_a_migration() {
     with_key.put("key", "value");
     with_lease.grant(1, 60).unwrap();
     for mut h in [with_key, with_lease] {
-        assert!(enter(&mut h, State::Copying).unwrap_err().contains("has been written to"));
+        assert!(enter(&mut h, State::Copying).unwrap_err().to_string().contains("has been written to"));
     }
 }
 

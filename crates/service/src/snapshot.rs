@@ -52,7 +52,7 @@ pub(crate) async fn snapshot(
         service.snapshots.clone().try_acquire_owned().map_err(|_| status(Unavailable::TooManyRequests.into()))?;
     let state = until(cx.deadline, timed_out, service.node.export_state()).await?.map_err(status)?;
     Access::Root.check(&service.node, &state.auth, &cx.caller)?;
-    migration::check_serves(state.auth.migration(), migration::copies(state.auth.migration()))?;
+    migration::check_serves(state.migration(), migration::copies(state.migration()))?;
     let (blobs, mut ready) = mpsc::channel(BLOBS_AHEAD);
     let writing = tokio::task::spawn_blocking(move || {
         let _permit = permit;

@@ -65,7 +65,7 @@ impl<'a> Rewriter<'a> {
             }
         }
         // The new cluster may be held at feature level 2.
-        for (name, value) in &inline_grants(&self.state.records)? {
+        for (name, value) in &inline_grants(&self.state.records).map_err(|error| error.to_string())? {
             let mut value = value.clone();
             if name == SETTINGS.as_bytes() {
                 let settings = AuthSettings::decode(&value[..]).map_err(|error| format!("auth settings: {error}"))?;

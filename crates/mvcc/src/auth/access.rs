@@ -150,13 +150,13 @@ impl AuthState {
 impl Store {
     /// The auth state that readers see.
     pub fn auth(&self) -> &Arc<AuthState> {
-        &self.visible_auth
+        &self.visible_records.auth
     }
 
     /// Checks a write against the newest state. Call it directly before [`evaluate`](Self::evaluate), so that no write
     /// follows the revocation of its permission in the log.
     pub fn authorize(&self, caller: &Caller, request: &WriteRequest) -> Result<(), AuthError> {
-        let Some(limits) = self.head_auth.limits(caller)? else { return Ok(()) };
+        let Some(limits) = self.head_records.auth.limits(caller)? else { return Ok(()) };
         let mut leases = BTreeSet::new();
         match request {
             WriteRequest::Put(put) => limits.put(put, &mut leases)?,

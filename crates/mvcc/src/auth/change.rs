@@ -3,13 +3,11 @@
 use super::records::{RecordFormat, Records, role_record};
 use super::state::SETTINGS;
 use super::{AuthError, AuthState, Caller, ROOT};
-use crate::effects::Effects;
-use crate::request::{Evaluated, Outcome, TxnResult};
+use crate::request::Evaluated;
 use crate::store::Store;
 use bytes::Bytes;
 use netsy_api::authpb::Permission;
 use netsy_api::ids::{Term, UnixMillis};
-use netsy_api::log::Record;
 use netsy_api::record::{AuthSettings, Role, User};
 use prost::Message;
 
@@ -71,37 +69,10 @@ impl Store {
     ) -> Result<Evaluated, AuthError> {
         self.evaluate_auth_as(term, now, caller, change, RecordFormat::Inline)
     }
-
-    /// Like [`evaluate_auth`](Self::evaluate_auth), in the format that the cluster's feature level allows.
-    #[doc(hidden)]
-    pub fn evaluate_auth_as(
-        &mut self,
-        term: Term,
-        now: UnixMillis,
-        caller: &Caller,
-        change: &AuthChange,
-        format: RecordFormat,
-    ) -> Result<Evaluated, AuthError> {
-        self.head_auth.require_root(caller)?;
-        let records = self.head_auth.records_for(change, format)?;
-        let mut effects = Effects::new(self, records.len(), usize::MAX);
-        if records.iter().any(|(name, value)| effects.record(Record { name: name.as_bytes(), value }).is_err()) {
-            effects.abort();
-            return Err(AuthError::InvalidManagement);
-        }
-        let done = effects.commit(term, now, None);
-        Ok(Evaluated {
-            entry: done.entry,
-            first_position: done.first_position,
-            outcome: Outcome::Txn(TxnResult::default()),
-            events: done.events,
-            revision: done.revision,
-        })
-    }
 }
 
 impl AuthState {
-    fn records_for(&self, change: &AuthChange, format: RecordFormat) -> Result<Records, AuthError> {
+    pub(crate) fn records_for(&self, change: &AuthChange, format: RecordFormat) -> Result<Records, AuthError> {
         let revision = self.revision() + 1;
         let mut settings = AuthSettings { revision, ..self.settings.clone() };
         let protect_root = |is_root: bool| ensure(!(is_root && self.is_enabled()), AuthError::InvalidManagement);

@@ -2,6 +2,7 @@
 
 use super::state::{ROLE_PREFIX, SETTINGS, USER_PREFIX};
 use super::{AuthState, Role, grant_name};
+use crate::system_records::{RecordError, SystemRecords};
 use netsy_api::authpb::Permission;
 use netsy_api::ids::Position;
 use netsy_api::log::Record;
@@ -10,7 +11,7 @@ use prost::Message;
 use std::collections::BTreeMap;
 
 /// Names and values of the records to write.
-pub(super) type Records = Vec<(String, Vec<u8>)>;
+pub(crate) type Records = Vec<(String, Vec<u8>)>;
 
 /// How grants are stored. A user or role that has grant records keeps that format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +23,13 @@ pub enum RecordFormat {
 }
 
 /// Converts live records, by name, to [`RecordFormat::Inline`], which a cluster at feature level 2 can read.
-pub fn inline_grants(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, String> {
-    let mut state = AuthState::default();
+pub fn inline_grants(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, RecordError> {
+    let mut all = SystemRecords::default();
     // In the order of their names, roles precede their permissions.
     for (name, value) in records {
-        state.apply(Record { name, value }, Position(0))?;
+        all.apply(Record { name, value }, Position(0))?;
     }
+    let state = all.auth;
     let settings = records.get(SETTINGS.as_bytes()).map(|value| (SETTINGS.to_owned(), value.clone()));
     let users = state.users.iter().map(|(name, user)| (format!("{USER_PREFIX}{name}"), user.encode_to_vec()));
     let roles = state.roles.iter().map(|(name, role)| role_record(name, Some(&role.record)));

@@ -1,11 +1,11 @@
 //! The auth state, and how system records change it.
 
 use super::{AuthError, Role, grant_name};
+use crate::system_records::{RecordError, decode};
 use bytes::Bytes;
 use netsy_api::ids::Position;
 use netsy_api::log::{Mutation, Record};
-use netsy_api::record::{self, AuthSettings, Migration, User};
-use prost::Message;
+use netsy_api::record::{self, AuthSettings, User};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
@@ -24,8 +24,6 @@ pub struct AuthState {
     pub(super) settings: AuthSettings,
     pub(super) users: BTreeMap<Arc<str>, Arc<User>>,
     pub(super) roles: BTreeMap<Arc<str>, Arc<Role>>,
-    /// Like permissions, it decides whether data may be served, so it is published together with them.
-    migration: Option<Arc<Migration>>,
     /// The row of each live record.
     rows: BTreeMap<Bytes, Position>,
 }
@@ -33,7 +31,7 @@ pub struct AuthState {
 impl Default for AuthState {
     fn default() -> Self {
         let settings = AuthSettings { revision: 1, ..AuthSettings::default() };
-        Self { settings, users: BTreeMap::new(), roles: BTreeMap::new(), migration: None, rows: BTreeMap::new() }
+        Self { settings, users: BTreeMap::new(), roles: BTreeMap::new(), rows: BTreeMap::new() }
     }
 }
 
@@ -85,31 +83,27 @@ impl AuthState {
         self.roles.keys().map(Arc::as_ref)
     }
 
-    /// The migration from a running etcd, if one was ever started.
-    #[doc(hidden)]
-    pub fn migration(&self) -> Option<&Arc<Migration>> {
-        self.migration.as_ref()
-    }
-
     /// The mutations that replace the settings, users and roles with `records`. Both sides must have inline grants.
-    pub(crate) fn replacement(&self, records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<Vec<Mutation>, String> {
+    pub(crate) fn replacement(&self, records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<Vec<Mutation>, RecordError> {
         let wanted = records.iter().map(|(name, value)| Record { name, value });
         let mut new = Self::default();
-        wanted.clone().try_for_each(|record| new.apply(record, Position(0)).map(drop))?;
+        wanted.clone().try_for_each(|record| new.apply_record(record, Position(0)).map(drop))?;
         if (&new.settings, &new.users, &new.roles) == (&self.settings, &self.users, &self.roles) {
             return Ok(vec![]);
         }
-        let gone = self.rows.keys().filter(|name| **name != Migration::RECORD && !records.contains_key(&name[..]));
+        let gone = self.rows.keys().filter(|name| !records.contains_key(&name[..]));
         Ok(gone.map(|name| Record { name, value: &[] }).chain(wanted).map(Mutation::from).collect())
     }
 
     /// Applies the record in `row`, and returns the row that it replaces. An error leaves the state untouched.
-    pub fn apply(&mut self, Record { name, value }: Record<'_>, row: Position) -> Result<Option<Position>, String> {
+    pub(crate) fn apply_record(
+        &mut self,
+        Record { name, value }: Record<'_>,
+        row: Position,
+    ) -> Result<Option<Position>, RecordError> {
         let text = std::str::from_utf8(name).unwrap_or_default();
         if text == SETTINGS {
-            self.settings = decode(value)?.ok_or("the auth settings cannot be deleted")?;
-        } else if text == Migration::RECORD {
-            self.migration = decode(value)?.map(Arc::new);
+            self.settings = decode(value)?.ok_or(RecordError::SettingsDeleted)?;
         } else if let Some(user) = text.strip_prefix(USER_PREFIX) {
             let mut decoded = decode::<User>(value)?;
             // A password change writes the user's record after its grant records.
@@ -126,17 +120,22 @@ impl AuthState {
         } else if let Some((role, number)) = grant_name::parse_permission(text) {
             self.apply_permission(role, number, value, self.rows.contains_key(name))?;
         } else if (Record { name, value }) != Record::NO_OP {
-            return Err("a system record of an unknown kind".to_owned());
+            return Err(RecordError::UnknownKind);
         }
-        Ok(if value.is_empty() { self.rows.remove(name) } else { self.rows.insert(Bytes::copy_from_slice(name), row) })
+        Ok(self.set_row(Record { name, value }, row))
     }
 
-    fn apply_permission(&mut self, role: &str, number: u64, value: &[u8], replaces: bool) -> Result<(), String> {
+    /// Returns the row that it replaces.
+    pub(crate) fn set_row(&mut self, Record { name, value }: Record<'_>, row: Position) -> Option<Position> {
+        if value.is_empty() { self.rows.remove(name) } else { self.rows.insert(Bytes::copy_from_slice(name), row) }
+    }
+
+    fn apply_permission(&mut self, role: &str, number: u64, value: &[u8], replaces: bool) -> Result<(), RecordError> {
         let granted = decode::<record::Role>(value)?.map(|record| <[_; 1]>::try_from(record.permissions));
-        let granted = granted.transpose().map_err(|_| "a permission record does not have exactly one permission")?;
+        let granted = granted.transpose().map_err(|_| RecordError::PermissionCount)?;
         let Some(role) = self.roles.get_mut(role).filter(|role| !role.has_inline_permissions()) else {
             return match granted {
-                Some(_) => Err("a permission record for a role that is missing or has inline permissions".to_owned()),
+                Some(_) => Err(RecordError::PermissionWithoutRole),
                 None => Ok(()),
             };
         };
@@ -164,11 +163,6 @@ fn set_role(user: &mut User, role: &str, granted: bool) {
         Ok(at) if !granted => _ = user.roles.remove(at),
         _ => {}
     }
-}
-
-fn decode<M: Message + Default>(value: &[u8]) -> Result<Option<M>, String> {
-    let decoded = (!value.is_empty()).then(|| M::decode(value)).transpose();
-    decoded.map_err(|error| format!("a system record cannot be decoded: {error}"))
 }
 
 fn set<T>(map: &mut BTreeMap<Arc<str>, Arc<T>>, name: &str, value: Option<T>) {

@@ -1,7 +1,7 @@
 //! Reading and changing users and roles.
 
 use crate::api::Node;
-use crate::apply::auth::{MARGIN_MS, STALENESS_MS_MAX};
+use crate::apply::records::{MARGIN_MS, STALENESS_MS_MAX};
 use crate::cluster::token_keys::TokenKeys;
 use crate::error::NodeError;
 use crate::host::clock::boot_millis;
@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Entry, Mutation, Row};
 use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller};
+use netsy_mvcc::system_records::SystemRecords;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::format::ChunkInfo;
 use netsy_objects::manifest::SnapshotManifest;
@@ -22,46 +23,52 @@ use std::time::Duration;
 /// The level from which no member needs the token key in the auth state.
 const KEYS_IN_MEMORY: FeatureLevel = FeatureLevel(3);
 
+#[doc(hidden)]
 impl Node {
+    /// The applied system records. [`auth_generation`](Self::auth_generation) changes after they do.
+    pub fn system_records(&self) -> Arc<SystemRecords> {
+        self.0.state.store.records().all()
+    }
+
     /// The public keys that verify simple tokens.
-    #[doc(hidden)]
     pub fn token_keys(&self) -> &TokenKeys {
         &self.0.token_keys
     }
 
     /// Whether a member may know only the token key in the auth state. A restored cluster starts below the level, so the
     /// level alone would honour that key without need.
-    #[doc(hidden)]
     pub fn uses_stored_token_key(&self) -> bool {
         let has_older = || self.0.registry.registrations().iter().any(|r| r.feature_level_max() < KEYS_IN_MEMORY);
         self.feature_level() < KEYS_IN_MEMORY && (self.feature_level_max() < KEYS_IN_MEMORY || has_older())
     }
+}
 
+impl Node {
     /// The applied auth state, which may be arbitrarily stale.
     pub fn auth(&self) -> Arc<AuthState> {
-        self.0.state.store.auth().state()
+        self.0.state.store.records().auth()
     }
 
     /// Whether [`auth`](Self::auth) is enabled; cheaper than fetching it.
     pub fn is_auth_enabled(&self) -> bool {
-        self.0.state.store.auth().is_enabled()
+        self.0.state.store.records().is_auth_enabled()
     }
 
     /// A number that changes after [`auth`](Self::auth) does.
     pub fn auth_generation(&self) -> u64 {
-        self.0.state.store.auth().generation()
+        self.0.state.store.records().generation()
     }
 
     /// An auth state that includes every change acknowledged before this call, if that is known without waiting.
     pub fn auth_if_current(&self) -> Option<Arc<AuthState>> {
-        self.0.state.store.auth().is_current().then(|| self.auth())
+        self.0.state.store.records().is_current().then(|| self.auth())
     }
 
     /// Obtains a read index, and returns an auth state that includes every change acknowledged before this call.
     pub async fn confirm_auth(&self) -> Result<Arc<AuthState>, NodeError> {
         let began = boot_millis();
         self.read_index().await?;
-        self.0.state.store.auth().confirmed(began);
+        self.0.state.store.records().confirmed(began);
         Ok(self.auth())
     }
 
@@ -72,9 +79,9 @@ impl Node {
 
     /// The auth state that a restore would produce. Reads the newest snapshot and the whole log after it.
     pub async fn auth_in_bucket(&self) -> Result<Arc<AuthState>, RestoreError> {
-        let mut sink = RecordSink(AuthState::default());
+        let mut sink = RecordSink(SystemRecords::default());
         restore(&self.0.object_log, &mut sink).await?;
-        Ok(Arc::new(sink.0))
+        Ok(sink.0.auth)
     }
 
     /// Proposes an auth change, and returns once it is in force on every node. The inner error is a refusal.
@@ -94,19 +101,20 @@ impl Node {
     }
 }
 
-struct RecordSink(AuthState);
+struct RecordSink(SystemRecords);
 
 impl RecordSink {
     fn add<'a>(&mut self, mutations: impl Iterator<Item = &'a Mutation>) -> Result<(), SinkError> {
         let mut records = mutations.filter_map(Mutation::as_record);
-        records.try_for_each(|record| self.0.apply(record, Position(0)).map(drop)).map_err(SinkError)
+        let applied = records.try_for_each(|record| self.0.apply(record, Position(0)).map(drop));
+        applied.map_err(|error| SinkError(error.to_string()))
     }
 }
 
 #[async_trait]
 impl RestoreSink for RecordSink {
     async fn begin(&mut self, _: Option<&SnapshotManifest>, _: u64) -> Result<(), SinkError> {
-        self.0 = AuthState::default();
+        self.0 = SystemRecords::default();
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use crate::error::NodeError;
 use crate::host::clock::boot_millis;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::{Mutation, RowMeta};
+use netsy_api::record::Migration;
 use netsy_localdb::{RowMutation, ScanOptions};
 use netsy_mvcc::auth::AuthState;
 use netsy_mvcc::{LeaseInfo, Pin};
@@ -31,6 +32,7 @@ pub struct StateExport {
     pub leases: Vec<(LeaseId, LeaseInfo)>,
     /// Users and roles.
     pub auth: Arc<AuthState>,
+    migration: Option<Arc<Migration>>,
     node: Node,
     state: Generation,
     _pin: Pin,
@@ -60,6 +62,7 @@ impl Node {
                 compact_revision: store.compact_revision(),
                 leases: store.leases().into_iter().filter_map(|id| Some((id, store.lease(id, now)?))).collect(),
                 auth: store.auth().clone(),
+                migration: store.records().migration.clone(),
                 node: self.clone(),
                 state: store.generation(),
                 _pin: store.pin(store.compact_revision())?,
@@ -117,21 +120,6 @@ impl StateExport {
         }
     }
 
-    /// Takes in the history that was applied since, without moving the compaction revision.
-    #[doc(hidden)]
-    pub async fn extend(&mut self) -> Result<(), NodeError> {
-        let newer = self.node.export_state().await?;
-        (self.index, self.revision) = (newer.index, newer.revision);
-        Ok(())
-    }
-
-    /// Whether `change` holds the value that its key had at `revision`.
-    #[doc(hidden)]
-    pub fn is_live_at(&self, change: &KeyChange<'_>, revision: Revision) -> bool {
-        let RowMutation::Put { key, .. } = change.what else { return false };
-        self.node.0.state.store.read().is_live_at(key, change.position, revision)
-    }
-
     /// Independent of how far physical compaction has come. A tombstone at the compaction revision stays readable.
     fn includes(&self, row: &KeyChange<'_>) -> bool {
         match row.what {
@@ -147,5 +135,25 @@ impl StateExport {
             return Err(io::Error::other("this node restored its database from the bucket meanwhile: try again"));
         }
         Ok(())
+    }
+}
+
+#[doc(hidden)]
+impl StateExport {
+    pub fn migration(&self) -> Option<&Arc<Migration>> {
+        self.migration.as_ref()
+    }
+
+    /// Takes in the history that was applied since, without moving the compaction revision.
+    pub async fn extend(&mut self) -> Result<(), NodeError> {
+        let newer = self.node.export_state().await?;
+        (self.index, self.revision) = (newer.index, newer.revision);
+        Ok(())
+    }
+
+    /// Whether `change` holds the value that its key had at `revision`.
+    pub fn is_live_at(&self, change: &KeyChange<'_>, revision: Revision) -> bool {
+        let RowMutation::Put { key, .. } = change.what else { return false };
+        self.node.0.state.store.read().is_live_at(key, change.position, revision)
     }
 }

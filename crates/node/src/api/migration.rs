@@ -26,21 +26,21 @@ impl Node {
 
     /// Whether etcd orders the writes, according to the applied state.
     pub fn is_migrating(&self) -> bool {
-        self.0.state.store.auth().is_migrating()
+        self.0.state.store.records().is_migrating()
     }
 
     /// A read during which this number changes may have seen an incomplete copy.
     pub fn migration_copies(&self) -> u32 {
-        self.0.state.store.auth().copies()
+        self.0.state.store.records().copies()
     }
 
     /// The applied migration record.
     pub fn migration(&self) -> Option<Arc<Migration>> {
-        self.0.state.store.auth().migration()
+        self.0.state.store.records().migration()
     }
 
     pub fn watch_migration(&self) -> watch::Receiver<Option<Arc<Migration>>> {
-        self.0.state.store.auth().watch_migration()
+        self.0.state.store.records().watch_migration()
     }
 
     /// The term that this node leads, and a future that resolves at its end.

@@ -1,10 +1,10 @@
 //! The applied state: what reads and watches observe (R8).
 
 pub(crate) mod applier;
-pub(crate) mod auth;
 pub(crate) mod compactions;
 pub(crate) mod history;
 pub(crate) mod load;
+pub(crate) mod records;
 pub(crate) mod store;
 
 use crate::apply::compactions::CompactionHistory;

@@ -1,6 +1,6 @@
 //! The state machine, shared between readers and the writer.
 
-use crate::apply::auth::AppliedAuth;
+use crate::apply::records::AppliedRecords;
 use netsy_api::ids::LogIndex;
 use netsy_mvcc::Store;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -13,7 +13,7 @@ use std::time::Duration;
 #[derive(Clone)]
 pub(crate) struct SharedStore {
     lock: Arc<RwLock<LockedStore>>,
-    auth: Arc<AppliedAuth>,
+    records: Arc<AppliedRecords>,
     /// The last index of the newest snapshot that replaces the local database; 0 if there was none.
     installed: Arc<AtomicU64>,
 }
@@ -21,7 +21,7 @@ pub(crate) struct SharedStore {
 pub(crate) struct LockedStore {
     store: Store,
     epoch: ReadEpoch,
-    auth: Arc<AppliedAuth>,
+    records: Arc<AppliedRecords>,
 }
 
 /// Held by a reader that still has to fetch values by position. Rows found in the index before it was taken are not
@@ -56,17 +56,17 @@ impl LockedStore {
     /// Replaces the state and returns the previous one.
     pub(crate) fn replace(&mut self, store: Store) -> Store {
         self.epoch.state.0 += 1;
-        self.auth.publish(store.auth());
+        self.records.publish(store.records());
         std::mem::replace(&mut self.store, store)
     }
 
-    /// Applies entries up to `index`. The auth state is published under the same lock, so no reader or watcher sees
+    /// Applies entries up to `index`. The system records are published under the same lock, so no reader or watcher sees
     /// data that is newer than its permissions.
     pub(crate) fn set_visible(&mut self, index: LogIndex) {
-        let before = Arc::clone(self.store.auth());
+        let before = Arc::clone(self.store.records());
         self.store.set_visible(index);
-        if !Arc::ptr_eq(&before, self.store.auth()) {
-            self.auth.publish(self.store.auth());
+        if !Arc::ptr_eq(&before, self.store.records()) {
+            self.records.publish(self.store.records());
         }
     }
 }
@@ -86,18 +86,18 @@ impl DerefMut for LockedStore {
 
 impl SharedStore {
     pub(crate) fn new(store: Store) -> Self {
-        let auth = Arc::new(AppliedAuth::default());
-        auth.publish(store.auth());
+        let records = Arc::new(AppliedRecords::default());
+        records.publish(store.records());
         let epoch = ReadEpoch { readers: Arc::new(()), state: Generation(0) };
         Self {
-            lock: Arc::new(RwLock::new(LockedStore { store, epoch, auth: auth.clone() })),
-            auth,
+            lock: Arc::new(RwLock::new(LockedStore { store, epoch, records: records.clone() })),
+            records,
             installed: Arc::default(),
         }
     }
 
-    pub(crate) fn auth(&self) -> &AppliedAuth {
-        &self.auth
+    pub(crate) fn records(&self) -> &AppliedRecords {
+        &self.records
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, LockedStore> {

@@ -49,7 +49,7 @@ impl AutoCompactor {
                 // Give the other nodes, whose watches count too, time to follow the new Primary.
                 (previous_term, next) = (primary_term, Instant::now() + interval);
             }
-            if primary_term.is_none() || Instant::now() < next || self.state.store.auth().is_migrating() {
+            if primary_term.is_none() || Instant::now() < next || self.state.store.records().is_migrating() {
                 continue;
             }
             next = Instant::now() + interval;

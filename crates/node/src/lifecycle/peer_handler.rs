@@ -185,7 +185,7 @@ impl Handler for PeerHandler {
                 node.peers.peer_up(&remote.node_id);
                 node.driver.peer_up(remote.node_id.clone());
                 // If it is the last node to be upgraded, it already refuses tokens under the stored key.
-                if node.state.store.auth().is_enabled() && Node(node.clone()).uses_stored_token_key() {
+                if node.state.store.records().is_auth_enabled() && Node(node.clone()).uses_stored_token_key() {
                     let driver = node.driver.clone();
                     node.host
                         .spawn_until_stop("registrations", async move { drop(driver.refresh_registrations().await) });

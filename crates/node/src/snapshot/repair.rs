@@ -29,7 +29,7 @@ impl BucketChecker {
     /// An idle cluster needs them: a damaged snapshot may occupy the current index, and a snapshot can only be restored
     /// if the log's newest chunk exists.
     async fn advance_log(&self) -> Result<(), NodeError> {
-        if self.state.store.auth().is_migrating() {
+        if self.state.store.records().is_migrating() {
             return self.proposer.no_op().await;
         }
         let active_alarm = self.state.store.read().alarms().first().copied();

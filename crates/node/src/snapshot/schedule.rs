@@ -163,7 +163,7 @@ impl Snapshotter {
         let has_old_key = self.registry.store.keyring.current().is_some_and(|key| Some(key) != last.key);
         // A copy of etcd compacts too often for `CompactionHistory`, and its snapshot would be outdated at once.
         let is_copying =
-            self.state.store.auth().migration().is_some_and(|migration| migration.state() == State::Copying);
+            self.state.store.records().migration().is_some_and(|migration| migration.state() == State::Copying);
         records > 0
             && !is_copying
             && ((reaches_threshold && Instant::now() >= last.next)

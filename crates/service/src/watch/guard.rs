@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use netsy_api::etcdserverpb::WatchCreateRequest;
-use netsy_mvcc::auth::{AuthState, Caller};
+use netsy_mvcc::auth::Caller;
+use netsy_mvcc::system_records::SystemRecords;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -20,12 +21,12 @@ pub(super) struct Guard<'a> {
     token: Option<Bytes>,
     checking: Option<BoxFuture<'a, Result<Caller, Status>>>,
     /// The state under which all of the stream's watches are permitted, and its generation.
-    permitted_by: (u64, Arc<AuthState>),
+    permitted_by: (u64, Arc<SystemRecords>),
 }
 
 impl<'a> Guard<'a> {
     pub(super) fn new(service: &'a Service, cx: RequestContext, token: Option<Bytes>) -> Self {
-        let permitted_by = (service.node.auth_generation(), service.node.auth());
+        let permitted_by = (service.node.auth_generation(), service.node.system_records());
         Self { service, cx, token, checking: None, permitted_by }
     }
 
@@ -63,14 +64,14 @@ impl<'a> Guard<'a> {
         self.check_migration(&self.permitted_by.1)?;
         Poll::Ready(Ok(Access::read(&key, &create.range_end).check(
             &service.node,
-            &self.permitted_by.1,
+            &self.permitted_by.1.auth,
             &self.cx.caller,
         )))
     }
 
     /// The events of a copy from etcd are incomplete.
-    fn check_migration(&self, now: &AuthState) -> Result<(), Status> {
-        check_serves(now.migration(), copies(self.permitted_by.1.migration()))
+    fn check_migration(&self, now: &SystemRecords) -> Result<(), Status> {
+        check_serves(now.migration.as_ref(), copies(self.permitted_by.1.migration.as_ref()))
     }
 
     /// Ends the stream if the caller has lost any read permission. Clients then create their watches again, and learn
@@ -81,12 +82,12 @@ impl<'a> Guard<'a> {
         if generation == self.permitted_by.0 {
             return Ok(());
         }
-        let auth = node.auth();
-        self.check_migration(&auth)?;
-        if !auth.keeps_read_access(&self.permitted_by.1, &self.cx.caller) {
+        let records = node.system_records();
+        self.check_migration(&records)?;
+        if !records.auth.keeps_read_access(&self.permitted_by.1.auth, &self.cx.caller) {
             return Err(Status::new(Code::Unavailable, "netsy: permissions have changed: create the watches again"));
         }
-        self.permitted_by = (generation, auth);
+        self.permitted_by = (generation, records);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The auth state that requests are checked against, and how a change takes effect on every node.
+//! The system records that requests are checked against, and how an auth change takes effect on every node.
 //!
 //! A node checks permissions against a state that was current at most [`STALENESS_MS_MAX`] before the request, and a change
 //! is acknowledged only when it is older than that. See docs/decisions/0021-auth.md.
@@ -6,6 +6,7 @@
 use crate::host::clock::boot_millis;
 use netsy_api::record::Migration;
 use netsy_mvcc::auth::AuthState;
+use netsy_mvcc::system_records::SystemRecords;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -16,11 +17,11 @@ pub(crate) const STALENESS_MS_MAX: u64 = 50;
 /// Covers the clock's resolution, and clocks that run at different rates.
 pub(crate) const MARGIN_MS: u64 = 10;
 
-/// The store's visible auth state, readable without the store's lock.
+/// The store's visible system records, readable without the store's lock.
 #[derive(Default)]
-pub(crate) struct AppliedAuth {
-    state: RwLock<Arc<AuthState>>,
-    enabled: AtomicBool,
+pub(crate) struct AppliedRecords {
+    records: RwLock<Arc<SystemRecords>>,
+    auth_enabled: AtomicBool,
     generation: AtomicU64,
     migration: watch::Sender<Option<Arc<Migration>>>,
     /// These two repeat what every request needs of `migration`.
@@ -30,11 +31,11 @@ pub(crate) struct AppliedAuth {
     current_until: AtomicU64,
 }
 
-impl AppliedAuth {
-    pub(crate) fn publish(&self, state: &Arc<AuthState>) {
-        *self.state.write() = state.clone();
-        self.enabled.store(state.is_enabled(), Ordering::Release);
-        let migration = state.migration();
+impl AppliedRecords {
+    pub(crate) fn publish(&self, records: &Arc<SystemRecords>) {
+        *self.records.write() = records.clone();
+        self.auth_enabled.store(records.auth.is_enabled(), Ordering::Release);
+        let migration = records.migration.as_ref();
         self.migration.send_if_modified(|known| std::mem::replace(known, migration.cloned()).as_ref() != migration);
         self.migrating.store(migration.is_some_and(|migration| migration.is_pending()), Ordering::Release);
         self.copies.store(migration.map_or(0, |migration| migration.copies), Ordering::Release);
@@ -57,12 +58,16 @@ impl AppliedAuth {
         self.copies.load(Ordering::Acquire)
     }
 
-    pub(crate) fn state(&self) -> Arc<AuthState> {
-        self.state.read().clone()
+    pub(crate) fn all(&self) -> Arc<SystemRecords> {
+        self.records.read().clone()
     }
 
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.enabled.load(Ordering::Acquire)
+    pub(crate) fn auth(&self) -> Arc<AuthState> {
+        self.records.read().auth.clone()
+    }
+
+    pub(crate) fn is_auth_enabled(&self) -> bool {
+        self.auth_enabled.load(Ordering::Acquire)
     }
 
     pub(crate) fn generation(&self) -> u64 {

@@ -1,0 +1,97 @@
+//! The state that [system records](netsy_api::log::Record) hold.
+
+use crate::auth::{AuthChange, AuthError, AuthState, Caller, RecordFormat};
+use crate::effects::Effects;
+use crate::request::{Evaluated, Outcome, TxnResult};
+use crate::store::Store;
+use netsy_api::ids::{Position, Term, UnixMillis};
+use netsy_api::log::Record;
+use netsy_api::record::Migration;
+use netsy_api::record::migration::State;
+use prost::Message;
+use std::sync::Arc;
+
+/// An immutable snapshot at one point of the log. Both parts decide whether data may be served, so they are published
+/// together.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SystemRecords {
+    pub auth: Arc<AuthState>,
+    /// The migration from a running etcd, if one was ever started.
+    pub migration: Option<Arc<Migration>>,
+    migration_row: Option<Position>,
+}
+
+/// Why a record cannot be applied.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum RecordError {
+    #[error("a system record cannot be decoded: {0}")]
+    Decode(#[from] prost::DecodeError),
+    #[error("a system record of an unknown kind")]
+    UnknownKind,
+    #[error("the auth settings cannot be deleted")]
+    SettingsDeleted,
+    #[error("a permission record does not have exactly one permission")]
+    PermissionCount,
+    #[error("a permission record for a role that is missing or has inline permissions")]
+    PermissionWithoutRole,
+}
+
+impl SystemRecords {
+    /// Applies the record in `row`, and returns the row that it replaces. An error leaves the state untouched.
+    pub fn apply(&mut self, record: Record<'_>, row: Position) -> Result<Option<Position>, RecordError> {
+        if record.name != Migration::RECORD.as_bytes() {
+            return Arc::make_mut(&mut self.auth).apply_record(record, row);
+        }
+        self.migration = decode(record.value)?.map(Arc::new);
+        Ok(std::mem::replace(&mut self.migration_row, self.migration.is_some().then_some(row)))
+    }
+}
+
+/// An empty value deletes the record.
+pub(crate) fn decode<M: Message + Default>(value: &[u8]) -> Result<Option<M>, RecordError> {
+    Ok((!value.is_empty()).then(|| M::decode(value)).transpose()?)
+}
+
+#[doc(hidden)]
+impl Store {
+    /// The records that readers see.
+    pub fn records(&self) -> &Arc<SystemRecords> {
+        &self.visible_records
+    }
+
+    /// Whether etcd orders the writes at the head.
+    pub fn is_migrating(&self) -> bool {
+        self.head_records.migration.as_ref().is_some_and(|migration| migration.is_pending())
+    }
+
+    /// While this holds, the first remaining row of a key may be a later version or a tombstone.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.head_records.migration.as_ref().is_some_and(|migration| migration.state() == State::Copying)
+    }
+
+    /// Like [`evaluate_auth`](Self::evaluate_auth), in the format that the cluster's feature level allows.
+    pub fn evaluate_auth_as(
+        &mut self,
+        term: Term,
+        now: UnixMillis,
+        caller: &Caller,
+        change: &AuthChange,
+        format: RecordFormat,
+    ) -> Result<Evaluated, AuthError> {
+        self.head_records.auth.require_root(caller)?;
+        let records = self.head_records.auth.records_for(change, format)?;
+        let mut effects = Effects::new(self, records.len(), usize::MAX);
+        if records.iter().any(|(name, value)| effects.record(Record { name: name.as_bytes(), value }).is_err()) {
+            effects.abort();
+            return Err(AuthError::InvalidManagement);
+        }
+        let done = effects.commit(term, now, None);
+        Ok(Evaluated {
+            entry: done.entry,
+            first_position: done.first_position,
+            outcome: Outcome::Txn(TxnResult::default()),
+            events: done.events,
+            revision: done.revision,
+        })
+    }
+}
