@@ -44,10 +44,12 @@ impl PeerTls {
         }
         Ok((listeners.into_iter().collect(), Self(Mode::Urls(Arc::new(Urls { tls, serves_tls, dials_plain: true })))))
     }
+}
 
+#[doc(hidden)]
+impl PeerTls {
     /// Dials no peer without TLS, unless this node accepts such peers itself. Peer URLs come from the bucket, whose writer
     /// could otherwise pose as a peer and receive what encryption hides.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_downgrade(mut self) -> Self {
         if let Mode::Urls(urls) = &mut self.0 {
@@ -56,12 +58,10 @@ impl PeerTls {
         self
     }
 
-    #[doc(hidden)]
     pub fn is_by_url(&self) -> bool {
         matches!(self.0, Mode::Urls(_))
     }
 
-    #[doc(hidden)]
     pub fn expiry(&self) -> Option<Expiry> {
         match &self.0 {
             Mode::Identities(store) => Some(store.expiry()),
@@ -70,7 +70,6 @@ impl PeerTls {
     }
 
     /// Secures an outgoing connection. The caller checks that the identity, if there is one, is the expected node's.
-    #[doc(hidden)]
     pub async fn connect(&self, address: &str, stream: Stream) -> io::Result<(Socket, Option<Identity>)> {
         let urls = match &self.0 {
             Mode::Identities(store) => return store.connect_peer(stream).await.map(|(tls, id)| (tls, Some(id))),
@@ -91,7 +90,6 @@ impl PeerTls {
     }
 
     /// Secures an incoming connection.
-    #[doc(hidden)]
     pub async fn accept(&self, connection: Connection) -> io::Result<(Socket, Option<Identity>)> {
         let Connection { listener, stream, .. } = connection;
         match &self.0 {

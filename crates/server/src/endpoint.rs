@@ -57,7 +57,6 @@ pub struct Endpoints {
 }
 
 /// etcd's flags for client connections. `None` is etcd's default, and zero switches a limit off.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Http2Options {

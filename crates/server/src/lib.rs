@@ -18,12 +18,12 @@ mod tls;
 pub(crate) mod transport;
 pub(crate) mod web;
 
-pub use endpoint::{Endpoint, Endpoints, Http2Options, Security, Tls};
+pub use endpoint::{Endpoint, Endpoints, Security, Tls};
 pub use gateway::GatewayOptions;
 pub use netsy_service::Options;
-#[doc(hidden)]
-pub use netsy_service::metrics::Latencies;
 pub use server::{Server, ServerConfig, ServerError};
 pub use sockets::{ListenError, Ports, Sockets, Starting, Waiting};
 pub use tls::Mutual;
 pub use transport::listener::{Accepted, Acceptor, Plain};
+#[doc(hidden)]
+pub use {endpoint::Http2Options, netsy_service::metrics::Latencies};

@@ -109,87 +109,12 @@ impl Metrics {
         Self::with_latencies(Latencies::default())
     }
 
-    #[doc(hidden)]
-    pub fn with_latencies(latencies: Latencies) -> Result<Self, prometheus::Error> {
-        let registry = Registry::new();
-        let labels = &["grpc_type", "grpc_service", "grpc_method"];
-        let with_code = &["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let started = counters(&registry, "grpc_server_started_total", "RPCs started.", labels)?;
-        let handled = counters(&registry, "grpc_server_handled_total", "RPCs completed, by status code.", with_code)?;
-        let received =
-            counters(&registry, "grpc_server_msg_received_total", "Messages received from clients.", labels)?;
-        let sent = counters(&registry, "grpc_server_msg_sent_total", "Messages sent to clients.", labels)?;
-        let seconds = register(
-            &registry,
-            HistogramVec::new(
-                HistogramOpts::new("grpc_server_handling_seconds", "RPC latency.").buckets(SECONDS.to_vec()),
-                labels,
-            )?,
-        )?;
-        let requests = register(
-            &registry,
-            HistogramVec::new(
-                HistogramOpts::new("etcd_server_request_duration_seconds", "Request latency, by request type.")
-                    .buckets(REQUEST_SECONDS.to_vec()),
-                &["type", "success"],
-            )?,
-        )?;
-        let calls = Rpc::ALL
-            .iter()
-            .map(|rpc| {
-                let values = [rpc.flow().label(), rpc.service(), rpc.method()];
-                let ended = |code| handled.with_label_values(&[values[0], values[1], values[2], code_name(code)]);
-                // Create every code's series at 0, as etcd does: `rate()` misses the value with which a series first
-                // appears.
-                for code in 0..=16 {
-                    ended(Code::from_i32(code));
-                }
-                CallMetrics {
-                    started: started.with_label_values(&values),
-                    ok: ended(Code::Ok),
-                    seconds: latencies.covers(*rpc).then(|| seconds.with_label_values(&values)),
-                    received: received.with_label_values(&values),
-                    sent: sent.with_label_values(&values),
-                }
-            })
-            .collect();
-        let panics = counter(&registry, "netsy_handler_panics_total", "Requests that panicked, which is a bug.")?;
-        let client_api_versions = counters(
-            &registry,
-            "etcd_server_client_requests_total",
-            "Requests by the client's declared API version.",
-            &["type", "client_api_version"],
-        )?;
-        let health_checks = [
-            counter(&registry, "etcd_server_health_failures", "Requests to /health that reported a failure.")?,
-            counter(&registry, "etcd_server_health_success", "Requests to /health that reported a healthy node.")?,
-        ];
-        Ok(Self(Arc::new(Inner {
-            registry,
-            calls,
-            handled,
-            requests,
-            requests_of: Default::default(),
-            panics,
-            client_api_versions,
-            unversioned: Default::default(),
-            health_checks,
-        })))
-    }
-
     pub fn registry(&self) -> &Registry {
         &self.0.registry
     }
 
     pub fn started(&self, rpc: Rpc) {
         self.call(rpc).started.inc();
-    }
-
-    /// Counts a call as started. It counts as canceled if the result is dropped before it has ended.
-    #[doc(hidden)]
-    pub fn begin(&self, rpc: Rpc, started: Instant) -> OpenCall<'_> {
-        self.started(rpc);
-        OpenCall { metrics: self, rpc, started, code: Code::Cancelled }
     }
 
     pub fn received(&self, rpc: Rpc) {
@@ -258,8 +183,87 @@ impl Metrics {
         self.0.client_api_versions.with_label_values(&[flow, version]).inc();
     }
 
+    fn call(&self, rpc: Rpc) -> &CallMetrics {
+        &self.0.calls[rpc as usize]
+    }
+}
+
+#[doc(hidden)]
+impl Metrics {
+    pub fn with_latencies(latencies: Latencies) -> Result<Self, prometheus::Error> {
+        let registry = Registry::new();
+        let labels = &["grpc_type", "grpc_service", "grpc_method"];
+        let with_code = &["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
+        let started = counters(&registry, "grpc_server_started_total", "RPCs started.", labels)?;
+        let handled = counters(&registry, "grpc_server_handled_total", "RPCs completed, by status code.", with_code)?;
+        let received =
+            counters(&registry, "grpc_server_msg_received_total", "Messages received from clients.", labels)?;
+        let sent = counters(&registry, "grpc_server_msg_sent_total", "Messages sent to clients.", labels)?;
+        let seconds = register(
+            &registry,
+            HistogramVec::new(
+                HistogramOpts::new("grpc_server_handling_seconds", "RPC latency.").buckets(SECONDS.to_vec()),
+                labels,
+            )?,
+        )?;
+        let requests = register(
+            &registry,
+            HistogramVec::new(
+                HistogramOpts::new("etcd_server_request_duration_seconds", "Request latency, by request type.")
+                    .buckets(REQUEST_SECONDS.to_vec()),
+                &["type", "success"],
+            )?,
+        )?;
+        let calls = Rpc::ALL
+            .iter()
+            .map(|rpc| {
+                let values = [rpc.flow().label(), rpc.service(), rpc.method()];
+                let ended = |code| handled.with_label_values(&[values[0], values[1], values[2], code_name(code)]);
+                // Create every code's series at 0, as etcd does: `rate()` misses the value with which a series first
+                // appears.
+                for code in 0..=16 {
+                    ended(Code::from_i32(code));
+                }
+                CallMetrics {
+                    started: started.with_label_values(&values),
+                    ok: ended(Code::Ok),
+                    seconds: latencies.covers(*rpc).then(|| seconds.with_label_values(&values)),
+                    received: received.with_label_values(&values),
+                    sent: sent.with_label_values(&values),
+                }
+            })
+            .collect();
+        let panics = counter(&registry, "netsy_handler_panics_total", "Requests that panicked, which is a bug.")?;
+        let client_api_versions = counters(
+            &registry,
+            "etcd_server_client_requests_total",
+            "Requests by the client's declared API version.",
+            &["type", "client_api_version"],
+        )?;
+        let health_checks = [
+            counter(&registry, "etcd_server_health_failures", "Requests to /health that reported a failure.")?,
+            counter(&registry, "etcd_server_health_success", "Requests to /health that reported a healthy node.")?,
+        ];
+        Ok(Self(Arc::new(Inner {
+            registry,
+            calls,
+            handled,
+            requests,
+            requests_of: Default::default(),
+            panics,
+            client_api_versions,
+            unversioned: Default::default(),
+            health_checks,
+        })))
+    }
+
+    /// Counts a call as started. It counts as canceled if the result is dropped before it has ended.
+    pub fn begin(&self, rpc: Rpc, started: Instant) -> OpenCall<'_> {
+        self.started(rpc);
+        OpenCall { metrics: self, rpc, started, code: Code::Cancelled }
+    }
+
     /// Counts a request under the API version that it declares, if any.
-    #[doc(hidden)]
     pub fn client_request(&self, flow: Flow, version: Option<&str>) {
         let is_stream = flow != Flow::Unary;
         let label = if is_stream { "stream" } else { "unary" };
@@ -271,13 +275,8 @@ impl Metrics {
         }
     }
 
-    #[doc(hidden)]
     pub fn health_checked(&self, healthy: bool) {
         self.0.health_checks[usize::from(healthy)].inc();
-    }
-
-    fn call(&self, rpc: Rpc) -> &CallMetrics {
-        &self.0.calls[rpc as usize]
     }
 }
 
