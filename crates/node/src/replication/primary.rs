@@ -121,8 +121,7 @@ impl Streams {
                 }
                 continue;
             };
-            cursor.unsent.advance(cursor.prev.last_index.next());
-            let batch = match cursor.primary.window.after(cursor.prev.last_index.next()) {
+            let batch = match cursor.primary.window.after(&cursor.unsent, cursor.prev.last_index.next()) {
                 Next::Entries(batch) => batch,
                 Next::Stored => {
                     let reading = self.read_back(cursor.prev.last_index.next());

@@ -78,12 +78,6 @@ pub(crate) struct Window {
 /// The index that a stream sends next. The window keeps entries from there on, up to its limit.
 pub(crate) struct Cursor(Arc<AtomicU64>);
 
-impl Cursor {
-    pub(crate) fn advance(&self, next: LogIndex) {
-        self.0.store(next.0, Ordering::Relaxed);
-    }
-}
-
 #[derive(Default)]
 struct State {
     cursors: Vec<Weak<AtomicU64>>,
@@ -173,8 +167,9 @@ impl Window {
         Cursor(next)
     }
 
-    /// Returns one batch of entries that starts at `next`.
-    pub(crate) fn after(&self, next: LogIndex) -> Next {
+    /// Moves `cursor` to `next`, and returns one batch of entries that starts there.
+    pub(crate) fn after(&self, cursor: &Cursor, next: LogIndex) -> Next {
+        cursor.0.store(next.0, Ordering::Relaxed);
         if next > *self.end.borrow() {
             return Next::Nothing;
         }
@@ -245,8 +240,9 @@ mod tests {
         (Position(index), Arc::new(entry))
     }
 
-    fn indexes(next: Next) -> Vec<u64> {
-        match next {
+    /// Its cursor is not registered, so it keeps nothing in the window.
+    fn indexes(window: &Window, next: LogIndex) -> Vec<u64> {
+        match window.after(&Cursor(Arc::default()), next) {
             Next::Entries(batch) => batch.entries.iter().map(|e| e.index.0).collect(),
             Next::Nothing => vec![],
             Next::Stored => vec![0],
@@ -257,21 +253,21 @@ mod tests {
     fn old_entries_leave_memory_and_new_ones_are_found() {
         let window = Window::default();
         let _lagging = window.cursor();
-        assert!(indexes(window.after(LogIndex(1))).is_empty());
+        assert!(indexes(&window, LogIndex(1)).is_empty());
         window.begin(LogIndex(4));
-        assert!(indexes(window.after(LogIndex(5))).is_empty());
-        assert_eq!(indexes(window.after(LogIndex(4))), [0]);
+        assert!(indexes(&window, LogIndex(5)).is_empty());
+        assert_eq!(indexes(&window, LogIndex(4)), [0]);
         for first in (5..75).step_by(2) {
             window.push(&[entry(first, 1 << 20), entry(first + 1, 1 << 20)]);
         }
-        assert_eq!(indexes(window.after(LogIndex(5))), [0]);
+        assert_eq!(indexes(&window, LogIndex(5)), [0]);
         for next in 20..75 {
-            assert_eq!(indexes(window.after(LogIndex(next)))[0], next, "close to the end or not");
+            assert_eq!(indexes(&window, LogIndex(next))[0], next, "close to the end or not");
         }
-        assert_eq!(indexes(window.after(LogIndex(71))), [71, 72]);
-        assert_eq!(indexes(window.after(LogIndex(72))), [72]);
-        assert_eq!(indexes(window.after(LogIndex(74))), [74]);
-        assert!(indexes(window.after(LogIndex(75))).is_empty());
+        assert_eq!(indexes(&window, LogIndex(71)), [71, 72]);
+        assert_eq!(indexes(&window, LogIndex(72)), [72]);
+        assert_eq!(indexes(&window, LogIndex(74)), [74]);
+        assert!(indexes(&window, LogIndex(75)).is_empty());
     }
 
     #[test]
@@ -279,12 +275,12 @@ mod tests {
         let window = Window::default();
         let oldest_after = |pushed: std::ops::RangeInclusive<u64>| {
             pushed.for_each(|index| window.push(&[entry(index, 1 << 20)]));
-            (1..).find(|next| indexes(window.after(LogIndex(*next))) != [0])
+            (1..).find(|next| indexes(&window, LogIndex(*next)) != [0])
         };
         let (fast, slow) = (window.cursor(), window.cursor());
         assert_eq!(oldest_after(1..=30), Some(1));
-        fast.advance(LogIndex(31));
-        slow.advance(LogIndex(10));
+        window.after(&fast, LogIndex(31));
+        window.after(&slow, LogIndex(10));
         assert_eq!(oldest_after(31..=31), Some(10));
         drop(slow);
         assert_eq!(oldest_after(32..=32), Some(26));
