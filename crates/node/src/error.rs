@@ -11,7 +11,6 @@ use netsy_objects::snapshot::WriteError;
 use netsy_objects::{StoreError, probe};
 use std::time::Duration;
 use thiserror::Error;
-use tokio::task::JoinError;
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Error)]
@@ -81,8 +80,6 @@ pub(crate) enum TaskError {
     Stopping(#[from] Stopping),
     #[error(transparent)]
     LogStopped(#[from] LogStopped),
-    #[error(transparent)]
-    Aborted(#[from] JoinError),
     #[error(transparent)]
     Database(#[from] localdb::Error),
     #[error(transparent)]
