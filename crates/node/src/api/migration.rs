@@ -3,7 +3,7 @@
 use crate::api::Node;
 use crate::cluster::broadcast::call_everywhere;
 use crate::cluster::peer_call::PeerCall;
-use crate::error::NodeError;
+use crate::error::{ChangeError, NodeError};
 use crate::read::budget::Reservation;
 use crate::write::proposal::Change;
 use bytes::Bytes;
@@ -27,21 +27,21 @@ impl Node {
 
     /// Whether etcd orders the writes, according to the applied state.
     pub fn is_migrating(&self) -> bool {
-        self.0.state.store.auth().is_migrating()
+        self.0.state.store.records().is_migrating()
     }
 
     /// A read during which this number changes may have seen an incomplete copy.
     pub fn migration_copies(&self) -> u32 {
-        self.0.state.store.auth().copies()
+        self.0.state.store.records().copies()
     }
 
     /// The applied migration record.
     pub fn migration(&self) -> Option<Arc<Migration>> {
-        self.0.state.store.auth().migration()
+        self.0.state.store.records().migration()
     }
 
     pub fn watch_migration(&self) -> watch::Receiver<Option<Arc<Migration>>> {
-        self.0.state.store.auth().watch_migration()
+        self.0.state.store.records().watch_migration()
     }
 
     /// The term that this node leads, and a future that resolves at its end.
@@ -51,12 +51,12 @@ impl Node {
 
     /// Appends the entries of `steps` with no other entry between them, if this node still leads `term`, and waits for
     /// their commit. After an error, the steps before the failed one may still commit.
-    pub async fn mirror(&self, term: Term, steps: Vec<Step>) -> Result<(), String> {
+    pub async fn mirror(&self, term: Term, steps: Vec<Step>) -> Result<(), ChangeError> {
         self.require_level("a migration", LEVEL)?;
         match self.0.proposer.propose(Caller::Node, Change::Mirror(term, steps), &mut Reservation::default()).await {
             Ok(_) => Ok(()),
-            Err(NodeError::Storage(why)) => Err(why),
-            Err(error) => Err(error.to_string()),
+            Err(NodeError::Storage(why)) => Err(ChangeError::Declined(why)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -72,7 +72,7 @@ impl Node {
     }
 
     /// Sends [`CHECK_ETCD_PATH`](Self::CHECK_ETCD_PATH) to the other nodes. The error names each that has a problem.
-    pub async fn check_etcd_on_peers(&self, request: Bytes) -> Result<(), String> {
-        call_everywhere(&self.0.registry, &self.0.peers, PeerCall::CheckEtcd, request, async { Ok(()) }).await
+    pub async fn check_etcd_on_peers(&self, request: Bytes) -> Result<(), ChangeError> {
+        call_everywhere(&self.0.registry, &self.0.peers, PeerCall::CheckEtcd, request, async { None }).await
     }
 }
