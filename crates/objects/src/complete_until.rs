@@ -3,14 +3,11 @@
 //! Without it, the bucket of an idle cluster looks like that of a cluster that can no longer upload. The Elector records
 //! it whenever it renews `elector.json`, which costs no request.
 
+use crate::extras::{Extras, LockExtras};
 use crate::feature_level::FeatureLevel;
 use crate::manifest::Extra;
 use crate::reach::LogReach;
 use netsy_api::ids::UnixMillis;
-use serde::Deserialize;
-use serde_json::json;
-
-const FIELD: &str = "log_complete_until";
 
 /// Every write that was acknowledged until `time` is in the object log, at or before `reach`.
 #[doc(hidden)]
@@ -28,12 +25,12 @@ impl CompleteUntil {
 
     /// The record among the additional fields of a lock.
     pub fn of(fields: &Extra) -> Option<Self> {
-        Some(Self { time: UnixMillis::deserialize(fields.get(FIELD)?).ok()?, reach: LogReach::of(fields)? })
+        Some(Self { time: LockExtras::of(fields).log_complete_until.get()?, reach: LogReach::of(fields)? })
     }
 
     /// Replaces even a later time, which may come from a wrong clock.
     pub fn record(self, fields: &mut Extra) {
         self.reach.record(fields);
-        fields.insert(FIELD.to_owned(), json!(self.time));
+        LockExtras::update(fields, |extras| extras.log_complete_until.set(&self.time));
     }
 }

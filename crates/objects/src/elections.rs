@@ -1,9 +1,9 @@
 //! The manifest's `elections` field: who elects the Primary.
 
+use crate::extras::{Extras, ManifestExtras};
 use crate::feature_level::FeatureLevel;
 use crate::manifest::{ClusterManifest, Extra, ManifestError};
 
-const FIELD: &str = "elections";
 const VOTERS: &str = "voters";
 const BUCKET: &str = "bucket";
 
@@ -12,24 +12,23 @@ pub const LEVEL: FeatureLevel = FeatureLevel(3);
 
 /// Sets the field among a manifest's additional ones. It is left out where the Elector elects through the bucket.
 pub fn record(voters_elect: bool, fields: &mut Extra) {
-    if voters_elect {
-        fields.insert(FIELD.to_owned(), VOTERS.into());
-    } else {
-        fields.remove(FIELD);
-    }
+    ManifestExtras::update(fields, |extras| match voters_elect {
+        true => extras.elections.set(&VOTERS.to_owned()),
+        false => extras.elections.swap_remove(),
+    });
 }
 
 impl ClusterManifest {
     /// Whether `elections` is `"voters"`.
     #[doc(hidden)]
     pub fn voters_elect(&self) -> bool {
-        self.extra.get(FIELD).is_some_and(|value| value == VOTERS)
+        ManifestExtras::of(&self.extra).elections.get().is_some_and(|value| value == VOTERS)
     }
 
     pub(crate) fn check_elections(&self) -> Result<(), ManifestError> {
-        match self.extra.get(FIELD) {
+        match ManifestExtras::of(&self.extra).elections.json() {
             Some(value) if value != VOTERS && value != BUCKET => {
-                Err(ManifestError::Invalid(format!("{FIELD} is {value}, expected \"{VOTERS}\" or \"{BUCKET}\"")))
+                Err(ManifestError::Invalid(format!("elections is {value}, expected \"{VOTERS}\" or \"{BUCKET}\"")))
             }
             _ => Ok(()),
         }

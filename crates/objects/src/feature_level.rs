@@ -8,12 +8,10 @@
 //!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 
+use crate::extras::{Extras, ManifestExtras, RegistrationExtras};
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, ManifestError, Registration, SCHEMA_VERSION};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::fmt;
-
-const LEVEL_FIELD: &str = "feature_level";
-const SUPPORT_FIELD: &str = "supports";
 
 /// A set of formats. Each level includes the lower ones, and a cluster's level never falls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,8 +34,8 @@ impl FeatureLevel {
         if self > Self::MIN { CHECKSUMMED_SCHEMA_VERSION } else { SCHEMA_VERSION }
     }
 
-    fn parse(value: &Value) -> Option<Self> {
-        u32::try_from(value.as_u64()?).ok().map(Self).filter(|level| *level >= Self::MIN)
+    fn checked(number: u32) -> Option<Self> {
+        Some(Self(number)).filter(|level| *level >= Self::MIN)
     }
 }
 
@@ -50,21 +48,22 @@ impl fmt::Display for FeatureLevel {
 impl ClusterManifest {
     /// The cluster's level.
     pub fn feature_level(&self) -> FeatureLevel {
-        self.extra.get(LEVEL_FIELD).and_then(FeatureLevel::parse).unwrap_or(FeatureLevel::MIN)
+        ManifestExtras::of(&self.extra).feature_level.get().and_then(FeatureLevel::checked).unwrap_or(FeatureLevel::MIN)
     }
 
     /// Raises the level to at least `level`, and sets the matching `schema_version`.
     pub fn raise_feature_level(&mut self, level: FeatureLevel) {
         if level > self.feature_level() {
-            self.extra.insert(LEVEL_FIELD.to_owned(), level.0.into());
+            ManifestExtras::update(&mut self.extra, |extras| extras.feature_level.set(&level.0));
         }
         self.schema_version = self.feature_level().schema_version();
     }
 
     pub(crate) fn check_feature_level(&self) -> Result<(), ManifestError> {
-        let Some(value) = self.extra.get(LEVEL_FIELD) else { return Ok(()) };
-        match FeatureLevel::parse(value) {
-            None => Err(ManifestError::Invalid(format!("{LEVEL_FIELD} is {value}, expected a number from 1"))),
+        let field = ManifestExtras::of(&self.extra).feature_level;
+        let Some(value) = field.json() else { return Ok(()) };
+        match field.get().and_then(FeatureLevel::checked) {
+            None => Err(ManifestError::Invalid(format!("feature_level is {value}, expected a number from 1"))),
             Some(level) if level > FeatureLevel::MAX => Err(ManifestError::Unsupported(format!(
                 "the cluster is at feature level {level}, and this binary supports up to {}: use a newer netsy",
                 FeatureLevel::MAX
@@ -74,17 +73,25 @@ impl ClusterManifest {
     }
 }
 
+/// The highest level that one start of a database accepts.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Support {
+    feature_level: u32,
+    start: String,
+}
+
 impl Registration {
     /// The highest level that the registered process accepts.
     pub fn feature_level_max(&self) -> FeatureLevel {
-        let claim = self.extra.get(SUPPORT_FIELD).filter(|claim| claim["start"] == self.start());
-        claim.and_then(|claim| FeatureLevel::parse(&claim[LEVEL_FIELD])).unwrap_or(FeatureLevel::MIN)
+        let claim = RegistrationExtras::of(&self.extra).supports.get().filter(|claim| claim.start == self.start());
+        claim.and_then(|claim| FeatureLevel::checked(claim.feature_level)).unwrap_or(FeatureLevel::MIN)
     }
 
     /// Records the highest level that this process accepts. The claim names its incarnation and boot counter, because
     /// after a rollback the older binary copies unknown fields into its own registration.
     pub fn set_feature_level_max(&mut self, level: FeatureLevel) {
-        self.extra.insert(SUPPORT_FIELD.to_owned(), json!({ LEVEL_FIELD: level.0, "start": self.start() }));
+        let claim = Support { feature_level: level.0, start: self.start() };
+        RegistrationExtras::update(&mut self.extra, |extras| extras.supports.set(&claim));
     }
 
     pub(crate) fn start(&self) -> String {

@@ -1,11 +1,9 @@
 //! The cluster's identity. `identity.json` decides it before there is a manifest, and `cluster.json` repeats it.
 
+use crate::extras::{Extras, ManifestExtras};
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
 use netsy_api::ids::ClusterUid;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-
-const FIELD: &str = "cluster_uid";
 
 /// `identity.json`: created once, by the first node that finds none.
 #[doc(hidden)]
@@ -38,12 +36,12 @@ impl JsonObject for ClusterIdentity {
 impl ClusterManifest {
     /// `None` until a release that knows identities has written the manifest.
     pub fn cluster_uid(&self) -> Option<ClusterUid> {
-        ClusterUid::deserialize(self.extra.get(FIELD)?).ok()
+        ManifestExtras::of(&self.extra).cluster_uid.get()
     }
 
     /// Older releases keep the field when they rewrite the manifest.
     #[doc(hidden)]
     pub fn set_cluster_uid(&mut self, uid: ClusterUid) {
-        self.extra.insert(FIELD.to_owned(), json!(uid));
+        ManifestExtras::update(&mut self.extra, |extras| extras.cluster_uid.set(&uid));
     }
 }

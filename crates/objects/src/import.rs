@@ -1,11 +1,9 @@
 //! The objects through which members agree on importing etcd's data directories (docs/file-format.md).
 
+use crate::extras::{Extras, ManifestExtras};
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError, MemberId};
 use netsy_api::ids::{Nonce, UnixMillis};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-
-const FIELD: &str = "etcd_import";
 
 /// What one etcd data directory holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,12 +49,12 @@ pub struct ImportRecord {
 impl ImportRecord {
     /// `None` for a cluster that was not imported.
     pub fn of(manifest: &ClusterManifest) -> Option<Self> {
-        Self::deserialize(manifest.extra.get(FIELD)?).ok()
+        ManifestExtras::of(&manifest.extra).etcd_import.get()
     }
 
     /// Every release keeps the field when it rewrites the manifest.
     pub fn record(&self, manifest: &mut ClusterManifest) {
-        manifest.extra.insert(FIELD.to_owned(), json!(self));
+        ManifestExtras::update(&mut manifest.extra, |extras| extras.etcd_import.set(self));
     }
 }
 

@@ -22,6 +22,7 @@ mod credentials;
 pub mod elections;
 #[doc(hidden)]
 pub mod encryption;
+mod extras;
 pub mod fault;
 pub mod feature_level;
 pub mod format;

@@ -1,13 +1,9 @@
 //! etcd-style membership, kept in the registrations of nodes that run in etcd mode.
 
+use crate::extras::{Extras, RegistrationExtras};
 use crate::manifest::Registration;
 use netsy_api::ids::{Incarnation, UnixMillis};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-
-const FIELD: &str = "member";
-const LOST_FIELD: &str = "lost";
-const REMOVED_AT_FIELD: &str = "removed_at_ms";
 
 /// The incarnation of a member that was added and has not started yet.
 pub const UNSTARTED: Incarnation = Incarnation(0);
@@ -29,46 +25,49 @@ pub struct Membership {
 impl Registration {
     /// `None` for a node that joins and leaves by itself.
     pub fn membership(&self) -> Option<Membership> {
-        Membership::deserialize(self.extra.get(FIELD)?).ok()
+        RegistrationExtras::of(&self.extra).member.get()
     }
 
+    /// Makes the node a listed member.
+    pub fn set_membership(&mut self, membership: &Membership) {
+        RegistrationExtras::update(&mut self.extra, |extras| extras.member.set(membership));
+    }
+}
+
+#[doc(hidden)]
+impl Registration {
     /// Whether MemberRemove has removed the member. Nothing undoes that.
-    #[doc(hidden)]
     pub fn is_removed(&self) -> bool {
         self.membership().is_some_and(|member| member.removed)
     }
 
     /// When the member was removed; 0 if an older release did it.
-    #[doc(hidden)]
     pub fn removed_at(&self) -> UnixMillis {
-        UnixMillis(self.extra.get(REMOVED_AT_FIELD).and_then(|at| at.as_i64()).unwrap_or(0))
+        RegistrationExtras::of(&self.extra).removed_at_ms.get().unwrap_or_default()
     }
 
     /// Removes the member permanently.
-    #[doc(hidden)]
     pub fn remove(&mut self, now: UnixMillis) {
         self.set_membership(&Membership { removed: true, ..self.membership().unwrap_or_default() });
-        self.extra.entry(REMOVED_AT_FIELD).or_insert(json!(now));
+        RegistrationExtras::update(&mut self.extra, |extras| {
+            if extras.removed_at_ms.json().is_none() {
+                extras.removed_at_ms.set(&now);
+            }
+        });
     }
 
     /// Whether a recovery declared the node lost, and it has not run since.
-    #[doc(hidden)]
     pub fn is_lost(&self) -> bool {
-        self.stopped && self.extra.get(LOST_FIELD).is_some_and(|start| *start == self.start())
+        self.stopped && RegistrationExtras::of(&self.extra).lost.get() == Some(self.start())
     }
 
     /// Marks the node as lost and stopped, or as running again.
-    #[doc(hidden)]
     pub fn set_lost(&mut self, lost: bool) {
         self.stopped = lost;
-        match lost {
-            true => self.extra.insert(LOST_FIELD.to_owned(), json!(self.start())),
-            false => self.extra.shift_remove(LOST_FIELD),
-        };
-    }
-
-    /// Makes the node a listed member.
-    pub fn set_membership(&mut self, membership: &Membership) {
-        self.extra.insert(FIELD.to_owned(), json!(membership));
+        let start = self.start();
+        RegistrationExtras::update(&mut self.extra, |extras| match lost {
+            true => extras.lost.set(&start),
+            false => extras.lost.remove(),
+        });
     }
 }

@@ -3,13 +3,11 @@
 //! A node records the end of the log that it knows in every write of `cluster.json` and `elector.json`. That costs no
 //! request. The record is exact after a graceful stop, and otherwise a lower bound.
 
+use crate::extras::{CommonExtras, Extras};
 use crate::manifest::Extra;
 use crate::object_log::LogPoint;
 use netsy_api::ids::{LogIndex, Revision};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
-
-const FIELD: &str = "log_reach";
 
 /// An entry that was once in the object log.
 #[doc(hidden)]
@@ -30,13 +28,13 @@ impl From<&LogPoint> for LogReach {
 impl LogReach {
     /// The reach among the additional fields of a manifest or a lock.
     pub fn of(fields: &Extra) -> Option<Self> {
-        Self::deserialize(fields.get(FIELD)?).ok()
+        CommonExtras::of(fields).log_reach.get()
     }
 
     /// Records this reach, unless a further one is recorded.
     pub fn record(self, fields: &mut Extra) {
         if Self::of(fields) < Some(self) {
-            fields.insert(FIELD.to_owned(), json!(self));
+            CommonExtras::update(fields, |extras| extras.log_reach.set(&self));
         }
     }
 }

@@ -1,11 +1,10 @@
 //! The manifest's `encryption` field.
 
 use super::KeyId;
+use crate::extras::{Extras, ManifestExtras};
 use crate::feature_level::FeatureLevel;
 use crate::manifest::{ClusterManifest, ManifestError};
 use serde::{Deserialize, Serialize};
-
-const FIELD: &str = "encryption";
 
 /// The lowest level at which objects may be encrypted.
 pub const LEVEL: FeatureLevel = FeatureLevel(3);
@@ -19,23 +18,22 @@ pub struct EncryptionState {
     pub plaintext_remains: bool,
 }
 
+#[doc(hidden)]
 impl ClusterManifest {
     /// `None` unless the cluster encrypts.
-    #[doc(hidden)]
     pub fn encryption(&self) -> Option<EncryptionState> {
-        EncryptionState::deserialize(self.extra.get(FIELD)?).ok()
+        ManifestExtras::of(&self.extra).encryption.get()
     }
 
     /// Also raises the feature level, so that no older binary starts.
-    #[doc(hidden)]
     pub fn set_encryption(&mut self, state: EncryptionState) {
         self.raise_feature_level(LEVEL);
-        self.extra.insert(FIELD.to_owned(), serde_json::json!(state));
+        ManifestExtras::update(&mut self.extra, |extras| extras.encryption.set(&state));
     }
 
     pub(crate) fn check_encryption(&self) -> Result<(), ManifestError> {
-        match self.extra.get(FIELD).map(EncryptionState::deserialize) {
-            Some(Err(error)) => Err(ManifestError::Invalid(format!("{FIELD}: {error}"))),
+        match ManifestExtras::of(&self.extra).encryption.parse() {
+            Some(Err(error)) => Err(ManifestError::Invalid(format!("encryption: {error}"))),
             _ => Ok(()),
         }
     }

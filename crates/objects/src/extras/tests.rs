@@ -1,0 +1,130 @@
+use super::*;
+use crate::elections;
+use crate::feature_level::FeatureLevel;
+use crate::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, Registration};
+use netsy_api::ids::Session;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+fn fixture<T: JsonObject>(name: &str) -> (T, Vec<u8>) {
+    let bytes = std::fs::read(format!("{}/tests/fixtures/{name}.json", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    (T::from_json(&bytes).unwrap(), bytes)
+}
+
+fn copy<T: Serialize + DeserializeOwned>(from: &Field<T>, to: &mut Field<T>) {
+    if let Some(value) = from.get() {
+        to.set(&value);
+    }
+}
+
+/// Blanks every value, and writes it again from its typed form.
+fn rewrite(extra: &mut Extra) {
+    let (manifest, lock) = (ManifestExtras::of(extra), LockExtras::of(extra));
+    let (registration, common) = (RegistrationExtras::of(extra), CommonExtras::of(extra));
+    extra.values_mut().for_each(|value| *value = Value::Null);
+    ManifestExtras::update(extra, |to| {
+        copy(&manifest.feature_level, &mut to.feature_level);
+        copy(&manifest.cluster_uid, &mut to.cluster_uid);
+        copy(&manifest.elections, &mut to.elections);
+        copy(&manifest.encryption, &mut to.encryption);
+        copy(&manifest.etcd_import, &mut to.etcd_import);
+    });
+    LockExtras::update(extra, |to| copy(&lock.log_complete_until, &mut to.log_complete_until));
+    RegistrationExtras::update(extra, |to| {
+        copy(&registration.supports, &mut to.supports);
+        copy(&registration.process, &mut to.process);
+        copy(&registration.place, &mut to.place);
+        copy(&registration.probed_store, &mut to.probed_store);
+        copy(&registration.trusted_cas, &mut to.trusted_cas);
+        copy(&registration.member, &mut to.member);
+        copy(&registration.removed_at_ms, &mut to.removed_at_ms);
+        copy(&registration.lost, &mut to.lost);
+    });
+    CommonExtras::update(extra, |to| copy(&common.log_reach, &mut to.log_reach));
+}
+
+fn check_round_trip<T: JsonObject>(names: &[&str], extra: fn(&mut T) -> &mut Extra) {
+    for name in names {
+        let (mut object, bytes) = fixture::<T>(name);
+        rewrite(extra(&mut object));
+        assert_eq!(object.to_json().unwrap(), bytes, "{name}");
+    }
+}
+
+fn extra(text: &str) -> Extra {
+    serde_json::from_str(text).unwrap()
+}
+
+/// Maps compare equal in any order, so the tests compare text.
+fn text(extra: &Extra) -> String {
+    json!(extra).to_string()
+}
+
+#[test]
+fn the_fixtures_round_trip_through_the_typed_fields() {
+    let manifests = ["cluster-v3", "cluster-level3-v3", "cluster-voters-v3", "cluster-imported-v3"];
+    check_round_trip::<ClusterManifest>(&manifests, |manifest| &mut manifest.extra);
+    check_round_trip::<ElectorLock>(&["elector-v3", "elector-level3-v3"], |lock| &mut lock.extra);
+    check_round_trip::<Registration>(&["registration-v3", "registration-level3-v3"], |node| &mut node.extra);
+}
+
+#[test]
+fn the_fields_without_a_fixture_round_trip() {
+    let id = "0123456789abcdef0123456789abcdef";
+    let stored = json!({
+        "encryption": { "key": id, "plaintext_remains": true },
+        "process": { "session": id, "start": format!("{id}/3") },
+        "probed_store": "s3://bucket/prefix",
+    });
+    let mut fields = extra(&stored.to_string());
+    rewrite(&mut fields);
+    assert_eq!(text(&fields), stored.to_string());
+}
+
+#[test]
+fn an_update_keeps_unknown_and_malformed_fields_in_their_places() {
+    let mut fields =
+        extra(r#"{"z":null,"lost":"a","member":{"x":1,"name":"n"},"probed_store":"a","place":7,"a":[1.5]}"#);
+    RegistrationExtras::update(&mut fields, |fields| {
+        fields.lost.remove();
+        fields.probed_store.set(&"b".to_owned());
+        fields.removed_at_ms.set(&UnixMillis(1));
+    });
+    let expected = r#"{"z":null,"member":{"x":1,"name":"n"},"probed_store":"b","place":7,"a":[1.5],"removed_at_ms":1}"#;
+    assert_eq!(text(&fields), expected);
+}
+
+#[test]
+fn the_last_field_takes_the_place_of_elections() {
+    let mut fields = extra(r#"{"elections":"voters","a":1,"b":2}"#);
+    elections::record(false, &mut fields);
+    assert_eq!(text(&fields), r#"{"b":2,"a":1}"#);
+}
+
+#[test]
+fn a_malformed_field_of_a_registration_counts_as_absent() {
+    let (mut registration, _) = fixture::<Registration>("registration-v3");
+    registration.extra.extend(extra(r#"{"member":1,"process":null,"trusted_cas":[1],"removed_at_ms":"x"}"#));
+    assert!(registration.membership().is_none() && registration.trusted_cas().is_empty());
+    assert!(registration.names_process(registration.incarnation, Session(1)));
+    assert_eq!(registration.feature_level_max(), FeatureLevel(2));
+    registration.remove(UnixMillis(5));
+    assert_eq!((registration.is_removed(), registration.removed_at()), (true, UnixMillis(0)));
+}
+
+#[test]
+fn a_manifest_is_refused_only_for_the_malformed_fields_that_decide_how_nodes_run() {
+    let refusal = |fields: &str| {
+        let manifest = ClusterManifest { extra: extra(fields), ..fixture::<ClusterManifest>("cluster-v3").0 };
+        manifest.check().err().map(|error| error.to_string())
+    };
+    assert_eq!(refusal(r#"{"cluster_uid":1,"log_reach":1,"etcd_import":1,"elections":"bucket"}"#), None);
+    for (fields, expected) in [
+        (r#"{"feature_level":0}"#, "feature_level is 0, expected a number from 1"),
+        (r#"{"feature_level":"2"}"#, r#"feature_level is "2", expected a number from 1"#),
+        (r#"{"elections":null}"#, r#"elections is null, expected "voters" or "bucket""#),
+        (r#"{"encryption":{}}"#, "encryption: missing field `key`"),
+    ] {
+        assert_eq!(refusal(fields).as_deref(), Some(expected));
+    }
+}
