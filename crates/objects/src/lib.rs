@@ -48,6 +48,7 @@ pub mod segment;
 pub mod settle;
 pub mod slow;
 pub mod snapshot;
+mod wrapper;
 
 pub use bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
