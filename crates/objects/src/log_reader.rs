@@ -15,6 +15,7 @@ use netsy_api::log::Entry;
 use netsy_runtime::low_priority::spawn_low_priority;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::JoinError;
 
 /// Objects fetched concurrently, and decoded concurrently.
 pub const READ_PARALLEL: usize = 32;
@@ -57,14 +58,14 @@ impl ReadBudget {
 pub(crate) async fn decode<T: Send + 'static>(
     bytes: Bytes,
     decoder: impl Fn(&Bytes) -> T + Send + Sync + 'static,
-) -> Result<T, String> {
+) -> Result<T, JoinError> {
     // Text can expand a hundredfold, so use the decoded size. The decoder reports an unreadable header.
     if decoded_size(&bytes).unwrap_or(0).max(bytes.len() as u64) <= DECODE_INLINE_BYTES {
         // Inline, so that small objects do not queue for a low-priority thread.
         return Ok(decoder(&bytes));
     }
     let decoded = spawn_low_priority(bytes, move |bytes| decoder(bytes)).await;
-    decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
+    decoded.map(|(_, decoded)| decoded)
 }
 
 /// A decoded chunk or segment.
@@ -203,7 +204,8 @@ impl ObjectLog {
             Source::Chunk(listed) => {
                 let data_key = key_to_read(&**self.bucket(), &key, &bytes).await?;
                 let chunk = decode(bytes, move |bytes| decode_chunk_with(bytes, data_key.as_deref())).await;
-                let chunk = chunk.map_err(|e| ReadError::bad(&key, e))?.map_err(|e| ReadError::format(&key, &e))?;
+                let chunk =
+                    chunk.map_err(|e| ReadError::aborted(&key, &e))?.map_err(|e| ReadError::format(&key, &e))?;
                 self.check_chunk(&key, listed.seq, &chunk)?;
                 Ok(LogFile::Chunk(chunk))
             }
@@ -215,7 +217,7 @@ impl ObjectLog {
         let key = keys::segment(listed.first, listed.last);
         let data_key = key_to_read(&**self.bucket(), &key, &bytes).await?;
         let segment = decode(bytes, move |bytes| decode_segment_with(bytes, data_key.as_deref())).await;
-        let segment = segment.map_err(|e| ReadError::bad(&key, e))?.map_err(|e| ReadError::format(&key, &e))?;
+        let segment = segment.map_err(|e| ReadError::aborted(&key, &e))?.map_err(|e| ReadError::format(&key, &e))?;
         self.check_cluster(&key, &segment.cluster_id)?;
         let ends = (segment.chunks.first().map(|c| c.seq), segment.chunks.last().map(|c| c.seq));
         if ends != (Some(listed.first), Some(listed.last)) {
@@ -298,8 +300,8 @@ mod tests {
         let decoded_by = |bytes: Bytes| decode(bytes, |_| std::thread::current().id());
         let here = std::thread::current().id();
         let limit = DECODE_INLINE_BYTES as usize;
-        assert_eq!(decoded_by(vec![0; limit].into()).await, Ok(here));
-        assert_ne!(decoded_by(vec![0; limit + 1].into()).await, Ok(here));
+        assert_eq!(decoded_by(vec![0; limit].into()).await.unwrap(), here);
+        assert_ne!(decoded_by(vec![0; limit + 1].into()).await.unwrap(), here);
         let mut part = PartBuilder::new("c");
         let mutation = Mutation::Put {
             key: "k".into(),
@@ -313,6 +315,6 @@ mod tests {
         part.push(&row).expect("a row");
         let packed = part.finish().expect("a part").encode().file.bytes;
         assert!(packed.len() < limit / 10);
-        assert_ne!(decoded_by(packed).await, Ok(here), "it unpacks to more");
+        assert_ne!(decoded_by(packed).await.unwrap(), here, "it unpacks to more");
     }
 }

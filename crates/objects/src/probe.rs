@@ -55,7 +55,7 @@ async fn probe_with(bucket: &dyn Bucket, with_races: bool) -> Result<(), ProbeFa
         return Ok(());
     }
     let now = netsy_runtime::unix_time().as_secs();
-    let dir = unique_dir(now).map_err(|why| fail(bucket, "random numbers", why, String::new(), true))?;
+    let dir = unique_dir(now).map_err(|why| fail(bucket, "random numbers", why.to_string(), String::new(), true))?;
     let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
     let outcome = probe.run(with_races).await;
     probe.clean_up(now).await;
@@ -63,9 +63,9 @@ async fn probe_with(bucket: &dyn Bucket, with_races: bool) -> Result<(), ProbeFa
 }
 
 /// Starts with the time in seconds, by which a later probe recognizes abandoned objects.
-fn unique_dir(now: u64) -> Result<String, String> {
+fn unique_dir(now: u64) -> Result<String, getrandom::Error> {
     let mut raw = [0u8; 8];
-    netsy_runtime::fill_random(&mut raw).map_err(|e| e.to_string())?;
+    netsy_runtime::fill_random(&mut raw)?;
     Ok(format!("{PROBE_PREFIX}{now:012}-{:016x}/", u64::from_le_bytes(raw)))
 }
 

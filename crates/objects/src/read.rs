@@ -65,6 +65,10 @@ impl ReadError {
         ReadError::Bad { key: key.into(), reason: reason.to_string() }
     }
 
+    pub(crate) fn aborted(key: &str, error: &tokio::task::JoinError) -> Self {
+        Self::bad(key, format_args!("decoding was aborted: {error}"))
+    }
+
     pub(crate) fn format(key: &str, error: &FormatError) -> Self {
         match error.fault {
             Fault::Unsupported => ReadError::Unsupported { key: key.to_string(), reason: error.to_string() },

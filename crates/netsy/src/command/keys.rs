@@ -78,7 +78,7 @@ pub fn run(command: &KeysCommand) -> anyhow::Result<()> {
 }
 
 fn generate(path: &Path) -> anyhow::Result<()> {
-    let (key, text) = LocalKey::generate().map_err(anyhow::Error::msg)?;
+    let (key, text) = LocalKey::generate()?;
     ensure!(!path.exists(), "{path:?} exists, and may be the only key to a bucket: choose another name");
     let write = || {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;

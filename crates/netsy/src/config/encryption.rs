@@ -55,7 +55,7 @@ pub fn from_environment() -> Result<KeySettings, String> {
 
 fn parse(names: &[String]) -> Result<KeySettings, String> {
     let mut distinct = KeySettings::default();
-    distinct.add(&KeySettings::parse(names.iter().map(String::as_str))?);
+    distinct.add(&KeySettings::parse(names.iter().map(String::as_str)).map_err(|error| error.to_string())?);
     Ok(distinct)
 }
 

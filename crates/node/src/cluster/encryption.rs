@@ -91,6 +91,7 @@ pub(crate) async fn serve(store: &ManifestStore, request: &[u8]) -> ForwardReply
 }
 
 async fn load(store: &ManifestStore, id: &[u8]) -> Result<(), String> {
-    store.keyring.key(String::from_utf8_lossy(id).parse()?).await.map_err(|error| error.reason)?;
+    let id = String::from_utf8_lossy(id).parse::<KeyId>().map_err(|error| error.to_string())?;
+    store.keyring.key(id).await.map_err(|error| error.reason)?;
     store.read().await.map(drop).map_err(|error| error.to_string())
 }

@@ -96,7 +96,7 @@ mod external {
     pub(super) fn provider(path: &Path, kind: &str, scope: &'static str) -> Result<GcpCredentialProvider> {
         let name = format!("Google credentials {} of type {kind:?}", path.display());
         let bridge = Bridge { credentials: Mutex::new(None), name, scope };
-        bridge.credentials().map_err(|why| StoreError::refused("open", "", why))?;
+        bridge.credentials()?;
         Ok(Arc::new(bridge))
     }
 
@@ -109,13 +109,14 @@ mod external {
     }
 
     impl Bridge {
-        fn credentials(&self) -> Result<AccessTokenCredentials, String> {
+        fn credentials(&self) -> Result<AccessTokenCredentials> {
             let mut current = self.credentials.lock();
             if let Some(credentials) = &*current {
                 return Ok(credentials.clone());
             }
             let built = Builder::default().with_scopes([self.scope]).build_access_token_credentials();
-            Ok(current.insert(built.map_err(|e| format!("{}: {}", self.name, chain(&e)))?).clone())
+            let built = built.map_err(|e| StoreError::refused("open", "", format!("{}: {}", self.name, chain(&e))))?;
+            Ok(current.insert(built).clone())
         }
     }
 
@@ -125,7 +126,7 @@ mod external {
 
         async fn get_credential(&self) -> object_store::Result<Arc<GcpCredential>> {
             let fail = |why: String| object_store::Error::Generic { store: "GCS", source: why.into() };
-            match self.credentials().map_err(fail)?.access_token().await {
+            match self.credentials().map_err(|error| fail(error.reason))?.access_token().await {
                 Ok(token) => Ok(Arc::new(GcpCredential { bearer: token.token })),
                 Err(e) => {
                     // The library never fetches again after an error that it considers permanent, such as any 400 or 404.

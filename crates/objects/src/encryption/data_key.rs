@@ -1,5 +1,6 @@
 //! A data key, and what is derived from it.
 
+use super::CryptoError;
 use crate::format::hex;
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac;
@@ -24,12 +25,19 @@ impl fmt::Debug for KeyId {
     }
 }
 
-impl FromStr for KeyId {
-    type Err = String;
+/// Text that is not a [`KeyId`].
+#[derive(Debug, thiserror::Error)]
+#[error("key ID {text:?} is not 32 hexadecimal digits")]
+pub struct InvalidKeyId {
+    text: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for KeyId {
+    type Err = InvalidKeyId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidKeyId> {
         let id = u128::from_str_radix(text, 16).ok().map(|number| Self(number.to_be_bytes()));
-        id.filter(|id| id.to_string() == text).ok_or_else(|| format!("key ID {text:?} is not 32 hexadecimal digits"))
+        id.filter(|id| id.to_string() == text).ok_or_else(|| InvalidKeyId { text: text.to_owned() })
     }
 }
 
@@ -60,7 +68,7 @@ impl DataKey {
         Self { id: KeyId(std::array::from_fn(|at| id[at])), content: derive(&secret, "netsy content"), secret }
     }
 
-    pub(super) fn generate() -> Result<Self, String> {
+    pub(super) fn generate() -> Result<Self, CryptoError> {
         super::random().map(Self::new)
     }
 

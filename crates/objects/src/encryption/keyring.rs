@@ -3,7 +3,7 @@
 use super::key_object::WRAPPINGS_MAX;
 use super::keyed_bucket::KeyedBucket;
 use super::manage::{self, Others};
-use super::wrapping::{self, WrappingKey};
+use super::wrapping::{self, InvalidKeyName, WrappingKey};
 use super::{DataKey, KeyId, KeyObject, Wrapping};
 use crate::bucket::{Bucket, ErrorKind, Result, StoreError};
 use crate::format::encrypted::Protection;
@@ -36,10 +36,10 @@ pub struct KeySettings {
 
 impl KeySettings {
     /// Parses the names of wrapping keys. It reads no file and sends no request.
-    pub fn parse<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+    pub fn parse<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<Self, InvalidKeyName> {
         let wrapping_keys: Vec<_> = names.into_iter().map(wrapping::parse).collect::<Result<_, _>>()?;
         if wrapping_keys.len() > WRAPPINGS_MAX {
-            return Err(format!("{} wrapping keys are named: use at most {WRAPPINGS_MAX}", wrapping_keys.len()));
+            return Err(InvalidKeyName::TooMany(wrapping_keys.len()));
         }
         Ok(Self { wrapping_keys, required: false })
     }

@@ -18,7 +18,7 @@ pub mod usage;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 pub mod wrapping;
 
-pub use data_key::{DataKey, KeyId};
+pub use data_key::{DataKey, InvalidKeyId, KeyId};
 pub use key_object::{KeyObject, Wrapping};
 pub use keyring::{KeySettings, Keyring};
 pub(crate) use keyring::{key_to_read, key_to_write};
@@ -35,8 +35,19 @@ pub fn key_id_of(object: &bytes::Bytes) -> Option<KeyId> {
     }
 }
 
-fn random<const N: usize>() -> Result<[u8; N], String> {
+/// Why a key was not generated, or bytes were not encrypted.
+#[derive(Debug, thiserror::Error)]
+pub enum CryptoError {
+    /// The system's random source failed.
+    #[error("cannot generate random bytes: {0}")]
+    Random(getrandom::Error),
+    /// The cipher rejected its input.
+    #[error("encryption failed")]
+    Cipher,
+}
+
+fn random<const N: usize>() -> Result<[u8; N], CryptoError> {
     let mut bytes = [0; N];
-    netsy_runtime::fill_random(&mut bytes).map_err(|error| format!("cannot generate random bytes: {error}"))?;
+    netsy_runtime::fill_random(&mut bytes).map_err(CryptoError::Random)?;
     Ok(bytes)
 }

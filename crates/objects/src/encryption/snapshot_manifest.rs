@@ -45,7 +45,7 @@ impl EncryptedSnapshotManifest {
         let crcs: Vec<u8> = manifest.parts.iter().flat_map(|part| part.rows_crc.to_le_bytes()).collect();
         let (snapshot, mut encrypted) = (with_crcs(manifest.clone(), std::iter::repeat(0)), vec![]);
         stream::encrypt(key.content(), &associated(&snapshot)?, &crcs, &mut encrypted)
-            .map_err(ManifestError::Invalid)?;
+            .map_err(|error| ManifestError::Invalid(error.to_string()))?;
         let rows_crcs = BASE64_STANDARD.encode(encrypted);
         Ok(Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, key_id: key.id(), snapshot, rows_crcs })
     }

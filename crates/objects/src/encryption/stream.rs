@@ -8,6 +8,7 @@
 //! HKDF-SHA-256 derives each message's key from the key, the salt and the associated data. A piece's nonce is the prefix,
 //! its number and a flag for the last one, so no piece can be moved, repeated or dropped.
 
+use super::CryptoError;
 use netsy_runtime::low_priority::yield_point;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
@@ -29,18 +30,22 @@ pub(crate) const fn overhead(bytes: usize) -> usize {
 }
 
 /// Appends the encryption of `plaintext` to `out`.
-pub(crate) fn encrypt(key: &[u8; 32], associated: &[u8], plaintext: &[u8], out: &mut Vec<u8>) -> Result<(), String> {
+pub(crate) fn encrypt(
+    key: &[u8; 32],
+    associated: &[u8],
+    plaintext: &[u8],
+    out: &mut Vec<u8>,
+) -> Result<(), CryptoError> {
     let mut header: [u8; HEADER_BYTES] = super::random()?;
     header[0] = HEADER_BYTES as u8;
-    let failed = || "encryption failed".to_owned();
-    let cipher = cipher(key, associated, &header).ok_or_else(failed)?;
+    let cipher = cipher(key, associated, &header).ok_or(CryptoError::Cipher)?;
     out.reserve(plaintext.len() + overhead(plaintext.len()));
     out.extend_from_slice(&header);
     for (piece, nonce) in pieces(plaintext, PIECE_BYTES - TAG_BYTES, &header) {
         let start = out.len();
         out.extend_from_slice(piece);
-        let tag = cipher.seal_in_place_separate_tag(nonce, Aad::empty(), &mut out[start..]).map_err(|_| failed())?;
-        out.extend_from_slice(tag.as_ref());
+        let tag = cipher.seal_in_place_separate_tag(nonce, Aad::empty(), &mut out[start..]);
+        out.extend_from_slice(tag.map_err(|_| CryptoError::Cipher)?.as_ref());
         yield_point();
     }
     Ok(())

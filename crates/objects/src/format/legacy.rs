@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
 use netsy_api::legacy::{FileFooter, FileHeader, Record};
 use prost::Message;
-use std::io::Read;
+use std::io::{self, Read};
 
 /// The largest message Netsy 1.0 itself reads, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -57,7 +57,7 @@ pub fn read_legacy(bytes: &Bytes) -> Result<LegacyFile, FormatError> {
         2 => match decompress(&rest) {
             Ok(body) => body,
             Err(fault) => {
-                file.faults.push(fault);
+                file.faults.push(fault.to_string());
                 return Ok(file);
             }
         },
@@ -87,29 +87,27 @@ impl LegacyFile {
         }
         for number in 0..count {
             let start = at;
-            let record = match next(body, &mut at)
-                .and_then(|message| Record::decode(message).map_err(|e| format!("no record: {e}")))
-            {
-                Ok(record) => record,
-                Err(e) => {
-                    self.faults.push(format!("record {number} at byte {start}: {e}"));
-                    return;
-                }
-            };
+            let record =
+                match next(body, &mut at).and_then(|message| Record::decode(message).map_err(BodyError::NoRecord)) {
+                    Ok(record) => record,
+                    Err(e) => {
+                        self.faults.push(format!("record {number} at byte {start}: {e}"));
+                        return;
+                    }
+                };
             let plain = Record { crc: 0, ..record.clone() }.encode_to_vec();
             digest.update(&plain);
             self.check(&format!("record {number}'s checksum"), record.crc, xz(&plain));
             self.records.push(record);
         }
-        let footer = match next(body, &mut at)
-            .and_then(|message| FileFooter::decode(message).map_err(|e| format!("no footer: {e}")))
-        {
-            Ok(footer) => footer,
-            Err(e) => {
-                self.faults.push(format!("footer: {e}"));
-                return;
-            }
-        };
+        let footer =
+            match next(body, &mut at).and_then(|message| FileFooter::decode(message).map_err(BodyError::NoFooter)) {
+                Ok(footer) => footer,
+                Err(e) => {
+                    self.faults.push(format!("footer: {e}"));
+                    return;
+                }
+            };
         self.check("the footer's checksum", footer.crc, crc(&FileFooter { crc: 0, ..footer }));
         self.check("the records' checksum", footer.records_crc, digest.finalize());
         let ends = (self.records.first().map_or(0, |r| r.revision), self.records.last().map_or(0, |r| r.revision));
@@ -134,15 +132,36 @@ pub(super) fn crc(message: &impl Message) -> u64 {
     xz(&message.encode_to_vec())
 }
 
-fn next(bytes: &Bytes, at: &mut usize) -> Result<Bytes, String> {
+/// Why the rest of a file cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum BodyError {
+    #[error("its length is cut off or not a number")]
+    NoLength,
+    #[error("it should have {len} bytes, {available} are left")]
+    Truncated { len: u64, available: usize },
+    #[error("it has {len} bytes, at most {max} are read", max = MESSAGE_BYTES_MAX)]
+    MessageTooLarge { len: u64 },
+    #[error("no record: {0}")]
+    NoRecord(prost::DecodeError),
+    #[error("no footer: {0}")]
+    NoFooter(prost::DecodeError),
+    #[error("the compressed body: {0}")]
+    Decoder(io::Error),
+    #[error("the compressed body after {after} bytes: {error}")]
+    Compressed { after: usize, error: io::Error },
+    #[error("the body has more than {max} bytes", max = BODY_BYTES_MAX)]
+    TooLarge,
+}
+
+fn next(bytes: &Bytes, at: &mut usize) -> Result<Bytes, BodyError> {
     let rest = &bytes[*at..];
-    let (len, len_bytes) = read_varint(rest).ok_or("its length is cut off or not a number")?;
+    let (len, len_bytes) = read_varint(rest).ok_or(BodyError::NoLength)?;
     let available = rest.len() - len_bytes;
     if len > available as u64 {
-        return Err(format!("it should have {len} bytes, {available} are left"));
+        return Err(BodyError::Truncated { len, available });
     }
     if len > MESSAGE_BYTES_MAX as u64 {
-        return Err(format!("it has {len} bytes, at most {MESSAGE_BYTES_MAX} are read"));
+        return Err(BodyError::MessageTooLarge { len });
     }
     let start = *at + len_bytes;
     *at = start + len as usize;
@@ -150,15 +169,15 @@ fn next(bytes: &Bytes, at: &mut usize) -> Result<Bytes, String> {
 }
 
 /// Go's encoder writes streams without a content size, so the size is found by decompressing.
-fn decompress(stored: &[u8]) -> Result<Bytes, String> {
+fn decompress(stored: &[u8]) -> Result<Bytes, BodyError> {
     let mut body = Vec::new();
-    let decoder = zstd::stream::read::Decoder::new(stored).map_err(|e| format!("the compressed body: {e}"))?;
+    let decoder = zstd::stream::read::Decoder::new(stored).map_err(BodyError::Decoder)?;
     decoder
         .take(BODY_BYTES_MAX as u64 + 1)
         .read_to_end(&mut body)
-        .map_err(|e| format!("the compressed body after {} bytes: {e}", body.len()))?;
+        .map_err(|error| BodyError::Compressed { after: body.len(), error })?;
     if body.len() > BODY_BYTES_MAX {
-        return Err(format!("the body has more than {BODY_BYTES_MAX} bytes"));
+        return Err(BodyError::TooLarge);
     }
     Ok(body.into())
 }

@@ -199,10 +199,10 @@ impl PartReader {
                 };
                 // Even a small part goes to another thread: throttling sleeps, which an async thread must not.
                 let decoded = spawn_throttled(bytes, decode).await;
-                decoded.map(|(_, decoded)| decoded).map_err(|e| format!("decoding was aborted: {e}"))
+                decoded.map(|(_, decoded)| decoded)
             }
         };
-        let decoded = decoded.map_err(|e| ReadError::bad(&manifest_entry.key, e))?;
+        let decoded = decoded.map_err(|e| ReadError::aborted(&manifest_entry.key, &e))?;
         let (part, sha256) = decoded.map_err(|e: FormatError| ReadError::format(&manifest_entry.key, &e))?;
         check_part(&self.manifest, manifest_entry, &part, sha256)?;
         Ok(part)

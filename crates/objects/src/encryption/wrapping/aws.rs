@@ -1,6 +1,6 @@
 //! `awskms:ARN`: a symmetric key or an alias in AWS KMS.
 
-use super::{Failure, WrappingKey, service};
+use super::{Failure, InvalidKeyName, WrappingKey, service};
 use crate::credentials;
 use crate::encryption::{KeyId, Wrapping};
 use crate::provider::dns_suffix;
@@ -22,13 +22,13 @@ pub(super) struct AwsKms {
 }
 
 impl AwsKms {
-    pub(super) fn new(name: String, arn: &str) -> Result<Self, String> {
+    pub(super) fn new(name: String, arn: &str) -> Result<Self, InvalidKeyName> {
         let is_region = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
             ["arn", _, "kms", region, _, key] if is_region(region) && key.contains('/') => {
                 Ok(Self { name, arn: arn.to_owned(), region: region.to_owned() })
             }
-            _ => Err(format!("{name:?} has no ARN of a key or alias: write awskms:arn:aws:kms:REGION:ACCOUNT:key/ID")),
+            _ => Err(InvalidKeyName::NoArn { name }),
         }
     }
 

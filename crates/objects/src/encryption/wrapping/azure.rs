@@ -2,7 +2,7 @@
 //!
 //! RSA-OAEP has no associated data, so only the check of the data key's ID binds a wrapping to it.
 
-use super::{Failure, WrappingKey, service};
+use super::{Failure, InvalidKeyName, WrappingKey, service};
 use crate::credentials::env;
 use crate::encryption::{KeyId, Wrapping};
 use crate::provider::Wire;
@@ -26,12 +26,11 @@ pub(super) struct KeyVault {
 }
 
 impl KeyVault {
-    pub(super) fn new(name: String, location: &str) -> Result<Self, String> {
+    pub(super) fn new(name: String, location: &str) -> Result<Self, InvalidKeyName> {
         let url = service::secure_url("the Key Vault key", location)?;
         if !matches!(url.path().trim_matches('/').split('/').collect::<Vec<_>>()[..], ["keys", _]) {
-            return Err(format!(
-                "{name:?} names no key: write azurekv:https://VAULT.vault.azure.net/keys/NAME, without a version"
-            ));
+            let form = "azurekv:https://VAULT.vault.azure.net/keys/NAME, without a version";
+            return Err(InvalidKeyName::NoKey { name, form });
         }
         let service = url.domain().and_then(|host| host.split_once('.')).map_or("vault.azure.net", |(_, rest)| rest);
         Ok(Self {

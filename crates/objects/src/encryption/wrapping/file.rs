@@ -1,7 +1,7 @@
 //! `file:PATH`: 32 random bytes in base64.
 
-use super::{Failure, WrappingKey, context};
-use crate::encryption::{DataKey, KeyId, Wrapping, random, stream};
+use super::{Failure, InvalidKeyName, WrappingKey, context};
+use crate::encryption::{CryptoError, DataKey, KeyId, Wrapping, random, stream};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -25,7 +25,7 @@ impl LocalKey {
     }
 
     /// A new key, and the text of its file.
-    pub fn generate() -> Result<(Self, Zeroizing<String>), String> {
+    pub fn generate() -> Result<(Self, Zeroizing<String>), CryptoError> {
         let key = Self::new(random()?);
         let text = Zeroizing::new(BASE64_STANDARD.encode(key.key.secret()) + "\n");
         Ok((key, text))
@@ -71,9 +71,9 @@ pub(super) struct KeyFile {
 }
 
 impl KeyFile {
-    pub(super) fn new(name: String, location: &str) -> Result<Self, String> {
+    pub(super) fn new(name: String, location: &str) -> Result<Self, InvalidKeyName> {
         match location.strip_prefix("//").unwrap_or(location) {
-            "" => Err(format!("{name:?} names no file: write file:PATH")),
+            "" => Err(InvalidKeyName::NoFile { name }),
             path => Ok(Self { name, path: path.into() }),
         }
     }

@@ -1,6 +1,6 @@
 //! `gcpkms:NAME`: a symmetric key in Google Cloud KMS.
 
-use super::{Failure, WrappingKey, context, service};
+use super::{Failure, InvalidKeyName, WrappingKey, context, service};
 use crate::credentials;
 use crate::encryption::{KeyId, Wrapping};
 use async_trait::async_trait;
@@ -19,15 +19,16 @@ pub(super) struct CloudKms {
 }
 
 impl CloudKms {
-    pub(super) fn new(name: String, resource: &str) -> Result<Self, String> {
+    pub(super) fn new(name: String, resource: &str) -> Result<Self, InvalidKeyName> {
         let is_plain = resource.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-_.:".contains(&b));
         match resource.split('/').collect::<Vec<_>>()[..] {
             ["projects", _, "locations", _, "keyRings", _, "cryptoKeys", key] if is_plain && !key.is_empty() => {
                 Ok(Self { name, resource: resource.to_owned() })
             }
-            _ => Err(format!(
-                "{name:?} names no key: write gcpkms:projects/PROJECT/locations/LOCATION/keyRings/RING/cryptoKeys/KEY"
-            )),
+            _ => Err(InvalidKeyName::NoKey {
+                name,
+                form: "gcpkms:projects/PROJECT/locations/LOCATION/keyRings/RING/cryptoKeys/KEY",
+            }),
         }
     }
 

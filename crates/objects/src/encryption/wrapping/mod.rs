@@ -4,10 +4,12 @@ mod aws;
 mod azure;
 mod file;
 mod gcp;
+mod name_error;
 mod service;
 mod transit;
 
 pub use file::LocalKey;
+pub use name_error::{InsecureUrl, InvalidKeyName};
 pub use zeroize::Zeroizing;
 
 use super::{DataKey, KeyId, Wrapping};
@@ -17,7 +19,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-const FORMS: &str = "write file:PATH, awskms:ARN, gcpkms:NAME, azurekv:URL or transit:URL";
 /// The limit of one unwrapping, with the request for credentials. A starting node waits this long in an outage.
 const UNWRAP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -55,20 +56,17 @@ pub trait WrappingKey: Send + Sync {
     async fn unwrap(&self, id: KeyId, wrapping: &Wrapping) -> Result<Zeroizing<Vec<u8>>, Failure>;
 }
 
-/// Does not repeat a name that it cannot place, because that may be a key that was pasted by mistake.
-pub(super) fn parse(name: &str) -> Result<Arc<dyn WrappingKey>, String> {
+pub(super) fn parse(name: &str) -> Result<Arc<dyn WrappingKey>, InvalidKeyName> {
     let (kind, location) = name.split_once(':').unwrap_or_default();
     let name = format!("{}:{location}", kind.to_ascii_lowercase());
     Ok(match kind.to_ascii_lowercase().as_str() {
-        _ if name.contains(char::is_control) => {
-            return Err("a wrapping key has a control character: remove it".to_owned());
-        }
+        _ if name.contains(char::is_control) => return Err(InvalidKeyName::ControlCharacter),
         "file" => Arc::new(file::KeyFile::new(name, location)?),
         "awskms" => Arc::new(aws::AwsKms::new(name, location)?),
         "gcpkms" => Arc::new(gcp::CloudKms::new(name, location)?),
         "azurekv" => Arc::new(azure::KeyVault::new(name, location)?),
         "transit" => Arc::new(transit::Transit::new(name, location)?),
-        _ => return Err(format!("a wrapping key is of no known kind: {FORMS}")),
+        _ => return Err(InvalidKeyName::UnknownKind),
     })
 }
 

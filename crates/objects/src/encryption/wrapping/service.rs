@@ -1,6 +1,6 @@
 //! What the clients of key services share: JSON over HTTP, with errors that quote no secret.
 
-use super::Failure;
+use super::{Failure, InsecureUrl};
 use crate::bucket::{ErrorKind, StoreError};
 use crate::credentials::{self, env};
 use crate::provider::{Wire, chain};
@@ -22,15 +22,15 @@ const TRANSIENT_STATUSES: [u16; 4] = [408, 410, 412, 429];
 const PROXY_VARIABLES: [&str; 4] = ["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
 
 /// A URL to which keys may be sent: with TLS, or on this machine. `what` names it in errors.
-pub(super) fn secure_url(what: &str, text: &str) -> Result<Url, String> {
-    let url = Url::parse(text).map_err(|error| format!("{what} is not a URL: {error}"))?;
+pub(super) fn secure_url(what: &'static str, text: &str) -> Result<Url, InsecureUrl> {
+    let url = Url::parse(text).map_err(|error| InsecureUrl::Malformed { what, reason: error.to_string() })?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some() {
-        return Err(format!("{what} has a user name, query or fragment: remove it, and set credentials in variables"));
+        return Err(InsecureUrl::HasCredentials { what });
     }
     match url.scheme() {
         "https" => Ok(url),
         "http" if loopback_host(&url).is_some() => Ok(url),
-        _ => Err(format!("{what} {text:?} would send keys unencrypted: use https://")),
+        _ => Err(InsecureUrl::Unencrypted { what, url: text.to_owned() }),
     }
 }
 
@@ -52,7 +52,7 @@ fn check_unproxied(url: &str) -> Result<(), Failure> {
 }
 
 /// The endpoint in `variable`, or else `default`, without a trailing slash.
-pub(super) fn endpoint(variable: &str, default: String) -> Result<String, Failure> {
+pub(super) fn endpoint(variable: &'static str, default: String) -> Result<String, Failure> {
     let url = secure_url(variable, &env(variable).unwrap_or(default)).map_err(Failure::refused)?;
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
@@ -155,6 +155,6 @@ mod tests {
     fn keys_travel_only_with_tls_or_on_loopback() {
         let urls = ["https://vault", "http://127.0.0.1:1", "http://[::1]", "http://vault", "https://u:secret@vault"];
         assert_eq!(urls.map(|url| secure_url("it", url).is_ok()), [true, true, true, false, false]);
-        assert!(!secure_url("it", urls[4]).expect_err("refused").contains("secret"));
+        assert!(!secure_url("it", urls[4]).expect_err("refused").to_string().contains("secret"));
     }
 }

@@ -1,6 +1,6 @@
 //! `transit:URL`: a key of the transit engine in Vault or OpenBao.
 
-use super::{Failure, WrappingKey, context, service};
+use super::{Failure, InvalidKeyName, WrappingKey, context, service};
 use crate::credentials::env;
 use crate::encryption::{KeyId, Wrapping};
 use async_trait::async_trait;
@@ -17,13 +17,13 @@ pub(super) struct Transit {
 }
 
 impl Transit {
-    pub(super) fn new(name: String, location: &str) -> Result<Self, String> {
+    pub(super) fn new(name: String, location: &str) -> Result<Self, InvalidKeyName> {
         let url = service::secure_url("the transit key", location)?;
         match url.as_str().trim_end_matches('/').rsplit_once("/keys/") {
             Some((mount, key)) if mount.contains("/v1/") && !key.contains('/') => {
                 Ok(Self { name, mount: mount.to_owned(), key: key.to_owned() })
             }
-            _ => Err(format!("{name:?} names no key: write transit:https://HOST:8200/v1/MOUNT/keys/NAME")),
+            _ => Err(InvalidKeyName::NoKey { name, form: "transit:https://HOST:8200/v1/MOUNT/keys/NAME" }),
         }
     }
 

@@ -3,23 +3,39 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TrustError {
+    #[error("no TLS provider is installed")]
+    NoProvider,
+    #[error("the CA bundle is not valid PEM: {0}")]
+    Pem(pem::Error),
+    #[error("the CA bundle has an invalid certificate: {0}")]
+    Certificate(Error),
+    #[error("no CA certificates were found: install the system's, or set SSL_CERT_FILE{cause}")]
+    NoRoots { cause: String },
+    #[error(transparent)]
+    Verifier(#[from] VerifierBuilderError),
+    #[error(transparent)]
+    Tls(#[from] Error),
+}
+
 /// Trusts the PEM certificates in `bundle` and the system's, which `SSL_CERT_FILE` and `SSL_CERT_DIR` replace.
-pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, String> {
+pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, TrustError> {
     // An embedding application may have chosen a provider.
     let _already = rustls::crypto::ring::default_provider().install_default();
-    let provider = CryptoProvider::get_default().ok_or("no TLS provider is installed")?;
+    let provider = CryptoProvider::get_default().ok_or(TrustError::NoProvider)?;
 
     let (mut roots, mut trusted) = (RootCertStore::empty(), Vec::new());
     for certificate in CertificateDer::pem_slice_iter(bundle.unwrap_or_default()) {
-        let certificate = certificate.map_err(|e| format!("the CA bundle is not valid PEM: {e}"))?;
-        roots.add(certificate.clone()).map_err(|e| format!("the CA bundle has an invalid certificate: {e}"))?;
+        let certificate = certificate.map_err(TrustError::Pem)?;
+        roots.add(certificate.clone()).map_err(TrustError::Certificate)?;
         trusted.push(certificate);
     }
     let system = rustls_native_certs::load_native_certs();
@@ -28,7 +44,7 @@ pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, Strin
     let errors = system.errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     if roots.is_empty() {
         let cause = if errors.is_empty() { errors } else { format!(" ({errors})") };
-        return Err(format!("no CA certificates were found: install the system's, or set SSL_CERT_FILE{cause}"));
+        return Err(TrustError::NoRoots { cause });
     }
     if !errors.is_empty() {
         let warning = format!("some of the system's CA certificates cannot be read: {errors}");
@@ -36,10 +52,9 @@ pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, Strin
     }
 
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    let verifier = Verifier { chains: chains.map_err(|e| e.to_string())?, trusted };
+    let verifier = Verifier { chains: chains?, trusted };
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
+        .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_no_client_auth();

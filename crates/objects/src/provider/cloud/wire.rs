@@ -70,7 +70,7 @@ impl Wire {
     pub fn new(timeout: Duration, extra_roots: Option<&[u8]>) -> Result<Wire> {
         let fail = |why: String| StoreError::refused("open", "", format_args!("no HTTP client: {why}"));
         let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(trust::client_config(extra_roots).map_err(fail)?)
+            .tls_backend_preconfigured(trust::client_config(extra_roots).map_err(|e| fail(e.to_string()))?)
             .user_agent(concat!("netsy/", env!("CARGO_PKG_VERSION")))
             .http1_only()
             .redirect(reqwest::redirect::Policy::none())

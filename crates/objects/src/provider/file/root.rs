@@ -331,23 +331,24 @@ fn open_lock(path: &Path) -> io::Result<File> {
 
 /// Checks that two handles of one file cannot both lock it. A lock that another process holds also shows that locking
 /// works.
-fn check_locking(path: &Path) -> Result<(), String> {
-    let open = || open_lock(path).map_err(|e| format!("cannot hold a lock file: {e}"));
+fn check_locking(path: &Path) -> Result<(), LockingError> {
+    let open = || open_lock(path).map_err(LockingError::Open);
     let (first, second) = (open()?, open()?);
-    match first.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => return Ok(()),
-        Err(TryLockError::Error(e)) => {
-            return Err(format!("its file system cannot lock files ({e}): use a local disk with flock support"));
-        }
-    }
-    match second.try_lock() {
+    match first.try_lock().and_then(|()| second.try_lock()) {
         Err(TryLockError::WouldBlock) => Ok(()),
-        Err(TryLockError::Error(e)) => {
-            Err(format!("its file system cannot lock files ({e}): use a local disk with flock support"))
-        }
-        Ok(()) => Err("its file system grants one exclusive lock twice: use a local disk with flock support".into()),
+        Err(TryLockError::Error(e)) => Err(LockingError::Unsupported(e)),
+        Ok(()) => Err(LockingError::GrantedTwice),
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum LockingError {
+    #[error("cannot hold a lock file: {0}")]
+    Open(io::Error),
+    #[error("its file system cannot lock files ({0}): use a local disk with flock support")]
+    Unsupported(io::Error),
+    #[error("its file system grants one exclusive lock twice: use a local disk with flock support")]
+    GrantedTwice,
 }
 
 fn claim_temporary(all: &Path) -> io::Result<(PathBuf, File)> {
