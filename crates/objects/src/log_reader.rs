@@ -1,6 +1,6 @@
 //! Reads the object log: fetches objects concurrently, yields them in order, and checks that each follows the last.
 
-use crate::encryption::{KeyId, key_id_of, key_to_read};
+use crate::encryption::{DataKey, KeyId, key_to_read};
 use crate::format::chunk::decode_chunk_with;
 use crate::format::file::decoded_size;
 use crate::format::segment::decode_segment_with;
@@ -193,29 +193,34 @@ impl ObjectLog {
 
     /// Decodes a fetched object, and fetches it again if it is invalid.
     async fn decode_fetched(&self, source: &Source, bytes: Bytes) -> Result<(LogFile, Option<KeyId>), ReadError> {
-        let decode =
-            |bytes: Bytes| async move { Ok((self.decode_source(source, bytes.clone()).await?, key_id_of(&bytes))) };
-        decode_twice(bytes, || self.fetch(source), decode).await
+        decode_twice(bytes, || self.fetch(source), |bytes| self.decode_source(source, bytes)).await
     }
 
-    async fn decode_source(&self, source: &Source, bytes: Bytes) -> Result<LogFile, ReadError> {
+    async fn decode_source(&self, source: &Source, bytes: Bytes) -> Result<(LogFile, Option<KeyId>), ReadError> {
         let key = source.key();
+        let data_key = key_to_read(&**self.bucket(), &key, &bytes).await?;
+        let key_id = data_key.as_deref().map(DataKey::id);
         match source {
             Source::Chunk(listed) => {
-                let data_key = key_to_read(&**self.bucket(), &key, &bytes).await?;
                 let chunk = decode(bytes, move |bytes| decode_chunk_with(bytes, data_key.as_deref())).await;
                 let chunk =
                     chunk.map_err(|e| ReadError::aborted(&key, &e))?.map_err(|e| ReadError::format(&key, &e))?;
                 self.check_chunk(&key, listed.seq, &chunk)?;
-                Ok(LogFile::Chunk(chunk))
+                Ok((LogFile::Chunk(chunk), key_id))
             }
-            Source::Segment(listed) => Ok(LogFile::Segment(self.decode_segment(listed, bytes).await?)),
+            Source::Segment(listed) => {
+                Ok((LogFile::Segment(self.decode_segment(listed, bytes, data_key).await?), key_id))
+            }
         }
     }
 
-    pub(crate) async fn decode_segment(&self, listed: &ListedSegment, bytes: Bytes) -> Result<SegmentFile, ReadError> {
+    pub(crate) async fn decode_segment(
+        &self,
+        listed: &ListedSegment,
+        bytes: Bytes,
+        data_key: Option<Arc<DataKey>>,
+    ) -> Result<SegmentFile, ReadError> {
         let key = keys::segment(listed.first, listed.last);
-        let data_key = key_to_read(&**self.bucket(), &key, &bytes).await?;
         let segment = decode(bytes, move |bytes| decode_segment_with(bytes, data_key.as_deref())).await;
         let segment = segment.map_err(|e| ReadError::aborted(&key, &e))?.map_err(|e| ReadError::format(&key, &e))?;
         self.check_cluster(&key, &segment.cluster_id)?;

@@ -1,7 +1,7 @@
 //! Merges ("folds") runs of small chunks into segments, so that one chunk per write does not leave one object per
 //! write.
 
-use crate::encryption::{KeyId, key_to_write};
+use crate::encryption::{KeyId, key_to_read, key_to_write};
 use crate::format::encrypted::encrypt;
 use crate::format::{ChunkFile, ChunkInfo, encode_segment};
 use crate::keys;
@@ -304,7 +304,12 @@ async fn merged_chunk_info(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<Chun
 /// Reads a whole segment back and verifies it.
 pub async fn check_segment(log: &ObjectLog, listed: ListedSegment) -> Result<CheckedSegment, ReadError> {
     let key = keys::segment(listed.first, listed.last);
-    let segment = twice(async || log.decode_segment(&listed, get(&**log.bucket(), &key).await?).await).await?;
+    let read = async || {
+        let bytes = get(&**log.bucket(), &key).await?;
+        let data_key = key_to_read(&**log.bucket(), &key, &bytes).await?;
+        log.decode_segment(&listed, bytes, data_key).await
+    };
+    let segment = twice(read).await?;
     Ok(CheckedSegment { chunks: segment.chunks })
 }
 
