@@ -3,8 +3,11 @@
 //! Numbers have 20 digits, so that keys sort in numeric order and every `u64` fits. Keys are relative to
 //! `storage.key_prefix`, which the bucket adds.
 
-use crate::encryption::KeyId;
-use crate::manifest::MemberId;
+mod internal;
+
+#[doc(hidden)]
+pub use internal::*;
+
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position};
 
 /// The manifest (R1).
@@ -23,21 +26,6 @@ pub const LOG: &str = "log/";
 pub const SEGMENTS: &str = "segments/";
 /// Snapshots, each under its own prefix.
 pub const SNAPSHOTS: &str = "snapshots/";
-/// Wrapped data keys.
-#[doc(hidden)]
-pub const DATA_KEYS: &str = "keys/";
-/// What members exchange while they import etcd's data directories.
-#[doc(hidden)]
-pub const IMPORT: &str = "import/";
-/// The lock of the member that imports.
-#[doc(hidden)]
-pub const IMPORT_LOCK: &str = "import/lock.json";
-/// Earlier clusters that a restored snapshot replaced, one prefix each.
-#[doc(hidden)]
-pub const REPLACED: &str = "replaced/";
-/// A cluster's objects, other than [`CLUSTER`], are these keys and those below these prefixes.
-#[doc(hidden)]
-pub const OF_CLUSTER: [&str; 8] = [LOG, SEGMENTS, SNAPSHOTS, DATA_KEYS, BOOTSTRAP, ELECTOR, IDENTITY, NODES];
 
 const SUFFIX: &str = ".netsy";
 const MANIFEST: &str = "manifest.json";
@@ -51,32 +39,6 @@ pub fn node(id: &NodeId) -> String {
 /// The node a registration's key names.
 pub fn parse_node(key: &str) -> Option<NodeId> {
     NodeId::new(key.strip_prefix(NODES)?.strip_suffix(".json")?).ok()
-}
-
-/// A wrapped data key.
-#[doc(hidden)]
-pub fn data_key(id: KeyId) -> String {
-    format!("{DATA_KEYS}{id}.json")
-}
-
-/// The data key that such an object holds.
-#[doc(hidden)]
-pub fn parse_data_key(key: &str) -> Option<KeyId> {
-    key.strip_prefix(DATA_KEYS)?.strip_suffix(".json")?.parse().ok()
-}
-
-/// What precedes the key of a chunk, segment or snapshot object in a path or URL.
-#[doc(hidden)]
-pub fn location_of(path: &str) -> Option<&str> {
-    let is_key =
-        |key: &str| parse_chunk(key).is_some() || parse_segment(key).is_some() || parse_snapshot(key).is_some();
-    path.match_indices('/').find(|(at, _)| is_key(&path[at + 1..])).map(|(at, _)| &path[..at])
-}
-
-/// An etcd member's report of its data directory.
-#[doc(hidden)]
-pub fn import_report(member: MemberId) -> String {
-    format!("{IMPORT}{:016x}.json", member.0)
 }
 
 /// A chunk of the object log.

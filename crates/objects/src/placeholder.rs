@@ -120,23 +120,24 @@ impl Placeholder {
         Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id, nonce, holds, details }
     }
 
-    #[doc(hidden)]
-    pub fn details(&self) -> BackupDetails {
-        self.details
-    }
-
-    /// Only a backup stores them.
-    #[doc(hidden)]
-    pub fn with_details(self, details: BackupDetails) -> Self {
-        Self { details, ..self }
-    }
-
     /// Why no cluster can run here.
     pub fn refusal(&self) -> &'static str {
         match self.holds {
             Contents::UnfinishedRestore => "it marks an unfinished restore: wait for `netsy restore`, or run it again",
             Contents::Backup { .. } => "it marks a backup: restore it into an empty prefix with `netsy restore`",
         }
+    }
+}
+
+#[doc(hidden)]
+impl Placeholder {
+    pub fn details(&self) -> BackupDetails {
+        self.details
+    }
+
+    /// Only a backup stores them.
+    pub fn with_details(self, details: BackupDetails) -> Self {
+        Self { details, ..self }
     }
 }
 

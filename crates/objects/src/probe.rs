@@ -5,6 +5,11 @@
 //! then in races. A store that fails is rejected with the name of the failed check. The probe costs about ten round
 //! trips.
 
+mod conditions;
+
+#[doc(hidden)]
+pub use conditions::{ConditionCheck, probe_conditions};
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -43,13 +48,6 @@ pub async fn probe(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
     probe_with(bucket, true).await
 }
 
-/// Checks each write condition and finds the store's ETag format, but runs no races, which take seconds on some stores.
-/// For a store that has passed [`probe`], or will before a node registers.
-#[doc(hidden)]
-pub async fn probe_conditions(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
-    probe_with(bucket, false).await
-}
-
 async fn probe_with(bucket: &dyn Bucket, with_races: bool) -> Result<(), ProbeFailed> {
     if !bucket.needs_probe() {
         return Ok(());
@@ -67,51 +65,6 @@ fn unique_dir(now: u64) -> Result<String, getrandom::Error> {
     let mut raw = [0u8; 8];
     netsy_runtime::fill_random(&mut raw)?;
     Ok(format!("{PROBE_PREFIX}{now:012}-{:016x}/", u64::from_le_bytes(raw)))
-}
-
-/// Repeats the probe's create-only check under a running cluster, because a bucket's settings can change.
-#[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct ConditionCheck {
-    /// The last check's object, until it is deleted. No other is created meanwhile.
-    leftover: Option<String>,
-}
-
-impl ConditionCheck {
-    /// Returns the finding and its remedy if the store ignores the condition. Costs two PUTs, a GET and a DELETE.
-    pub async fn run(&mut self, bucket: &dyn Bucket) -> Result<Option<String>, StoreError> {
-        if !bucket.needs_probe() {
-            return Ok(None);
-        }
-        self.clean_up(bucket).await?;
-        // A new key each time: a delayed DELETE of a reused one would look like an ignored condition.
-        let dir = unique_dir(netsy_runtime::unix_time().as_secs());
-        let key = dir.map_err(|why| StoreError::unavailable("create", PROBE_PREFIX, why))? + "recheck";
-        self.leftover = Some(key.clone());
-        let vanished = || StoreError::unavailable("create", &key, "the object cannot be found after it was written");
-        let Settled::Mine(_) = settled_create(bucket, &key, "first").await? else { return Err(vanished()) };
-        let finding = match settled_create(bucket, &key, "second").await? {
-            Settled::Theirs(_) => None,
-            Settled::Missing => return Err(vanished()),
-            Settled::Mine(version) => Some(format!(
-                "a create-only write (If-None-Match: *) replaced an object in {}. {}",
-                bucket.describe(),
-                unfit_remedy(version.in_versioned_bucket)
-            )),
-        };
-        if let Err(error) = self.clean_up(bucket).await {
-            tracing::debug!(%error, "the next bucket check will delete this one's object");
-        }
-        Ok(finding)
-    }
-
-    async fn clean_up(&mut self, bucket: &dyn Bucket) -> Result<(), StoreError> {
-        if let Some(key) = &self.leftover {
-            bucket.delete(key).await?;
-        }
-        self.leftover = None;
-        Ok(())
-    }
 }
 
 fn fail(bucket: &dyn Bucket, check: &'static str, found: String, remedy: String, unavailable: bool) -> ProbeFailed {

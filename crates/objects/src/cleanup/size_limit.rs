@@ -11,11 +11,9 @@ use netsy_api::ids::{ChunkSeq, LogIndex};
 use std::collections::HashMap;
 
 /// History is shortened from one snapshot to another, so the limit needs a snapshot for each such share of itself.
-#[doc(hidden)]
 pub const SNAPSHOTS_PER_LIMIT: u64 = 4;
 
 /// Stored bytes.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistorySize {
     /// All of the history.

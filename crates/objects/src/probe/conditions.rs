@@ -1,0 +1,55 @@
+//! Cheaper checks of a store's write conditions than the whole probe.
+
+use super::{PROBE_PREFIX, ProbeFailed, probe_with, settled_create, unfit_remedy, unique_dir};
+use crate::bucket::{Bucket, StoreError};
+use crate::settle::Settled;
+
+/// Checks each write condition and finds the store's ETag format, but runs no races, which take seconds on some stores.
+/// For a store that has passed [`probe`](super::probe), or will before a node registers.
+pub async fn probe_conditions(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
+    probe_with(bucket, false).await
+}
+
+/// Repeats the probe's create-only check under a running cluster, because a bucket's settings can change.
+#[derive(Debug, Default)]
+pub struct ConditionCheck {
+    /// The last check's object, until it is deleted. No other is created meanwhile.
+    leftover: Option<String>,
+}
+
+impl ConditionCheck {
+    /// Returns the finding and its remedy if the store ignores the condition. Costs two PUTs, a GET and a DELETE.
+    pub async fn run(&mut self, bucket: &dyn Bucket) -> Result<Option<String>, StoreError> {
+        if !bucket.needs_probe() {
+            return Ok(None);
+        }
+        self.clean_up(bucket).await?;
+        // A new key each time: a delayed DELETE of a reused one would look like an ignored condition.
+        let dir = unique_dir(netsy_runtime::unix_time().as_secs());
+        let key = dir.map_err(|why| StoreError::unavailable("create", PROBE_PREFIX, why))? + "recheck";
+        self.leftover = Some(key.clone());
+        let vanished = || StoreError::unavailable("create", &key, "the object cannot be found after it was written");
+        let Settled::Mine(_) = settled_create(bucket, &key, "first").await? else { return Err(vanished()) };
+        let finding = match settled_create(bucket, &key, "second").await? {
+            Settled::Theirs(_) => None,
+            Settled::Missing => return Err(vanished()),
+            Settled::Mine(version) => Some(format!(
+                "a create-only write (If-None-Match: *) replaced an object in {}. {}",
+                bucket.describe(),
+                unfit_remedy(version.in_versioned_bucket)
+            )),
+        };
+        if let Err(error) = self.clean_up(bucket).await {
+            tracing::debug!(%error, "the next bucket check will delete this one's object");
+        }
+        Ok(finding)
+    }
+
+    async fn clean_up(&mut self, bucket: &dyn Bucket) -> Result<(), StoreError> {
+        if let Some(key) = &self.leftover {
+            bucket.delete(key).await?;
+        }
+        self.leftover = None;
+        Ok(())
+    }
+}
