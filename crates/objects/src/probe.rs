@@ -13,7 +13,7 @@ pub use conditions::{ConditionCheck, probe_conditions};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 
 use crate::bucket::{Bucket, ErrorKind, Object, StoreError, SwapOutcome, Version};
 use crate::provider::is_not_implemented;
@@ -48,16 +48,19 @@ pub async fn probe(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
     probe_with(bucket, true).await
 }
 
-async fn probe_with(bucket: &dyn Bucket, with_races: bool) -> Result<(), ProbeFailed> {
-    if !bucket.needs_probe() {
-        return Ok(());
-    }
-    let now = netsy_runtime::unix_time().as_secs();
-    let dir = unique_dir(now).map_err(|why| fail(bucket, "random numbers", why.to_string(), String::new(), true))?;
-    let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
-    let outcome = probe.run(with_races).await;
-    probe.clean_up(now).await;
-    outcome
+fn probe_with(bucket: &dyn Bucket, with_races: bool) -> BoxFuture<'_, Result<(), ProbeFailed>> {
+    Box::pin(async move {
+        if !bucket.needs_probe() {
+            return Ok(());
+        }
+        let now = netsy_runtime::unix_time().as_secs();
+        let dir =
+            unique_dir(now).map_err(|why| fail(bucket, "random numbers", why.to_string(), String::new(), true))?;
+        let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
+        let outcome = probe.run(with_races).await;
+        probe.clean_up(now).await;
+        outcome
+    })
 }
 
 /// Starts with the time in seconds, by which a later probe recognizes abandoned objects.

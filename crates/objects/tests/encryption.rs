@@ -208,7 +208,7 @@ async fn an_object_under_another_name_is_refused() {
             let log = log_of(&bucket, &settings(&[FIXTURE_KEY]));
             let found = restore(&log, &mut Collect::default()).await;
             assert!(found.is_err(), "{other} passed as {name}");
-            assert!(!keyless::verify(&dynamic(&bucket), |_| {}).await.unwrap().is_empty(), "{other} as {name}");
+            assert!(!keyless::verify(&dynamic(&bucket), &|_| {}).await.unwrap().is_empty(), "{other} as {name}");
         }
     }
 }
@@ -236,13 +236,13 @@ async fn a_missing_or_wrong_key_is_named_and_is_not_damage() {
         assert!(!error.contains(&BASE64_STANDARD.encode([8; 30])), "{error}");
     }
     assert!(refusal(ObjectLog::new(dynamic(&bucket), CLUSTER)).await.contains("NETSY_ENCRYPTION_KEYS"));
-    assert!(keyless::verify(&dynamic(&bucket), |_| {}).await.unwrap().is_empty());
+    assert!(keyless::verify(&dynamic(&bucket), &|_| {}).await.unwrap().is_empty());
 
     let holder = log_of(&bucket, &settings(&[FIXTURE_KEY]));
     restored(&holder).await.unwrap();
     bucket.remove(&keys::data_key(id));
     assert!(refusal(log_of(&bucket, &settings(&[FIXTURE_KEY]))).await.contains("is missing"));
-    assert_eq!(keyless::verify(&dynamic(&bucket), |_| {}).await.unwrap().len(), 1);
+    assert_eq!(keyless::verify(&dynamic(&bucket), &|_| {}).await.unwrap().len(), 1);
     assert_eq!(keyring(&holder).repair(&*bucket).await.unwrap(), [id]);
     assert_eq!(restored(&log_of(&bucket, &settings(&[FIXTURE_KEY]))).await.unwrap(), 7);
 }
@@ -307,7 +307,7 @@ async fn parts_are_reused_only_under_the_current_key() {
         assert!(parts.iter().all(|part| key_id_of(&writer.bucket.bytes(part)) == keyring(&writer.log).current()));
         previous = parts;
     }
-    assert_eq!(usage::by_key(&*writer.bucket, |_| {}).await.unwrap().len(), 3);
+    assert_eq!(usage::by_key(&*writer.bucket, &|_| {}).await.unwrap().len(), 3);
     assert_eq!(usage::find_plaintext(&*writer.bucket).await.unwrap(), Some(keys::chunk(ChunkSeq(2))));
     assert_eq!(usage::find_plaintext(&*fixture()).await.unwrap(), None);
 }

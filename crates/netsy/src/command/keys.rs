@@ -101,7 +101,7 @@ fn list(location: &Location) -> anyhow::Result<()> {
         let bucket = location.open_read_only().await?;
         let current = current_key(&*bucket).await?.flatten();
         progress.begin("reading headers");
-        let (mut usage, mut keys) = (usage::by_key(&*bucket, |bytes| progress.add(bytes)).await?, vec![]);
+        let (mut usage, mut keys) = (usage::by_key(&*bucket, &|bytes| progress.add(bytes)).await?, vec![]);
         let (mut ids, mut problems) = (KeyObject::list(&*bucket).await?, vec![]);
         ids.extend(usage.keys().copied().flatten());
         for id in ids.into_iter().collect::<BTreeSet<_>>() {

@@ -11,6 +11,7 @@ use crate::placeholder::{ClusterObject, Contents, Placeholder};
 use crate::read::{ReadError, get, list_all, twice};
 use crate::snapshot::check_part_sizes;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use netsy_api::file::FileHeader;
 use netsy_api::ids::ChunkSeq;
@@ -21,56 +22,62 @@ use std::sync::Arc;
 const READS_PARALLEL: usize = 8;
 
 /// Returns the damage that it finds. `progress` gets the size of each object that was read.
-pub async fn verify(bucket: &Arc<dyn Bucket>, progress: impl Fn(usize)) -> Result<Vec<ReadError>, ReadError> {
-    let backup_end = match ClusterObject::read(&**bucket).await? {
-        Some((ClusterObject::Placeholder(Placeholder { holds: Contents::Backup { state, .. }, .. }), _)) => {
-            Some(state.map_or(ChunkSeq(0), |state| state.end.seq))
-        }
-        _ => None,
-    };
-    let snapshots = list_all(&**bucket, keys::SNAPSHOTS, None).await?;
-    let mut listing = ObjectLog::new(bucket.clone(), "").list(ChunkSeq(0)).await?;
-    // An unfinished run may have added more to a backup.
-    listing.chunks.retain(|chunk| backup_end.is_none_or(|end| chunk.seq <= end));
-    listing.segments.retain(|segment| backup_end.is_none_or(|end| segment.first <= end));
-    let chunks = listing.chunks.iter().map(|chunk| keys::chunk(chunk.seq));
-    let segments = listing.segments.iter().map(|segment| keys::segment(segment.first, segment.last));
-    let in_snapshots =
-        snapshots.iter().map(|object| object.key.clone()).filter(|key| keys::parse_snapshot(key).is_some());
-
-    let needed = Mutex::new(BTreeSet::new());
-    let observe = |bytes: &Bytes| {
-        progress(bytes.len());
-        needed.lock().extend(key_id_of(bytes));
-    };
-    let read = async |key: String| (twice(|| read_object(&**bucket, &key, &observe)).await, key);
-    let mut objects = stream::iter(chunks.chain(segments).chain(in_snapshots)).map(read).buffered(READS_PARALLEL);
-    let (mut damage, mut headers, mut newest) = (vec![], HashMap::new(), None);
-    while let Some((object, key)) = objects.next().await {
-        match object {
-            Ok(Object::File(header)) => drop(headers.insert(key, header)),
-            Ok(Object::Manifest(manifest)) if backup_end.is_none_or(|end| manifest.seq <= end) => {
-                newest = Some(manifest)
+pub fn verify<'a>(
+    bucket: &'a Arc<dyn Bucket>,
+    progress: &'a (dyn Fn(usize) + Sync),
+) -> BoxFuture<'a, Result<Vec<ReadError>, ReadError>> {
+    Box::pin(async move {
+        let backup_end = match ClusterObject::read(&**bucket).await? {
+            Some((ClusterObject::Placeholder(Placeholder { holds: Contents::Backup { state, .. }, .. }), _)) => {
+                Some(state.map_or(ChunkSeq(0), |state| state.end.seq))
             }
-            // Garbage-collected since the listing.
-            Ok(Object::Manifest(_)) | Err(ReadError::Missing { .. }) => {}
-            Err(error @ ReadError::Bad { .. }) => damage.push(error),
-            Err(error) => return Err(error),
+            _ => None,
+        };
+        let snapshots = list_all(&**bucket, keys::SNAPSHOTS, None).await?;
+        let mut listing = ObjectLog::new(bucket.clone(), "").list(ChunkSeq(0)).await?;
+        // An unfinished run may have added more to a backup.
+        listing.chunks.retain(|chunk| backup_end.is_none_or(|end| chunk.seq <= end));
+        listing.segments.retain(|segment| backup_end.is_none_or(|end| segment.first <= end));
+        let chunks = listing.chunks.iter().map(|chunk| keys::chunk(chunk.seq));
+        let segments = listing.segments.iter().map(|segment| keys::segment(segment.first, segment.last));
+        let in_snapshots =
+            snapshots.iter().map(|object| object.key.clone()).filter(|key| keys::parse_snapshot(key).is_some());
+        let names: Vec<String> = chunks.chain(segments).chain(in_snapshots).collect();
+
+        let needed = Mutex::new(BTreeSet::new());
+        let observe = &|bytes: &Bytes| {
+            progress(bytes.len());
+            needed.lock().extend(key_id_of(bytes));
+        };
+        let read = |key: String| async move { (twice(|| read_object(&**bucket, &key, observe)).await, key) };
+        let mut objects = stream::iter(names).map(read).buffered(READS_PARALLEL);
+        let (mut damage, mut headers, mut newest) = (vec![], HashMap::new(), None);
+        while let Some((object, key)) = objects.next().await {
+            match object {
+                Ok(Object::File(header)) => drop(headers.insert(key, header)),
+                Ok(Object::Manifest(manifest)) if backup_end.is_none_or(|end| manifest.seq <= end) => {
+                    newest = Some(manifest)
+                }
+                // Garbage-collected since the listing.
+                Ok(Object::Manifest(_)) | Err(ReadError::Missing { .. }) => {}
+                Err(error @ ReadError::Bad { .. }) => damage.push(error),
+                Err(error) => return Err(error),
+            }
         }
-    }
-    let needed = std::mem::take(&mut *needed.lock());
-    for id in needed {
-        match KeyObject::read(&**bucket, id).await {
-            Ok(_) => {}
-            Err(error) if error.is_retryable() => return Err(error.into()),
-            Err(error) => damage.push(ReadError::bad(error.key, error.reason)),
+        let needed = std::mem::take(&mut *needed.lock());
+        for id in needed {
+            match KeyObject::read(&**bucket, id).await {
+                Ok(_) => {}
+                Err(error) if error.is_retryable() => return Err(error.into()),
+                Err(error) => damage.push(ReadError::bad(error.key, error.reason)),
+            }
         }
-    }
-    let sizes = snapshots.iter().map(|object| (object.key.as_str(), object.size)).collect();
-    damage.extend(newest.as_ref().and_then(|manifest| check_part_sizes(manifest, &sizes).err()));
-    let start = newest.map_or(LogPoint::START, |manifest| manifest.covers());
-    damage.extend(check_continuity(&listing, &headers, start, backup_end).err());
-    Ok(damage)
+        let sizes = snapshots.iter().map(|object| (object.key.as_str(), object.size)).collect();
+        damage.extend(newest.as_ref().and_then(|manifest| check_part_sizes(manifest, &sizes).err()));
+        let start = newest.map_or(LogPoint::START, |manifest| manifest.covers());
+        damage.extend(check_continuity(&listing, &headers, start, backup_end).err());
+        Ok(damage)
+    })
 }
 
 enum Object {
@@ -78,7 +85,7 @@ enum Object {
     Manifest(SnapshotManifest),
 }
 
-async fn read_object(bucket: &dyn Bucket, key: &str, observe: &impl Fn(&Bytes)) -> Result<Object, ReadError> {
+async fn read_object(bucket: &dyn Bucket, key: &str, observe: &(dyn Fn(&Bytes) + Sync)) -> Result<Object, ReadError> {
     let bytes = get(bucket, key).await?;
     observe(&bytes);
     let named = keys::parse_snapshot(key);

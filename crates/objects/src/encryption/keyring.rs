@@ -12,7 +12,7 @@ use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, JsonObject};
 use crate::read::retried;
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use netsy_api::ids::UnixMillis;
 use parking_lot::Mutex;
@@ -69,48 +69,52 @@ impl KeySettings {
     }
 
     /// Wraps `key` with every wrapping key. Each result is unwrapped again, as the right to do so may be missing.
-    pub(super) async fn wrap(&self, key: &DataKey) -> Result<Vec<Wrapping>> {
-        let wrap = async |wrapping_key: &Arc<dyn WrappingKey>| {
-            let wrapped = async {
-                let wrapping = wrapping_key.wrap(key.id(), key.secret()).await?;
-                wrapping::unwrap(&**wrapping_key, key.id(), &wrapping).await.map(|_| wrapping)
+    pub(super) fn wrap<'a>(&'a self, key: &'a DataKey) -> BoxFuture<'a, Result<Vec<Wrapping>>> {
+        Box::pin(async move {
+            let wrap = async |wrapping_key: &Arc<dyn WrappingKey>| {
+                let wrapped = async {
+                    let wrapping = wrapping_key.wrap(key.id(), key.secret()).await?;
+                    wrapping::unwrap(&**wrapping_key, key.id(), &wrapping).await.map(|_| wrapping)
+                };
+                wrapped.await.map_err(|failure| {
+                    let reason = format!("wrapping key {}: {}", wrapping_key.name(), failure.reason);
+                    StoreError::new(failure.kind, "wrap", keys::data_key(key.id()), reason)
+                })
             };
-            wrapped.await.map_err(|failure| {
-                let reason = format!("wrapping key {}: {}", wrapping_key.name(), failure.reason);
-                StoreError::new(failure.kind, "wrap", keys::data_key(key.id()), reason)
-            })
-        };
-        if self.is_empty() {
-            let reason = format!("no wrapping key is configured: set {SETTING}");
-            return Err(StoreError::refused("wrap", keys::data_key(key.id()), reason));
-        }
-        try_join_all(self.wrapping_keys.iter().map(wrap)).await
+            if self.is_empty() {
+                let reason = format!("no wrapping key is configured: set {SETTING}");
+                return Err(StoreError::refused("wrap", keys::data_key(key.id()), reason));
+            }
+            try_join_all(self.wrapping_keys.iter().map(wrap)).await
+        })
     }
 
     /// Tries every wrapping key on the wrappings of its kind, all at once, so that one outage delays nothing.
-    pub(super) async fn unwrap(&self, object: &KeyObject) -> Result<DataKey> {
-        let mut attempts = FuturesUnordered::new();
-        for key in &self.wrapping_keys {
-            for wrapping in wrapping::candidates(&**key, &object.wrappings) {
-                attempts.push(async move { (key.name(), wrapping::unwrap(&**key, object.id, wrapping).await) });
-            }
-        }
-        let (mut kind, mut reasons) = (ErrorKind::Refused, vec![]);
-        while let Some((name, unwrapped)) = attempts.next().await {
-            match unwrapped {
-                Ok(key) => return Ok(key),
-                Err(failure) => {
-                    kind = if failure.kind == ErrorKind::Refused { kind } else { ErrorKind::Unavailable };
-                    reasons.push(format!("{name}: {}", failure.reason));
+    pub(super) fn unwrap<'a>(&'a self, object: &'a KeyObject) -> BoxFuture<'a, Result<DataKey>> {
+        Box::pin(async move {
+            let mut attempts = FuturesUnordered::new();
+            for key in &self.wrapping_keys {
+                for wrapping in wrapping::candidates(&**key, &object.wrappings) {
+                    attempts.push(async move { (key.name(), wrapping::unwrap(&**key, object.id, wrapping).await) });
                 }
             }
-        }
-        reasons.sort();
-        reasons.dedup();
-        let (id, wrapped_by) = (object.id, object.wrapped_by().join(" or "));
-        let problem = if reasons.is_empty() { format!("add it to {SETTING}") } else { reasons.join("; ") };
-        let reason = format!("data key {id} needs the wrapping key {wrapped_by}: {problem}");
-        Err(StoreError::new(kind, "unwrap", keys::data_key(id), reason))
+            let (mut kind, mut reasons) = (ErrorKind::Refused, vec![]);
+            while let Some((name, unwrapped)) = attempts.next().await {
+                match unwrapped {
+                    Ok(key) => return Ok(key),
+                    Err(failure) => {
+                        kind = if failure.kind == ErrorKind::Refused { kind } else { ErrorKind::Unavailable };
+                        reasons.push(format!("{name}: {}", failure.reason));
+                    }
+                }
+            }
+            reasons.sort();
+            reasons.dedup();
+            let (id, wrapped_by) = (object.id, object.wrapped_by().join(" or "));
+            let problem = if reasons.is_empty() { format!("add it to {SETTING}") } else { reasons.join("; ") };
+            let reason = format!("data key {id} needs the wrapping key {wrapped_by}: {problem}");
+            Err(StoreError::new(kind, "unwrap", keys::data_key(id), reason))
+        })
     }
 }
 
@@ -207,32 +211,34 @@ impl Keyring {
 
     /// Chooses the key of a cluster that is being created: the newest stored one, or else a new one if wrapping keys are
     /// configured. A stored key must be usable, because the bucket may be an encrypted cluster's that lost its manifest.
-    pub async fn begin(&self) -> Result<Option<KeyId>> {
-        if self.current().is_some() {
-            return Ok(self.current());
-        }
-        let mut stored = vec![];
-        for id in KeyObject::list(&*self.bucket).await? {
-            stored.push(KeyObject::read(&*self.bucket, id).await?.0);
-        }
-        let id = match stored.iter().max_by_key(|object| object.created_at) {
-            Some(newest) => {
-                let wrappings = self.settings.wrap(&*self.key(newest.id).await?).await?;
-                if wrappings.iter().any(|wrapping| !newest.wrapped_by().contains(&wrapping.key.as_str())) {
-                    manage::rewrap(&*self.bucket, &self.settings, newest.id, Others::Keep).await?;
+    pub fn begin(&self) -> BoxFuture<'_, Result<Option<KeyId>>> {
+        Box::pin(async move {
+            if self.current().is_some() {
+                return Ok(self.current());
+            }
+            let mut stored = vec![];
+            for id in KeyObject::list(&*self.bucket).await? {
+                stored.push(KeyObject::read(&*self.bucket, id).await?.0);
+            }
+            let id = match stored.iter().max_by_key(|object| object.created_at) {
+                Some(newest) => {
+                    let wrappings = self.settings.wrap(&*self.key(newest.id).await?).await?;
+                    if wrappings.iter().any(|wrapping| !newest.wrapped_by().contains(&wrapping.key.as_str())) {
+                        manage::rewrap(&*self.bucket, &self.settings, newest.id, Others::Keep).await?;
+                    }
+                    newest.id
                 }
-                newest.id
-            }
-            None if self.settings.is_empty() => return Ok(None),
-            None => {
-                let object = self.generate().await?;
-                object.write(&*self.bucket, None).await?;
-                object.id
-            }
-        };
-        // A manifest that another node wrote meanwhile takes precedence.
-        self.current.send_if_modified(|current| current.is_none() && current.replace(id).is_none());
-        Ok(self.current())
+                None if self.settings.is_empty() => return Ok(None),
+                None => {
+                    let object = self.generate().await?;
+                    object.write(&*self.bucket, None).await?;
+                    object.id
+                }
+            };
+            // A manifest that another node wrote meanwhile takes precedence.
+            self.current.send_if_modified(|current| current.is_none() && current.replace(id).is_none());
+            Ok(self.current())
+        })
     }
 
     /// Writes the keys in memory that are missing or damaged in `bucket` back to it, as they were at the last call, and

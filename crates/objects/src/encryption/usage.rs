@@ -7,6 +7,7 @@ use crate::format::CHUNK_HEADER_READ_BYTES;
 use crate::format::encrypted::Protection;
 use crate::keys::{self, SnapshotKey};
 use crate::read::{list_all, retried};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 
@@ -22,25 +23,31 @@ pub struct Usage {
 }
 
 /// The objects with content, by data key. Plaintext is under `None`. `progress` gets each object's size.
-pub async fn by_key(bucket: &dyn Bucket, progress: impl Fn(usize)) -> Result<BTreeMap<Option<KeyId>, Usage>> {
-    let mut objects = vec![];
-    for prefix in [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS] {
-        objects.extend(list_all(bucket, prefix, None).await?);
-    }
-    if has_bootstrap_file(bucket).await? {
-        objects.push(Listed { key: keys::BOOTSTRAP.to_owned(), size: 0 });
-    }
-    let read = async |object: Listed| Ok((protection(bucket, &object.key).await?, object.size));
-    let mut found = stream::iter(objects).map(read).buffer_unordered(READS_PARALLEL);
-    let mut usage = BTreeMap::<_, Usage>::new();
-    while let Some((protection, bytes)) = found.try_next().await? {
-        progress(bytes as usize);
-        if protection != Protection::Empty {
-            let usage = usage.entry(protection.key_id()).or_default();
-            (usage.objects, usage.bytes) = (usage.objects + 1, usage.bytes + bytes);
+pub fn by_key<'a>(
+    bucket: &'a dyn Bucket,
+    progress: &'a (dyn Fn(usize) + Sync),
+) -> BoxFuture<'a, Result<BTreeMap<Option<KeyId>, Usage>>> {
+    Box::pin(async move {
+        let mut objects = vec![];
+        for prefix in [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS] {
+            objects.extend(list_all(bucket, prefix, None).await?);
         }
-    }
-    Ok(usage)
+        if has_bootstrap_file(bucket).await? {
+            objects.push(Listed { key: keys::BOOTSTRAP.to_owned(), size: 0 });
+        }
+        let read =
+            |object: Listed| async move { protection(bucket, &object.key).await.map(|found| (found, object.size)) };
+        let mut found = stream::iter(objects).map(read).buffer_unordered(READS_PARALLEL);
+        let mut usage = BTreeMap::<_, Usage>::new();
+        while let Some((protection, bytes)) = found.try_next().await? {
+            progress(bytes as usize);
+            if protection != Protection::Empty {
+                let usage = usage.entry(protection.key_id()).or_default();
+                (usage.objects, usage.bytes) = (usage.objects + 1, usage.bytes + bytes);
+            }
+        }
+        Ok(usage)
+    })
 }
 
 /// The name of an object with unencrypted content, if there is one.

@@ -7,6 +7,8 @@ pub mod fs_ops;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use crate::bucket::{Bucket, Result, StoreError};
 use crate::calls::{CountedBucket, StoreMetrics};
 use crate::config::{Provider, StorageConfig};
@@ -50,12 +52,7 @@ pub const LATENCY_VARIABLE: &str = "NETSY_TEST_STORE_LATENCY";
 /// request to it, unless the file and the environment name different S3 endpoints.
 pub async fn open(config: &StorageConfig) -> Result<Buckets> {
     let metrics = Arc::default();
-    let (data, control) = match config.provider {
-        Provider::File => file_bucket(config, Arc::new(fs_ops::HostFs)).await?,
-        Provider::S3 => cloud::open_s3(config, &metrics).await?,
-        Provider::Gcs => cloud::open_gcs(config, &metrics).await?,
-        Provider::Azure => cloud::open_azure(config, &metrics)?,
-    };
+    let (data, control) = open_provider(config, &metrics).await?;
     let latency = match std::env::var(LATENCY_VARIABLE) {
         _ if !config.extra_latency.is_zero() => config.extra_latency,
         Err(_) => return Ok(Buckets::counted(data, control, metrics)),
@@ -77,6 +74,18 @@ pub async fn open_read_only(config: &StorageConfig) -> Result<Arc<dyn Bucket>> {
 pub async fn open_over(config: &StorageConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Buckets> {
     let (data, control) = file_bucket(config, fs).await?;
     Ok(Buckets::counted(data, control, Arc::default()))
+}
+
+/// Boxed, so that the crates that call [`open`] do not compile the providers' setup again.
+fn open_provider<'a>(config: &'a StorageConfig, metrics: &'a Arc<StoreMetrics>) -> BoxFuture<'a, Result<Pair>> {
+    Box::pin(async move {
+        match config.provider {
+            Provider::File => file_bucket(config, Arc::new(fs_ops::HostFs)).await,
+            Provider::S3 => cloud::open_s3(config, metrics).await,
+            Provider::Gcs => cloud::open_gcs(config, metrics).await,
+            Provider::Azure => cloud::open_azure(config, metrics),
+        }
+    })
 }
 
 /// The data bucket and the control bucket.

@@ -60,7 +60,7 @@ fn verify_without_keys(location: &Location, refusal: anyhow::Error) -> anyhow::R
             return Err(refusal);
         }
         progress.begin("reading checksums");
-        Ok((bucket.describe(), keyless::verify(&bucket, |bytes| progress.add(bytes)).await?))
+        Ok((bucket.describe(), keyless::verify(&bucket, &|bytes| progress.add(bytes)).await?))
     })?;
     for damage in &damage {
         logs::on_stderr(&format!("damaged: {damage}"));
