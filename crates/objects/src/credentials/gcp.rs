@@ -70,7 +70,8 @@ fn file_kind() -> Result<Option<(PathBuf, String)>> {
 
 #[cfg(not(feature = "gcp-external-account"))]
 fn other_kind(path: &std::path::Path, kind: &str, _: &str) -> Result<GcpCredentialProvider> {
-    let what = "which this build of netsy cannot read (cargo feature gcp-external-account)";
+    let what = "which this build of netsy cannot read (cargo feature gcp-external-account): name a service account key \
+                in GOOGLE_APPLICATION_CREDENTIALS, or build it with the feature";
     Err(StoreError::refused("open", "", format_args!("Google credentials {}: type {kind:?}, {what}", path.display())))
 }
 
