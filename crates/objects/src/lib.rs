@@ -22,6 +22,7 @@ mod credentials;
 pub mod elections;
 #[doc(hidden)]
 pub mod encryption;
+mod extras;
 pub mod fault;
 pub mod feature_level;
 pub mod format;
@@ -48,6 +49,7 @@ pub mod segment;
 pub mod settle;
 pub mod slow;
 pub mod snapshot;
+mod wrapper;
 
 pub use bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,

@@ -78,7 +78,7 @@ pub fn run(command: &KeysCommand) -> anyhow::Result<()> {
 }
 
 fn generate(path: &Path) -> anyhow::Result<()> {
-    let (key, text) = LocalKey::generate().map_err(anyhow::Error::msg)?;
+    let (key, text) = LocalKey::generate()?;
     ensure!(!path.exists(), "{path:?} exists, and may be the only key to a bucket: choose another name");
     let write = || {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
@@ -101,7 +101,7 @@ fn list(location: &Location) -> anyhow::Result<()> {
         let bucket = location.open_read_only().await?;
         let current = current_key(&*bucket).await?.flatten();
         progress.begin("reading headers");
-        let (mut usage, mut keys) = (usage::by_key(&*bucket, |bytes| progress.add(bytes)).await?, vec![]);
+        let (mut usage, mut keys) = (usage::by_key(&*bucket, &|bytes| progress.add(bytes)).await?, vec![]);
         let (mut ids, mut problems) = (KeyObject::list(&*bucket).await?, vec![]);
         ids.extend(usage.keys().copied().flatten());
         for id in ids.into_iter().collect::<BTreeSet<_>>() {
