@@ -6,7 +6,8 @@
 use crate::input::trim;
 use tracing_subscriber::filter::LevelFilter;
 
-const CRATES: [&str; 9] = ["api", "localdb", "mvcc", "node", "objects", "peer", "protocol", "server", "service"];
+const CRATES: [&str; 10] =
+    ["api", "backup", "localdb", "mvcc", "node", "objects", "peer", "protocol", "server", "service"];
 
 /// Returns directives that always include a default level: only an explicit `off` hides errors.
 pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {
@@ -79,6 +80,7 @@ mod tests {
             ("off", "off", false),
             ("info, netsy-node = Warning,", "info,netsy_node=warn", false),
             ("netsy_node::watch", "error,netsy_node::watch=trace", false),
+            ("netsy_backup::import", "error,netsy_backup::import=trace", false),
             ("warn,h2=debug", "warn,h2=debug", false),
             ("inof", "info,inof=trace", true),
             ("level=debug", "info,level=debug", true),

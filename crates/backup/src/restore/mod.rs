@@ -105,8 +105,7 @@ impl Target {
     }
 
     /// Makes the new cluster's manifest record this import.
-    #[doc(hidden)]
-    pub fn recording(self, import: ImportRecord) -> Self {
+    pub(crate) fn recording(self, import: ImportRecord) -> Self {
         Self { import: Some(import), ..self }
     }
 

@@ -27,7 +27,6 @@ use xxhash_rust::xxh3::Xxh3;
 const DATA_BUCKETS: [&str; 5] = ["key", "lease", "auth", "authUsers", "authRoles"];
 
 /// Where etcd keeps its files.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct EtcdPaths {
     /// `DATA_DIR/member`.
@@ -70,7 +69,6 @@ impl EtcdPaths {
 }
 
 /// An opened data directory. etcd cannot start on it until this is dropped.
-#[doc(hidden)]
 pub struct EtcdDirectory {
     /// What it holds.
     pub summary: DirectorySummary,

@@ -1,8 +1,8 @@
 //! The lock that lets one member at a time fill or replace the prefix. Its holder renews it, and another member takes it
 //! once it has not changed for a while.
 
+use super::error::{ImportError, Result};
 use super::nonce;
-use anyhow::{Context, bail};
 use netsy_objects::import::{Archive, DirectorySummary, ImportLock};
 use netsy_objects::manifest::{JsonObject, MemberId};
 use netsy_objects::read::retried;
@@ -48,11 +48,13 @@ impl Contender {
     }
 
     /// Reads the lock, and takes it if it is `wanted` and free, expired, or left by this member's previous process.
-    pub async fn poll(&mut self, wanted: bool) -> anyhow::Result<Turn> {
+    pub async fn poll(&mut self, wanted: bool) -> Result<Turn> {
         let (mut version, mut archive) = (None, None);
         if let Some(found) = retried(&*self.bucket, || self.bucket.get(keys::IMPORT_LOCK)).await? {
-            let lock = ImportLock::from_json(&found.bytes)
-                .with_context(|| format!("{}/{}: use an empty prefix", self.bucket.describe(), keys::IMPORT_LOCK))?;
+            let lock = ImportLock::from_json(&found.bytes).map_err(|source| ImportError::DamagedLock {
+                name: format!("{}/{}", self.bucket.describe(), keys::IMPORT_LOCK),
+                source,
+            })?;
             self.seen.take_if(|(seen, _)| *seen != found.version);
             let (_, since) = self.seen.get_or_insert_with(|| (found.version.clone(), Instant::now()));
             if lock.holder.is_some_and(|holder| holder != self.member) && since.elapsed() < EXPIRY {
@@ -83,7 +85,7 @@ struct State {
 
 impl HeldLock {
     /// Runs `work` for as long as the lock can be renewed, and then releases the lock.
-    pub async fn hold(&self, work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    pub async fn hold(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
         let result = tokio::select! {
             biased; // A process that was paused notices that before it continues.
             error = self.renew() => return Err(error),
@@ -100,36 +102,36 @@ impl HeldLock {
     }
 
     /// Tells the next holder where to continue, should this one fail.
-    pub async fn set_archive(&self, archive: Option<Archive>) -> anyhow::Result<()> {
+    pub async fn set_archive(&self, archive: Option<Archive>) -> Result<()> {
         if !self.write(Some(self.member), |state| *state = archive).await? {
-            bail!(self.lost());
+            return Err(self.lost());
         }
         Ok(())
     }
 
-    async fn renew(&self) -> anyhow::Error {
+    async fn renew(&self) -> ImportError {
         let mut renewed = self.taken_at;
         loop {
             tokio::time::sleep(RENEW_INTERVAL).await;
             let (began, deadline) = (Instant::now(), renewed + HOLD_TIME);
             if began >= deadline {
-                return self.lost().into();
+                return self.lost();
             }
             match tokio::time::timeout_at(deadline, self.write(Some(self.member), |_| ())).await {
                 Ok(Ok(true)) => renewed = began,
                 Ok(Err(error)) => return error,
-                Ok(Ok(false)) | Err(_) => return self.lost().into(),
+                Ok(Ok(false)) | Err(_) => return self.lost(),
             }
         }
     }
 
     /// Counts as an outage, so that the start is retried.
-    fn lost(&self) -> StoreError {
-        StoreError::unavailable("swap", keys::IMPORT_LOCK, "the lock could not be renewed in time")
+    fn lost(&self) -> ImportError {
+        StoreError::unavailable("swap", keys::IMPORT_LOCK, "the lock could not be renewed in time").into()
     }
 
     /// Returns false if another member has written the lock.
-    async fn write(&self, holder: Option<MemberId>, change: impl FnOnce(&mut Option<Archive>)) -> anyhow::Result<bool> {
+    async fn write(&self, holder: Option<MemberId>, change: impl FnOnce(&mut Option<Archive>)) -> Result<bool> {
         let mut state = self.state.lock().await;
         change(&mut state.archive);
         let json = ImportLock::new(holder, nonce()?, state.archive.clone()).to_json()?;

@@ -5,37 +5,80 @@
 
 mod agreement;
 mod archive;
+mod error;
 mod lock;
 mod marker;
 
-use super::cluster::Cluster;
-use super::guards;
-use super::member::Member;
-use crate::command::run_node::StartStatus;
-use agreement::{Choice, MAY_LACK_WRITES, Relation, Reports};
-use anyhow::{Context, bail, ensure};
+pub use crate::source::{EtcdDirectory, EtcdPaths};
+pub use error::{HostError, ImportError};
+
+use crate::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Target};
+use agreement::{Choice, Relation, Reports};
+use error::Result;
+use futures::future::{BoxFuture, LocalBoxFuture};
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
-use netsy_backup::{ClusterSettings, EtcdDirectory, EtcdPaths, Point, Progress, RestoreOptions, Target};
-use netsy_net::tls::{EtcdTls, PeerTls};
+use netsy_net::tls::PeerTls;
 use netsy_node::StartError;
-use netsy_objects::import::{ImportRecord, ImportReport};
+use netsy_objects::encryption::KeySettings;
+use netsy_objects::import::{EtcdMember, ImportRecord, ImportReport};
+use netsy_objects::manifest::MemberId;
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::read::ReadError;
-use netsy_objects::snapshot::WriteError;
-use netsy_objects::{Buckets, StoreError, Version, keys, probe};
-use std::sync::Arc;
+use netsy_objects::{Buckets, Version, keys, probe};
+use std::path::Path;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
+/// One member's part in an import.
 pub struct Import<'a> {
-    pub member: &'a Member,
-    pub cluster: &'a Cluster,
-    pub peer_tls: Option<&'a Arc<EtcdTls>>,
+    /// etcd's `--name`.
+    pub name: &'a str,
+    pub data_dir: &'a Path,
+    pub wal_dir: Option<&'a Path>,
     pub buckets: &'a Buckets,
-    pub status: &'a StartStatus,
+    /// Whether other members can reach the buckets.
+    pub is_store_shared: bool,
+    pub keys: &'a KeySettings,
+    pub cluster_id: &'a str,
+    pub quorum: i32,
+    /// `None` derives it from the number of etcd's members.
+    pub copies_min: Option<usize>,
+    /// That of a cluster which a restored snapshot replaces.
+    pub leader_timeout: Duration,
+    /// For asking whether that cluster's members still run.
+    pub dialing_tls: &'a PeerTls,
+    pub host: &'a dyn Host,
+}
+
+/// etcd's voting members, which found the imported cluster.
+pub struct Founders {
+    pub members: Vec<EtcdMember>,
+    /// This member's ID in etcd.
+    pub own: MemberId,
+}
+
+/// The process that is starting the member.
+pub trait Host: Sync {
+    /// The peer URLs that the member advertises among `founders`. Fails if it cannot start as one of them.
+    fn peer_urls(&self, founders: &Founders) -> std::result::Result<Vec<String>, HostError>;
+
+    /// Fails if another of the `founders` is running etcd.
+    fn check_etcd_stopped<'a>(&'a self, founders: &'a Founders) -> BoxFuture<'a, std::result::Result<(), HostError>>;
+
+    /// This member or another is importing.
+    fn working(&self);
+
+    /// The import cannot continue until other members start.
+    fn waiting(&self, why: String);
+
+    /// What startup is waiting for, which may also be the store.
+    fn obstacle(&self) -> Option<String>;
+
+    /// This member has filled the bucket.
+    fn imported(&self, restored: &Restored);
 }
 
 /// What `cluster.json` says about the prefix.
@@ -52,18 +95,22 @@ enum Verdict {
 }
 
 impl Import<'_> {
-    /// Returns the member with etcd's member list in place of its `--initial-*` flags, if it is to start with an empty
-    /// database. Returns `None` if there is no etcd data, or netsy's database descends from it. `has_data` is whether
-    /// netsy's database has joined a cluster.
-    pub async fn run(&self, has_data: bool) -> anyhow::Result<Option<Member>> {
-        let (data_dir, progress) = (&self.member.data_dir, Progress::default());
-        let paths = EtcdPaths::new(data_dir, self.member.wal_dir.as_deref());
-        let unreadable = || format!("cannot check {} for etcd's data: make it readable", paths.member.display());
-        if !paths.has_data().with_context(unreadable)? {
+    /// Returns the cluster's founders if the member is to start with an empty database. Returns `None` if there is no
+    /// etcd data, or netsy's database descends from it. `has_data` is whether netsy's database has joined a cluster.
+    pub fn run(&self, has_data: bool) -> LocalBoxFuture<'_, Result<Option<Founders>>> {
+        // Boxed, so that the caller's crate does not compile it again.
+        Box::pin(self.start_if_needed(has_data))
+    }
+
+    async fn start_if_needed(&self, has_data: bool) -> Result<Option<Founders>> {
+        let (data_dir, progress) = (self.data_dir, Progress::default());
+        let paths = EtcdPaths::new(data_dir, self.wal_dir);
+        let unreadable = |source| ImportError::Unreadable { member: paths.member.clone(), source };
+        if !paths.has_data().map_err(unreadable)? {
             return marker::remove(data_dir).map(|()| None);
         }
         let marked = marker::read(data_dir)?.map(|report| report.directory);
-        let written_at = paths.written_at().with_context(unreadable)?;
+        let written_at = paths.written_at().map_err(unreadable)?;
         if has_data && marked.as_ref().is_some_and(|marked| marked.written_at == written_at) {
             return Ok(None);
         }
@@ -77,7 +124,7 @@ impl Import<'_> {
             self.start_from(&directory, is_imported, has_data, &progress).await.map(Some)
         };
         tokio::select! {
-            result = work => result.map_err(as_start_error),
+            result = work => result,
             () = self.log_progress(&progress) => unreachable!("it never returns"),
         }
     }
@@ -88,47 +135,45 @@ impl Import<'_> {
         is_imported: bool,
         has_data: bool,
         progress: &Progress,
-    ) -> anyhow::Result<Member> {
-        let (own, data_dir) = (&directory.summary, &self.member.data_dir);
-        ensure!(
-            own.last_pending == 0 || directory.voters.iter().any(|voter| voter.id == own.member_id),
-            "etcd's database in {} is behind its WAL and does not list its own member, {MAY_LACK_WRITES}",
-            data_dir.display()
-        );
-        let member = self.member.with_members(&directory.voters, own.member_id)?;
-        ensure!(
-            !self.cluster.uses_local_store || member.is_alone(),
-            "etcd's cluster in {} has {} members and NETSY_STORAGE_URL is not set: set it to the same bucket on every \
-             member, like s3://BUCKET/PREFIX",
-            data_dir.display(),
-            directory.voters.len()
-        );
-        guards::check_peers(&member, self.peer_tls).await?;
+    ) -> Result<Founders> {
+        let (own, data_dir) = (&directory.summary, self.data_dir);
+        if own.last_pending != 0 && directory.voters.iter().all(|voter| voter.id != own.member_id) {
+            return Err(ImportError::OwnMemberUnlisted { data_dir: data_dir.into() });
+        }
+        let founders = Founders { members: directory.voters.clone(), own: own.member_id };
+        let peer_urls = self.host.peer_urls(&founders).map_err(ImportError::Host)?;
+        if !self.is_store_shared && founders.members.len() != 1 {
+            return Err(ImportError::StoreNotShared { data_dir: data_dir.into(), members: founders.members.len() });
+        }
+        self.host.check_etcd_stopped(&founders).await.map_err(ImportError::Host)?;
         probe::probe_conditions(&*self.buckets.data).await.map_err(StartError::from)?;
         let mut reports = Reports::open(self.buckets.data.clone(), ImportReport::new(own.clone(), nonce()?)).await?;
         // With a database of its own, a member can only confirm that etcd's directory was imported.
         let may_import = !is_imported && (own.restored || !has_data);
-        let record = self.find_or_import(directory, &member, &mut reports, may_import, progress).await?;
-        let member = self.member.with_members(&record.members, own.member_id)?;
+        let record = self.find_or_import(directory, &founders, &peer_urls, &mut reports, may_import, progress).await?;
+        // The imported directory may list other members than this one's. A member that it lacks must not join.
+        let founders = Founders { members: record.members.clone(), ..founders };
+        self.host.peer_urls(&founders).map_err(ImportError::Host)?;
         let report = reports.join(record.id).await?;
         if has_data {
             marker::retire_database(data_dir, &record)?;
         }
         marker::write(data_dir, report)?;
-        Ok(member)
+        Ok(founders)
     }
 
     /// Returns once the bucket holds a cluster that was imported from this directory, or from another member's.
     async fn find_or_import(
         &self,
         directory: &EtcdDirectory,
-        member: &Member,
+        founders: &Founders,
+        peer_urls: &[String],
         reports: &mut Reports,
         may_import: bool,
         progress: &Progress,
-    ) -> anyhow::Result<ImportRecord> {
+    ) -> Result<ImportRecord> {
         let own = &directory.summary;
-        let mut contender = Contender::new(self.buckets.data.clone(), lock::holder_id(&member.name, own));
+        let mut contender = Contender::new(self.buckets.data.clone(), lock::holder_id(self.name, own));
         loop {
             if let Verdict::Join(record) = self.judge(reports, may_import).await? {
                 return Ok(record);
@@ -136,27 +181,27 @@ impl Import<'_> {
             let choice = reports.choose(&directory.voters).await?;
             match (contender.poll(matches!(choice, Choice::Own(_))).await?, choice) {
                 (Turn::Mine(lock), Choice::Own(sources)) => {
-                    self.status.working();
+                    self.host.working();
                     let record = ImportRecord { id: nonce()?, sources, members: directory.voters.clone() };
-                    lock.hold(self.import(directory, member, reports, record, &lock, progress)).await?;
+                    lock.hold(self.import(directory, peer_urls, reports, record, &lock, progress)).await?;
                     continue;
                 }
                 (Turn::Busy, _) => {
-                    self.status.working();
+                    self.host.working();
                     progress.begin("another member is importing");
                 }
                 (_, Choice::Waiting(why)) => {
-                    self.status.waiting(why);
+                    self.host.waiting(why);
                     // A missing member may be running etcd, and have been too slow for the first check.
-                    guards::check_peers(member, self.peer_tls).await?;
+                    self.host.check_etcd_stopped(founders).await.map_err(ImportError::Host)?;
                 }
-                _ => self.status.waiting("another member has to import its data directory".to_owned()),
+                _ => self.host.waiting("another member has to import its data directory".to_owned()),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn read_prefix(&self) -> anyhow::Result<Prefix> {
+    async fn read_prefix(&self) -> Result<Prefix> {
         let bucket = &self.buckets.data;
         Ok(match ClusterObject::read(&**bucket).await {
             Ok(None) => Prefix::Unfilled { version: None },
@@ -165,9 +210,7 @@ impl Import<'_> {
             }
             Ok(Some((ClusterObject::Placeholder(placeholder), version))) => match placeholder.holds {
                 Contents::UnfinishedRestore => Prefix::Unfilled { version: Some(version) },
-                Contents::Backup { .. } => {
-                    bail!("{} holds a backup: set NETSY_STORAGE_URL to an empty prefix", bucket.describe())
-                }
+                Contents::Backup { .. } => return Err(ImportError::HoldsBackup { store: bucket.describe() }),
             },
             Err(error @ ReadError::Bad { .. }) => {
                 let version = bucket.get(keys::CLUSTER).await?.ok_or(error)?.version;
@@ -178,12 +221,11 @@ impl Import<'_> {
     }
 
     /// Reads the prefix. Fails unless this member may join its cluster, or there may be an import.
-    async fn judge(&self, reports: &Reports, may_import: bool) -> anyhow::Result<Verdict> {
+    async fn judge(&self, reports: &Reports, may_import: bool) -> Result<Verdict> {
         let (own, store) = (reports.directory(), self.buckets.data.describe());
-        let data_dir = self.member.data_dir.display();
         // Before the prefix is read, because a member that responds may have just replaced the cluster.
         let running = match own.restored {
-            true => netsy_node::refusal_if_running(self.buckets, Some(&self.dialing_tls()?)).await?,
+            true => netsy_node::refusal_if_running(self.buckets, Some(self.dialing_tls)).await?,
             false => None,
         };
         let prefix = self.read_prefix().await?;
@@ -195,51 +237,34 @@ impl Import<'_> {
                 Relation::SameSnapshot | Relation::Unrelated => {}
             }
         }
-        ensure!(
-            may_import,
-            "{data_dir} has both etcd's data and netsy's, and {store} does not hold an import of that etcd data. If \
-             NETSY_STORAGE_URL is wrong, correct it; {}",
-            marker::CHOOSE
-        );
-        ensure!(
-            own.restored || matches!(prefix, Prefix::Unfilled { .. }),
-            "{data_dir} holds etcd's data, and {store} holds a cluster that was not imported from it. To import etcd's \
-             data, set NETSY_STORAGE_URL to an empty prefix on every member; to join the cluster in the bucket, move \
-             {data_dir}/member away"
-        );
+        if !may_import {
+            return Err(ImportError::ImportMissing { data_dir: self.data_dir.into(), store });
+        }
+        if !own.restored && matches!(prefix, Prefix::Cluster { .. }) {
+            return Err(ImportError::OtherCluster { data_dir: self.data_dir.into(), store });
+        }
         running.map_or(Ok(Verdict::Import(prefix)), |refusal| Err(refusal.into()))
-    }
-
-    fn dialing_tls(&self) -> std::io::Result<PeerTls> {
-        PeerTls::by_url(vec![], self.peer_tls.cloned()).map(|(_, tls)| tls)
     }
 
     /// Runs under the lock.
     async fn import(
         &self,
         directory: &EtcdDirectory,
-        member: &Member,
+        peer_urls: &[String],
         reports: &Reports,
         record: ImportRecord,
         lock: &HeldLock,
         progress: &Progress,
-    ) -> anyhow::Result<()> {
-        let (bucket, config) = (&self.buckets.data, &self.cluster.config);
+    ) -> Result<()> {
+        let bucket = &self.buckets.data;
         // The lock's previous holder may have finished since the prefix was read.
         let Verdict::Import(prefix) = self.judge(reports, true).await? else { return Ok(()) };
         if directory.summary.restored {
-            self.move_earlier_cluster(prefix, member, lock, progress).await?;
+            self.move_earlier_cluster(prefix, peer_urls, lock, progress).await?;
         }
-        let copies_min = match self.cluster.has_explicit_replication {
-            true => config.copies_min,
-            false => record.members.len().min(2),
-        };
-        let settings = ClusterSettings {
-            cluster_id: config.cluster_id.clone(),
-            quorum: config.quorum,
-            copies_min: copies_min as u32,
-        };
-        let target = Target::open(self.cluster.keys.attach(bucket.clone()), settings).await?.recording(record);
+        let copies_min = self.copies_min.unwrap_or(record.members.len().min(2)) as u32;
+        let settings = ClusterSettings { cluster_id: self.cluster_id.to_owned(), quorum: self.quorum, copies_min };
+        let target = Target::open(self.keys.attach(bucket.clone()), settings).await?.recording(record);
         let options = RestoreOptions { point: Point::Latest, bump_revision: None };
         let restored = target.restore(&directory.source, options, progress).await?;
         tracing::info!(
@@ -249,20 +274,20 @@ impl Import<'_> {
             keys = restored.keys,
             leases = restored.leases,
             "imported etcd's data from {}, which is unchanged",
-            self.member.data_dir.join("member").display()
+            self.data_dir.join("member").display()
         );
-        crate::logs::config_warnings(&crate::command::backup::restore::warnings(&restored, config.db_bytes_max));
+        self.host.imported(&restored);
         Ok(())
     }
 
     async fn move_earlier_cluster(
         &self,
         prefix: Prefix,
-        member: &Member,
+        peer_urls: &[String],
         lock: &HeldLock,
         progress: &Progress,
-    ) -> anyhow::Result<()> {
-        let (bucket, config) = (&self.buckets.data, &self.cluster.config);
+    ) -> Result<()> {
+        let bucket = &self.buckets.data;
         let version = match prefix {
             Prefix::Unfilled { version: Some(_) } => return archive::finish(bucket, lock, progress).await,
             // A cluster may have lost its manifest.
@@ -271,11 +296,9 @@ impl Import<'_> {
             Prefix::Cluster { version, .. } => Some(version),
         };
         progress.begin("checking that the earlier cluster has stopped");
-        let tls = self.dialing_tls()?;
-        let peer_urls: Vec<_> = member.advertise_peer.iter().map(ToString::to_string).collect();
-        let leader_timeout = config.keys.leader_timeout;
-        netsy_node::check_replaceable(self.buckets, &member.name, &peer_urls, Some(&tls), leader_timeout).await?;
-        archive::begin(bucket, config, version, lock).await?;
+        netsy_node::check_replaceable(self.buckets, self.name, peer_urls, Some(self.dialing_tls), self.leader_timeout)
+            .await?;
+        archive::begin(bucket, self.cluster_id, version, lock).await?;
         archive::finish(bucket, lock, progress).await
     }
 
@@ -284,26 +307,14 @@ impl Import<'_> {
         loop {
             tokio::time::sleep(PROGRESS_INTERVAL).await;
             let (step, bytes) = progress.current();
-            let (step, bytes) = self.status.obstacle().map_or((step.to_owned(), bytes), |why| (why, 0));
+            let (step, bytes) = self.host.obstacle().map_or((step.to_owned(), bytes), |why| (why, 0));
             tracing::info!(event = "etcd_import_progress", bytes, "starting from etcd's data directory: {step}");
         }
     }
 }
 
-fn nonce() -> anyhow::Result<Nonce> {
+fn nonce() -> Result<Nonce> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(StartError::from)?;
     Ok(Nonce(u128::from_le_bytes(bytes)))
-}
-
-/// Startup retries after a [`StartError`] that says that the store is unreachable.
-fn as_start_error(error: anyhow::Error) -> anyhow::Error {
-    let read = match error.downcast_ref() {
-        Some(netsy_backup::Error::Read(read) | netsy_backup::Error::Write(WriteError::Read(read))) => Some(read),
-        _ => error.downcast_ref::<ReadError>(),
-    };
-    match (read, error.downcast_ref::<StoreError>()) {
-        (Some(ReadError::Store(store)), _) | (_, Some(store)) => StartError::Store(store.clone()).into(),
-        _ => error,
-    }
 }

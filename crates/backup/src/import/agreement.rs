@@ -3,7 +3,7 @@
 //! Each member writes a report of its directory to the bucket, and adds the nonces of the reports that it reads. A member
 //! trusts only reports with its own nonce, so none that is left from an earlier attempt.
 
-use anyhow::{Context, ensure};
+use super::error::{ImportError, Result};
 use netsy_api::ids::Nonce;
 use netsy_objects::import::{DirectorySummary, EtcdMember, ImportRecord, ImportReport};
 use netsy_objects::manifest::JsonObject;
@@ -11,9 +11,6 @@ use netsy_objects::read::{list_all, retried};
 use netsy_objects::settle::{Settled, swap_settled};
 use netsy_objects::{Bucket, Version, keys};
 use std::sync::Arc;
-
-pub const MAY_LACK_WRITES: &str = "so it may lack acknowledged writes: start etcd again, stop its clients, put any key, and \
-                                   stop every member with SIGTERM; or restore a snapshot with etcdutl";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Choice {
@@ -45,11 +42,12 @@ pub struct Reports {
 }
 
 impl Reports {
-    pub async fn open(bucket: Arc<dyn Bucket>, own: ImportReport) -> anyhow::Result<Self> {
+    pub async fn open(bucket: Arc<dyn Bucket>, own: ImportReport) -> Result<Self> {
         let key = keys::import_report(own.directory.member_id);
         let found = retried(&*bucket, || bucket.get(&key)).await?;
         let stored = found.as_ref().map(|found| ImportReport::from_json(&found.bytes)).transpose();
-        let stored = stored.with_context(|| format!("{}/{key}: delete it", bucket.describe()))?;
+        let stored = stored
+            .map_err(|source| ImportError::DamagedReport { name: format!("{}/{key}", bucket.describe()), source })?;
         let joined = stored.as_ref().and_then(|stored| Some((stored.joined?, stored.directory.clone())));
         Ok(Self { bucket, own, stored, joined, version: found.map(|found| found.version) })
     }
@@ -80,7 +78,7 @@ impl Reports {
     }
 
     /// Exchanges reports once. Fails if no directory is known to have every acknowledged write.
-    pub async fn choose(&mut self, voters: &[EtcdMember]) -> anyhow::Result<Choice> {
+    pub async fn choose(&mut self, voters: &[EtcdMember]) -> Result<Choice> {
         let others = self.read_others().await?;
         self.own.seen = others.iter().map(|report| report.nonce).collect();
         self.publish().await?;
@@ -89,14 +87,14 @@ impl Reports {
     }
 
     /// Records that this directory has joined the import.
-    pub async fn join(&mut self, import: Nonce) -> anyhow::Result<&ImportReport> {
+    pub async fn join(&mut self, import: Nonce) -> Result<&ImportReport> {
         self.own.joined = Some(import);
         self.publish().await?;
         Ok(&self.own)
     }
 
     /// Leaves out damaged reports, whose members then count as missing.
-    async fn read_others(&self) -> anyhow::Result<Vec<ImportReport>> {
+    async fn read_others(&self) -> Result<Vec<ImportReport>> {
         let (bucket, own, mut reports) = (&*self.bucket, self.directory(), vec![]);
         for object in
             list_all(bucket, keys::IMPORT, None).await?.iter().filter(|object| object.key != keys::IMPORT_LOCK)
@@ -109,7 +107,7 @@ impl Reports {
         Ok(reports)
     }
 
-    async fn publish(&mut self) -> anyhow::Result<()> {
+    async fn publish(&mut self) -> Result<()> {
         let (key, json) = (keys::import_report(self.directory().member_id), self.own.to_json()?);
         while self.stored.as_ref() != Some(&self.own) {
             let is_mine = |found: &[u8]| found == json;
@@ -125,16 +123,15 @@ impl Reports {
 
 /// Chooses the most advanced directory once every voter has reported. Restored directories are all alike, so a majority of
 /// them is enough: etcd cannot have served without one of those.
-fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdMember]) -> anyhow::Result<Choice> {
+fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdMember]) -> Result<Choice> {
     let mut all: Vec<_> = others.into_iter().chain([own.clone()]).collect();
     all.retain(|directory| voters.iter().any(|voter| voter.id == directory.member_id));
     let missing = voters.iter().filter(|voter| all.iter().all(|directory| directory.member_id != voter.id));
     let missing: Vec<_> = missing.map(|voter| format!("{:?} ({})", voter.name, voter.peer_urls.join(","))).collect();
     if all.iter().all(|directory| directory.restored) {
-        ensure!(
-            all.iter().all(|directory| directory.contents == own.contents),
-            "another member was restored from a different snapshot: restore the same one on every member"
-        );
+        if all.iter().any(|directory| directory.contents != own.contents) {
+            return Err(ImportError::SnapshotsDiffer);
+        }
         if all.len() > missing.len() {
             all.sort_by_key(|directory| directory.member_id != own.member_id);
             return Ok(Choice::Own(all));
@@ -152,12 +149,10 @@ fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdM
     all.sort_by_key(|directory| (std::cmp::Reverse(directory.applied), directory.member_id));
     // etcd acknowledges an entry only once it is in the WALs of a majority.
     let ahead = all.iter().filter(|directory| directory.last_pending > all[0].applied);
-    ensure!(
-        ahead.clone().count() * 2 <= all.len(),
-        "etcd's WAL has writes up to entry {}, but its database has them only up to entry {}, {MAY_LACK_WRITES}",
-        ahead.map(|directory| directory.last_pending).max().unwrap_or_default(),
-        all[0].applied
-    );
+    if ahead.clone().count() * 2 > all.len() {
+        let pending = ahead.map(|directory| directory.last_pending).max().unwrap_or_default();
+        return Err(ImportError::BehindWal { pending, applied: all[0].applied });
+    }
     Ok(if all[0].member_id == own.member_id { Choice::Own(all) } else { Choice::Other })
 }
 
@@ -185,7 +180,7 @@ mod tests {
     }
 
     /// The choice of member 1, given each member's applied index and last pending write.
-    fn choice(members: &[(u64, u64)]) -> anyhow::Result<Choice> {
+    fn choice(members: &[(u64, u64)]) -> Result<Choice> {
         let mut all: Vec<_> =
             (1..).zip(members).map(|(id, &(applied, pending))| directory(id, applied, pending)).collect();
         choose(&all.remove(0), all, &voters(members.len() as u64))

@@ -3,12 +3,11 @@
 //! Objects are copied unchecked, since damage may be the reason for the restore. The lock records the progress, so that any
 //! member can continue after a crash.
 
+use super::error::{ImportError, Result};
 use super::lock::HeldLock;
 use super::nonce;
-use crate::config::ClusterConfig;
-use anyhow::ensure;
+use crate::Progress;
 use futures::{StreamExt, TryStreamExt, stream};
-use netsy_backup::Progress;
 use netsy_objects::import::Archive;
 use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
 use netsy_objects::read::{delete_all, list_all, retried};
@@ -23,25 +22,22 @@ const COPIES_PARALLEL: usize = 8;
 /// on no node starts on the prefix.
 pub async fn begin(
     bucket: &Arc<dyn Bucket>,
-    config: &ClusterConfig,
+    cluster_id: &str,
     version: Option<Version>,
     lock: &HeldLock,
-) -> anyhow::Result<()> {
+) -> Result<()> {
     let prefix = format!("{}{}", keys::REPLACED, jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
     copy(&**bucket, &prefix, keys::CLUSTER).await?;
     lock.set_archive(Some(Archive { prefix, is_complete: false })).await?;
-    let placeholder = Placeholder::new(&config.cluster_id, nonce()?, Contents::UnfinishedRestore);
-    ensure!(
-        ClusterObject::Placeholder(placeholder).swap(&**bucket, version.as_ref()).await?.is_some(),
-        "a node of the cluster in {} has just written to it, so the restored snapshot does not replace it: stop all its \
-         members first",
-        bucket.describe()
-    );
+    let placeholder = Placeholder::new(cluster_id, nonce()?, Contents::UnfinishedRestore);
+    if ClusterObject::Placeholder(placeholder).swap(&**bucket, version.as_ref()).await?.is_none() {
+        return Err(ImportError::EarlierClusterRuns { store: bucket.describe() });
+    }
     Ok(())
 }
 
 /// Copies and deletes the other objects, if the lock names an archive.
-pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progress) -> anyhow::Result<()> {
+pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progress) -> Result<()> {
     let Some(Archive { prefix, is_complete }) = lock.archive().await else { return Ok(()) };
     let mut objects = vec![];
     for name in keys::OF_CLUSTER {
@@ -73,16 +69,14 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
 }
 
 /// Returns the object's size.
-async fn copy(bucket: &dyn Bucket, prefix: &str, key: &str) -> anyhow::Result<usize> {
+async fn copy(bucket: &dyn Bucket, prefix: &str, key: &str) -> Result<usize> {
     let Some(object) = retried(bucket, || bucket.get(key)).await? else { return Ok(0) };
     let (target, bytes) = (format!("{prefix}/{key}"), object.bytes);
     let copied = create_settled(bucket, &target, bytes.clone(), &|found| found == bytes).await?;
     // An earlier attempt may have copied an earlier version of a lock or registration, which holds no data.
     let is_mutable = key == keys::ELECTOR || key.starts_with(keys::NODES);
-    ensure!(
-        matches!(copied, Settled::Mine(_)) || is_mutable,
-        "{}/{target} differs from the object that it is a copy of: delete it, and start again",
-        bucket.describe()
-    );
+    if !matches!(copied, Settled::Mine(_)) && !is_mutable {
+        return Err(ImportError::CopyDiffers { store: bucket.describe(), key: target });
+    }
     Ok(bytes.len())
 }
