@@ -18,6 +18,8 @@ mod point;
 mod progress;
 mod replica;
 mod restore;
+#[doc(hidden)]
+pub mod revert;
 mod scan;
 mod source;
 mod state;

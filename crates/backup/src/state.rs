@@ -76,7 +76,7 @@ impl State {
         Ok(Self { at, ..state })
     }
 
-    fn apply(&mut self, row: &Row, prefix: &[u8]) {
+    pub(crate) fn apply(&mut self, row: &Row, prefix: &[u8]) {
         if let Some(record) = row.mutation.as_record() {
             match record.value {
                 [] => self.records.remove(record.name),

@@ -13,7 +13,7 @@ pub(super) mod progress;
 pub mod restore;
 pub mod revert;
 mod revert_identity;
-mod revert_plan;
+mod revert_read;
 mod revert_write;
 mod time;
 pub mod verify;

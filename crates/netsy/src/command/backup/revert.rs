@@ -2,13 +2,13 @@
 
 use super::location::BucketArgs;
 use super::output::{count, text};
-use super::revert_plan::Plan;
-use super::{point, progress, revert_identity, revert_write};
+use super::{point, progress, revert_identity, revert_read, revert_write};
 use crate::command::node_client::{NodeArgs, say};
 use crate::logs;
 use anyhow::{Context, ensure};
 use clap::Args;
-use netsy_backup::{Moment, Point, Values};
+use netsy_backup::Point;
+use netsy_backup::revert::{Action, Plan};
 use std::ffi::OsString;
 use std::io::Write;
 
@@ -37,33 +37,32 @@ pub struct RevertArgs {
 
 pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     let (prefix, location) = (args.prefix.as_encoded_bytes(), args.source.location()?);
-    let (plan, values, at) = progress::run(async |progress| {
+    let (plan, values) = progress::run(async |progress| {
         let mut timeline = location.open_timeline(progress).await?;
         // The check of the cluster's revision below detects a stale bucket.
         timeline.allow_stale();
         let earlier = timeline.state(args.to, prefix).await?;
-        let (at, node) = (earlier.at, args.node.connect().await?.accepting_largest_values());
+        let node = args.node.connect().await?.accepting_largest_values();
         if !args.allow_other_cluster {
             revert_identity::check_identity(&timeline, &node).await?;
         }
-        let plan = Plan::make(&node, prefix, earlier, progress).await?;
-        // Otherwise writes from before the point that the bucket lacks would be undone.
-        let is_end = timeline.ranges().await?.last().is_some_and(|range| range.last.revision == at.revision);
+        let plan = revert_read::plan(&node, prefix, earlier, progress).await?;
         ensure!(
-            matches!(args.to, Point::Revision(_)) || !is_end || plan.cluster.revision <= at.revision.0,
-            "{} ends at {at}, and the cluster is at revision {}: wait for the upload, correct the bucket, or give --to \
-             as a revision",
+            !plan.is_source_stale(&timeline, args.to).await?,
+            "{} ends at {}, and the cluster is at revision {}: wait for the upload, correct the bucket, or give --to as \
+             a revision",
             timeline.name(),
-            plan.cluster.revision
+            plan.at,
+            plan.cluster_revision
         );
         if !args.allow_other_cluster {
-            revert_identity::check_history(&timeline, &node, &plan, at)?;
+            revert_identity::check_history(&timeline, &node, &plan)?;
         }
-        let values = Values::fetch(&timeline, at, plan.steps.iter().flat_map(|step| &step.wanted)).await?;
+        let values = plan.values(&timeline).await?;
         progress::warn_of_damage(&timeline);
-        Ok((plan, values, at))
+        Ok((plan, values))
     })?;
-    say(&describe(&plan, prefix, at))?;
+    say(&describe(&plan, prefix))?;
     if plan.steps.is_empty() || args.dry_run {
         return Ok(());
     }
@@ -81,13 +80,13 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn describe(plan: &Plan, prefix: &[u8], at: Moment) -> String {
-    let mut lines = format!("Reverting {} to {at}:\n", text(prefix));
+fn describe(plan: &Plan, prefix: &[u8]) -> String {
+    let mut lines = format!("Reverting {} to {}:\n", text(prefix), plan.at);
     for step in &plan.steps {
-        let action = match (step.wanted, step.mod_revision) {
-            (None, _) => "delete",
-            (Some(_), 0) => "create",
-            (Some(_), _) => "update",
+        let action = match step.action() {
+            Action::Delete => "delete",
+            Action::Create => "create",
+            Action::Update => "update",
         };
         lines += &format!("  {action}  {}\n", text(&step.key));
     }

@@ -1,17 +1,14 @@
-//! Applies the steps of a revert. Each key gets its own revision, as Kubernetes expects.
+//! Applies the steps of a revert.
 
 use super::output::text;
-use super::revert_plan::Step;
 use crate::command::node_connection::{CallError, Cause, Connected};
 use anyhow::Context;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{
-    Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnResponse,
 };
+use netsy_backup::revert::Step;
 use netsy_backup::{Progress, Values};
 use tokio::sync::Semaphore;
 
@@ -47,34 +44,11 @@ pub async fn apply<'a>(
 
 /// Returns why the key was left.
 async fn write(node: &Connected, step: &Step, values: &Values) -> anyhow::Result<Option<String>> {
-    let key = Bytes::copy_from_slice(&step.key);
-    let put = match &step.wanted {
-        Some(wanted) => {
-            let (value, lease) = (values.get(wanted)?.into(), wanted.lease.0);
-            Some(PutRequest { key: key.clone(), value, lease, ..Default::default() })
-        }
-        None => None,
-    };
-    match node.call::<TxnResponse>("/etcdserverpb.KV/Txn", &guarded(key.clone(), step.mod_revision, put.clone())).await
-    {
-        Err(error) if is_too_large(&error) => write_unguarded(node, key, step.mod_revision, put).await,
+    let put = step.put(values)?;
+    match node.call::<TxnResponse>("/etcdserverpb.KV/Txn", &step.transaction(put.clone())).await {
+        Err(error) if is_too_large(&error) => write_unguarded(node, step, put).await,
         response => Ok((!response?.succeeded).then(|| CHANGED.to_owned())),
     }
-}
-
-fn guarded(key: Bytes, mod_revision: i64, put: Option<PutRequest>) -> TxnRequest {
-    let unchanged = Compare {
-        key: key.clone(),
-        target: CompareTarget::Mod.into(),
-        result: CompareResult::Equal.into(),
-        target_union: Some(TargetUnion::ModRevision(mod_revision)),
-        ..Compare::default()
-    };
-    let request = match put {
-        None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
-        Some(put) => Request::RequestPut(put),
-    };
-    TxnRequest { compare: vec![unchanged], success: vec![RequestOp { request: Some(request) }], failure: vec![] }
 }
 
 fn is_too_large(error: &anyhow::Error) -> bool {
@@ -83,12 +57,8 @@ fn is_too_large(error: &anyhow::Error) -> bool {
 
 /// A value near the request limit leaves no space for a guard. The key is read before the write instead, and again as of
 /// just before it, so that a write in between is at least reported.
-async fn write_unguarded(
-    node: &Connected,
-    key: Bytes,
-    planned: i64,
-    put: Option<PutRequest>,
-) -> anyhow::Result<Option<String>> {
+async fn write_unguarded(node: &Connected, step: &Step, put: Option<PutRequest>) -> anyhow::Result<Option<String>> {
+    let (key, planned) = (Bytes::copy_from_slice(&step.key), step.mod_revision.0);
     if mod_revision(node, &key, 0).await? != planned {
         return Ok(Some(CHANGED.to_owned()));
     }

@@ -1,0 +1,83 @@
+//! The writes of a revert. Each key gets its own revision, as Kubernetes expects.
+
+use crate::{Moment, Result, Timeline, Values, Version};
+use bytes::Bytes;
+use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use netsy_api::etcdserverpb::request_op::Request;
+use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use netsy_api::ids::Revision;
+use std::io;
+
+/// What differs between a cluster and an earlier state.
+pub struct Plan {
+    /// The earlier state's point.
+    pub at: Moment,
+    /// In key order.
+    pub steps: Vec<Step>,
+    /// Keys whose earlier value was attached to a lease that has ended. Put back, it would never expire.
+    pub skipped: Vec<Step>,
+    /// The cluster's revision when its last key was read.
+    pub cluster_revision: Revision,
+    /// As in etcd's response headers.
+    pub(super) cluster_id: u64,
+    /// A key that the cluster last wrote before the earlier state, which has it differently.
+    pub(super) contradiction: Option<Box<[u8]>>,
+}
+
+impl Plan {
+    /// Reads the values that the steps write, from the source of the earlier state.
+    pub async fn values(&self, source: &Timeline) -> Result<Values> {
+        Values::fetch(source, self.at, self.steps.iter().flat_map(|step| &step.wanted)).await
+    }
+}
+
+/// One write.
+pub struct Step {
+    pub key: Box<[u8]>,
+    /// The key's mod revision when the plan was made; 0: it did not exist.
+    pub mod_revision: Revision,
+    /// `None` deletes the key.
+    pub wanted: Option<Version>,
+}
+
+/// What a step does to its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Create,
+    Update,
+    Delete,
+}
+
+impl Step {
+    pub fn action(&self) -> Action {
+        match (self.wanted, self.mod_revision) {
+            (None, _) => Action::Delete,
+            (Some(_), Revision(0)) => Action::Create,
+            (Some(_), _) => Action::Update,
+        }
+    }
+
+    /// `None` for a deletion. `values` must be those of the step's plan.
+    pub fn put(&self, values: &Values) -> io::Result<Option<PutRequest>> {
+        let Some(wanted) = &self.wanted else { return Ok(None) };
+        let (key, value) = (Bytes::copy_from_slice(&self.key), values.get(wanted)?.into());
+        Ok(Some(PutRequest { key, value, lease: wanted.lease.0, ..Default::default() }))
+    }
+
+    /// Writes the result of [`put`](Self::put), unless the key has changed since the plan was made.
+    pub fn transaction(&self, put: Option<PutRequest>) -> TxnRequest {
+        let key = Bytes::copy_from_slice(&self.key);
+        let unchanged = Compare {
+            key: key.clone(),
+            target: CompareTarget::Mod.into(),
+            result: CompareResult::Equal.into(),
+            target_union: Some(TargetUnion::ModRevision(self.mod_revision.0)),
+            ..Compare::default()
+        };
+        let request = match put {
+            None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+            Some(put) => Request::RequestPut(put),
+        };
+        TxnRequest { compare: vec![unchanged], success: vec![RequestOp { request: Some(request) }], failure: vec![] }
+    }
+}
