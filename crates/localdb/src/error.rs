@@ -1,6 +1,7 @@
 //! Errors. Each message names the thing, the value and the remedy.
 
 use netsy_api::ids::LogIndex;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 /// An error of the local database.
@@ -192,8 +193,8 @@ impl Error {
         }
     }
 
-    pub(crate) fn damaged(path: &Path, detail: impl Into<String>) -> Self {
-        Error::Damaged { path: path.to_path_buf(), detail: detail.into() }
+    pub(crate) fn damaged(path: &Path, detail: impl Display) -> Self {
+        Error::Damaged { path: path.to_path_buf(), detail: detail.to_string() }
     }
 
     pub(crate) fn io(path: &Path, doing: &'static str, source: std::io::Error) -> Self {

@@ -5,6 +5,7 @@
 
 use crate::Error;
 use crate::checksum::RowId;
+use crate::damage::Damage;
 use crate::progress::{TermRun, term_at};
 use crate::row_codec::{Columns, SELECT_KEYS};
 use crate::state::State;
@@ -90,14 +91,14 @@ impl Inventory {
     }
 
     /// Checks that `found` is exactly the rows from `first` through `last`, in order.
-    pub(crate) fn check(&self, first: Position, last: Position, found: &[RowId]) -> Result<(), String> {
+    pub(crate) fn check(&self, first: Position, last: Position, found: &[RowId]) -> Result<(), Damage> {
         let mut next = first;
         for id in found {
             if id.position < next || id.position > last {
-                return Err(format!("row {} is out of order", id.position));
+                return Err(Damage::OutOfOrder(id.position));
             }
             if !self.positions.contains(id.position.0) || !is_current(&self.state.ledger.runs, id) {
-                return Err(format!("row {} of term {} was deleted and has reappeared", id.position, id.term));
+                return Err(Damage::Reappeared { row: id.position, term: id.term });
             }
             next = id.position.next();
         }
@@ -109,7 +110,7 @@ impl Inventory {
         if count == expected {
             return Ok(());
         }
-        Err(format!("rows are missing: positions {first} to {last} have {count}, expected {expected}"))
+        Err(Damage::MissingRows { first, last, count, expected })
     }
 }
 

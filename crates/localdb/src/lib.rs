@@ -20,6 +20,7 @@ mod commit_mark;
 mod connection;
 #[cfg(feature = "crashfs")]
 pub mod crash_vfs;
+mod damage;
 mod data_dir;
 mod data_sync;
 mod digest;

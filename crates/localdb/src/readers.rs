@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::connection::{self, PAGE_BYTES, Role};
+use crate::damage::Damage;
 use crate::row_codec::{RowHead, SELECT_VALUE};
 use crate::shared::Shared;
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{Entry, Row};
 use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
+use std::fmt::Display;
 use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
@@ -129,10 +131,12 @@ impl Readers {
                 }
                 let expected = entries.last().map_or(from, |(_, entry)| entry.index.next());
                 if row.position != next || (begins && row.index != expected) {
-                    return Err(format!(
-                        "row {} of entry {} follows, expected row {next} and entry {expected}",
-                        row.position, row.index
-                    ));
+                    return Err(Damage::Gap {
+                        row: row.position,
+                        index: row.index,
+                        expected_row: next,
+                        expected_index: expected,
+                    });
                 }
                 next = row.position.next();
                 bytes += row.mutation.payload_bytes();
@@ -324,7 +328,7 @@ impl Readers {
         Error::sqlite(self.path(), doing, e)
     }
 
-    pub(crate) fn damaged(&self, detail: String) -> Error {
+    pub(crate) fn damaged(&self, detail: impl Display) -> Error {
         Error::damaged(self.path(), detail)
     }
 }

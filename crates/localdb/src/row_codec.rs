@@ -12,6 +12,7 @@
 //! | 7 alarm | | 1 raised, 0 cleared | which alarm | member id | |
 
 use crate::checksum::{self, RowId};
+use crate::damage::Damage;
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record, Row};
@@ -152,7 +153,7 @@ impl<'a> Columns<'a> {
     }
 
     /// Decodes a row without verifying it.
-    pub(crate) fn read(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<Self, String> {
+    pub(crate) fn read(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<Self, Damage> {
         let optional = |column| row.get_ref(column).ok()?.as_i64().ok();
         let blob = |column| row.get_ref(column).ok()?.as_blob().ok();
         let version = optional(9);
@@ -169,14 +170,14 @@ impl<'a> Columns<'a> {
     }
 
     /// Decodes and verifies a row; also returns its checksum.
-    pub(crate) fn verified(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<(Self, u64), String> {
+    pub(crate) fn verified(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<(Self, u64), Damage> {
         let columns = Self::read(row, with_value)?;
         let (of_row, of_value) = (number(row, 13)? as u64, number(row, 14)? as u64);
         if columns.checksum(of_value) != of_row {
-            return Err(format!("checksum mismatch in row {}", columns.head.position));
+            return Err(Damage::RowChecksum(columns.head.position));
         }
         if (with_value || columns.is_record()) && checksum::of_value(columns.head.id(), columns.value) != of_value {
-            return Err(format!("checksum mismatch in the value of row {}", columns.head.position));
+            return Err(Damage::ValueChecksum(columns.head.position));
         }
         Ok((columns, of_row))
     }
@@ -190,12 +191,12 @@ impl<'a> Columns<'a> {
     }
 
     /// A column that this kind of row must have.
-    pub(crate) fn required<T>(&self, column: Option<T>) -> Result<T, String> {
-        column.ok_or_else(|| format!("row {} lacks a column that kind {} requires", self.head.position, self.kind))
+    pub(crate) fn required<T>(&self, column: Option<T>) -> Result<T, Damage> {
+        column.ok_or(Damage::MissingColumn { row: self.head.position, kind: self.kind })
     }
 
     /// Needs the value if the row is a put.
-    pub(crate) fn mutation(&self) -> Result<Mutation, String> {
+    pub(crate) fn mutation(&self) -> Result<Mutation, Damage> {
         let bytes = |column| self.required(column).map(Bytes::copy_from_slice);
         let create = || self.required(self.create_revision);
         let version = || self.required(self.version);
@@ -218,14 +219,14 @@ impl<'a> Columns<'a> {
                 let alarm = i32::try_from(which)
                     .ok()
                     .and_then(AlarmKind::from_wire)
-                    .ok_or_else(|| format!("row {}: alarm {which} is not known", self.head.position))?;
+                    .ok_or(Damage::UnknownAlarm { row: self.head.position, alarm: which })?;
                 Mutation::Alarm { member_id: lease()?.0 as u64, alarm, active: create()? != 0 }
             }
-            kind => return Err(format!("row {}: kind {kind} is not known", self.head.position)),
+            kind => return Err(Damage::UnknownKind { row: self.head.position, kind }),
         })
     }
 
-    pub(crate) fn to_row(&self) -> Result<Row, String> {
+    pub(crate) fn to_row(&self) -> Result<Row, Damage> {
         let RowHead { position, index, term, time, revision, sub } = self.head;
         Ok(Row { position, index, term, time, revision, sub, mutation: self.mutation()? })
     }
@@ -281,16 +282,16 @@ pub(crate) fn insert_entry(
     Ok(footprint)
 }
 
-fn number(row: &rusqlite::Row<'_>, column: usize) -> Result<i64, String> {
+fn number(row: &rusqlite::Row<'_>, column: usize) -> Result<i64, Damage> {
     match row.get_ref(column) {
         Ok(ValueRef::Integer(n)) => Ok(n),
-        Ok(other) => Err(format!("column {column} holds {:?} instead of an integer", other.data_type())),
-        Err(e) => Err(e.to_string()),
+        Ok(other) => Err(Damage::NotInteger { column, found: other.data_type() }),
+        Err(e) => Err(Damage::UnreadableColumn(Box::new(e))),
     }
 }
 
 /// Decodes columns 0 to 5.
-fn read_head(row: &rusqlite::Row<'_>) -> Result<RowHead, String> {
+fn read_head(row: &rusqlite::Row<'_>) -> Result<RowHead, Damage> {
     Ok(RowHead {
         position: Position(number(row, 0)? as u64),
         index: LogIndex(number(row, 1)? as u64),

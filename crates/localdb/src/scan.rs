@@ -5,6 +5,7 @@
 //! and sends batches through a bounded channel. The caller receives them in order.
 
 use crate::Error;
+use crate::damage::Damage;
 use crate::readers::{CONNECTIONS_MAX, PooledConnection, Readers};
 use crate::row_codec::{Columns, DELETE, PUT};
 use netsy_api::ids::{LeaseId, Position, Revision};
@@ -202,9 +203,8 @@ impl Readers {
         for range in 0..plan.ranges {
             let channel = &channels[(range % plan.threads) as usize];
             loop {
-                let batch = channel
-                    .recv()
-                    .map_err(|_| self.damaged("a scanning thread ended before its rows did".to_string()))??;
+                let batch =
+                    channel.recv().map_err(|_| self.damaged("a scanning thread ended before its rows did"))??;
                 for stored in &batch.rows {
                     let meta = stored.view(&batch.bytes);
                     if meta.position <= end.last {
@@ -291,7 +291,7 @@ impl Batch {
         (start, start + bytes.len() as u32)
     }
 
-    fn push(&mut self, row: &Columns<'_>, values_after: Option<Position>) -> Result<(), String> {
+    fn push(&mut self, row: &Columns<'_>, values_after: Option<Position>) -> Result<(), Damage> {
         let head = row.head;
         let what = match row.kind {
             PUT if !row.is_record() => StoredMutation::Put {

@@ -1,6 +1,6 @@
 //! The position of a stable scan, and the deleted rows that are kept for it.
 
-use crate::files;
+use crate::{Error, files};
 use netsy_api::ids::Position;
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -14,8 +14,18 @@ pub(crate) struct ScanState {
 pub(crate) struct Progress {
     /// Rows through this one have been returned.
     pub after: Position,
-    /// An error means that a deleted row is lost to this scan.
-    pub scratch: Result<Option<Scratch>, String>,
+    pub scratch: Result<Option<Scratch>, RowLost>,
+}
+
+/// Why a deleted row is lost to a scan.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RowLost {
+    #[error("the disk has no space for copies of compacted rows")]
+    NoSpace,
+    #[error(transparent)]
+    NotCopied(Error),
+    #[error("the copies of compacted rows are unreadable: {0}")]
+    Unreadable(Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// Copies of deleted rows. It is named like a restore's database, so the next start removes it after a crash.

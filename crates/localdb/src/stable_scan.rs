@@ -5,8 +5,9 @@
 //! scan merges the two.
 
 use crate::connection::{self, Role};
+use crate::damage::Damage;
 use crate::row_codec::{Columns, INSERT, RowHead, SELECT_KEYS, SELECT_VALUES, insert_row};
-use crate::scan_state::{Progress, ScanState, Scratch};
+use crate::scan_state::{Progress, RowLost, ScanState, Scratch};
 use crate::{Error, Readers, schema};
 use netsy_api::ids::Position;
 use netsy_api::log::Row;
@@ -50,9 +51,9 @@ impl Readers {
                 continue;
             }
             if !has_space {
-                progress.scratch = Err("the disk has no space for copies of compacted rows".to_owned());
+                progress.scratch = Err(RowLost::NoSpace);
             } else if let Err(error) = self.copy_rows(&ahead, scratch) {
-                progress.scratch = Err(error.to_string());
+                progress.scratch = Err(RowLost::NotCopied(error));
             }
         }
     }
@@ -91,7 +92,7 @@ impl StableScan {
         &self,
         rows_max: usize,
         value_bytes_max: Option<usize>,
-        decode: impl Fn(&Columns<'_>, u64) -> Result<T, String>,
+        decode: impl Fn(&Columns<'_>, u64) -> Result<T, Damage>,
     ) -> Result<Vec<T>, Error> {
         let readers = &self.readers;
         let ScanState { last, progress } = &*self.state;
@@ -114,10 +115,10 @@ impl StableScan {
         };
         // A row that the read above missed was copied before it was deleted, so it is in the scratch database by now.
         let mut progress = progress.lock();
-        let lost = |why: &String| Error::io(readers.path(), "scanning", std::io::Error::other(why.clone()));
+        let lost = |why: &RowLost| Error::io(readers.path(), "scanning", std::io::Error::other(why.to_string()));
         if let Some(Scratch { conn, .. }) = progress.scratch.as_ref().map_err(lost)? {
             let mut deleted = Page::new();
-            let mut read = || -> Result<(), Box<dyn std::error::Error>> {
+            let mut read = || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
                 let mut select = conn.prepare_cached(if with_values { SELECT_VALUES } else { SELECT_KEYS })?;
                 let mut rows = select.query([first.0 as i64, covered.0 as i64])?;
                 while let Some(row) = rows.next()? {
@@ -129,7 +130,7 @@ impl StableScan {
                 }
                 Ok(())
             };
-            read().map_err(|error| lost(&format!("the copies of compacted rows are unreadable: {error}")))?;
+            read().map_err(|error| lost(&RowLost::Unreadable(error)))?;
             page.rows.append(&mut deleted.rows);
             page.rows.retain(|(at, _)| *at <= covered);
             page.rows.sort_by_key(|(at, _)| *at);

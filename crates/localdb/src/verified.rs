@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::checksum::{self, RowId};
+use crate::damage::Damage;
 use crate::readers::Readers;
 use crate::row_codec::{Columns, SELECT_KEYS, SELECT_VALUES};
 use crate::state::{State, words};
@@ -62,13 +63,13 @@ impl Readers {
         conn: &Connection,
         positions: RangeInclusive<Position>,
         with_values: bool,
-        mut each: impl FnMut(&Columns<'_>, u64) -> Result<bool, String>,
+        mut each: impl FnMut(&Columns<'_>, u64) -> Result<bool, Damage>,
     ) -> Result<Position, Error> {
         let (first, mut last) = positions.into_inner();
         if first > last {
             return Ok(last);
         }
-        let (failed, damaged) = (|e| self.failed("reading rows from", e), |detail| self.damaged(detail));
+        let (failed, damaged) = (|e| self.failed("reading rows from", e), |damage: Damage| self.damaged(damage));
         let mut select = conn.prepare_cached(if with_values { SELECT_VALUES } else { SELECT_KEYS }).map_err(failed)?;
         let mut rows = select.query([first.0 as i64, last.0 as i64]).map_err(failed)?;
         let mut found = Vec::new();
@@ -102,7 +103,7 @@ impl Readers {
             let id = RowId { position, index: LogIndex(index), term: Term(term) };
             value = row.get_ref(3).map_err(failed)?.as_blob().ok();
             if checksum::of_value(id, value) != stored {
-                return Err(self.damaged(format!("checksum mismatch in the value of row {position}")));
+                return Err(self.damaged(Damage::ValueChecksum(position)));
             }
             found = Some(id);
         }

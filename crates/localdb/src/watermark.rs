@@ -10,6 +10,7 @@
 
 use crate::Error;
 use crate::checksum::of_words;
+use crate::damage::Damage;
 use crate::data_dir::{DataDir, WATERMARK_SUFFIX};
 use crate::state::State;
 use std::fs::File;
@@ -40,13 +41,11 @@ impl Watermark {
         self.found.is_some()
     }
 
-    pub(crate) fn check(&self, state: &State) -> Result<(), String> {
+    pub(crate) fn check(&self, state: &State) -> Result<(), Damage> {
         match self.found {
-            Some([found, commits]) if found == owner(state) && commits > state.commits => Err(format!(
-                "it has {} of the {commits} transactions that were committed: its write-ahead log is damaged or \
-                 missing, or it was replaced with an older copy",
-                state.commits
-            )),
+            Some([found, commits]) if found == owner(state) && commits > state.commits => {
+                Err(Damage::LostCommits { found: state.commits, committed: commits })
+            }
             _ => Ok(()),
         }
     }

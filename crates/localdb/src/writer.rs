@@ -369,7 +369,7 @@ impl Writer {
     fn failed(&self, doing: &'static str, e: rusqlite::Error) -> Error {
         // The writer inserts no key twice, so a duplicate comes from a stale page.
         let duplicate = e.sqlite_error().is_some_and(|e| e.extended_code == ffi::SQLITE_CONSTRAINT_PRIMARYKEY);
-        let e = if duplicate { corrupt(e.to_string()) } else { e };
+        let e = if duplicate { corrupt(e) } else { e };
         self.shared.record_if_damage(Error::sqlite(self.path(), doing, e))
     }
 }
@@ -411,8 +411,8 @@ pub(crate) fn insert_runs(conn: &Connection, runs: &[TermRun]) -> rusqlite::Resu
     Ok(())
 }
 
-fn corrupt(detail: String) -> rusqlite::Error {
-    rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT), Some(detail))
+fn corrupt(detail: impl std::fmt::Display) -> rusqlite::Error {
+    rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_CORRUPT), Some(detail.to_string()))
 }
 
 /// Deletes those of the rows that exist and returns their positions.
