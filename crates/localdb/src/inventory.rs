@@ -23,12 +23,12 @@ pub(crate) struct Inventory {
     pub truncations: u64,
 }
 
-/// The rows that a start has found so far.
+/// The rows that a start has found, or a restore has added, so far.
 #[derive(Default)]
 pub(crate) struct Tally {
-    positions: RoaringTreemap,
-    digest: u64,
-    footprint: u64,
+    pub positions: RoaringTreemap,
+    pub digest: u64,
+    pub footprint: u64,
 }
 
 impl Tally {

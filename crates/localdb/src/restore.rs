@@ -6,7 +6,7 @@
 use crate::coalesced_writes::{coalesce_wal_writes, coalesce_writes, flush};
 use crate::connection::{self, Role};
 use crate::identity::insert_identity;
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, Tally};
 use crate::key_file::RestoredKeys;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded};
 use crate::row_codec::{Columns, INSERT, RowHead, insert_entry, insert_row};
@@ -15,7 +15,6 @@ use crate::writer::{check_contiguous, insert_runs};
 use crate::{Error, Writer, checkpoint, files, schema};
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Entry, Row};
-use roaring::RoaringTreemap;
 use rusqlite::Connection;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,9 +37,7 @@ pub struct Restore {
     path: PathBuf,
     end: LogEnd,
     partial_through: LogIndex,
-    positions: RoaringTreemap,
-    row_digest: u64,
-    footprint: u64,
+    tally: Tally,
     runs: Vec<TermRun>,
     /// How many of `runs` are already in the file.
     runs_written: usize,
@@ -94,9 +91,7 @@ impl Writer {
             path,
             end: LogEnd::EMPTY,
             partial_through: LogIndex(0),
-            positions: RoaringTreemap::new(),
-            row_digest: 0,
-            footprint: 0,
+            tally: Tally::default(),
             runs: Vec::new(),
             runs_written: 0,
             last: Position(0),
@@ -154,10 +149,10 @@ impl Writer {
     /// The cluster ID, incarnation, boot counter, promised term and notes are copied from the old database.
     pub fn complete_restore(&self, restore: Restore, end: &RestoreEnd) -> Result<Restored, Error> {
         self.check_stopped()?;
-        let Restore { conn, path, partial_through, positions, runs, runs_written, syncs, file, .. } = restore;
+        let Restore { conn, path, partial_through, tally, runs, runs_written, syncs, file, .. } = restore;
         let mut state = self.state.clone();
         state.end = restore.end;
-        (state.row_digest, state.footprint) = (restore.row_digest, restore.footprint);
+        (state.row_digest, state.footprint) = (tally.digest, tally.footprint);
         state.progress = Progress { visible_index: end.visible_index, uploaded: end.uploaded, partial_through };
         state.amend(|ledger| ledger.runs = runs);
         let write = || {
@@ -176,7 +171,7 @@ impl Writer {
         // SQLite has now written every page, so this sync covers them all.
         syncs.finish()?;
         self.shared.dir.sync()?;
-        Ok(Restored(file, Inventory::new(positions, state), restore.keys))
+        Ok(Restored(file, Inventory::new(tally.positions, state), restore.keys))
     }
 
     /// Checkpoints and closes the old database, then renames the new one over it.
@@ -236,11 +231,9 @@ impl Restore {
                 return Err(Error::NotContiguous { what: "position", given, expected });
             }
             self.last = row.position;
-            self.positions.insert(row.position.0);
             let columns = Columns::of(RowHead::of(row), &row.mutation);
             let checksum = insert_row(&mut insert, &columns).map_err(|e| self.failed(e))?;
-            self.row_digest = self.row_digest.wrapping_add(checksum);
-            self.footprint += columns.footprint();
+            self.tally.add(&columns, checksum);
             self.keys.push(&columns, checksum);
             if self.syncs.added(row.mutation.payload_bytes()) {
                 write_dirty_pages(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
@@ -279,7 +272,7 @@ impl Restore {
         let (end, runs) = check_contiguous(self.end, entries)?;
         let mut insert = self.conn.prepare_cached(INSERT).map_err(|e| self.failed(e))?;
         for (first, entry) in entries {
-            self.footprint += insert_entry(&mut insert, *first, entry, &mut self.row_digest)
+            self.tally.footprint += insert_entry(&mut insert, *first, entry, &mut self.tally.digest)
                 .map_err(|e| Error::sqlite(&self.path, "filling", e))?;
             if self.syncs.added(entry.payload_bytes()) {
                 write_dirty_pages(&self.conn).map_err(|e| Error::sqlite(&self.path, "filling", e))?;
@@ -287,7 +280,7 @@ impl Restore {
             }
         }
         drop(insert);
-        self.positions.extend(self.end.position.0 + 1..=end.position.0);
+        self.tally.positions.extend(self.end.position.0 + 1..=end.position.0);
         self.snapshot_done = true;
         self.end = end;
         self.last = end.position;
