@@ -24,7 +24,7 @@ use netsy_objects::probe::PROBE_PREFIX;
 use netsy_objects::read::{delete_all, list_all, retried};
 use netsy_objects::snapshot::{SnapshotOptions, SnapshotSpec, write_snapshot_with_schema};
 use netsy_objects::{Bucket, Version, keys};
-use rows::Rewriter;
+use rows::{Rewriter, Unrestorable};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -200,7 +200,7 @@ impl Target {
         };
         let (sender, mut receiver) = mpsc::channel(1);
         let produce = async move {
-            let send = async |rows: Result<_, String>| {
+            let send = async |rows: Result<_, Unrestorable>| {
                 let rows = rows.map_err(|reason| Error::unusable(source.name(), reason))?;
                 sender.send(Ok(rows)).await.map_err(|_| Error::Cancelled)
             };

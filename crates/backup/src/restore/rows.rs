@@ -9,8 +9,26 @@ use crate::state::State;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, UnixMillis};
 use netsy_api::log::{Mutation, Record, Row};
 use netsy_api::record::{AuthSettings, Migration};
+use netsy_mvcc::ApplyError;
 use netsy_mvcc::auth::{SETTINGS, inline_grants};
-use prost::Message;
+use prost::{DecodeError, Message};
+
+/// Why a source's rows cannot begin a cluster.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unrestorable {
+    #[error("its migration from etcd is {state} at that point, so keys may be missing: use another point, or etcd")]
+    Migrating { state: &'static str },
+    #[error("the migration record: {0}")]
+    MigrationRecord(DecodeError),
+    #[error("auth settings: {0}")]
+    AuthSettings(DecodeError),
+    #[error(transparent)]
+    AuthRecord(Box<dyn std::error::Error + Send + Sync>),
+    #[error("its history is inconsistent at revision {revision}: {error}")]
+    Inconsistent { revision: Revision, error: ApplyError },
+    #[error("it changed while it was read: try again")]
+    Changed,
+}
 
 pub(super) struct Rewriter<'a> {
     pub(super) state: &'a State,
@@ -47,15 +65,12 @@ impl<'a> Rewriter<'a> {
     }
 
     /// A new `token_key` keeps the tokens of a copy and its original apart.
-    pub(super) fn first_rows(&mut self, token_key: [u8; 32]) -> Result<Vec<Row>, String> {
+    pub(super) fn first_rows(&mut self, token_key: [u8; 32]) -> Result<Vec<Row>, Unrestorable> {
         let migration = self.state.records.get(Migration::RECORD.as_bytes()).map(|value| Migration::decode(&value[..]));
-        if let Some(migration) = migration.transpose().map_err(|error| format!("the migration record: {error}"))?
+        if let Some(migration) = migration.transpose().map_err(Unrestorable::MigrationRecord)?
             && migration.refusal().is_some()
         {
-            let state = migration.state_name();
-            return Err(format!(
-                "its migration from etcd is {state} at that point, so keys may be missing: use another point, or etcd"
-            ));
+            return Err(Unrestorable::Migrating { state: migration.state_name() });
         }
         let mut mutations = vec![];
         for (&id, lease) in &self.state.leases {
@@ -65,10 +80,11 @@ impl<'a> Rewriter<'a> {
             }
         }
         // The new cluster may be held at feature level 2.
-        for (name, value) in &inline_grants(&self.state.records)? {
+        let records = inline_grants(&self.state.records).map_err(|error| Unrestorable::AuthRecord(error.into()))?;
+        for (name, value) in &records {
             let mut value = value.clone();
             if name == SETTINGS.as_bytes() {
-                let settings = AuthSettings::decode(&value[..]).map_err(|error| format!("auth settings: {error}"))?;
+                let settings = AuthSettings::decode(&value[..]).map_err(Unrestorable::AuthSettings)?;
                 if settings.enabled {
                     value = AuthSettings { token_key: token_key.to_vec().into(), ..settings }.encode_to_vec();
                 }
@@ -79,7 +95,7 @@ impl<'a> Rewriter<'a> {
         mutations.into_iter().map(|mutation| self.place(Revision(1), time, 0, mutation)).collect()
     }
 
-    pub(super) fn key_rows(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, String> {
+    pub(super) fn key_rows(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, Unrestorable> {
         let mut kept = vec![];
         for mut row in rows {
             if row.position <= self.last_read || !row.mutation.is_key_change() {
@@ -104,9 +120,9 @@ impl<'a> Rewriter<'a> {
         Ok(kept)
     }
 
-    pub(super) fn last_rows(&mut self) -> Result<Vec<Row>, String> {
+    pub(super) fn last_rows(&mut self) -> Result<Vec<Row>, Unrestorable> {
         if self.current_values != self.state.keys.len() {
-            return Err("it changed while it was read: try again".to_owned());
+            return Err(Unrestorable::Changed);
         }
         match self.compact_revision() {
             Revision(0) => Ok(vec![]),
@@ -115,16 +131,20 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Rows of one revision form one entry.
-    fn place(&mut self, revision: Revision, time: UnixMillis, sub: u32, mutation: Mutation) -> Result<Row, String> {
+    fn place(
+        &mut self,
+        revision: Revision,
+        time: UnixMillis,
+        sub: u32,
+        mutation: Mutation,
+    ) -> Result<Row, Unrestorable> {
         let (position, index, previous) = self.last;
         let is_compaction = matches!(mutation, Mutation::Compact { .. });
         let (position, index) =
             (position.next(), if revision == previous && !is_compaction { index } else { index.next() });
         self.last = (position, index, revision);
         let row = Row { position, index, term: TERM, time, revision, sub, mutation };
-        self.replica
-            .load(&row)
-            .map_err(|error| format!("its history is inconsistent at revision {revision}: {error}"))?;
+        self.replica.load(&row).map_err(|error| Unrestorable::Inconsistent { revision, error })?;
         Ok(row)
     }
 }
