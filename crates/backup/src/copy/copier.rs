@@ -23,19 +23,22 @@ const COPIES_PARALLEL: usize = 8;
 const SMALL_COPIES_PARALLEL: usize = 64;
 const SMALL_OBJECT_BYTES: u64 = 1 << 20;
 
-/// Copies the source's data keys, also those that were rewrapped since the last run.
-pub(super) async fn copy_data_keys(source: &Timeline, target: &dyn Bucket) -> Result<()> {
-    let bucket = &**source.log.bucket();
+/// Copies the source's data keys, also those that were rewrapped since the last run, and returns their IDs.
+async fn copy_data_keys(source: &Timeline, target: &dyn Bucket) -> Result<HashSet<KeyId>> {
+    let (bucket, mut copied) = (&**source.log.bucket(), HashSet::new());
     for id in KeyObject::list(bucket).await? {
         match KeyObject::read(bucket, id).await {
             // An object that needs this key cannot be copied either, but there may be none.
             Err(error) if !error.is_retryable() => {
                 source.record_damage(ReadError::Bad { key: error.key, reason: error.reason })
             }
-            read => manage::copy(&read?.0, target).await?,
+            read => {
+                manage::copy(&read?.0, target).await?;
+                copied.insert(id);
+            }
         }
     }
-    Ok(())
+    Ok(copied)
 }
 
 pub(super) struct Copier<'a> {
@@ -60,10 +63,11 @@ impl<'a> Copier<'a> {
         Self { source, target, present, read_back, recopied, data_keys, objects: 0, bytes: 0 }
     }
 
-    /// Lists the target, so that what it has is not copied again.
+    /// Copies the data keys, and lists the target, so that what it has is not copied again.
     pub(super) async fn listing(source: &'a Timeline, target: Arc<dyn Bucket>) -> Result<Self> {
+        let data_keys = Mutex::new(copy_data_keys(source, &*target).await?);
         let present = list_all(&*target, "", None).await?.into_iter().map(|object| object.key).collect();
-        Ok(Self { present, ..Self::new(source, target) })
+        Ok(Self { present, data_keys, ..Self::new(source, target) })
     }
 
     /// Whether the target listed every object of the latest state of `backup`.

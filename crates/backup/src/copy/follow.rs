@@ -3,7 +3,7 @@
 //! A full run lists both buckets, so it happens only at the start and after a surprise. In between, a pass lists only the
 //! chunks after the backup's end. Upkeep runs beside the passes, because copying a snapshot can take minutes.
 
-use super::copier::{Copier, copy_data_keys};
+use super::copier::Copier;
 use super::head::Head;
 use super::{BackedUp, Retention, catch_up, upkeep, vouch};
 use crate::error::{Error, Result};
@@ -167,7 +167,6 @@ impl Follower<'_> {
             head.adopt_identity(&source)?;
             head.timeline(&source.progress)
         };
-        copy_data_keys(&source, &*self.target).await?;
         let mut copier = Copier::listing(&source, backup.log.bucket().clone()).await?;
         if !copier.has_latest_state(&backup).await? {
             return Ok(false);

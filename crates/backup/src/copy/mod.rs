@@ -82,7 +82,6 @@ async fn catch_up<'a>(
     head: &mut Head,
     retention: Option<Retention>,
 ) -> Result<(BackedUp, Copier<'a>)> {
-    copier::copy_data_keys(source, &**head.target()).await?;
     let mut run =
         Run { copier: Copier::listing(source, head.target().clone()).await?, head, done: BackedUp::default() };
     run.done.copied.repaired =
