@@ -73,8 +73,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
         args.data_dir.canonicalize().with_context(|| format!("data directory {}", args.data_dir.display()))?;
     let settings = settings(&args, &data_dir.join("store"))?;
     let source = args.config.as_deref().unwrap_or(Path::new("(built in)"));
-    let loaded =
-        config::parse(&settings.to_string()).map_err(|problems| anyhow!(config::in_file(source, &problems)))?;
+    let loaded = config::from_json(&settings).map_err(|problems| anyhow!(config::in_file(source, &problems)))?;
     logs::config_warnings(&loaded.warnings);
     let (history_limit, elections, keys) = (loaded.history_limit(), loaded.elections(), loaded.keys());
     let mut cluster = loaded.config;
@@ -128,8 +127,8 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
     let mut warnings = vec![];
     let mut settings = match &args.config {
         Some(path) => {
-            let root = document::read(path).and_then(|text| document::parse(&text));
-            document::expand_dotted_keys(&root.map_err(|e| anyhow!(config::in_file(path, &[e])))?, &mut warnings)
+            let root = document::load(path).map_err(|e| anyhow!(config::in_file(path, &[e])))?;
+            document::expand_dotted_keys(&root, &mut warnings)
         }
         None => json!({ "cluster_id": "dev", "replication": { "copies_min": args.copies_min } }),
     };

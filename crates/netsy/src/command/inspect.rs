@@ -47,7 +47,7 @@ pub fn run(args: InspectArgs) -> anyhow::Result<()> {
 
 /// Reads the key from the bucket that `file` is in. `None` if no wrapping key is configured.
 fn data_key(file: &str, id: KeyId) -> anyhow::Result<Option<Arc<DataKey>>> {
-    let settings = crate::config::encryption::from_environment().map_err(anyhow::Error::msg)?;
+    let settings = crate::config::encryption::from_environment()?;
     if settings.is_empty() {
         return Ok(None);
     }

@@ -1,6 +1,7 @@
 //! Turns the bytes of a cluster file into a JSON tree: encoding, JSONC syntax and dotted keys.
 
 use jsonc_parser::ast::Value as Ast;
+use jsonc_parser::errors::ParseError;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -10,19 +11,38 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The most components a key has, as in `replication.chunk_buffer.threshold_age`.
 const KEY_DEPTH_MAX: usize = 3;
 
-/// Reads a UTF-8 or UTF-16 file.
-pub fn read(path: &Path) -> Result<String, String> {
+/// Why a file is not a JSON object. The caller adds the file's name.
+#[derive(Debug, thiserror::Error)]
+pub enum DocumentError {
+    #[error("{0}: set --config or NETSY_CONFIG to the cluster's JSONC file")]
+    Unreadable(std::io::Error),
+    #[error("is larger than {} MiB: is this the cluster's JSONC file?", FILE_BYTES_MAX >> 20)]
+    TooLarge,
+    #[error("line {line} is not valid UTF-8: save the file as UTF-8")]
+    InvalidUtf8 { line: usize },
+    #[error("is neither UTF-8 nor UTF-16: save the file as UTF-8")]
+    UnknownEncoding,
+    #[error("not valid JSON: {0}")]
+    Syntax(ParseError),
+    #[error("{0}: is given twice: keep one of them")]
+    DuplicateKey(String),
+    #[error("not a JSON object: write {{ \"cluster_id\": … }}")]
+    NotObject,
+}
+
+/// Reads and parses a UTF-8 or UTF-16 file.
+pub fn load(path: &Path) -> Result<Value, DocumentError> {
     let mut bytes = vec![];
     std::fs::File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|e| format!("{e}: set --config or NETSY_CONFIG to the cluster's JSONC file"))?;
+        .map_err(DocumentError::Unreadable)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("is larger than {} MiB: is this the cluster's JSONC file?", FILE_BYTES_MAX >> 20));
+        return Err(DocumentError::TooLarge);
     }
-    decode(&bytes)
+    parse(&decode(&bytes)?)
 }
 
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, DocumentError> {
     // JSON starts with an ASCII character, so a zero byte identifies UTF-16 that has no byte order mark.
     let code_unit = match bytes {
         [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
@@ -30,7 +50,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         _ => {
             return str::from_utf8(bytes).map(str::to_owned).map_err(|e| {
                 let line = bytes[..e.valid_up_to()].split(|&byte| byte == b'\n').count();
-                format!("line {line} is not valid UTF-8: save the file as UTF-8")
+                DocumentError::InvalidUtf8 { line }
             });
         }
     };
@@ -39,11 +59,11 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
         .collect::<Result<String, _>>()
         .ok()
         .filter(|text| odd_byte.is_empty() && !text.contains('\0'))
-        .ok_or_else(|| "is neither UTF-8 nor UTF-16: save the file as UTF-8".to_owned())
+        .ok_or(DocumentError::UnknownEncoding)
 }
 
 /// Parses a JSON object that may have comments and trailing commas.
-pub fn parse(text: &str) -> Result<Value, String> {
+pub fn parse(text: &str) -> Result<Value, DocumentError> {
     let options = jsonc_parser::ParseOptions {
         allow_comments: true,
         allow_trailing_commas: true,
@@ -58,13 +78,12 @@ pub fn parse(text: &str) -> Result<Value, String> {
     };
     // A lone CR must end a `//` comment too, or the comment would swallow the settings after it.
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-    let invalid = |e| format!("not valid JSON: {e}");
-    let root: Value = jsonc_parser::parse_to_serde_value(&text, &options).map_err(invalid)?;
-    let tree = jsonc_parser::parse_to_ast(&text, &Default::default(), &options).map_err(invalid)?;
+    let root: Value = jsonc_parser::parse_to_serde_value(&text, &options).map_err(DocumentError::Syntax)?;
+    let tree = jsonc_parser::parse_to_ast(&text, &Default::default(), &options).map_err(DocumentError::Syntax)?;
     match tree.value.and_then(|tree| duplicate_key(&tree, "")) {
-        Some(key) => Err(format!("{key}: is given twice: keep one of them")),
+        Some(key) => Err(DocumentError::DuplicateKey(key)),
         None if root.is_object() => Ok(root),
-        None => Err("not a JSON object: write { \"cluster_id\": … }".to_owned()),
+        None => Err(DocumentError::NotObject),
     }
 }
 

@@ -3,11 +3,21 @@
 use super::reader::{Reader, Source};
 use crate::input;
 use netsy_objects::encryption::KeySettings;
+use std::error::Error;
 
 const KEYS: &str = "storage.encryption_keys";
 const REQUIRED: &str = "storage.encryption_required";
 /// The second is for supervisors that pass only `ETCD_*` variables.
 pub const VARIABLES: [&str; 2] = ["NETSY_ENCRYPTION_KEYS", "ETCD_NETSY_ENCRYPTION_KEYS"];
+
+/// Why the environment's wrapping keys cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum KeysError {
+    #[error("the variable {} is unknown: write {}", name.escape_debug(), VARIABLES[0])]
+    UnknownVariable { name: String },
+    #[error("{}: {problem}", VARIABLES[0])]
+    InvalidKeys { problem: Box<dyn Error + Send + Sync> },
+}
 
 /// The variables add to the file's keys, so that an operator can supply an offline one.
 pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
@@ -27,7 +37,7 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
             r.note(KEYS, names(&added), Source::Variable(VARIABLES[0]));
             settings.add(&added);
         }
-        Err(problem) => r.problems.push(problem),
+        Err(problem) => r.problems.push(problem.to_string()),
     }
     settings.required = r.optional_bool(REQUIRED).unwrap_or_else(|| {
         r.note(REQUIRED, "false".to_owned(), Source::Default);
@@ -40,20 +50,20 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
 }
 
 /// The wrapping keys that the variables name, separated by commas.
-pub fn from_environment() -> Result<KeySettings, String> {
+pub fn from_environment() -> Result<KeySettings, KeysError> {
     let mut all = vec![];
     for (name, value) in input::variables() {
         if VARIABLES.contains(&name.as_str()) {
             all.extend(value.split(',').map(|key| input::trim(key).to_owned()).filter(|key| !key.is_empty()));
         } else if name.trim_start_matches("ETCD_").to_ascii_uppercase().starts_with("NETSY_ENCRYPT") {
             // Ignoring it would leave the bucket unencrypted.
-            return Err(format!("the variable {} is unknown: write {}", name.escape_debug(), VARIABLES[0]));
+            return Err(KeysError::UnknownVariable { name });
         }
     }
-    parse(&all).map_err(|problem| format!("{}: {problem}", VARIABLES[0]))
+    parse(&all).map_err(|problem| KeysError::InvalidKeys { problem })
 }
 
-fn parse(names: &[String]) -> Result<KeySettings, String> {
+fn parse(names: &[String]) -> Result<KeySettings, Box<dyn Error + Send + Sync>> {
     let mut distinct = KeySettings::default();
     distinct.add(&KeySettings::parse(names.iter().map(String::as_str))?);
     Ok(distinct)
@@ -68,10 +78,10 @@ mod tests {
     use crate::config::parse;
     use serde_json::{Value, json};
 
-    fn keys(keys: &Value, required: bool) -> Result<usize, String> {
+    fn keys(keys: &Value, required: bool) -> Result<usize, Vec<String>> {
         let storage = json!({ "bucket_name": "b", "encryption_keys": keys, "encryption_required": required });
         let loaded = parse(&json!({ "cluster_id": "c", "storage": storage }).to_string());
-        loaded.map(|loaded| loaded.keys().wrapping_keys.len()).map_err(|problems| problems.join("\n"))
+        loaded.map(|loaded| loaded.keys().wrapping_keys.len())
     }
 
     #[test]
@@ -99,7 +109,7 @@ mod tests {
             (json!("transit:https://u:SECRET@vault/v1/transit/keys/k"), "user name"),
             (json!([]), "needs a wrapping key"),
         ] {
-            let problem = keys(&wrong, true).expect_err("refused");
+            let problem = keys(&wrong, true).expect_err("refused").join("\n");
             assert!(problem.contains(remedy) && !problem.contains("SECRET"), "{problem}");
         }
     }

@@ -22,7 +22,9 @@ pub use storage::cloud_provider;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::{Provider, StorageConfig};
 use reader::Reader;
-use std::path::Path;
+use serde_json::Value;
+use std::fmt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The settings of a cluster.
@@ -106,22 +108,42 @@ impl Loaded {
     }
 }
 
-/// Reads and validates the file at `path`. The error lists every problem, one per line.
-pub fn load(path: &Path) -> Result<Loaded, String> {
-    let loaded = document::read(path).map_err(|e| vec![e]).and_then(|text| parse(&text));
-    loaded.map_err(|problems| in_file(path, &problems))
+/// The problems of a cluster file. They are displayed one per line, each with the file's name.
+#[derive(Debug)]
+pub struct InvalidFile {
+    path: PathBuf,
+    problems: Vec<String>,
 }
 
-/// Lists problems one per line, each with the file's name.
-pub fn in_file(path: &Path, problems: &[String]) -> String {
-    problems.iter().map(|problem| format!("config file {}: {problem}", path.display())).collect::<Vec<_>>().join("\n")
+impl fmt::Display for InvalidFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let line = |problem| format!("config file {}: {problem}", self.path.display());
+        f.write_str(&self.problems.iter().map(line).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+impl std::error::Error for InvalidFile {}
+
+/// Attributes problems to the file at `path`.
+pub fn in_file(path: &Path, problems: &[impl ToString]) -> InvalidFile {
+    InvalidFile { path: path.to_owned(), problems: problems.iter().map(ToString::to_string).collect() }
+}
+
+/// Reads and validates the file at `path`.
+pub fn load(path: &Path) -> Result<Loaded, InvalidFile> {
+    let root = document::load(path).map_err(|problem| in_file(path, &[problem]))?;
+    from_json(&root).map_err(|problems| in_file(path, &problems))
 }
 
 /// Parses and validates the text of a cluster file.
 pub fn parse(text: &str) -> Result<Loaded, Vec<String>> {
-    let unexpanded = document::parse(text).map_err(|e| vec![e])?;
+    from_json(&document::parse(text).map_err(|problem| vec![problem.to_string()])?)
+}
+
+/// Validates the object that a cluster file holds.
+pub fn from_json(unexpanded: &Value) -> Result<Loaded, Vec<String>> {
     let mut warnings = vec![];
-    let mut root = document::expand_dotted_keys(&unexpanded, &mut warnings);
+    let mut root = document::expand_dotted_keys(unexpanded, &mut warnings);
     go_netsy::translate(&mut root, &mut warnings);
     let mut reader = Reader::new(&root);
     let config = read(&mut reader);
@@ -131,7 +153,7 @@ pub fn parse(text: &str) -> Result<Loaded, Vec<String>> {
     warnings.append(&mut reader.warnings);
     warnings.extend(config.copies_warning());
     let effective = reader.finish()?;
-    let previous_storage = location::previous(&unexpanded, &config.storage);
+    let previous_storage = location::previous(unexpanded, &config.storage);
     warnings.extend(previous_storage.iter().map(|previous| location::warning(previous, &config.storage)));
     Ok(Loaded { config, effective, warnings, previous_storage, history_limit, elections, keys })
 }

@@ -1,9 +1,11 @@
 //! Reads the keys of a parsed cluster file, records the source of each value, and collects all problems so that they
 //! are reported together.
 
-use super::{document, values};
+use super::document;
+use super::values::{self, ValueError};
 use crate::input::{boolean, trim};
 use serde_json::Value;
+use std::fmt::Display;
 use std::time::Duration;
 
 /// Where an effective value came from.
@@ -50,7 +52,7 @@ impl<'a> Reader<'a> {
         self.effective.push(Effective { key: key.to_string(), value, source });
     }
 
-    fn problem(&mut self, key: &str, problem: impl std::fmt::Display) {
+    fn problem(&mut self, key: &str, problem: impl Display) {
         self.problems.push(format!("{key}: {problem}"));
     }
 
@@ -59,7 +61,7 @@ impl<'a> Reader<'a> {
         &mut self,
         key: &str,
         default: T,
-        parse: impl FnOnce(&Value) -> Result<T, String>,
+        parse: impl FnOnce(&Value) -> Result<T, ValueError>,
         show: impl FnOnce(&T) -> String,
     ) -> T {
         let (value, source) = match self.find(key) {
@@ -95,15 +97,20 @@ impl<'a> Reader<'a> {
     }
 
     /// An optional string, which `parse` validates and normalizes.
-    pub fn optional(&mut self, key: &str, parse: impl FnOnce(&str) -> Result<String, String>) -> Option<String> {
+    pub fn optional<E: Display>(&mut self, key: &str, parse: impl FnOnce(&str) -> Result<String, E>) -> Option<String> {
         self.ignore_if_empty(key);
-        let parsed = text_of(self.find(key)?).and_then(|text| parse(&text));
-        let text = parsed.map_err(|problem| self.problem(key, problem)).ok()?;
+        let text = text_of(self.find(key)?).map_err(|problem| self.problem(key, problem)).ok()?;
+        let text = parse(&text).map_err(|problem| self.problem(key, problem)).ok()?;
         self.note(key, format!("{text:?}"), Source::File);
         Some(text)
     }
 
-    pub fn required(&mut self, key: &str, remedy: &str, parse: impl FnOnce(&str) -> Result<String, String>) -> String {
+    pub fn required<E: Display>(
+        &mut self,
+        key: &str,
+        remedy: &str,
+        parse: impl FnOnce(&str) -> Result<String, E>,
+    ) -> String {
         if self.find(key).is_none_or(is_empty) {
             self.problem(key, format!("is empty: {remedy}"));
         }
@@ -142,7 +149,7 @@ impl<'a> Reader<'a> {
         let parse = |v: &Value| match v.as_str() {
             Some(text) => values::duration(text),
             None if *v == 0 => Ok(Duration::ZERO),
-            None => Err(format!("{v} is not a duration: write a string with a unit, like \"5s\"")),
+            None => Err(ValueError::DurationType(v.clone())),
         };
         self.value(key, default, parse, |d| format!("{:?}", values::format_duration(*d)))
     }
@@ -151,7 +158,7 @@ impl<'a> Reader<'a> {
         let parse = |v: &Value| match (values::integer(v).and_then(|n| u64::try_from(n).ok()), v.as_str()) {
             (Some(n), _) => Ok(n),
             (_, Some(text)) => values::bytes(text),
-            _ => Err(format!("{v} is not a size: write a number of bytes, or a string like \"1.5 MiB\"")),
+            _ => Err(ValueError::SizeType(v.clone())),
         };
         self.value(key, default, parse, |n| format!("{:?}", values::format_bytes(*n)))
     }
@@ -160,7 +167,7 @@ impl<'a> Reader<'a> {
     pub fn number(&mut self, key: &str, default: i64, min: i64, max: i64) -> i64 {
         let parse = |v: &Value| match values::integer(v) {
             Some(n) if (min..=max).contains(&n) => Ok(n),
-            _ => Err(format!("{v} is not a whole number from {min} to {max}")),
+            _ => Err(ValueError::NotInRange { found: v.clone(), min, max }),
         };
         self.value(key, default, parse, i64::to_string)
     }
@@ -170,7 +177,10 @@ impl<'a> Reader<'a> {
         let canonical = |text: &str| trim(text).to_ascii_lowercase().replace('_', "-");
         let parse = |v: &Value| {
             let found = allowed.iter().find(|name| v.as_str().map(canonical) == Some(canonical(name)));
-            found.map(ToString::to_string).ok_or_else(|| format!("{v} is not one of {}", allowed.join(", ")))
+            found.map(ToString::to_string).ok_or_else(|| ValueError::NotOneOf {
+                found: v.clone(),
+                allowed: allowed.iter().map(ToString::to_string).collect(),
+            })
         };
         self.value(key, default.to_string(), parse, |v| format!("{v:?}"))
     }
@@ -180,7 +190,7 @@ impl<'a> Reader<'a> {
         self.find(key).is_some()
     }
 
-    pub fn refuse(&mut self, key: &str, problem: impl std::fmt::Display) {
+    pub fn refuse(&mut self, key: &str, problem: impl Display) {
         self.problem(key, problem);
     }
 
@@ -212,10 +222,8 @@ fn sections_and_keys(known: &[String]) -> impl Iterator<Item = &str> {
     known.iter().flat_map(|key| key.match_indices('.').map(|(dot, _)| &key[..dot]).chain([key.as_str()]))
 }
 
-fn text_of(v: &Value) -> Result<String, String> {
-    v.as_str()
-        .map(|text| trim(text).to_owned())
-        .ok_or_else(|| format!("{v} is not a string: write one value in quotes"))
+fn text_of(v: &Value) -> Result<String, ValueError> {
+    v.as_str().map(|text| trim(text).to_owned()).ok_or_else(|| ValueError::NotText(v.clone()))
 }
 
 fn is_empty(value: &Value) -> bool {

@@ -83,7 +83,7 @@ fn encodings_and_line_endings_do_not_change_the_settings() {
             assert_eq!(parse(&document::decode(&bytes).unwrap()).unwrap().config.quorum, 0);
         }
     }
-    assert!(document::decode(b"{\n// gr\xf6\n}").unwrap_err().starts_with("line 2 is not valid UTF-8"));
+    assert!(document::decode(b"{\n// gr\xf6\n}").unwrap_err().to_string().starts_with("line 2 is not valid UTF-8"));
 }
 
 #[test]

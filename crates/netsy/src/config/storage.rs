@@ -11,6 +11,30 @@ const AZURE_CLASSES: &[&str] = &["STANDARD", "PREMIUM"];
 /// Classes that charge for early deletion or per read. They are a poor fit, because chunks live only for hours.
 const COSTLY_CLASSES: &[&str] = &["STANDARD_IA", "NEARLINE", "COLDLINE", "ARCHIVE"];
 
+/// What is wrong with the name of a bucket, region, endpoint or key.
+#[derive(Debug, thiserror::Error)]
+pub enum NameError {
+    #[error("{0:?} looks like a placeholder: netsy does not expand variables, write the value itself")]
+    Placeholder(String),
+    #[error("{0:?} contains {1:?}: use printable ASCII without spaces")]
+    Character(String, char),
+    #[error("{0:?} is a URL: write the name alone, and set storage.provider or storage.endpoint")]
+    BucketIsUrl(String),
+    #[error("{text:?} contains a path: write {bucket:?}, and set storage.key_prefix to {prefix:?}")]
+    BucketHasPath { text: String, bucket: String, prefix: String },
+    #[error("{0:?} is not a bucket name: use letters, digits, hyphens and dots")]
+    NotBucket(String),
+    #[error("{0:?} is not a region: write one name, like \"eu-central-1\"")]
+    NotRegion(String),
+    /// The value is not echoed, since it may hold a secret.
+    #[error("contains a user name, password or query: credentials come from the environment")]
+    Credentials,
+    #[error("{0:?} has no scheme: write \"https://{0}\", or http:// with storage.allow_http")]
+    NoScheme(String),
+    #[error("{0:?} is not one valid URL: write https://HOST or https://HOST:PORT")]
+    NotUrl(String),
+}
+
 /// The scheme of a provider's object URLs.
 pub fn scheme(provider: Provider) -> &'static str {
     match provider {
@@ -109,61 +133,56 @@ fn read_encryption(r: &mut Reader<'_>) -> Encryption {
     Encryption::ProviderManaged
 }
 
-fn any_text(text: &str) -> Result<String, String> {
+fn any_text(text: &str) -> Result<String, NameError> {
     Ok(text.to_owned())
 }
 
-fn single_word(text: &str) -> Result<String, String> {
+fn single_word(text: &str) -> Result<String, NameError> {
     if text.contains(['$', '{', '<']) {
-        Err(format!("{text:?} looks like a placeholder: netsy does not expand variables, write the value itself"))
+        Err(NameError::Placeholder(text.to_owned()))
     } else if let Some(c) = text.chars().find(|c| !c.is_ascii_graphic()) {
-        Err(format!("{text:?} contains {c:?}: use printable ASCII without spaces"))
+        Err(NameError::Character(text.to_owned(), c))
     } else {
         Ok(text.to_owned())
     }
 }
 
 /// Looser than Amazon's rule: other stores allow capitals, underscores and `tenant:bucket`.
-pub fn bucket_name(provider: Provider, text: &str) -> Result<String, String> {
+pub fn bucket_name(provider: Provider, text: &str) -> Result<String, NameError> {
     single_word(text)?;
     let name = match text.split_once("://") {
         None => text,
         Some((given, name)) if given.eq_ignore_ascii_case(scheme(provider)) => name,
-        Some(_) => {
-            return Err(format!(
-                "{text:?} is a URL: write the name alone, and set storage.provider or storage.endpoint"
-            ));
-        }
+        Some(_) => return Err(NameError::BucketIsUrl(text.to_owned())),
     };
     let name = name.trim_matches('/');
     if let Some((bucket, prefix)) = name.split_once('/') {
-        return Err(format!("{text:?} contains a path: write {bucket:?}, and set storage.key_prefix to {prefix:?}"));
+        return Err(NameError::BucketHasPath { text: text.into(), bucket: bucket.into(), prefix: prefix.into() });
     }
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-._:%".contains(c);
     if name.trim_matches('.').is_empty() || name.starts_with("arn:") || !name.chars().all(allowed) {
-        return Err(format!("{text:?} is not a bucket name: use letters, digits, hyphens and dots"));
+        return Err(NameError::NotBucket(text.to_owned()));
     }
     Ok(name.to_owned())
 }
 
-fn region(text: &str) -> Result<String, String> {
+fn region(text: &str) -> Result<String, NameError> {
     if text.contains(['/', ',']) {
-        return Err(format!("{text:?} is not a region: write one name, like \"eu-central-1\""));
+        return Err(NameError::NotRegion(text.to_owned()));
     }
     single_word(text)
 }
 
-pub fn endpoint(text: &str) -> Result<String, String> {
+pub fn endpoint(text: &str) -> Result<String, NameError> {
     if text.contains(['@', '?']) {
-        // The value is not echoed, since it may hold a secret.
-        return Err("contains a user name, password or query: credentials come from the environment".to_owned());
+        return Err(NameError::Credentials);
     }
     single_word(text)?;
     let Some((scheme, rest)) = text.split_once("://") else {
-        return Err(format!("{text:?} has no scheme: write \"https://{text}\", or http:// with storage.allow_http"));
+        return Err(NameError::NoScheme(text.to_owned()));
     };
     if rest.contains([',', '#']) || input::host_and_port(text).is_none() {
-        return Err(format!("{text:?} is not one valid URL: write https://HOST or https://HOST:PORT"));
+        return Err(NameError::NotUrl(text.to_owned()));
     }
     Ok(format!("{}://{rest}", scheme.to_ascii_lowercase()))
 }

@@ -7,6 +7,27 @@ use std::time::Duration;
 /// The longest configurable duration. Adding it to the current time cannot overflow.
 pub const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
+/// A value that is not of the form that its setting takes.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    #[error("{0} is not a string: write one value in quotes")]
+    NotText(Value),
+    #[error("{found} is not a whole number from {min} to {max}")]
+    NotInRange { found: Value, min: i64, max: i64 },
+    #[error("{found} is not one of {}", allowed.join(", "))]
+    NotOneOf { found: Value, allowed: Vec<String> },
+    #[error("{0} is not a duration: write a string with a unit, like \"5s\"")]
+    DurationType(Value),
+    #[error("{0:?} is not a duration: write a number with a unit, like \"500ms\", \"5s\", \"3m\", \"1.5h\" or \"7d\"")]
+    DurationSyntax(String),
+    #[error("{text:?} is too long: at most {:?}, 100 years", format_duration(DURATION_MAX))]
+    DurationTooLong { text: String },
+    #[error("{0} is not a size: write a number of bytes, or a string like \"1.5 MiB\"")]
+    SizeType(Value),
+    #[error("{0:?} is not a size: write a number of bytes, or a string like \"1.5 MiB\", \"8Gi\" or \"8GB\"")]
+    SizeSyntax(String),
+}
+
 /// A whole number, also when quoted or written as `1e4`, as template engines do.
 pub fn integer(value: &Value) -> Option<i64> {
     const EXACT_FLOAT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
@@ -47,12 +68,8 @@ fn nanoseconds_per(unit: &str) -> Option<u64> {
 }
 
 /// A duration such as `500ms`, `1.5h`, `7 days` or `1m30s`, rounded up to milliseconds. Only `0` needs no unit.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let bad = || {
-        format!(
-            "{text:?} is not a duration: write a number with a unit, like \"500ms\", \"5s\", \"3m\", \"1.5h\" or \"7d\""
-        )
-    };
+pub fn duration(text: &str) -> Result<Duration, ValueError> {
+    let bad = || ValueError::DurationSyntax(text.to_owned());
     let mut rest = match trim(text) {
         "" => return Err(bad()),
         "0" => return Ok(Duration::ZERO),
@@ -67,7 +84,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         rest = tail;
     }
     if nanoseconds > DURATION_MAX.as_nanos() {
-        return Err(format!("{text:?} is too long: at most {:?}, 100 years", format_duration(DURATION_MAX)));
+        return Err(ValueError::DurationTooLong { text: text.to_owned() });
     }
     Ok(Duration::from_millis(nanoseconds.div_ceil(1_000_000) as u64))
 }
@@ -91,9 +108,8 @@ pub fn show_duration(d: Duration) -> String {
 }
 
 /// A size such as `1572864`, `1.5 MiB`, `8Gi` or `8GB`. Units with an `i` are binary, the others decimal.
-pub fn bytes(text: &str) -> Result<u64, String> {
-    let bad =
-        || format!("{text:?} is not a size: write a number of bytes, or a string like \"1.5 MiB\", \"8Gi\" or \"8GB\"");
+pub fn bytes(text: &str) -> Result<u64, ValueError> {
+    let bad = || ValueError::SizeSyntax(text.to_owned());
     let size = trim(text).to_ascii_lowercase();
     let (number, unit) = size.split_at(size.find(|c| !is_numeric(c)).unwrap_or(size.len()));
     let factor = match trim(unit) {

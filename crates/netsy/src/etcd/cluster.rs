@@ -58,7 +58,7 @@ impl Cluster {
         };
         let mut settings = match source {
             Some(path) => {
-                let root = document::read(path).and_then(|text| document::parse(&text)).map_err(|e| in_file(&[e]))?;
+                let root = document::load(path).map_err(|e| in_file(&[e.to_string()]))?;
                 document::expand_dotted_keys(&root, warnings)
             }
             None => json!({}),
@@ -82,7 +82,7 @@ impl Cluster {
             fill(&mut settings, json!({ "storage": local_location(member)? }));
         }
         fill(&mut settings, defaults(flags, member));
-        let loaded = config::parse(&settings.to_string()).map_err(|problems| in_file(&problems))?;
+        let loaded = config::from_json(&settings).map_err(|problems| in_file(&problems))?;
         let (history_limit, elections) = (loaded.history_limit(), loaded.elections().or(Elections::Voters));
         let keys = loaded.keys();
         warnings.extend(loaded.warnings);

@@ -4,7 +4,7 @@ use super::location::{self, BucketArgs};
 use super::output::{count, size};
 use super::{follow, freshness, progress};
 use crate::command::node_client::say;
-use crate::config::values;
+use crate::config::values::{self, ValueError};
 use crate::{input, logs};
 use anyhow::ensure;
 use clap::Args;
@@ -36,13 +36,21 @@ pub struct BackupArgs {
     source: BucketArgs,
 }
 
-fn parse_retention(text: &str) -> Result<Retention, String> {
+#[derive(Debug, thiserror::Error)]
+enum RetentionError {
+    #[error(transparent)]
+    Duration(#[from] ValueError),
+    /// Elsewhere 0 turns a limit off.
+    #[error("0 would delete every earlier point: write forever, or a duration like 30d")]
+    Zero,
+}
+
+fn parse_retention(text: &str) -> Result<Retention, RetentionError> {
     if input::trim(text).eq_ignore_ascii_case("forever") {
         return Ok(Retention::Forever);
     }
     match values::duration(text)? {
-        // Elsewhere 0 turns a limit off.
-        Duration::ZERO => Err("0 would delete every earlier point: write forever, or a duration like 30d".to_owned()),
+        Duration::ZERO => Err(RetentionError::Zero),
         duration => Ok(Retention::For(duration)),
     }
 }

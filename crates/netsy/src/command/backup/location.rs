@@ -3,7 +3,7 @@
 use crate::command::cluster_args::as_url;
 use crate::config::{self, ClusterConfig, document};
 use crate::{input, logs};
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::{Progress, Timeline};
 use netsy_objects::encryption::KeySettings;
@@ -36,7 +36,7 @@ pub struct Location {
 impl Location {
     /// With the wrapping keys of the environment.
     fn of(storage: StorageConfig) -> anyhow::Result<Self> {
-        Ok(Self { storage, keys: config::encryption::from_environment().map_err(anyhow::Error::msg)? })
+        Ok(Self { storage, keys: config::encryption::from_environment()? })
     }
 
     pub fn new(storage: StorageConfig, keys: KeySettings) -> Self {
@@ -82,13 +82,13 @@ fn file_or_url(value: &Path) -> anyhow::Result<Location> {
 
 /// Must not be called within a runtime.
 fn cluster_file(path: &Path) -> anyhow::Result<Location> {
-    let loaded = load_with_optional_id(path).map_err(|problems| anyhow!(config::in_file(path, &problems)))?;
+    let loaded = load_with_optional_id(path)?;
     Ok(Location { keys: loaded.keys(), storage: prepared(loaded)?.storage })
 }
 
 /// A file for `netsy etcd` may omit `cluster_id`, and a location does not need it.
-fn load_with_optional_id(path: &Path) -> Result<config::Loaded, Vec<String>> {
-    let mut root = document::read(path).and_then(|text| document::parse(&text)).map_err(|problem| vec![problem])?;
+fn load_with_optional_id(path: &Path) -> Result<config::Loaded, config::InvalidFile> {
+    let mut root = document::load(path).map_err(|problem| config::in_file(path, &[problem]))?;
     if root["cluster_id"].is_null() {
         // `netsy etcd` has always read dotted keys, so there is no previous location to look in.
         let mut warnings = vec![];
@@ -96,7 +96,7 @@ fn load_with_optional_id(path: &Path) -> Result<config::Loaded, Vec<String>> {
         logs::config_warnings(&warnings);
         root["cluster_id"] = "unnamed".into();
     }
-    config::parse(&root.to_string())
+    config::from_json(&root).map_err(|problems| config::in_file(path, &problems))
 }
 
 /// Reports the warnings, and finds where the cluster is. Must not be called within a runtime.

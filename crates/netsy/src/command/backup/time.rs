@@ -29,21 +29,39 @@ const ZONES: [(i32, &[&str]); 17] = [
     (13, &["nzdt"]),
 ];
 
+#[derive(Debug, thiserror::Error)]
+pub enum TimeError {
+    #[error("{0:?} is not a number of seconds since 1970")]
+    NotSeconds(String),
+    #[error("{0:?} is not understood here (write a zone as an offset like +08:00)")]
+    UnknownWord(String),
+    #[error("it needs one year, month and day")]
+    NoDate,
+    #[error("it has no time of day")]
+    NoTimeOfDay,
+    #[error("it has no zone")]
+    NoZone,
+    #[error("{date} is a {:?}", date.weekday())]
+    OtherWeekday { date: Date },
+    #[error("AM and PM need an hour from 1 to 12")]
+    NotTwelveHour,
+    #[error(transparent)]
+    OutOfRange(#[from] jiff::Error),
+}
+
 /// A time without a zone is refused, because the reader's zone may not be the writer's.
-pub fn parse(text: &str) -> Result<Timestamp, String> {
+pub fn parse(text: &str) -> Result<Timestamp, TimeError> {
     if let Ok(time) = text.parse() {
         return Ok(time);
     }
     if let Some(seconds) = text.strip_prefix('@') {
         let millis = seconds.parse::<f64>().ok().filter(|seconds| seconds.is_finite()).map(|seconds| seconds * 1000.0);
         let time = millis.and_then(|millis| Timestamp::from_millisecond(millis.round() as i64).ok());
-        return time.ok_or_else(|| format!("{seconds:?} is not a number of seconds since 1970"));
+        return time.ok_or_else(|| TimeError::NotSeconds(seconds.to_owned()));
     }
     let mut words = Words::default();
     for word in text.to_ascii_lowercase().split_whitespace().map(|word| word.trim_end_matches(',')) {
-        words
-            .take(word)
-            .ok_or_else(|| format!("{word:?} is not understood here (write a zone as an offset like +08:00)"))?;
+        words.take(word).ok_or_else(|| TimeError::UnknownWord(word.to_owned()))?;
     }
     words.timestamp()
 }
@@ -99,25 +117,25 @@ impl Words {
         }
     }
 
-    fn timestamp(self) -> Result<Timestamp, String> {
+    fn timestamp(self) -> Result<Timestamp, TimeError> {
         let date = match (self.date, self.year, self.month, self.day) {
             (Some(date), None, None, None) => date,
-            (None, Some(year), Some(month), Some(day)) => Date::new(year, month, day).map_err(|e| e.to_string())?,
-            _ => return Err("it needs one year, month and day".to_owned()),
+            (None, Some(year), Some(month), Some(day)) => Date::new(year, month, day)?,
+            _ => return Err(TimeError::NoDate),
         };
         if self.weekday.is_some_and(|weekday| weekday != date.weekday().to_monday_one_offset()) {
-            return Err(format!("{date} is a {:?}", date.weekday()));
+            return Err(TimeError::OtherWeekday { date });
         }
-        let mut time = self.time.ok_or("it has no time of day")?;
+        let mut time = self.time.ok_or(TimeError::NoTimeOfDay)?;
         if let Some(is_afternoon) = self.is_afternoon {
             if !(1..=12).contains(&time.hour()) {
-                return Err("AM and PM need an hour from 1 to 12".to_owned());
+                return Err(TimeError::NotTwelveHour);
             }
             let hour = time.hour() % 12 + if is_afternoon { 12 } else { 0 };
-            time = time.with().hour(hour).build().map_err(|e| e.to_string())?;
+            time = time.with().hour(hour).build()?;
         }
-        let offset = Offset::from_seconds(self.offset.or(self.zone).ok_or("it has no zone")?);
-        offset.and_then(|offset| offset.to_timestamp(date.to_datetime(time))).map_err(|e| e.to_string())
+        let offset = Offset::from_seconds(self.offset.or(self.zone).ok_or(TimeError::NoZone)?);
+        offset.and_then(|offset| offset.to_timestamp(date.to_datetime(time))).map_err(TimeError::OutOfRange)
     }
 }
 
@@ -159,9 +177,9 @@ mod tests {
             "2027/01/05 9:00:00 -05:00",
             "@1799157600",
         ] {
-            assert_eq!(parse(text), Ok(expected), "{text}");
+            assert_eq!(parse(text).ok(), Some(expected), "{text}");
         }
-        assert_eq!(parse("Jan 5 2027 12:30 AM UTC"), parse("2027-01-05T00:30Z"));
+        assert_eq!(parse("Jan 5 2027 12:30 AM UTC").unwrap(), parse("2027-01-05T00:30Z").unwrap());
     }
 
     #[test]
@@ -176,7 +194,7 @@ mod tests {
             ("@nan", "seconds"),
             ("é:é", "not understood"),
         ] {
-            assert!(parse(text).unwrap_err().contains(problem), "{text}: {:?}", parse(text));
+            assert!(parse(text).unwrap_err().to_string().contains(problem), "{text}: {:?}", parse(text));
         }
     }
 }
