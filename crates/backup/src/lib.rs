@@ -12,10 +12,14 @@ mod etcd_image;
 mod etcd_schema;
 mod etcd_snapshot;
 mod history;
+#[doc(hidden)]
+pub mod import;
 mod point;
 mod progress;
 mod replica;
 mod restore;
+#[doc(hidden)]
+pub mod revert;
 mod scan;
 mod source;
 mod state;
@@ -32,7 +36,7 @@ pub use history::history;
 pub use point::{Moment, Point, Range, now, utc};
 pub use progress::Progress;
 pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
-pub use source::{DataDirectory, EtcdDirectory, EtcdFile, EtcdPaths, LegacyBucket, Source};
+pub use source::{DataDirectory, EtcdFile, LegacyBucket, Source};
 pub use state::{State, Version};
 pub use timeline::Timeline;
 pub use verify::{Verified, verify};
