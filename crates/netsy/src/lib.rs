@@ -22,6 +22,8 @@ pub mod config;
 mod embed;
 #[doc(hidden)]
 pub mod input;
+#[doc(hidden)]
+pub mod launch;
 
 pub use embed::{Builder, Embedded, Error};
 /// etcd's request and response messages.

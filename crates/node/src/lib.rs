@@ -24,6 +24,7 @@
 //! | `snapshot` | Snapshots, garbage collection, bucket checks and repair |
 //! | `api` | [`Node`] and its methods |
 //! | `lifecycle` | Startup, wiring, incoming peer traffic and shutdown |
+//! | `compat` | Wrappers that keep released methods working |
 //!
 //! A component above `driver` reports to it through a trait of its own, such as `write::LogEvents`.
 
@@ -34,6 +35,7 @@ mod apply;
 mod archive;
 mod cluster;
 mod compaction;
+mod compat;
 mod config;
 mod driver;
 mod error;
@@ -74,12 +76,10 @@ pub use integrity::IntegrityStatus;
 pub use lease::LeaseInfo;
 pub use lifecycle::identity::has_joined;
 pub use lifecycle::open::Opened;
-pub use lifecycle::options::OpenOptions;
 pub use lifecycle::peer_handler::{PeerEndpoint, PeerListen};
 pub use lifecycle::replacement::{check_replaceable, refusal_if_running};
+pub use lifecycle::settings::NodeSettings;
 pub use lifecycle::supervise::{Exit, wait_for_storage};
-#[doc(hidden)]
-pub use netsy_objects::encryption::{EncryptionState, KeyId};
 #[doc(hidden)]
 pub use netsy_protocol::delegation::Elections;
 pub use propose::WAITING_BYTES_MAX;

@@ -6,7 +6,7 @@ use crate::node::{self, node_id};
 use crate::world::{World, within};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_mvcc::WriteRequest;
-use netsy_node::{Exit, Node, NodeConfig, OpenOptions, Opened, StartError};
+use netsy_node::{Exit, Node, NodeConfig, NodeSettings, Opened, StartError};
 use std::sync::Arc;
 
 /// The peer URL of a process that was given none. It reaches no simulated machine.
@@ -52,8 +52,10 @@ pub(crate) fn intrude(world: &Arc<World>, turn: Turn, machine: usize, has_databa
         let process = Process::new(&world, world.scenario.nodes);
         world.machine(process.machine).faults.cut.fill(if reaches_peers { 0 } else { u64::from(u32::MAX) });
         let buckets = bucket::buckets(&process);
-        let opened =
-            process.run(async move { Opened::open_when_reachable_with(config, buckets, &options()).await.map(drop) });
+        let mut settings = NodeSettings::new(config);
+        // As in the binary.
+        settings.peer_tls = Some(None);
+        let opened = process.run(async move { node::open(&settings, buckets).await.map(drop) });
         match opened.await {
             Some(Err(StartError::Config(why))) if why.contains("another cluster") == has_database => {
                 world.journal.count(if has_database { "foreign database refused" } else { "foreign node refused" });
@@ -74,7 +76,7 @@ pub(crate) async fn start_on_other_store(process: &Arc<Process>) {
         run_other_cluster(world, foreign_config(world, process.machine)).await;
     }
     let serves = async {
-        let node = node::start(process, options()).await?;
+        let node = node::start(process, node::settings(process)).await?;
         let serves = tokio::select! {
             biased;
             () = node.needs_closing() => false,
@@ -89,13 +91,6 @@ pub(crate) async fn start_on_other_store(process: &Arc<Process>) {
         Some(Ok(true)) => world.journal.violation(format!("{name} serves another store")),
         other => world.journal.violation(format!("{name} did not stop on another store: {other:?}")),
     }
-}
-
-/// As in the binary.
-fn options() -> OpenOptions {
-    let mut options = OpenOptions::default();
-    options.peer_tls = Some(None);
-    options
 }
 
 fn foreign_config(world: &World, machine: usize) -> NodeConfig {

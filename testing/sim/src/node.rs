@@ -8,7 +8,8 @@ use crate::scenario::Encryption;
 use crate::world::{World, sleep, within};
 use netsy_api::ids::NodeId;
 use netsy_node::membership::Join;
-use netsy_node::{Exit, Node, NodeConfig, OpenOptions, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError};
+use netsy_node::{Exit, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError};
+use netsy_objects::Buckets;
 use netsy_peer::net::Listener;
 use netsy_runtime::simulation::Simulator;
 use netsy_service::auth::AuthOptions;
@@ -103,19 +104,31 @@ async fn main(process: Arc<Process>) {
     boot_after(world, process.machine, stop.filter(|_| !is_calm).unwrap_or(RESTART_MS));
 }
 
+/// The settings of the next start of the process's node.
+pub(crate) fn settings(process: &Process) -> NodeSettings {
+    let world = &process.world;
+    let mut settings = NodeSettings::new(config(world, process.machine, world.journal.counted("start") + 1));
+    (settings.peer_tls, settings.contains_panics) = (Some(None), true);
+    settings
+}
+
+/// Opens a node as soon as the bucket or its own disk allows.
+pub(crate) async fn open(settings: &NodeSettings, buckets: Buckets) -> Result<Opened, StartError> {
+    netsy_node::wait_for_storage(|| Opened::with_settings(settings, buckets.clone()), StartError::storage_is_out).await
+}
+
 /// Opens and starts the process's node.
-pub(crate) async fn start(process: &Arc<Process>, options: OpenOptions) -> Result<Node, StartError> {
+pub(crate) async fn start(process: &Arc<Process>, mut settings: NodeSettings) -> Result<Node, StartError> {
     let world = &process.world;
     world.journal.count("start");
     let (listener, incoming) = mpsc::channel(64);
     process.state.lock().listener = Some(listener);
-    let mut config = config(world, process.machine, world.journal.counted("start"));
     if world.scenario.listed {
-        config.advertise_peer = join(process, &config).await?;
+        settings.config.advertise_peer = join(process, &settings.config).await?;
     }
-    let opened = Opened::open_when_reachable_with(config, bucket::buckets(process), &options).await?;
+    let opened = open(&settings, bucket::buckets(process)).await?;
     let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
-    Node::start_on(opened.contain_panics(), Some(peers))
+    Node::start_on(opened, Some(peers))
 }
 
 /// Finds the member's peer URLs, as `netsy etcd` does.
@@ -143,19 +156,20 @@ async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<Vec<String>
 
 async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
     let world = &process.world;
-    let mut options = OpenOptions::default();
+    let mut settings = settings(process);
     // The wait for a claim would only shorten the part of a run that has faults.
-    (options.peer_tls, options.claim_wait) = (Some(None), Some(Duration::ZERO));
-    (options.elections, options.keep_vote_on_stop) = (world.scenario.elections, world.scenario.keep_vote_on_stop);
+    settings.claim_wait = Some(Duration::ZERO);
+    settings.default_elections = world.scenario.elections;
+    settings.keep_vote_on_stop = world.scenario.keep_vote_on_stop;
     // A node that has a wrapping key creates an encrypted cluster, so an operator configures it later.
     let has_cluster = world.store.lock().objects.contains_key(netsy_objects::keys::CLUSTER);
     let lacks_key = world.scenario.encryption == Encryption::AfterRotation && !has_cluster;
     process.state.lock().lacks_key = lacks_key;
     if world.scenario.encryption != Encryption::Off && !lacks_key {
-        options.keys = key_service::settings(world);
+        settings.keys = key_service::settings(world);
     }
     let start = world.journal.counted("start") + 1;
-    let node = self::start(process, options).await?;
+    let node = self::start(process, settings).await?;
 
     let (drain, draining) = watch::channel(false);
     let limits =

@@ -2,16 +2,15 @@
 
 use super::dev_log;
 use super::dev_nodes::{self, Cluster};
-use super::listen::{Listen, NetsyMode};
+use super::listen::NetsyMode;
 use super::node_client::say;
-use super::run_node::{self, Launch, Started};
+use super::run_node::{self, Started};
 use crate::config::{self, document};
 use crate::logs::{self, LogArgs};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
+use netsy::launch::{Launch, Listen};
 use netsy_api::ids::NodeId;
-use netsy_objects::feature_level::FeatureLevel;
-use netsy_server::{GatewayOptions, Options};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -76,7 +75,6 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     let loaded =
         config::parse(&settings.to_string()).map_err(|problems| anyhow!(config::in_file(source, &problems)))?;
     logs::config_warnings(&loaded.warnings);
-    let (history_limit, elections, keys) = (loaded.history_limit(), loaded.elections(), loaded.keys());
     let mut cluster = loaded.config;
     if args.nodes > 1 {
         ensure!(
@@ -99,28 +97,9 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
     }
     cluster.storage.extra_latency = run_node::store_latency_from_environment()?;
     let node_id = NodeId::new("dev-1").map_err(|e| anyhow!("{e}"))?;
-    let listen = Listen {
-        client: args.listen_client,
-        health: args.listen_health,
-        advertise_client: None,
-        tls: None,
-        peer: None,
-        advertise_peer: None,
-    };
-    let launch = Launch {
-        history_limit,
-        elections,
-        keys,
-        cluster,
-        data_dir: data_dir.join("node"),
-        feature_level_max: FeatureLevel::MAX,
-        resume_cluster: None,
-        endpoints: listen.endpoints(),
-        options: Options::default(),
-        gateway: GatewayOptions::default(),
-    };
-    let mode = NetsyMode { cluster: &launch.cluster, node_id, data_dir: &launch.data_dir, listen };
-    run_node::run(&launch, &mode, |started| print_welcome(started, &args.data_dir))
+    let listen = Listen { client: Some(args.listen_client), health: args.listen_health, ..Listen::new(node_id) };
+    let launch = Launch::new(cluster, data_dir.join("node"), listen.endpoints());
+    run_node::run(&launch, &NetsyMode(listen), &|started| print_welcome(started, &args.data_dir))
 }
 
 /// The cluster file's settings, with its storage replaced by the directory `store`.

@@ -1,17 +1,18 @@
 //! `netsy server`: runs a cluster node.
 
 use super::auth::AuthArgs;
-use super::listen::{Listen, NetsyMode};
+use super::listen::NetsyMode;
 use super::node_client::say;
-use super::run_node::{self, Launch};
+use super::run_node;
 use super::tls::TlsArgs;
 use crate::logs::{self, LogArgs};
 use crate::{config, input};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
+use netsy::launch::{Launch, Listen};
 use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_objects::feature_level::FeatureLevel;
-use netsy_server::{GatewayOptions, Options};
+use netsy_server::Options;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
 
@@ -175,10 +176,11 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
         }
     }
     Ok(Listen {
-        client: bind("--bind-client (NETSY_BIND_CLIENT)", &args.bind_client, scheme)?,
+        node_id: node_id.clone(),
+        client: Some(bind("--bind-client (NETSY_BIND_CLIENT)", &args.bind_client, scheme)?),
         peer: Some(bind("--bind-peer (NETSY_BIND_PEER)", &args.bind_peer, scheme)?),
         health: Some(bind("--bind-health (NETSY_BIND_HEALTH)", &args.bind_health, "http")?),
-        advertise_client: (!client_urls.is_empty()).then(|| client_urls.join(",")),
+        advertise_client: client_urls,
         advertise_peer: peer_urls.first().cloned(),
         tls,
     })
@@ -198,18 +200,12 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     super::config::keep_existing_location(&mut loaded)?;
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     let launch = Launch {
-        history_limit: loaded.history_limit(),
-        elections: loaded.elections(),
-        keys: loaded.keys(),
-        cluster: loaded.config,
-        data_dir: args.data_dir,
         feature_level_max: FeatureLevel(args.feature_level_max),
         resume_cluster: args.resume_cluster,
-        endpoints: listen.endpoints(),
         options,
-        gateway: GatewayOptions::default(),
+        ..Launch::new(loaded.config, args.data_dir, listen.endpoints())
     };
-    run_node::run(&launch, &NetsyMode { cluster: &launch.cluster, node_id, data_dir: &launch.data_dir, listen }, |_| {})
+    run_node::run(&launch, &NetsyMode(listen), &|_| {})
 }
 
 #[cfg(test)]

@@ -1,60 +1,38 @@
 //! `replication.elections`, whose default depends on the command, and `replication.keep_vote_on_stop`.
 
 use super::reader::{Reader, Source};
-use netsy_node::{Elections, OpenOptions};
+use netsy_node::Elections;
 
 const KEY: &str = "replication.elections";
 const KEEP_VOTE_KEY: &str = "replication.keep_vote_on_stop";
 
-/// The values in the cluster file.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
-pub struct ElectionSettings {
-    chosen: Option<Elections>,
-    default: Elections,
-    keep_vote_on_stop: bool,
+/// `None` unless the file chooses.
+pub(super) fn read(r: &mut Reader<'_>) -> Option<Elections> {
+    let is_chosen = r.has(KEY);
+    let named = r.one_of(KEY, Elections::Bucket.name(), &Elections::ALL.map(Elections::name));
+    Elections::named(&named).filter(|_| is_chosen)
 }
 
-impl ElectionSettings {
-    pub(super) fn read(r: &mut Reader<'_>) -> Self {
-        let is_chosen = r.has(KEY);
-        let named = r.one_of(KEY, Elections::Bucket.name(), &Elections::ALL.map(Elections::name));
-        let keep_vote_on_stop = r.optional_bool(KEEP_VOTE_KEY);
-        if keep_vote_on_stop.is_none() {
-            r.note(KEEP_VOTE_KEY, "false".to_owned(), Source::Default);
-        }
-        Self {
-            chosen: Elections::named(&named).filter(|_| is_chosen),
-            default: Elections::Bucket,
-            keep_vote_on_stop: keep_vote_on_stop.unwrap_or(false),
-        }
-    }
-
-    /// The same settings, with another default for `replication.elections`.
-    #[must_use]
-    pub fn or(self, default: Elections) -> Self {
-        Self { default, ..self }
-    }
-
-    /// Passes the settings to a node.
-    pub fn apply(self, options: &mut OpenOptions) {
-        options.elections = self.chosen.unwrap_or(self.default);
-        options.configures_elections = self.chosen.is_some();
-        options.keep_vote_on_stop = self.keep_vote_on_stop;
-    }
+pub(super) fn read_keep_vote(r: &mut Reader<'_>) -> bool {
+    r.optional_bool(KEEP_VOTE_KEY).unwrap_or_else(|| {
+        r.note(KEEP_VOTE_KEY, "false".to_owned(), Source::Default);
+        false
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::parse;
+    use netsy_api::ids::NodeId;
     use serde_json::{Value, json};
 
     fn options(replication: &Value, default: Elections) -> Result<(Elections, bool, bool), Vec<String>> {
         let file = json!({ "cluster_id": "c", "storage": { "bucket_name": "b" }, "replication": replication });
-        let mut options = OpenOptions::default();
-        parse(&file.to_string())?.elections().or(default).apply(&mut options);
-        Ok((options.elections, options.configures_elections, options.keep_vote_on_stop))
+        let node_id = NodeId::new("n").expect("valid");
+        let mut settings = parse(&file.to_string())?.config.node_settings(node_id, "data".into());
+        settings.default_elections = default;
+        Ok((settings.initial_elections(), settings.elections.is_some(), settings.keep_vote_on_stop))
     }
 
     #[test]

@@ -71,7 +71,7 @@ mod tests {
     fn keys(keys: &Value, required: bool) -> Result<usize, String> {
         let storage = json!({ "bucket_name": "b", "encryption_keys": keys, "encryption_required": required });
         let loaded = parse(&json!({ "cluster_id": "c", "storage": storage }).to_string());
-        loaded.map(|loaded| loaded.keys().wrapping_keys.len()).map_err(|problems| problems.join("\n"))
+        loaded.map(|loaded| loaded.config.encryption.wrapping_keys.len()).map_err(|problems| problems.join("\n"))
     }
 
     #[test]

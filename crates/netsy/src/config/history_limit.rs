@@ -9,7 +9,7 @@ use std::path::Path;
 const KEY: &str = "limits.history_bytes_max";
 
 /// The value in the cluster file, if there is one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct HistoryLimit(Option<u64>);
 
 impl HistoryLimit {
@@ -27,9 +27,8 @@ impl HistoryLimit {
         Self(Some(bytes))
     }
 
-    /// The limit of a node, if it has one. The store and `data_dir` must exist.
+    /// The limit of a node, if it has one.
     pub fn bytes(self, cluster: &ClusterConfig, data_dir: &Path) -> Option<u64> {
-        let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
         let shares_disk = || {
             let storage = &cluster.storage;
             storage.provider == Provider::File
@@ -37,6 +36,11 @@ impl HistoryLimit {
         };
         self.0.or_else(|| shares_disk().then_some(cluster.db_bytes_max)).filter(|bytes| *bytes > 0)
     }
+}
+
+/// The device that holds the directory, or will once it is created.
+fn device(directory: &Path) -> Option<u64> {
+    std::path::absolute(directory).ok()?.ancestors().find_map(|path| path.metadata().ok()).map(|found| found.dev())
 }
 
 #[cfg(test)]
@@ -50,7 +54,7 @@ mod tests {
         let limit = |storage: &Value, bytes: Value| {
             let limits = json!({ "db_bytes_max": "8 MiB", "history_bytes_max": bytes });
             let loaded = parse(&json!({ "cluster_id": "c", "storage": storage, "limits": limits }).to_string());
-            loaded.map(|loaded| loaded.history_limit().bytes(&loaded.config, directory.path()))
+            loaded.map(|loaded| loaded.config.history_limit.bytes(&loaded.config, &directory.path().join("node")))
         };
         let local = json!({ "provider": "file", "path": directory.path() });
         let (other_disk, bucket) = (json!({ "provider": "file", "path": "/dev" }), json!({ "bucket_name": "b" }));

@@ -3,7 +3,6 @@
 mod cgroup;
 pub mod document;
 mod elections;
-#[doc(hidden)]
 pub mod encryption;
 mod go_netsy;
 mod history_limit;
@@ -14,11 +13,11 @@ mod storage;
 pub mod storage_url;
 pub mod values;
 
-pub use elections::ElectionSettings;
 pub use history_limit::HistoryLimit;
 pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
 
+use netsy_node::Elections;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::{Provider, StorageConfig};
 use reader::Reader;
@@ -48,6 +47,11 @@ pub struct ClusterConfig {
     pub db_bytes_max: u64,
     pub cache_bytes_max: usize,
     pub keys: ClusterKeys,
+    pub history_limit: HistoryLimit,
+    /// `None` leaves it to the command's default.
+    pub elections: Option<Elections>,
+    pub keep_vote_on_stop: bool,
+    pub encryption: KeySettings,
 }
 
 impl ClusterConfig {
@@ -82,28 +86,6 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// Another location where this file's cluster may have its data; see [`location`].
     previous_storage: Option<StorageConfig>,
-    history_limit: HistoryLimit,
-    elections: ElectionSettings,
-    keys: KeySettings,
-}
-
-impl Loaded {
-    /// `limits.history_bytes_max`.
-    pub fn history_limit(&self) -> HistoryLimit {
-        self.history_limit
-    }
-
-    /// `replication.elections` and `replication.keep_vote_on_stop`.
-    #[doc(hidden)]
-    pub fn elections(&self) -> ElectionSettings {
-        self.elections
-    }
-
-    /// `storage.encryption_keys` and `storage.encryption_required`.
-    #[doc(hidden)]
-    pub fn keys(&self) -> KeySettings {
-        self.keys.clone()
-    }
 }
 
 /// Reads and validates the file at `path`. The error lists every problem, one per line.
@@ -124,16 +106,17 @@ pub fn parse(text: &str) -> Result<Loaded, Vec<String>> {
     let mut root = document::expand_dotted_keys(&unexpanded, &mut warnings);
     go_netsy::translate(&mut root, &mut warnings);
     let mut reader = Reader::new(&root);
-    let config = read(&mut reader);
-    let history_limit = HistoryLimit::read(&mut reader, config.storage.provider);
-    let elections = ElectionSettings::read(&mut reader);
-    let keys = encryption::read(&mut reader);
+    let mut config = read(&mut reader);
+    config.history_limit = HistoryLimit::read(&mut reader, config.storage.provider);
+    config.elections = elections::read(&mut reader);
+    config.keep_vote_on_stop = elections::read_keep_vote(&mut reader);
+    config.encryption = encryption::read(&mut reader);
     warnings.append(&mut reader.warnings);
     warnings.extend(config.copies_warning());
     let effective = reader.finish()?;
     let previous_storage = location::previous(&unexpanded, &config.storage);
     warnings.extend(previous_storage.iter().map(|previous| location::warning(previous, &config.storage)));
-    Ok(Loaded { config, effective, warnings, previous_storage, history_limit, elections, keys })
+    Ok(Loaded { config, effective, warnings, previous_storage })
 }
 
 fn read(r: &mut Reader<'_>) -> ClusterConfig {
@@ -170,6 +153,10 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         cache_bytes_max: read_cache_bytes_max(r),
         keys: read_cluster_keys(r, quorum),
         storage,
+        history_limit: HistoryLimit::default(),
+        elections: None,
+        keep_vote_on_stop: false,
+        encryption: KeySettings::default(),
     };
     if config.watch_progress_interval < Duration::from_millis(100) {
         r.refuse("watch_progress_interval", "must be at least \"100ms\"");

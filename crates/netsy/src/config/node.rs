@@ -2,13 +2,22 @@
 
 use super::ClusterConfig;
 use netsy_api::ids::NodeId;
-use netsy_node::NodeConfig;
+use netsy_node::{NodeConfig, NodeSettings};
 use netsy_server::ServerConfig;
 use std::path::PathBuf;
 
 impl ClusterConfig {
     /// The node's settings, without advertised URLs.
-    pub fn node_config(&self, node_id: NodeId, data_dir: PathBuf) -> NodeConfig {
+    pub fn node_settings(&self, node_id: NodeId, data_dir: PathBuf) -> NodeSettings {
+        let mut settings = NodeSettings::new(self.node_config(node_id, data_dir));
+        settings.history_bytes_max = self.history_limit.bytes(self, &settings.config.data_dir);
+        settings.elections = self.elections;
+        settings.keep_vote_on_stop = self.keep_vote_on_stop;
+        settings.keys = self.encryption.clone();
+        settings
+    }
+
+    fn node_config(&self, node_id: NodeId, data_dir: PathBuf) -> NodeConfig {
         NodeConfig {
             cluster_id: self.cluster_id.clone(),
             node_id,

@@ -1,7 +1,7 @@
 //! The embedding API.
 
 mod builder;
-mod supervisor;
+mod host;
 
 pub use builder::Builder;
 
@@ -24,6 +24,12 @@ pub enum Error {
     /// The node stopped with work undone. Keep its data directory.
     #[error("shutdown incomplete: {0}")]
     Incomplete(String),
+}
+
+impl Error {
+    fn stopped() -> Self {
+        Self::Failed("it was stopped".to_owned())
+    }
 }
 
 /// A running node. Dropping it starts a graceful stop, which continues for as long as the Tokio runtime does.
@@ -68,7 +74,7 @@ impl Embedded {
 
     /// Resolves if the node ends by itself. The host process keeps running, and may start the node again.
     pub async fn failed(&self) -> Error {
-        wait_ended(self.ended.clone()).await.err().unwrap_or_else(|| Error::Failed("it was stopped".to_owned()))
+        wait_ended(self.ended.clone()).await.err().unwrap_or_else(Error::stopped)
     }
 
     /// Stops gracefully: a Primary transfers leadership, and the last node uploads everything to the bucket. The data

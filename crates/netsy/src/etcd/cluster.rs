@@ -5,8 +5,6 @@ use super::member::Member;
 use crate::config::{self, ClusterConfig, document, values};
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::ids::{NAME_CHARS_MAX, check_name};
-use netsy_node::Elections;
-use netsy_objects::encryption::KeySettings;
 use netsy_objects::keys;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -29,11 +27,8 @@ pub struct Sources {
     pub cluster_file: Option<PathBuf>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Cluster {
-    pub history_limit: config::HistoryLimit,
-    pub elections: config::ElectionSettings,
-    pub keys: KeySettings,
     pub config: ClusterConfig,
     /// The cluster file names the cluster, so the bucket's id is never adopted.
     pub has_explicit_id: bool,
@@ -83,13 +78,8 @@ impl Cluster {
         }
         fill(&mut settings, defaults(flags, member));
         let loaded = config::parse(&settings.to_string()).map_err(|problems| in_file(&problems))?;
-        let (history_limit, elections) = (loaded.history_limit(), loaded.elections().or(Elections::Voters));
-        let keys = loaded.keys();
         warnings.extend(loaded.warnings);
         let mut cluster = Self {
-            history_limit,
-            elections,
-            keys,
             config: loaded.config,
             has_explicit_id,
             has_explicit_replication,

@@ -18,14 +18,14 @@ mod self_signed;
 #[cfg(test)]
 mod tests;
 
-use crate::command::run_node::{self, Launch};
-use crate::command::say;
+use crate::command::{run_node, say};
 use crate::{input, logs};
 use anyhow::{Context, anyhow, bail, ensure};
 use cluster::{Cluster, Sources};
 use flags::{Flags, Request};
 use member::Member;
 use mode::EtcdMode;
+use netsy::launch::Launch;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::{GatewayOptions, Options};
 use security::TlsPlan;
@@ -83,23 +83,19 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     warnings.extend(input::path_warning("--data-dir", &member.data_dir));
     report(&flags, &member, &cluster, warnings);
     let (client_tls, peer_tls) = (client_tls.map(TlsPlan::load).transpose()?, peer_tls.map(TlsPlan::load).transpose()?);
+    let endpoints = endpoints::for_clients(&flags, &member, client_tls.as_ref())?;
     let launch = Launch {
-        history_limit: cluster.history_limit,
-        elections: cluster.elections,
-        keys: cluster.keys.clone(),
-        cluster: cluster.config.clone(),
-        data_dir: member.data_dir.clone(),
         feature_level_max,
         resume_cluster,
-        endpoints: endpoints::for_clients(&flags, &member, client_tls.as_ref())?,
         options,
         gateway: GatewayOptions {
             enabled: !flags.is_false("enable-grpc-gateway"),
             cors: flags.list("cors"),
             host_whitelist: flags.list("host-whitelist"),
         },
+        ..Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints)
     };
-    run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, |_| {})
+    run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, &|_| {})
 }
 
 /// Tools parse the first line to choose flags and API calls.

@@ -4,22 +4,20 @@ use super::cluster::Cluster;
 use super::import::Import;
 use super::member::Member;
 use super::{endpoints, guards};
-use crate::command::run_node::{Mode, Prepared, StartStatus};
+use crate::command::run_node::NodeCommand;
 use anyhow::ensure;
-use netsy_api::ids::Revision;
-use netsy_mvcc::WriteRequest;
+use async_trait::async_trait;
+use netsy::launch::{Launch, Mode, Prepared, StartStatus};
 use netsy_net::Url;
 use netsy_net::tls::{EtcdTls, RELOAD_INTERVAL};
 use netsy_node::membership::{self, Join, Joined};
-use netsy_node::{ClusterCache, Node, NodeConfig, StartError};
+use netsy_node::{ClusterCache, Elections, Node, NodeSettings, StartError};
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_objects::{Buckets, keys};
 use std::sync::Arc;
-use std::time::Duration;
+use tokio::task::JoinSet;
 
-/// etcd's period for `--auto-compaction-mode=revision`.
-const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
-
+#[derive(Clone)]
 pub struct EtcdMode {
     pub member: Member,
     pub cluster: Cluster,
@@ -32,6 +30,16 @@ impl EtcdMode {
     async fn has_data(&self) -> anyhow::Result<bool> {
         let (data_dir, own_id) = (self.member.data_dir.clone(), self.cluster.config.cluster_id.clone());
         Ok(tokio::task::spawn_blocking(move || netsy_node::has_joined(&data_dir, &own_id)).await?)
+    }
+
+    /// The import's future is not `Send`, so it runs as a local task. Dropping this future aborts it.
+    async fn import(&self, buckets: &Buckets, status: &StartStatus, has_data: bool) -> anyhow::Result<Option<Member>> {
+        let (mode, buckets, status, mut task) = (self.clone(), buckets.clone(), status.clone(), JoinSet::new());
+        task.spawn_local(async move {
+            let (member, cluster, peer_tls) = (&mode.member, &mode.cluster, mode.peer_tls.as_ref());
+            Import { member, cluster, peer_tls, buckets: &buckets, status: &status }.run(has_data).await
+        });
+        task.join_all().await.remove(0)
     }
 
     /// `has_data` includes etcd's.
@@ -56,7 +64,7 @@ impl EtcdMode {
     }
 
     /// Takes the member's identity from its data directory, if the bucket cannot supply it.
-    fn config_from_cache(&self) -> Option<NodeConfig> {
+    fn settings_from_cache(&self, launch: &Launch) -> Option<NodeSettings> {
         let Self { member, cluster, .. } = self;
         let cache = ClusterCache::read(&member.data_dir)?;
         let is_own =
@@ -64,48 +72,43 @@ impl EtcdMode {
         let own = cache.own().filter(is_own)?;
         let cluster_id = if cluster.has_explicit_id { &cluster.config.cluster_id } else { &cache.manifest.cluster_id };
         let joined = Joined { node_id: own.node_id.clone(), peer_urls: own.peer_urls.clone() };
-        Some(self.node_config(cluster_id.clone(), joined, Some(&cache.manifest)))
+        Some(self.settings(launch, cluster_id.clone(), joined, Some(&cache.manifest)))
     }
 
-    fn node_config(&self, cluster_id: String, joined: Joined, manifest: Option<&ClusterManifest>) -> NodeConfig {
-        let mut config = NodeConfig {
-            cluster_id,
-            advertise_client: texts(&self.member.advertise_client),
-            advertise_peer: joined.peer_urls,
-            ..self.cluster.config.node_config(joined.node_id, self.member.data_dir.clone())
-        };
+    fn settings(
+        &self,
+        launch: &Launch,
+        cluster_id: String,
+        joined: Joined,
+        manifest: Option<&ClusterManifest>,
+    ) -> NodeSettings {
+        let Self { member, cluster, client_tls, peer_tls } = self;
+        let mut settings = launch.settings(joined.node_id);
+        let config = &mut settings.config;
+        config.cluster_id = cluster_id;
+        (config.advertise_client, config.advertise_peer) = (texts(&member.advertise_client), joined.peer_urls);
         // The defaults depend on the size of --initial-cluster, which says nothing about a cluster that exists.
-        if let Some(manifest) = manifest.filter(|_| !self.cluster.has_explicit_replication) {
+        if let Some(manifest) = manifest.filter(|_| !cluster.has_explicit_replication) {
             (config.quorum, config.copies_min) = (manifest.quorum as i32, manifest.copies_min as usize);
         }
-        config
+        settings.configures_replication = cluster.has_explicit_replication;
+        settings.default_elections = Elections::Voters;
+        settings.trusted_cas = client_tls.iter().chain(peer_tls).flat_map(|tls| tls.ca_fingerprints()).collect();
+        settings.trusted_cas.dedup();
+        settings.member_name = Some(member.name.clone());
+        settings.learners_max = member.learners_max;
+        settings.revisions_kept = cluster.revisions_kept;
+        settings
     }
 }
 
-impl Mode for EtcdMode {
-    const STOP_ALWAYS_SUCCEEDS: bool = true;
-
+impl NodeCommand for EtcdMode {
     fn name(&self) -> &str {
         &self.member.name
     }
 
-    fn trusted_cas(&self) -> Vec<String> {
-        let mut cas: Vec<_> =
-            self.client_tls.iter().chain(&self.peer_tls).flat_map(|tls| tls.ca_fingerprints()).collect();
-        cas.dedup();
-        cas
-    }
-
-    fn configures_replication(&self) -> bool {
-        self.cluster.has_explicit_replication
-    }
-
-    fn member_name(&self) -> Option<String> {
-        Some(self.member.name.clone())
-    }
-
-    fn learners_max(&self) -> Option<usize> {
-        self.member.learners_max
+    fn stop_always_succeeds(&self) -> bool {
+        true
     }
 
     fn watch_certificates(&self) {
@@ -113,10 +116,13 @@ impl Mode for EtcdMode {
             tokio::spawn(tls.clone().watch(RELOAD_INTERVAL));
         }
     }
+}
 
-    async fn prepare(&self, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Prepared> {
+#[async_trait]
+impl Mode for EtcdMode {
+    async fn prepare(&self, launch: &Launch, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Prepared> {
         let (cluster, peer_tls, mut has_data) = (&self.cluster, self.peer_tls.as_ref(), self.has_data().await?);
-        let imported = Import { member: &self.member, cluster, peer_tls, buckets, status }.run(has_data).await?;
+        let imported = self.import(buckets, status, has_data).await?;
         let member = imported.as_ref().unwrap_or(&self.member);
         if imported.is_some() {
             // The import may have quarantined the database.
@@ -126,40 +132,40 @@ impl Mode for EtcdMode {
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
-        let listen = || endpoints::listen_for_peers(member, peer_tls, &cluster.keys);
-        let cluster_id = match self.cluster_id(buckets, member, has_data || imported.is_some()).await {
+        let listen = || endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption);
+        let mut peers = None;
+        let from_bucket = async {
+            let cluster_id = self.cluster_id(buckets, member, has_data || imported.is_some()).await?;
+            // Before it joins, so that a port that is taken leaves no trace in the bucket.
+            peers = Some(listen()?);
+            let join = Join {
+                cluster_id: cluster_id.clone(),
+                name: member.name.clone(),
+                peer_urls: texts(&member.advertise_peer),
+                initial_cluster: member
+                    .initial_cluster
+                    .iter()
+                    .map(|(name, urls)| (name.clone(), texts(urls)))
+                    .collect(),
+                existing: member.existing,
+                has_data,
+            };
+            let joined = join.resolve_with(buckets, member.sets_advertise_peer).await?;
+            let manifest = if cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
+            anyhow::Ok(self.settings(launch, cluster_id, joined, manifest.as_ref()))
+        };
+        let settings = match from_bucket.await {
+            // At any step, because a store can serve reads while its listings fail.
             Err(error) if has_data && error.downcast_ref().is_some_and(StartError::storage_is_out) => {
-                return Ok(Prepared { config: self.config_from_cache().ok_or(error)?, peers: Some(listen()?) });
+                self.settings_from_cache(launch).ok_or(error)?
             }
-            found => found?,
+            settings => settings?,
         };
-        // Before it joins, so that a port that is taken leaves no trace in the bucket.
-        let peers = listen()?;
-        let join = Join {
-            cluster_id: cluster_id.clone(),
-            name: member.name.clone(),
-            peer_urls: texts(&member.advertise_peer),
-            initial_cluster: member.initial_cluster.iter().map(|(name, urls)| (name.clone(), texts(urls))).collect(),
-            existing: member.existing,
-            has_data,
-        };
-        let joined = match join.resolve_with(buckets, member.sets_advertise_peer).await {
-            // A store can serve reads while its listings fail.
-            Err(error) if has_data && error.storage_is_out() => {
-                return Ok(Prepared { config: self.config_from_cache().ok_or(error)?, peers: Some(peers) });
-            }
-            joined => joined?,
-        };
-        let manifest = if self.cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
-        let config = self.node_config(cluster_id, joined, manifest.as_ref());
-        Ok(Prepared { config, peers: Some(peers) })
+        Ok(Prepared { settings, peers: Some(peers.map_or_else(listen, Ok)?) })
     }
 
     async fn supervise(&self, node: &Node) {
-        tokio::select! {
-            () = node.removed() => {}
-            () = compact_by_revision(node, self.cluster.revisions_kept) => {}
-        }
+        node.removed().await;
         tracing::warn!(event = "member_removed", "the member has been permanently removed from the cluster");
     }
 }
@@ -171,19 +177,4 @@ async fn read_manifest(buckets: &Buckets) -> Option<ClusterManifest> {
 
 fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
-}
-
-/// Never returns.
-async fn compact_by_revision(node: &Node, kept: Option<i64>) {
-    let Some(kept) = kept else { return std::future::pending().await };
-    loop {
-        tokio::time::sleep(REVISION_COMPACTION_INTERVAL).await;
-        let revision = Revision(node.revision().0 - kept);
-        if node.leader_member_id() == node.identity().member_id()
-            && revision > node.compact_revision().max(Revision(0))
-            && let Err(error) = node.write(WriteRequest::Compact { revision }).await
-        {
-            tracing::debug!(%error, %revision, "automatic compaction failed; retrying at the next interval");
-        }
-    }
 }

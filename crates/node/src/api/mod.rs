@@ -71,8 +71,9 @@ pub(crate) struct Components {
     pub(crate) status_cache: StatusCache,
     /// Holds a `Node` itself, so `finish` removes it.
     pub(crate) forwarded: RwLock<Option<Arc<dyn Forwarded>>>,
-    /// Held during a membership change, so that its checks stay valid. Contains the limit on learners.
-    pub(crate) membership_change: tokio::sync::Mutex<Option<usize>>,
+    /// Held during a membership change, so that its checks stay valid.
+    pub(crate) membership_change: tokio::sync::Mutex<()>,
+    pub(crate) learners_max: Option<usize>,
 }
 
 impl Node {

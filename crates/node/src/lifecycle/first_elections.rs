@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether this node must run [`let_voters_elect`]. Warns if its user chose a setting that cannot apply.
 pub(super) fn check(opened: &Opened) -> bool {
-    let (wanted, current) = (opened.options.elections, opened.current.as_ref());
+    let (wanted, current) = (opened.settings.initial_elections(), opened.current.as_ref());
     let is_new = !has_formed(current);
     let actual = match current {
         Some(manifest) if !is_new => elections_of(manifest),
@@ -20,7 +20,7 @@ pub(super) fn check(opened: &Opened) -> bool {
         None if opened.manifest.initial_feature_level >= elections::LEVEL => wanted,
         _ => Elections::Bucket,
     };
-    if actual != wanted && opened.options.configures_elections {
+    if actual != wanted && opened.settings.elections.is_some() {
         tracing::warn!(
             event = "elections_differ",
             "the cluster has elections {:?}, but this node's configuration has {:?}: the cluster's value applies; change it \

@@ -1,6 +1,7 @@
-//! From a data directory and a bucket to a running node (`open`, `start`), and its shutdown (`stop`).
+//! From a data directory and a bucket to a running node (`open`, `checks`, `start`), and its shutdown (`stop`).
 
 mod admission;
+mod checks;
 mod complete_until;
 mod feature_level;
 mod first_elections;
@@ -8,12 +9,12 @@ mod former_vote;
 mod housekeeping;
 pub(crate) mod identity;
 pub(crate) mod open;
-pub(crate) mod options;
 pub(crate) mod peer_handler;
 mod rebuild;
 mod register;
 pub(crate) mod replacement;
 mod resume;
+pub(crate) mod settings;
 mod start;
 mod stop;
 pub(crate) mod supervise;

@@ -1,12 +1,12 @@
 //! Checks the bucket, then opens, registers and loads the local database (R11).
 
+use super::checks::{self, Occasion};
 use super::identity::{self, Binding};
-use super::options::OpenOptions;
-use super::unregistered::PendingRegistration;
-use super::{feature_level, rebuild, register, resume, takeover};
+use super::settings::NodeSettings;
+use super::unregistered::{PendingRegistration, open_unregistered};
+use super::{rebuild, register};
 use crate::apply::load;
 use crate::cluster::cache::ClusterCache;
-use crate::cluster::encryption;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -14,34 +14,28 @@ use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::log::progress::known_point;
 use crate::telemetry::metrics::{QUARANTINED, StoreMetrics};
-use netsy_api::ids::{ChunkSeq, Incarnation, Session};
+use futures::future::BoxFuture;
+use netsy_api::ids::{Incarnation, Session};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
+use netsy_objects::Buckets;
 use netsy_objects::bucket::Bucket;
 use netsy_objects::encryption::Keyring;
-use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::{LogPoint, ObjectLog};
-use netsy_objects::{Buckets, keys, probe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// What a node starts from: a local database and, except during an outage, a checked bucket in which it is registered.
 pub struct Opened {
-    pub(super) config: NodeConfig,
+    pub(crate) settings: NodeSettings,
     pub(super) bucket: Arc<dyn Bucket>,
     pub(super) store_metrics: Arc<StoreMetrics>,
     pub(super) manifest: ManifestStore,
     pub(super) current: Option<ClusterManifest>,
     pub(super) registrations: Vec<Registration>,
     pub(super) local: Local,
-    pub(super) contains_panics: bool,
-    pub(super) history_bytes_max: Option<u64>,
-    pub(super) configures_replication: bool,
-    pub(super) claim_wait: Duration,
-    pub(super) options: OpenOptions,
     pub(super) pending_registration: Option<PendingRegistration>,
 }
 
@@ -55,96 +49,72 @@ pub(super) struct Local {
     pub(super) store: Store,
 }
 
+#[doc(hidden)]
 impl Opened {
-    /// Makes one attempt to open. If the error is [`StartError::storage_is_out`], it is safe to retry.
-    pub async fn open(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
-        Self::open_with_feature_level_max(config, buckets, FeatureLevel::MAX).await
+    /// Makes one attempt to open. If the bucket is unreachable and the node has run before, opens the local database alone,
+    /// and the node registers in the background. If the error is [`StartError::storage_is_out`], it is safe to retry.
+    pub fn with_settings(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(async move {
+            let outage = match Self::open_registered(settings, buckets.clone()).await {
+                Err(error) if error.storage_is_out() => error,
+                opened => return opened,
+            };
+            match open_unregistered(settings, buckets, &outage).await {
+                Ok(Some(opened)) => Ok(opened),
+                // Only the bucket can tell whether a damaged database may be rebuilt.
+                Ok(None) | Err(StartError::Database(localdb::Error::Damaged { .. })) => Err(outage),
+                Err(error) => Err(error),
+            }
+        })
     }
 
-    /// Like [`open`](Self::open), for a node that keeps its cluster from rising above `level`.
-    pub async fn open_with_feature_level_max(
-        config: NodeConfig,
-        buckets: Buckets,
-        level: FeatureLevel,
-    ) -> Result<Self, StartError> {
-        Self::open_registered(config, buckets, &OpenOptions::new(level)).await
+    /// False if the node starts from its disk alone, during an outage.
+    pub fn is_registered(&self) -> bool {
+        self.pending_registration.is_none()
     }
 
-    pub(super) async fn open_registered(
-        config: NodeConfig,
-        buckets: Buckets,
-        options: &OpenOptions,
-    ) -> Result<Self, StartError> {
-        let keyring = Keyring::new(options.keys.clone(), buckets.control.clone());
+    pub(crate) async fn open_registered(settings: &NodeSettings, buckets: Buckets) -> Result<Self, StartError> {
+        let config = &settings.config;
+        let keyring = Keyring::new(settings.keys.clone(), buckets.control.clone());
         let (bucket, store_metrics) = (keyring.attach(buckets.data), buckets.metrics);
         let mut manifest =
-            ManifestStore::for_process(buckets.control, Session(random_128()?), options.feature_level_max)
+            ManifestStore::for_process(buckets.control, Session(random_128()?), settings.feature_level_max)
                 .with_keyring(keyring);
-        let current = check_bucket(&config, &manifest, &*bucket).await?;
-        feature_level::admit(&mut manifest, &config, current.as_ref()).await?;
-        encryption::check_level(&manifest, current.is_none())?;
-        encryption::admit(&manifest.keyring, current.as_ref()).await?;
+        let current = checks::bucket(config, &mut manifest, &*bucket, false).await?;
 
         let log = ObjectLog::new(bucket.clone(), &config.cluster_id);
-        let (local, registrations) = match open_local(&config, &manifest, &log, options).await {
+        let (local, registrations) = match open_local(settings, &manifest, &log).await {
             Err(StartError::Database(localdb::Error::Damaged { detail, .. })) => {
-                identity::check_damaged(&config, &manifest).await?;
-                takeover::check(&config, &manifest, options, manifest.read_identity().await?, false).await?;
-                rebuild::quarantine(&config, &manifest, &log, &detail).await?;
-                open_local(&config, &manifest, &log, options).await?
+                checks::damaged_database(settings, &manifest).await?;
+                rebuild::quarantine(config, &manifest, &log, &detail).await?;
+                open_local(settings, &manifest, &log).await?
             }
             opened => opened?,
         };
+        let settings = settings.clone();
         Ok(Self {
-            claim_wait: options.claim_wait(&config),
-            options: options.clone(),
-            config,
+            settings,
             bucket,
             store_metrics,
             manifest,
             current,
             registrations,
             local,
-            contains_panics: false,
-            history_bytes_max: None,
-            configures_replication: true,
             pending_registration: None,
         })
-    }
-
-    /// Makes a panic in the node's own threads and tasks end the node with [`Ended::Failed`](crate::Ended::Failed), instead
-    /// of aborting the process.
-    #[must_use]
-    pub fn contain_panics(self) -> Self {
-        Self { contains_panics: true, ..self }
-    }
-
-    /// Makes garbage collection delete the oldest history in the bucket beyond `bytes`, even within
-    /// [`NodeConfig::snapshot_retention`]. The two newest snapshots and the log after them always stay.
-    #[must_use]
-    pub fn limit_history(self, bytes: Option<u64>) -> Self {
-        Self { history_bytes_max: bytes, ..self }
-    }
-
-    /// Whether a user chose `quorum` and `copies_min`. If not, the node does not warn when the cluster's differ.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn configures_replication(self, configures_replication: bool) -> Self {
-        Self { configures_replication, ..self }
     }
 }
 
 /// Opens and registers the database, then loads it. Also returns all registrations, which are read before the slow
 /// load.
 async fn open_local(
-    config: &NodeConfig,
+    settings: &NodeSettings,
     manifest: &ManifestStore,
     log: &ObjectLog,
-    options: &OpenOptions,
 ) -> Result<(Local, Vec<Registration>), StartError> {
-    let (db, readers, identity) = open_current(config, manifest, log, options).await?;
+    let (db, readers, identity) = open_current(settings, manifest, log).await?;
     let registrations = manifest.registrations().await?;
-    Ok((load_local(config, db, readers, identity).await?, registrations))
+    Ok((load_local(&settings.config, db, readers, identity).await?, registrations))
 }
 
 pub(super) async fn load_local(
@@ -166,45 +136,14 @@ pub(super) async fn load_local(
     Ok(Local { db, readers, identity, commit_mark, point, store })
 }
 
-/// Checks that the bucket is usable and holds no other cluster. Returns its manifest.
-pub(super) async fn check_bucket(
-    config: &NodeConfig,
-    store: &ManifestStore,
-    bucket: &dyn Bucket,
-) -> Result<Option<ClusterManifest>, StartError> {
-    // Read the manifest first: this is the quickest way to detect an unreachable bucket.
-    let current = store.read().await?;
-    let data_dir = config.data_dir.clone();
-    let cache = blocking(move || ClusterCache::read(&data_dir)).await?;
-    match cache.as_ref().and_then(ClusterCache::own).is_some_and(|own| own.has_probed(&store.describe())) {
-        true => probe::probe_conditions(bucket).await?,
-        false => probe::probe(bucket).await?,
-    }
-    if let Some(current) = &current {
-        check_cluster_id(config, current)?;
-    }
-    Ok(current)
-}
-
-fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
-    if found.cluster_id != config.cluster_id {
-        return Err(StartError::Config(format!(
-            "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or storage.key_prefix, or \
-             correct cluster_id",
-            found.cluster_id, config.cluster_id
-        )));
-    }
-    Ok(())
-}
-
 /// Opens the database and registers the node. A restored backup is quarantined, because it has lost its promises. The
 /// node then starts from the bucket as a new incarnation (R11).
 pub(super) async fn open_current(
-    config: &NodeConfig,
+    settings: &NodeSettings,
     manifest: &ManifestStore,
     log: &ObjectLog,
-    options: &OpenOptions,
 ) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
+    let config = &settings.config;
     let mut retried = false;
     loop {
         let (mut db, readers, mut identity) = open(config).await?;
@@ -212,28 +151,19 @@ pub(super) async fn open_current(
             ClusterCache::remove(&config.data_dir)?;
         }
         let binding = Binding::of(&db)?;
-        let found = binding.check(config, manifest, identity.incarnation).await?;
-        if !retried {
-            takeover::check(config, manifest, options, found, binding.is_unused).await?;
-        }
-        if binding.is_unused && manifest.newest().is_none() {
-            check_not_partial(manifest, log).await?;
-        }
-        let uid = binding.settle(manifest, found).await?;
-        if binding.is_unused && !retried {
-            resume::check_cas(config, manifest, options, uid).await?;
-        }
+        let occasion = if retried { Occasion::Retry } else { Occasion::Start };
+        let uid = checks::database(settings, manifest, log, binding, identity.incarnation, occasion).await?;
         if binding.uid != Some(uid) {
             db.set_note(identity::NOTE, uid.to_string().as_bytes())?;
         }
-        match register::register(manifest, config, options, &identity, &mut db).await {
+        match register::register(manifest, settings, &identity, &mut db).await {
             Ok(boot) => {
                 identity.boot_counter = boot;
                 return Ok((db, readers, identity));
             }
             Err(StartError::Behind) if !retried => {
                 retried = true;
-                check_not_stale(config, log, db.progress().uploaded.seq).await?;
+                checks::bucket_is_not_stale(config, log, db.progress().uploaded.seq).await?;
                 drop(db);
                 if !binding.has_entries {
                     // Left by a start that exited before it registered, which may happen repeatedly. It holds nothing
@@ -254,40 +184,6 @@ pub(super) async fn open_current(
             Err(e) => return Err(e),
         }
     }
-}
-
-/// A bucket without a manifest is unused or has lost only that object, unless the lock is missing too.
-async fn check_not_partial(store: &ManifestStore, log: &ObjectLog) -> Result<(), StartError> {
-    store.registrations().await?;
-    let has_log = store.reach().is_some() || log.anything_after(ChunkSeq(0)).await?;
-    // Read last, because a cluster that is being created has its lock before its log.
-    if !has_log || store.read_lock().await?.is_some() {
-        return Ok(());
-    }
-    Err(StartError::Config(format!(
-        "{} holds parts of a cluster, but neither {} nor {}, so it is an incomplete copy: finish copying it; to continue with \
-         what is there, run `netsy restore --allow-incomplete --from` this bucket into an empty prefix",
-        store.describe(),
-        keys::CLUSTER,
-        keys::ELECTOR
-    )))
-}
-
-/// An old copy of the bucket has old registrations too, and must not make a current database look like a backup.
-pub(super) async fn check_not_stale(
-    config: &NodeConfig,
-    log: &ObjectLog,
-    uploaded: ChunkSeq,
-) -> Result<(), StartError> {
-    if uploaded.0 == 0 || log.anything_after(ChunkSeq(uploaded.0 - 1)).await? {
-        return Ok(());
-    }
-    Err(StartError::Config(format!(
-        "{} is an old or incomplete copy of this cluster's bucket: its log ends before chunk {uploaded}, which the local \
-         database in {} knows was written. Use the current bucket; to go back to this copy, move the data directory away",
-        log.bucket().describe(),
-        config.data_dir.display()
-    )))
 }
 
 pub(super) fn report_backup() {
@@ -337,17 +233,16 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let buckets = buckets(directory.path()).await;
         let (manifest, log) = (ManifestStore::new(buckets.control), ObjectLog::new(buckets.data, "c"));
-        let options = OpenOptions::default();
-        let mut config = crate::config::tests::config(&directory.path().join("node"));
-        drop(open_current(&config, &manifest, &log, &options).await.expect("the first start"));
+        let mut settings = NodeSettings::new(crate::config::tests::config(&directory.path().join("node")));
+        drop(open_current(&settings, &manifest, &log).await.expect("the first start"));
         // The disk is lost, and the next process is killed right after it creates a database.
-        config.data_dir = directory.path().join("new");
-        let (db, readers, killed) = open(&config).await.expect("a database");
+        settings.config.data_dir = directory.path().join("new");
+        let (db, readers, killed) = open(&settings.config).await.expect("a database");
         drop((db, readers));
-        let (db, _readers, identity) = open_current(&config, &manifest, &log, &options).await.expect("it registers");
+        let (db, _readers, identity) = open_current(&settings, &manifest, &log).await.expect("it registers");
         assert_ne!(identity.incarnation, killed.incarnation, "that one may be a copy of one that was started");
         drop(db);
-        let files = std::fs::read_dir(&config.data_dir).expect("the data folder");
+        let files = std::fs::read_dir(&settings.config.data_dir).expect("the data folder");
         let names: Vec<_> = files.map(|file| file.expect("a file").file_name()).collect();
         assert!(names.iter().all(|name| !name.to_string_lossy().starts_with("set-aside")), "{names:?}");
     }

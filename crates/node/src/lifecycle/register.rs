@@ -1,10 +1,9 @@
 //! Registration, which a process must complete before it may act (R11).
 
 use super::identity::check_known;
-use super::options::OpenOptions;
+use super::settings::NodeSettings;
 use super::{former_vote, takeover};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
-use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::failpoint;
 use crate::host::random::nonce;
@@ -49,27 +48,24 @@ pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::
 /// The comparison must come first, or a restored backup would catch up with its registration through failed starts.
 pub(crate) async fn register(
     store: &ManifestStore,
-    config: &NodeConfig,
-    options: &OpenOptions,
+    settings: &NodeSettings,
     identity: &localdb::Identity,
     db: &mut localdb::Writer,
 ) -> Result<u64, StartError> {
     let has_entries = db.end() != localdb::LogEnd::EMPTY;
-    register_with(store, config, options, identity, has_entries, || {
-        std::future::ready(db.count_start().map_err(Into::into))
-    })
-    .await
+    register_with(store, settings, identity, has_entries, || std::future::ready(db.count_start().map_err(Into::into)))
+        .await
 }
 
 /// Like [`register`], for a database that the caller reaches only through `count_start`.
 pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     store: &ManifestStore,
-    config: &NodeConfig,
-    options: &OpenOptions,
+    settings: &NodeSettings,
     identity: &localdb::Identity,
     has_entries: bool,
     mut count_start: impl FnMut() -> F,
 ) -> Result<u64, StartError> {
+    let config = &settings.config;
     let mut identity = identity.clone();
     if is_mutant("RaiseBootFirst") {
         identity.boot_counter = count_start().await?;
@@ -120,11 +116,11 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);
         registration.set_probed(&store.describe());
-        registration.set_trusted_cas(&options.trusted_cas);
+        registration.set_trusted_cas(&settings.trusted_cas);
         if let Some(place) = takeover::place(&config.data_dir) {
             registration.set_place(place);
         }
-        if let Some(name) = options.member_name.clone().filter(|_| found.is_some()) {
+        if let Some(name) = settings.member_name.clone().filter(|_| found.is_some()) {
             registration.set_membership(&Membership { name, ..registration.membership().unwrap_or_default() });
         }
         tried = Some(registration.nonce);
@@ -139,6 +135,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
 mod tests {
     use super::*;
     use crate::cluster::control::mark_stopped;
+    use crate::config::NodeConfig;
     use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
     use netsy_api::log::{Entry, Mutation};
     use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
@@ -210,7 +207,7 @@ mod tests {
         let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async |store: &ManifestStore, config: &NodeConfig| {
             let (mut db, _readers, identity) = open(config);
-            register(store, config, &OpenOptions::default(), &identity, &mut db).await
+            register(store, &NodeSettings::new(config.clone()), &identity, &mut db).await
         };
         assert_eq!(start(&own, &config).await.expect("the first start"), 1);
         {
@@ -263,7 +260,7 @@ mod tests {
         let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async || {
             let (mut db, _readers, identity) = open(&config);
-            register(&store, &config, &OpenOptions::default(), &identity, &mut db).await
+            register(&store, &NodeSettings::new(config.clone()), &identity, &mut db).await
         };
         assert_eq!(start().await.expect("the first start"), 1);
         // The response is lost and the read-back is delayed, for long enough to fit two syncs on a busy disk.
@@ -293,7 +290,7 @@ mod tests {
         let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async || {
             let (mut db, readers, identity) = open(&config);
-            let registered = register(&store, &config, &OpenOptions::default(), &identity, &mut db).await;
+            let registered = register(&store, &NodeSettings::new(config.clone()), &identity, &mut db).await;
             drop((db, readers));
             registered
         };

@@ -1,11 +1,10 @@
 //! A cluster that comes back from its bucket with empty disks.
 
-use super::options::OpenOptions;
+use super::settings::NodeSettings;
 use super::takeover::survey_cluster;
 use crate::api::Node;
 use crate::api::operator::end_at;
 use crate::cluster::manifest_store::ManifestStore;
-use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use netsy_api::ids::ClusterUid;
@@ -13,12 +12,11 @@ use netsy_api::ids::ClusterUid;
 /// Keeps a node with an empty disk from reviving a cluster under CAs that none of its nodes trusted. That is what a
 /// reinstallation looks like, and it would give the old data to the holders of new certificates.
 pub(super) async fn check_cas(
-    config: &NodeConfig,
+    settings: &NodeSettings,
     store: &ManifestStore,
-    options: &OpenOptions,
     uid: ClusterUid,
 ) -> Result<(), StartError> {
-    if options.trusted_cas.is_empty() || store.newest().is_none() || options.resume_cluster == Some(uid) {
+    if settings.trusted_cas.is_empty() || store.newest().is_none() || settings.resume_cluster == Some(uid) {
         return Ok(());
     }
     let registrations = store.registrations().await?;
@@ -27,8 +25,8 @@ pub(super) async fn check_cas(
     recorded.dedup();
     // Running nodes may have reloaded their CAs since they registered.
     if recorded.is_empty()
-        || recorded.iter().any(|ca| options.trusted_cas.contains(ca))
-        || !survey_cluster(config, options, Some(uid), &registrations).await.is_empty()
+        || recorded.iter().any(|ca| settings.trusted_cas.contains(ca))
+        || !survey_cluster(settings, Some(uid), &registrations).await.is_empty()
     {
         return Ok(());
     }
@@ -36,10 +34,10 @@ pub(super) async fn check_cas(
         "the data directory {} is empty, and {} holds the cluster {:?} (identity {uid}), whose nodes trusted other CAs: the \
          keys with SHA-256 {recorded:?}, not {:?}. To resume that cluster with all its data, set NETSY_RESUME_CLUSTER={uid} \
          (when embedding, call Builder::resume_cluster). To start a new, empty cluster, use another bucket or prefix",
-        config.data_dir.display(),
+        settings.config.data_dir.display(),
         store.describe(),
-        config.cluster_id,
-        options.trusted_cas
+        settings.config.cluster_id,
+        settings.trusted_cas
     )))
 }
 

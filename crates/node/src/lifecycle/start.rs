@@ -16,6 +16,7 @@ use crate::cluster::peers::PeerLinks;
 use crate::cluster::token_keys::TokenKeys;
 use crate::cluster::{cache, clock_skew, encryption, founding};
 use crate::compaction::automatic::AutoCompactor;
+use crate::compaction::by_revision::RevisionCompactor;
 use crate::compaction::deletion::RowDeleter;
 use crate::config::NodeConfig;
 use crate::driver::lost_commits::LOST_COMMIT_REPORTS;
@@ -27,7 +28,7 @@ use crate::host::random::random_128;
 use crate::integrity::{DAMAGE_REPORTS, Integrity};
 use crate::lease::Leases;
 use crate::lifecycle::open::Opened;
-use crate::lifecycle::peer_handler::{PeerEndpoint, PeerListen};
+use crate::lifecycle::peer_handler::PeerEndpoint;
 use crate::log::LocalLog;
 use crate::log::entries::engine_runs;
 use crate::propose::Proposer;
@@ -45,9 +46,9 @@ use crate::write::worker::{DELEGATION_NOTE, LED_NOTE, LogWorker, STAMPS_NOTE};
 use netsy_api::ids::{LogIndex, Revision, Session, Term};
 use netsy_localdb as localdb;
 use netsy_mvcc::WriteRequest;
+use netsy_objects::elections;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
-use netsy_objects::{Buckets, elections};
 use netsy_peer::delegation_wire::decode_record;
 use netsy_peer::witness_wire::decode_stamps;
 use netsy_protocol::config::{Settings, Start, Stored};
@@ -61,29 +62,19 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 impl Node {
-    /// Opens everything and starts a node ([`start_opened`](Self::start_opened)).
-    pub async fn start(config: NodeConfig, buckets: Buckets, peers: Option<PeerListen>) -> Result<Self, StartError> {
-        Self::start_opened(Opened::open(config, buckets).await?, peers).await
-    }
-
     /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without
-    /// `peers` it runs alone.
-    pub async fn start_opened(opened: Opened, peers: Option<PeerListen>) -> Result<Self, StartError> {
-        Self::start_on(opened, peers.map(PeerEndpoint::from))
-    }
-
-    /// Like [`start_opened`](Self::start_opened), with any listeners. Must be called in a Tokio runtime.
+    /// `peers` it runs alone. Must be called in a Tokio runtime.
     pub fn start_on(mut opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
         let pending = opened.pending_registration.take();
         let resumes = opened.current.is_some() && opened.local.db.end() == localdb::LogEnd::EMPTY;
         let resumes = resumes && opened.local.point.seq.0 == 0;
-        let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.config.node_id);
-        let sets_elections = first_elections::check(&opened);
+        let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.settings.config.node_id);
+        let (sets_elections, revisions_kept) = (first_elections::check(&opened), opened.settings.revisions_kept);
         let node = Self(Arc::new(assemble(opened, pending.is_none())?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
         }
-        let Components { config, host, registry, object_log, log_thread, driver, .. } = &*node.0;
+        let Components { host, registry, object_log, log_thread, driver, .. } = &*node.0;
         tracing::info!(
             event = "node_started",
             node = %registry.me.node_id,
@@ -92,7 +83,7 @@ impl Node {
             "node starting"
         );
         driver.start();
-        spawn_tasks(&node.0);
+        spawn_tasks(&node.0, revisions_kept);
         if !registry.store.keyring.settings().is_empty() {
             host.spawn_until_stop("plaintext check", node.clone().check_plaintext_repeatedly());
         }
@@ -103,7 +94,7 @@ impl Node {
             host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
         }
         if let Some(pending) = pending {
-            let registration = pending.complete(config.clone(), registry.clone(), log_thread.clone(), driver.clone());
+            let registration = pending.complete(registry.clone(), log_thread.clone(), driver.clone());
             host.spawn_until_stop("registration", registration);
         }
         // The node keeps serving its peers if the caller drops its handle.
@@ -127,8 +118,9 @@ macro_rules! wire {
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
 fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartError> {
-    let create_after = Instant::now() + opened.claim_wait;
-    let Opened { config, bucket, store_metrics, manifest, current, registrations, local, contains_panics, .. } = opened;
+    let Opened { settings, bucket, store_metrics, manifest, current, registrations, local, .. } = opened;
+    let create_after = Instant::now() + if is_registered { settings.claim_wait() } else { Duration::ZERO };
+    let config = settings.config.clone();
     let Local { db, readers, identity, commit_mark, point, store } = local;
     let me =
         ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
@@ -142,9 +134,9 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         record.map_err(|e| StartError::Local(format!("the note {DELEGATION_NOTE} in the local database: {e}")))?,
     );
     if manifest.initial_feature_level >= elections::LEVEL {
-        engine.set_initial_elections(opened.options.elections);
+        engine.set_initial_elections(settings.initial_elections());
     }
-    if opened.options.keep_vote_on_stop {
+    if settings.keep_vote_on_stop {
         engine.keep_vote_on_stop();
     }
     if !is_registered {
@@ -152,7 +144,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     }
 
     let (config, host, health) =
-        (Arc::new(config), Arc::new(Host::new(contains_panics)), Arc::new(BucketHealth::new()));
+        (Arc::new(config), Arc::new(Host::new(settings.contains_panics)), Arc::new(BucketHealth::new()));
     let (metrics, peers) = (Arc::new(Metrics::with(store_metrics)), Arc::new(PeerLinks::default()));
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
     let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
@@ -173,7 +165,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         create_after: create_after, manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
     let context = wire!(Context { config, host, state, local, registry, health, metrics;
-        configures_replication: opened.configures_replication });
+        configures_replication: settings.configures_replication });
     let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
 
     let budget = Arc::new(ResponseBudget::new(config.value_cache_bytes_max.max(POOL_BYTES_MIN)));
@@ -193,7 +185,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         damage_reports: DAMAGE_REPORTS.watch(&host, config.data_dir.clone()) }));
     let snapshotter = Arc::new(
         wire!(Snapshotter { config, state, local, log_thread, object_log, registry, driver, integrity, metrics;
-            history_bytes_max: opened.history_bytes_max }),
+            history_bytes_max: settings.history_bytes_max }),
     );
     let bucket_checker = Arc::new(wire!(BucketChecker {
         config, state, local, object_log, driver, proposer, leases, snapshotter, metrics;
@@ -214,11 +206,11 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
-        forwarded: Default::default(), membership_change: Default::default()
+        forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max
     }))
 }
 
-fn spawn_tasks(node: &Components) {
+fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     let Components {
         config, host, metrics, health, local, registry, peers, state, log_thread, driver, proposer, ..
     } = node;
@@ -226,6 +218,11 @@ fn spawn_tasks(node: &Components) {
     let compactor = wire!(AutoCompactor { state, driver, proposer;
         interval: config.compaction_interval, retention: config.compaction_retention });
     host.spawn_until_stop("automatic compaction", compactor.run());
+    if let Some(kept) = revisions_kept {
+        let compactor =
+            wire!(RevisionCompactor { state, driver, proposer; node_id: config.node_id.clone(), revisions_kept: kept });
+        host.spawn_until_stop("compaction by revision", compactor.run());
+    }
     host.spawn("physical compaction", node.row_deleter.clone().run());
     host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));
     host.spawn_until_stop("terms", run_terms(driver.clone(), proposer.clone(), node.leases.clone(), checker.clone()));
@@ -342,6 +339,8 @@ fn last_led_term(db: &localdb::Writer) -> Result<Option<(Session, Term)>, StartE
 mod tests {
     use super::*;
     use crate::lifecycle::open::open_current;
+    use crate::lifecycle::peer_handler::PeerListen;
+    use crate::lifecycle::settings::NodeSettings;
     use crate::test_nodes::alone;
     use netsy_api::ids::NodeId;
     use tokio::net::TcpListener;
@@ -353,7 +352,7 @@ mod tests {
         config.node_id = NodeId::new("other").expect("a name");
         config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
         drop(
-            open_current(&config, &node.0.registry.store, &node.0.object_log, &Default::default())
+            open_current(&NodeSettings::new(config.clone()), &node.0.registry.store, &node.0.object_log)
                 .await
                 .expect("it registers"),
         );

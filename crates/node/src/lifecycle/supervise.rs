@@ -1,11 +1,7 @@
 //! What every program that runs a node does before it starts and after it ends.
 
 use crate::api::Node;
-use crate::config::NodeConfig;
 use crate::error::{Ended, StartError, Unavailable};
-use crate::lifecycle::open::Opened;
-use crate::lifecycle::options::OpenOptions;
-use netsy_objects::Buckets;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -24,24 +20,6 @@ pub enum Exit {
     Restart,
     /// The node cannot continue, for this reason. It is not closed: exit, or call [`Node::finish_in_time`].
     Failed(String),
-}
-
-impl Opened {
-    /// Like [`open_despite_outage`](Self::open_despite_outage), but retries while the node cannot start without object storage.
-    pub async fn open_when_reachable(config: NodeConfig, buckets: Buckets) -> Result<Self, StartError> {
-        Self::open_when_reachable_with(config, buckets, &OpenOptions::default()).await
-    }
-
-    /// Like [`open_when_reachable`](Self::open_when_reachable), with all options.
-    #[doc(hidden)]
-    pub async fn open_when_reachable_with(
-        config: NodeConfig,
-        buckets: Buckets,
-        options: &OpenOptions,
-    ) -> Result<Self, StartError> {
-        let open = || Self::open_with(config.clone(), buckets.clone(), options);
-        wait_for_storage(open, StartError::storage_is_out).await
-    }
 }
 
 /// Repeats `attempt` while `is_outage` accepts its error. Exiting would cause a restart loop, which tells an operator less.

@@ -3,7 +3,7 @@
 //! This protects availability only. If the earlier process is paused or cut off from everything, the new one replaces it,
 //! and R11 keeps the cluster safe.
 
-use super::options::OpenOptions;
+use super::settings::NodeSettings;
 use crate::cluster::description::{Response, survey};
 use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
@@ -43,12 +43,12 @@ pub(super) fn place(data_dir: &Path) -> Option<u64> {
 /// Fails if another process runs under this node's ID. `uid` is the bucket's identity. A node with a new database also fails if
 /// the member is only stopped, and its cluster runs out of this process's reach.
 pub(super) async fn check(
-    config: &NodeConfig,
+    settings: &NodeSettings,
     store: &ManifestStore,
-    options: &OpenOptions,
     uid: Option<ClusterUid>,
     is_new: bool,
 ) -> Result<(), StartError> {
+    let config = &settings.config;
     let (me, place) = (&config.node_id, place(&config.data_dir));
     let is_in_use = |r: &Registration| {
         (!r.stopped || is_new && r.incarnation != UNSTARTED) && !place.is_some_and(|place| r.is_at(place))
@@ -63,7 +63,7 @@ pub(super) async fn check(
         if registrations.iter().all(|r| r.stopped) {
             return Ok(());
         }
-        let responses = survey_cluster(config, options, uid, &registrations).await;
+        let responses = survey_cluster(settings, uid, &registrations).await;
         let evidence = if responses.iter().any(|response| response.is_from(me)) {
             return Err(refusal(config, store, earlier, "it responds at its peer address"));
         } else if let Some(peer) =
@@ -74,7 +74,7 @@ pub(super) async fn check(
             return Ok(());
         } else {
             let Some((lock, version)) = store.read_lock().await? else { return Ok(()) };
-            if options.peer_tls.is_none() && lock.node_id != *me {
+            if settings.peer_tls.is_none() && lock.node_id != *me {
                 // The other nodes may have been unreachable only for lack of certificates.
                 return Ok(());
             }
@@ -118,14 +118,14 @@ pub(super) async fn challenge_lock(
 
 /// The responses of the running nodes of the cluster with identity `uid`.
 pub(super) async fn survey_cluster<'a>(
-    config: &NodeConfig,
-    options: &OpenOptions,
+    settings: &NodeSettings,
     uid: Option<ClusterUid>,
     registrations: &'a [Registration],
 ) -> Vec<Response<'a>> {
     // This process listens at its own address, but does not respond yet.
-    let others = registrations.iter().filter(|r| !r.stopped && r.peer_urls.first() != config.advertise_peer.first());
-    let mut responses = survey(options.tls(), others.collect()).await;
+    let own_url = settings.config.advertise_peer.first();
+    let others = registrations.iter().filter(|r| !r.stopped && r.peer_urls.first() != own_url);
+    let mut responses = survey(settings.tls(), others.collect()).await;
     responses.retain(|r| r.description.as_ref().and_then(|d| d.cluster_uid).is_none_or(|other| Some(other) == uid));
     responses
 }

@@ -83,7 +83,7 @@ fn file_or_url(value: &Path) -> anyhow::Result<Location> {
 /// Must not be called within a runtime.
 fn cluster_file(path: &Path) -> anyhow::Result<Location> {
     let loaded = load_with_optional_id(path).map_err(|problems| anyhow!(config::in_file(path, &problems)))?;
-    Ok(Location { keys: loaded.keys(), storage: prepared(loaded)?.storage })
+    Ok(Location { keys: loaded.config.encryption.clone(), storage: prepared(loaded)?.storage })
 }
 
 /// A file for `netsy etcd` may omit `cluster_id`, and a location does not need it.

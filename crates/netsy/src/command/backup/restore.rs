@@ -66,7 +66,7 @@ enum Origin {
 
 pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let loaded = args.cluster.load()?;
-    let (keys, config, mut origin) = (loaded.keys(), location::prepared(loaded)?, origin(&args)?);
+    let (keys, config, mut origin) = (loaded.config.encryption.clone(), location::prepared(loaded)?, origin(&args)?);
     if let Origin::Bucket(source) = &mut origin {
         source.keys.add(&keys);
     }

@@ -11,10 +11,10 @@ mod marker;
 use super::cluster::Cluster;
 use super::guards;
 use super::member::Member;
-use crate::command::run_node::StartStatus;
 use agreement::{Choice, MAY_LACK_WRITES, Relation, Reports};
 use anyhow::{Context, bail, ensure};
 use lock::{Contender, HeldLock, Turn};
+use netsy::launch::StartStatus;
 use netsy_api::ids::Nonce;
 use netsy_backup::{ClusterSettings, EtcdDirectory, EtcdPaths, Point, Progress, RestoreOptions, Target};
 use netsy_net::tls::{EtcdTls, PeerTls};
@@ -239,7 +239,8 @@ impl Import<'_> {
             quorum: config.quorum,
             copies_min: copies_min as u32,
         };
-        let target = Target::open(self.cluster.keys.attach(bucket.clone()), settings).await?.recording(record);
+        let target =
+            Target::open(self.cluster.config.encryption.attach(bucket.clone()), settings).await?.recording(record);
         let options = RestoreOptions { point: Point::Latest, bump_revision: None };
         let restored = target.restore(&directory.source, options, progress).await?;
         tracing::info!(

@@ -70,21 +70,15 @@ impl Members {
 }
 
 impl Node {
-    /// Sets etcd's `--max-learners`.
-    #[doc(hidden)]
-    pub async fn limit_learners(&self, learners_max: Option<usize>) {
-        *self.0.membership_change.lock().await = learners_max;
-    }
-
     /// Adds a member that will start with these peer URLs. Returns its member id. `strict` is etcd's
     /// `--strict-reconfig-check`.
     pub async fn add_member(&self, peer_urls: &[String], learner: bool, strict: bool) -> Result<u64, MemberError> {
         let node = &self.0;
-        let learners_max = node.membership_change.lock().await;
+        let _one_at_a_time = node.membership_change.lock().await;
         let members = self.read_members().await?;
         members.check_urls(peer_urls, None)?;
         let learners = members.0.iter().filter_map(Registration::membership).filter(|member| member.learner).count();
-        if learner && learners_max.is_some_and(|max| learners >= max) {
+        if learner && node.learners_max.is_some_and(|max| learners >= max) {
             return Err(MemberError::TooManyLearners);
         }
         let (voting, healthy) = self.count_voting(&members, None);

@@ -1,0 +1,99 @@
+//! Starts a node and its server, rebuilds the node when necessary, and stops it.
+//!
+//! `netsy server`, `netsy dev`, `netsy etcd` and embedded nodes all go through [`run`]. A [`Mode`] decides who the node
+//! is, and a [`Host`] connects it to the process around it.
+
+mod listen;
+mod start;
+mod supervise;
+
+pub use listen::Listen;
+pub use start::StartStatus;
+pub use supervise::{Outcome, run};
+
+use crate::config::ClusterConfig;
+use async_trait::async_trait;
+use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_node::{Node, NodeSettings, PeerEndpoint};
+use netsy_objects::Buckets;
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_server::{Endpoints, GatewayOptions, Options, Server};
+use std::path::PathBuf;
+
+/// What is known about a node before it starts.
+pub struct Launch {
+    pub cluster: ClusterConfig,
+    pub data_dir: PathBuf,
+    pub endpoints: Endpoints,
+    pub feature_level_max: FeatureLevel,
+    pub resume_cluster: Option<ClusterUid>,
+    pub options: Options,
+    pub gateway: GatewayOptions,
+    /// The process outlives the node. It must survive the node's panics, and get its ports, threads and files back.
+    pub is_embedded: bool,
+}
+
+impl Launch {
+    /// A node in a process of its own, with default options.
+    pub fn new(cluster: ClusterConfig, data_dir: PathBuf, endpoints: Endpoints) -> Self {
+        Self {
+            cluster,
+            data_dir,
+            endpoints,
+            feature_level_max: FeatureLevel::MAX,
+            resume_cluster: None,
+            options: Options::default(),
+            gateway: GatewayOptions::default(),
+            is_embedded: false,
+        }
+    }
+
+    /// The node's settings, for its [`Mode`] to complete.
+    pub fn settings(&self, node_id: NodeId) -> NodeSettings {
+        let mut settings = self.cluster.node_settings(node_id, self.data_dir.clone());
+        settings.feature_level_max = self.feature_level_max;
+        settings.resume_cluster = self.resume_cluster;
+        settings.contains_panics = self.is_embedded;
+        settings
+    }
+}
+
+/// What differs between netsy's own configuration and etcd's.
+#[async_trait]
+pub trait Mode: Sync {
+    /// Determines the node's identity and listens for peers. Retried while object storage is unreachable.
+    async fn prepare(&self, launch: &Launch, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Prepared>;
+
+    /// Runs beside the node, which stops gracefully when this returns.
+    async fn supervise(&self, _node: &Node) {
+        std::future::pending().await
+    }
+}
+
+/// The result of [`Mode::prepare`].
+pub struct Prepared {
+    pub settings: NodeSettings,
+    pub peers: Option<PeerEndpoint>,
+}
+
+/// What differs between the binary and a program that embeds a node. Every start, also that of a rebuild, calls the
+/// methods in this order.
+#[async_trait]
+pub trait Host: Sync {
+    /// Opens the bucket. Also returns the SQLite VFS for the local database, if it is not the default.
+    async fn open_storage(&self, launch: &Launch) -> anyhow::Result<(Buckets, Option<String>)>;
+
+    /// Runs while the node is prepared and opened. Must not return.
+    async fn while_opening(&self, _status: &StartStatus) {
+        std::future::pending().await
+    }
+
+    /// The node starts from its disk alone, during an outage.
+    fn opened_without_bucket(&self) {}
+
+    /// Announces the node. Until this returns, a node that no other depends on may stop without a drain.
+    async fn announce(&self, node: &Node, server: &Server);
+
+    /// A requested, graceful stop begins.
+    fn stopping(&self) {}
+}

@@ -1,0 +1,91 @@
+//! One start of a node: opens the bucket and the database, and reports to probes meanwhile.
+
+use super::{Host, Launch, Mode, Prepared};
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use netsy_node::{Node, Opened, StartError};
+use netsy_server::Sockets;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// If startup takes longer than this, the node begins to respond to health probes meanwhile.
+const PROBES_AFTER: Duration = Duration::from_secs(2);
+
+const OPENING: &str = "opening the local database and object storage";
+
+/// What probes report during startup. Only work extends systemd's start timeout.
+#[derive(Clone)]
+pub struct StartStatus {
+    probes: watch::Sender<String>,
+    obstacle: watch::Sender<Option<String>>,
+}
+
+impl StartStatus {
+    pub fn working(&self) {
+        self.obstacle.send_replace(None);
+        self.probes.send_replace(OPENING.to_owned());
+    }
+
+    pub fn waiting(&self, why: String) {
+        self.obstacle.send_replace(Some(why.clone()));
+        self.probes.send_replace(why);
+    }
+
+    /// What startup is waiting for.
+    pub fn obstacle(&self) -> Option<String> {
+        self.obstacle.borrow().clone()
+    }
+}
+
+pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> anyhow::Result<(Node, Sockets)> {
+    // Bind before the node joins the cluster, so that a port conflict fails without side effects.
+    let sockets = Sockets::listen(&launch.endpoints)?;
+    let (buckets, sqlite_vfs) = host.open_storage(launch).await?;
+    let (probes, probed) = watch::channel(OPENING.to_owned());
+    let status = StartStatus { probes, obstacle: watch::Sender::new(None) };
+    let opening = async {
+        let Prepared { mut settings, peers } =
+            wait_for_storage(&status, || mode.prepare(launch, &buckets, &status)).await?;
+        settings.config.sqlite_vfs = sqlite_vfs;
+        settings.peer_tls = Some(peers.as_ref().and_then(|peers| peers.tls.clone()));
+        let open = || Opened::with_settings(&settings, buckets.clone()).err_into::<anyhow::Error>().boxed();
+        let opened = wait_for_storage(&status, open).await?;
+        anyhow::Ok((opened, peers))
+    };
+    let mut opening = std::pin::pin!(async {
+        tokio::select! {
+            opened = opening => opened,
+            () = host.while_opening(&status) => unreachable!("it never returns"),
+        }
+    });
+    let ((opened, peers), sockets) = match tokio::time::timeout(PROBES_AFTER, &mut opening).await {
+        Ok(opened) => (opened?, sockets),
+        // A program can abandon the start at any time, and no task may hold its ports then.
+        Err(_) if launch.is_embedded => (opening.await?, sockets),
+        Err(_) => {
+            let starting = sockets.serve_probes(probed)?;
+            (opening.await?, starting.resume().await?)
+        }
+    };
+    if !opened.is_registered() {
+        host.opened_without_bucket();
+    }
+    Ok((Node::start_on(opened, peers)?, sockets))
+}
+
+/// Retries while object storage is unreachable, and reports to probes why the node is not ready.
+async fn wait_for_storage<'a, T>(
+    status: &StartStatus,
+    attempt: impl Fn() -> BoxFuture<'a, anyhow::Result<T>>,
+) -> anyhow::Result<T> {
+    let is_outage = |error: &anyhow::Error| {
+        let is_outage = error.downcast_ref().is_some_and(StartError::storage_is_out);
+        if is_outage {
+            status.waiting(format!("object storage is not responding: {error}"));
+        }
+        is_outage
+    };
+    let done = netsy_node::wait_for_storage(attempt, is_outage).await?;
+    status.working();
+    Ok(done)
+}

@@ -1,0 +1,91 @@
+//! Everything that a node starts with.
+
+use crate::config::NodeConfig;
+use netsy_api::ids::ClusterUid;
+use netsy_objects::encryption::KeySettings;
+use netsy_objects::feature_level::FeatureLevel;
+use netsy_peer::net::Url;
+use netsy_peer::tls::PeerTls;
+use netsy_protocol::delegation::Elections;
+use std::time::Duration;
+
+/// Longer than the longest pause between a peer's attempts to connect.
+const CLAIM_WAIT: Duration = Duration::from_millis(1_200);
+
+/// A node's settings. New ones go here, because a field in [`NodeConfig`] would break the programs that build it.
+#[doc(hidden)]
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct NodeSettings {
+    pub config: NodeConfig,
+    /// The node keeps its cluster from rising above this level.
+    pub feature_level_max: FeatureLevel,
+    /// How the node will connect to peers: with this TLS, or with none. `None` if that is not known yet.
+    pub peer_tls: Option<Option<PeerTls>>,
+    /// Fingerprints of the CAs that the node trusts.
+    pub trusted_cas: Vec<String>,
+    /// The cluster that may be resumed with empty disks although it trusted other CAs.
+    pub resume_cluster: Option<ClusterUid>,
+    /// How long a node waits before it creates a cluster alone, so that a cluster that expects it can claim it. By default
+    /// it waits only if other machines can reach it.
+    pub claim_wait: Option<Duration>,
+    /// `replication.elections`, if a user chose it. A cluster that differs then deserves a warning.
+    pub elections: Option<Elections>,
+    /// The command's default for `replication.elections`.
+    pub default_elections: Elections,
+    /// A user chose `quorum` and `copies_min`, or could have, so a cluster that differs deserves a warning.
+    pub configures_replication: bool,
+    /// `replication.keep_vote_on_stop`.
+    pub keep_vote_on_stop: bool,
+    /// `storage.encryption_keys` and `storage.encryption_required`.
+    pub keys: KeySettings,
+    /// `limits.history_bytes_max`.
+    pub history_bytes_max: Option<u64>,
+    /// A panic in the node's threads and tasks ends the node, instead of aborting the process.
+    pub contains_panics: bool,
+    /// etcd's `--name`.
+    pub member_name: Option<String>,
+    /// etcd's `--max-learners`.
+    pub learners_max: Option<usize>,
+    /// How many revisions etcd's `--auto-compaction-mode=revision` keeps.
+    pub revisions_kept: Option<i64>,
+}
+
+impl NodeSettings {
+    /// `config`, and the default of every other setting.
+    pub fn new(config: NodeConfig) -> Self {
+        Self {
+            config,
+            feature_level_max: FeatureLevel::MAX,
+            peer_tls: None,
+            trusted_cas: vec![],
+            resume_cluster: None,
+            claim_wait: None,
+            elections: None,
+            default_elections: Elections::Bucket,
+            configures_replication: true,
+            keep_vote_on_stop: false,
+            keys: KeySettings::default(),
+            history_bytes_max: None,
+            contains_panics: false,
+            member_name: None,
+            learners_max: None,
+            revisions_kept: None,
+        }
+    }
+
+    /// The elections of a cluster that this node creates.
+    pub fn initial_elections(&self) -> Elections {
+        self.elections.unwrap_or(self.default_elections)
+    }
+
+    pub(super) fn tls(&self) -> Option<&PeerTls> {
+        self.peer_tls.as_ref()?.as_ref()
+    }
+
+    pub(super) fn claim_wait(&self) -> Duration {
+        let is_reachable =
+            self.config.advertise_peer.iter().any(|url| !url.parse().is_ok_and(|url: Url| url.is_local()));
+        self.claim_wait.unwrap_or(if is_reachable { CLAIM_WAIT } else { Duration::ZERO })
+    }
+}
