@@ -4,8 +4,8 @@ use super::cluster::Cluster;
 use super::guards;
 use super::member::Member;
 use crate::command::backup::restore;
-use crate::command::run_node::StartStatus;
 use futures::future::BoxFuture;
+use netsy::launch::StartStatus;
 use netsy_backup::Restored;
 use netsy_backup::import::{self, Founders, Host, HostError, ImportError};
 use netsy_net::tls::{EtcdTls, PeerTls};
@@ -32,7 +32,7 @@ impl Import<'_> {
             wal_dir: member.wal_dir.as_deref(),
             buckets,
             is_store_shared: !cluster.uses_local_store,
-            keys: &cluster.keys,
+            keys: &cluster.config.encryption,
             cluster_id: &cluster.config.cluster_id,
             quorum: cluster.config.quorum,
             copies_min: cluster.has_explicit_replication.then_some(cluster.config.copies_min),
