@@ -90,7 +90,8 @@ fn only_a_copy_may_skip_revisions_or_versions() {
     for wrong in [put_at(52, 12, 6), put_at(51, 12, 7), delete_at(51, "missing")] {
         assert!(step(&mut h, wrong).is_err());
     }
-    assert_eq!((step(&mut h, put_at(40, 12, 5)), h.store.last_index()), (Ok(()), last), "a repeat");
+    step(&mut h, put_at(40, 12, 5)).unwrap();
+    assert_eq!(h.store.last_index(), last, "a repeat");
     step(&mut h, delete_at(51, "key")).unwrap();
     assert!(step(&mut h, put_at(52, 12, 6)).is_err());
 }

@@ -17,7 +17,6 @@ use agreement::{Choice, Relation, Reports};
 use error::Result;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use lock::{Contender, HeldLock, Turn};
-use netsy::launch::StartStatus;
 use netsy_api::ids::Nonce;
 use netsy_net::tls::PeerTls;
 use netsy_node::StartError;

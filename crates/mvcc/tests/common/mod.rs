@@ -225,10 +225,6 @@ pub fn load(store: &mut Store, row: &Row, values: bool) -> Result<(), ApplyError
     store.load_row(RowMeta { position, index, term, time, revision, sub, what }, given)
 }
 
-pub fn visible(index: u64) -> LogIndex {
-    LogIndex(index)
-}
-
 pub fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: key.to_string().into(), value: value.to_string().into(), ..Default::default() }
 }

@@ -102,6 +102,7 @@ pub(crate) struct Driver {
     context: Context,
 }
 
+#[allow(clippy::large_enum_variant)] // Nearly all outputs are the engine's.
 enum Output {
     Engine(step::Output),
     /// The voters have elected this node.

@@ -180,7 +180,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     let (index, built) = snapshot(inner).await;
     let ready = Snapshot { built, uploaded: Uploaded::default(), began: tokio::time::Instant::now() };
     let mut payload = Payload { snapshot: Some(Box::new(ready)), ..Payload::default() };
-    inner.log_thread.queue.push(LocalSeq(0), LocalOp::InstallSnapshot { index }, &mut payload);
+    inner.log_thread.queue.push(LocalSeq(0), payload.complete(LocalOp::InstallSnapshot { index }));
     inner.log_thread.with(|_| ()).await.expect("the log thread");
     assert!(building(), "it is durable, but not applied");
     // Act as a replica whose Primary reports all of it as committed.

@@ -2,7 +2,7 @@
 
 use super::Last;
 use crate::apply::rules::may_continue_snapshot;
-use crate::apply::store::Generation;
+use crate::apply::store::{Generation, SharedStore};
 use crate::error::TaskError;
 use crate::host::clock::unix_millis;
 use crate::host::failpoint;

@@ -199,7 +199,11 @@ mod tests {
         let (mut registry, mut outbox) = (Registry::new(0, &me, "a:2380", Vec::new()), Outbox::new(node_id));
         let mut lists = |now, result| {
             registry.tick(now, false, true, &mut outbox);
-            let Some(Command::Store { call, what: StoreCall::ListNodes }) = outbox.next_command() else { return false };
+            let Some(crate::step::Output::Command(Command::Store { call, what: StoreCall::ListNodes })) =
+                outbox.next_output()
+            else {
+                return false;
+            };
             outbox.complete(call);
             registry.on_listed(now, result, &mut outbox);
             true
