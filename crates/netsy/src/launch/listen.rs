@@ -71,6 +71,8 @@ impl Mode for Listen {
             _ => self.advertise_client.clone(),
         };
         settings.trusted_cas = self.tls.iter().flat_map(|tls| tls.ca_fingerprints()).collect();
+        // Also without a peer port, startup may query the nodes that the bucket lists.
+        settings.peer_tls = Some(self.tls.as_ref().map(|tls| tls.peers()));
         let Some(addr) = self.peer else { return Ok(Prepared { settings, peers: None }) };
         let listener = open_files::listen(addr).with_context(|| format!("cannot listen for other nodes on {addr}"))?;
         let bound = listener.local_addr().context("the peer port")?;

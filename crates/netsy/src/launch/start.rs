@@ -47,7 +47,7 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
         let Prepared { mut settings, peers } =
             wait_for_storage(&status, || mode.prepare(launch, &buckets, &status)).await?;
         settings.config.sqlite_vfs = sqlite_vfs;
-        settings.peer_tls = Some(peers.as_ref().and_then(|peers| peers.tls.clone()));
+        settings.peer_tls.get_or_insert_with(|| peers.as_ref().and_then(|peers| peers.tls.clone()));
         let open = || Opened::with_settings(&settings, buckets.clone()).err_into::<anyhow::Error>().boxed();
         let opened = wait_for_storage(&status, open).await?;
         anyhow::Ok((opened, peers))
