@@ -3,7 +3,7 @@
 //! Without it, the bucket of an idle cluster looks like that of a cluster that can no longer upload. The Elector records
 //! it whenever it renews `elector.json`, which costs no request.
 
-use crate::extras::{Extras, LockExtras};
+use crate::extras;
 use crate::feature_level::FeatureLevel;
 use crate::manifest::Extra;
 use crate::reach::LogReach;
@@ -25,12 +25,12 @@ impl CompleteUntil {
 
     /// The record among the additional fields of a lock.
     pub fn of(fields: &Extra) -> Option<Self> {
-        Some(Self { time: LockExtras::of(fields).log_complete_until.get()?, reach: LogReach::of(fields)? })
+        Some(Self { time: extras::LOG_COMPLETE_UNTIL.get(fields)?, reach: LogReach::of(fields)? })
     }
 
     /// Replaces even a later time, which may come from a wrong clock.
     pub fn record(self, fields: &mut Extra) {
         self.reach.record(fields);
-        LockExtras::update(fields, |extras| extras.log_complete_until.set(&self.time));
+        extras::LOG_COMPLETE_UNTIL.set(fields, &self.time);
     }
 }

@@ -1,6 +1,6 @@
 //! The manifest's `elections` field: who elects the Primary.
 
-use crate::extras::{Extras, ManifestExtras};
+use crate::extras;
 use crate::feature_level::FeatureLevel;
 use crate::manifest::{ClusterManifest, Extra, ManifestError};
 
@@ -12,21 +12,21 @@ pub const LEVEL: FeatureLevel = FeatureLevel(3);
 
 /// Sets the field among a manifest's additional ones. It is left out where the Elector elects through the bucket.
 pub fn record(voters_elect: bool, fields: &mut Extra) {
-    ManifestExtras::update(fields, |extras| match voters_elect {
-        true => extras.elections.set(&VOTERS.to_owned()),
-        false => extras.elections.swap_remove(),
-    });
+    match voters_elect {
+        true => extras::ELECTIONS.set(fields, &VOTERS.to_owned()),
+        false => drop(fields.swap_remove(extras::ELECTIONS.name)),
+    }
 }
 
 impl ClusterManifest {
     /// Whether `elections` is `"voters"`.
     #[doc(hidden)]
     pub fn voters_elect(&self) -> bool {
-        ManifestExtras::of(&self.extra).elections.get().is_some_and(|value| value == VOTERS)
+        extras::ELECTIONS.get(&self.extra).is_some_and(|value| value == VOTERS)
     }
 
     pub(crate) fn check_elections(&self) -> Result<(), ManifestError> {
-        match ManifestExtras::of(&self.extra).elections.json() {
+        match self.extra.get(extras::ELECTIONS.name) {
             Some(value) if value != VOTERS && value != BUCKET => {
                 Err(ManifestError::Invalid(format!("elections is {value}, expected \"{VOTERS}\" or \"{BUCKET}\"")))
             }

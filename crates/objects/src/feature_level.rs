@@ -8,7 +8,7 @@
 //!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 
-use crate::extras::{Extras, ManifestExtras, RegistrationExtras};
+use crate::extras;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, ManifestError, Registration, SCHEMA_VERSION};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -48,21 +48,20 @@ impl fmt::Display for FeatureLevel {
 impl ClusterManifest {
     /// The cluster's level.
     pub fn feature_level(&self) -> FeatureLevel {
-        ManifestExtras::of(&self.extra).feature_level.get().and_then(FeatureLevel::checked).unwrap_or(FeatureLevel::MIN)
+        extras::FEATURE_LEVEL.get(&self.extra).and_then(FeatureLevel::checked).unwrap_or(FeatureLevel::MIN)
     }
 
     /// Raises the level to at least `level`, and sets the matching `schema_version`.
     pub fn raise_feature_level(&mut self, level: FeatureLevel) {
         if level > self.feature_level() {
-            ManifestExtras::update(&mut self.extra, |extras| extras.feature_level.set(&level.0));
+            extras::FEATURE_LEVEL.set(&mut self.extra, &level.0);
         }
         self.schema_version = self.feature_level().schema_version();
     }
 
     pub(crate) fn check_feature_level(&self) -> Result<(), ManifestError> {
-        let field = ManifestExtras::of(&self.extra).feature_level;
-        let Some(value) = field.json() else { return Ok(()) };
-        match field.get().and_then(FeatureLevel::checked) {
+        let Some(value) = self.extra.get(extras::FEATURE_LEVEL.name) else { return Ok(()) };
+        match extras::FEATURE_LEVEL.get(&self.extra).and_then(FeatureLevel::checked) {
             None => Err(ManifestError::Invalid(format!("feature_level is {value}, expected a number from 1"))),
             Some(level) if level > FeatureLevel::MAX => Err(ManifestError::Unsupported(format!(
                 "the cluster is at feature level {level}, and this binary supports up to {}: use a newer netsy",
@@ -83,7 +82,7 @@ pub(crate) struct Support {
 impl Registration {
     /// The highest level that the registered process accepts.
     pub fn feature_level_max(&self) -> FeatureLevel {
-        let claim = RegistrationExtras::of(&self.extra).supports.get().filter(|claim| claim.start == self.start());
+        let claim = extras::SUPPORTS.get(&self.extra).filter(|claim| claim.start == self.start());
         claim.and_then(|claim| FeatureLevel::checked(claim.feature_level)).unwrap_or(FeatureLevel::MIN)
     }
 
@@ -91,7 +90,7 @@ impl Registration {
     /// after a rollback the older binary copies unknown fields into its own registration.
     pub fn set_feature_level_max(&mut self, level: FeatureLevel) {
         let claim = Support { feature_level: level.0, start: self.start() };
-        RegistrationExtras::update(&mut self.extra, |extras| extras.supports.set(&claim));
+        extras::SUPPORTS.set(&mut self.extra, &claim);
     }
 
     pub(crate) fn start(&self) -> String {

@@ -1,6 +1,6 @@
 //! The cluster's identity. `identity.json` decides it before there is a manifest, and `cluster.json` repeats it.
 
-use crate::extras::{Extras, ManifestExtras};
+use crate::extras;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
 use netsy_api::ids::ClusterUid;
 use serde::{Deserialize, Serialize};
@@ -36,12 +36,12 @@ impl JsonObject for ClusterIdentity {
 impl ClusterManifest {
     /// `None` until a release that knows identities has written the manifest.
     pub fn cluster_uid(&self) -> Option<ClusterUid> {
-        ManifestExtras::of(&self.extra).cluster_uid.get()
+        extras::CLUSTER_UID.get(&self.extra)
     }
 
     /// Older releases keep the field when they rewrite the manifest.
     #[doc(hidden)]
     pub fn set_cluster_uid(&mut self, uid: ClusterUid) {
-        ManifestExtras::update(&mut self.extra, |extras| extras.cluster_uid.set(&uid));
+        extras::CLUSTER_UID.set(&mut self.extra, &uid);
     }
 }

@@ -1,6 +1,6 @@
 //! The objects through which members agree on importing etcd's data directories (docs/file-format.md).
 
-use crate::extras::{Extras, ManifestExtras};
+use crate::extras;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError, MemberId};
 use netsy_api::ids::{Nonce, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -49,12 +49,12 @@ pub struct ImportRecord {
 impl ImportRecord {
     /// `None` for a cluster that was not imported.
     pub fn of(manifest: &ClusterManifest) -> Option<Self> {
-        ManifestExtras::of(&manifest.extra).etcd_import.get()
+        extras::ETCD_IMPORT.get(&manifest.extra)
     }
 
     /// Every release keeps the field when it rewrites the manifest.
     pub fn record(&self, manifest: &mut ClusterManifest) {
-        ManifestExtras::update(&mut manifest.extra, |extras| extras.etcd_import.set(self));
+        extras::ETCD_IMPORT.set(&mut manifest.extra, self);
     }
 }
 

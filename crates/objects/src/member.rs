@@ -1,6 +1,6 @@
 //! etcd-style membership, kept in the registrations of nodes that run in etcd mode.
 
-use crate::extras::{Extras, RegistrationExtras};
+use crate::extras;
 use crate::manifest::Registration;
 use netsy_api::ids::{Incarnation, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -25,12 +25,12 @@ pub struct Membership {
 impl Registration {
     /// `None` for a node that joins and leaves by itself.
     pub fn membership(&self) -> Option<Membership> {
-        RegistrationExtras::of(&self.extra).member.get()
+        extras::MEMBER.get(&self.extra)
     }
 
     /// Makes the node a listed member.
     pub fn set_membership(&mut self, membership: &Membership) {
-        RegistrationExtras::update(&mut self.extra, |extras| extras.member.set(membership));
+        extras::MEMBER.set(&mut self.extra, membership);
     }
 }
 
@@ -43,31 +43,29 @@ impl Registration {
 
     /// When the member was removed; 0 if an older release did it.
     pub fn removed_at(&self) -> UnixMillis {
-        RegistrationExtras::of(&self.extra).removed_at_ms.get().unwrap_or_default()
+        extras::REMOVED_AT_MS.get(&self.extra).unwrap_or_default()
     }
 
     /// Removes the member permanently.
     pub fn remove(&mut self, now: UnixMillis) {
         self.set_membership(&Membership { removed: true, ..self.membership().unwrap_or_default() });
-        RegistrationExtras::update(&mut self.extra, |extras| {
-            if extras.removed_at_ms.json().is_none() {
-                extras.removed_at_ms.set(&now);
-            }
-        });
+        if !self.extra.contains_key(extras::REMOVED_AT_MS.name) {
+            extras::REMOVED_AT_MS.set(&mut self.extra, &now);
+        }
     }
 
     /// Whether a recovery declared the node lost, and it has not run since.
     pub fn is_lost(&self) -> bool {
-        self.stopped && RegistrationExtras::of(&self.extra).lost.get() == Some(self.start())
+        self.stopped && extras::LOST.get(&self.extra) == Some(self.start())
     }
 
     /// Marks the node as lost and stopped, or as running again.
     pub fn set_lost(&mut self, lost: bool) {
         self.stopped = lost;
         let start = self.start();
-        RegistrationExtras::update(&mut self.extra, |extras| match lost {
-            true => extras.lost.set(&start),
-            false => extras.lost.remove(),
-        });
+        match lost {
+            true => extras::LOST.set(&mut self.extra, &start),
+            false => drop(self.extra.shift_remove(extras::LOST.name)),
+        }
     }
 }

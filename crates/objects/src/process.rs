@@ -1,6 +1,6 @@
 //! Which process a registration belongs to.
 
-use crate::extras::{Extras, RegistrationExtras};
+use crate::extras;
 use crate::manifest::Registration;
 use netsy_api::ids::{Incarnation, Session};
 use serde::{Deserialize, Serialize};
@@ -24,13 +24,13 @@ impl Registration {
     /// Records the registering process. Like the feature level, it is tied to one start of the database.
     pub fn set_session(&mut self, session: Session) {
         let process = Process { session, start: self.start() };
-        RegistrationExtras::update(&mut self.extra, |extras| extras.process.set(&process));
+        extras::PROCESS.set(&mut self.extra, &process);
     }
 
     /// Whether this process wrote the registration. The first release records no session, so there any process of the
     /// database matches.
     pub fn names_process(&self, incarnation: Incarnation, session: Session) -> bool {
-        let process = RegistrationExtras::of(&self.extra).process.get().filter(|process| process.start == self.start());
+        let process = extras::PROCESS.get(&self.extra).filter(|process| process.start == self.start());
         self.incarnation == incarnation && process.is_none_or(|process| process.session == session)
     }
 }
@@ -40,12 +40,12 @@ impl Registration {
     /// Records a fingerprint of the machine's boot and the data directory's lock file.
     pub fn set_place(&mut self, place: u64) {
         let place = self.place_record(place);
-        RegistrationExtras::update(&mut self.extra, |extras| extras.place.set(&place));
+        extras::PLACE.set(&mut self.extra, &place);
     }
 
     /// Whether the registered process held this lock file.
     pub fn is_at(&self, place: u64) -> bool {
-        RegistrationExtras::of(&self.extra).place.get() == Some(self.place_record(place))
+        extras::PLACE.get(&self.extra) == Some(self.place_record(place))
     }
 
     fn place_record(&self, place: u64) -> Place {
@@ -54,21 +54,21 @@ impl Registration {
 
     /// Whether the store with this URL passed the whole probe at one of the node's starts.
     pub fn has_probed(&self, store: &str) -> bool {
-        RegistrationExtras::of(&self.extra).probed_store.get().is_some_and(|probed| probed == store)
+        extras::PROBED_STORE.get(&self.extra).is_some_and(|probed| probed == store)
     }
 
     /// See [`Self::has_probed`].
     pub fn set_probed(&mut self, store: &str) {
-        RegistrationExtras::update(&mut self.extra, |extras| extras.probed_store.set(&store.to_owned()));
+        extras::PROBED_STORE.set(&mut self.extra, &store.to_owned());
     }
 
     /// Fingerprints of the CAs that the node trusted when it last started.
     pub fn trusted_cas(&self) -> Vec<String> {
-        RegistrationExtras::of(&self.extra).trusted_cas.get().unwrap_or_default()
+        extras::TRUSTED_CAS.get(&self.extra).unwrap_or_default()
     }
 
     /// Replaces the [recorded CAs](Self::trusted_cas).
     pub fn set_trusted_cas(&mut self, fingerprints: &[String]) {
-        RegistrationExtras::update(&mut self.extra, |extras| extras.trusted_cas.set(&fingerprints.to_vec()));
+        extras::TRUSTED_CAS.set(&mut self.extra, &fingerprints.to_vec());
     }
 }

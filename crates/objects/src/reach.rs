@@ -3,7 +3,7 @@
 //! A node records the end of the log that it knows in every write of `cluster.json` and `elector.json`. That costs no
 //! request. The record is exact after a graceful stop, and otherwise a lower bound.
 
-use crate::extras::{CommonExtras, Extras};
+use crate::extras;
 use crate::manifest::Extra;
 use crate::object_log::LogPoint;
 use netsy_api::ids::{LogIndex, Revision};
@@ -28,13 +28,13 @@ impl From<&LogPoint> for LogReach {
 impl LogReach {
     /// The reach among the additional fields of a manifest or a lock.
     pub fn of(fields: &Extra) -> Option<Self> {
-        CommonExtras::of(fields).log_reach.get()
+        extras::LOG_REACH.get(fields)
     }
 
     /// Records this reach, unless a further one is recorded.
     pub fn record(self, fields: &mut Extra) {
         if Self::of(fields) < Some(self) {
-            CommonExtras::update(fields, |extras| extras.log_reach.set(&self));
+            extras::LOG_REACH.set(fields, &self);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The manifest's `encryption` field.
 
 use super::KeyId;
-use crate::extras::{Extras, ManifestExtras};
+use crate::extras;
 use crate::feature_level::FeatureLevel;
 use crate::manifest::{ClusterManifest, ManifestError};
 use serde::{Deserialize, Serialize};
@@ -22,17 +22,17 @@ pub struct EncryptionState {
 impl ClusterManifest {
     /// `None` unless the cluster encrypts.
     pub fn encryption(&self) -> Option<EncryptionState> {
-        ManifestExtras::of(&self.extra).encryption.get()
+        extras::ENCRYPTION.get(&self.extra)
     }
 
     /// Also raises the feature level, so that no older binary starts.
     pub fn set_encryption(&mut self, state: EncryptionState) {
         self.raise_feature_level(LEVEL);
-        ManifestExtras::update(&mut self.extra, |extras| extras.encryption.set(&state));
+        extras::ENCRYPTION.set(&mut self.extra, &state);
     }
 
     pub(crate) fn check_encryption(&self) -> Result<(), ManifestError> {
-        match ManifestExtras::of(&self.extra).encryption.parse() {
+        match extras::ENCRYPTION.parse(&self.extra) {
             Some(Err(error)) => Err(ManifestError::Invalid(format!("encryption: {error}"))),
             _ => Ok(()),
         }

@@ -1,63 +1,70 @@
 //! The fields that the JSON objects keep in `extra`, because their released structs cannot grow (docs/file-format.md).
 //!
-//! To store a new field, add a line to its object's struct.
+//! The map remains the stored form, so unknown fields, malformed fields and the order of all fields survive a rewrite.
+//! To store a new field, add a constant.
 
-mod field;
 #[cfg(test)]
 mod tests;
-
-pub(crate) use field::Extras;
 
 use crate::encryption::EncryptionState;
 use crate::feature_level::Support;
 use crate::import::ImportRecord;
+use crate::manifest::Extra;
 use crate::member::Membership;
 use crate::process::{Place, Process};
 use crate::reach::LogReach;
-use field::Field;
 use netsy_api::ids::{ClusterUid, UnixMillis};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use std::marker::PhantomData;
 
-/// Of `cluster.json`.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct ManifestExtras {
-    pub feature_level: Field<u32>,
-    pub cluster_uid: Field<ClusterUid>,
-    pub elections: Field<String>,
-    pub encryption: Field<EncryptionState>,
-    pub etcd_import: Field<ImportRecord>,
+// Of `cluster.json`.
+pub(crate) const FEATURE_LEVEL: Field<u32> = Field::new("feature_level");
+pub(crate) const CLUSTER_UID: Field<ClusterUid> = Field::new("cluster_uid");
+pub(crate) const ELECTIONS: Field<String> = Field::new("elections");
+pub(crate) const ENCRYPTION: Field<EncryptionState> = Field::new("encryption");
+pub(crate) const ETCD_IMPORT: Field<ImportRecord> = Field::new("etcd_import");
+
+// Of `elector.json`.
+pub(crate) const LOG_COMPLETE_UNTIL: Field<UnixMillis> = Field::new("log_complete_until");
+
+// Of `nodes/{node_id}.json`.
+pub(crate) const SUPPORTS: Field<Support> = Field::new("supports");
+pub(crate) const PROCESS: Field<Process> = Field::new("process");
+pub(crate) const PLACE: Field<Place> = Field::new("place");
+pub(crate) const PROBED_STORE: Field<String> = Field::new("probed_store");
+pub(crate) const TRUSTED_CAS: Field<Vec<String>> = Field::new("trusted_cas");
+pub(crate) const MEMBER: Field<Membership> = Field::new("member");
+pub(crate) const REMOVED_AT_MS: Field<UnixMillis> = Field::new("removed_at_ms");
+pub(crate) const LOST: Field<String> = Field::new("lost");
+
+// Of all three objects.
+pub(crate) const LOG_REACH: Field<LogReach> = Field::new("log_reach");
+
+/// The name and type of an optional field. It is parsed on use, so that a malformed one affects no other.
+pub(crate) struct Field<T> {
+    pub(crate) name: &'static str,
+    value: PhantomData<T>,
 }
 
-/// Of `elector.json`.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct LockExtras {
-    pub log_complete_until: Field<UnixMillis>,
-}
+impl<T: Serialize + DeserializeOwned> Field<T> {
+    const fn new(name: &'static str) -> Self {
+        Self { name, value: PhantomData }
+    }
 
-/// Of `nodes/{node_id}.json`.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct RegistrationExtras {
-    pub supports: Field<Support>,
-    pub process: Field<Process>,
-    pub place: Field<Place>,
-    pub probed_store: Field<String>,
-    pub trusted_cas: Field<Vec<String>>,
-    pub member: Field<Membership>,
-    pub removed_at_ms: Field<UnixMillis>,
-    pub lost: Field<String>,
-}
+    /// `None` if it is absent or malformed.
+    pub(crate) fn get(&self, extra: &Extra) -> Option<T> {
+        self.parse(extra)?.ok()
+    }
 
-/// Of all three objects.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct CommonExtras {
-    pub log_reach: Field<LogReach>,
-}
+    /// `None` if it is absent.
+    pub(crate) fn parse(&self, extra: &Extra) -> Option<serde_json::Result<T>> {
+        extra.get(self.name).map(T::deserialize)
+    }
 
-impl Extras for ManifestExtras {}
-impl Extras for LockExtras {}
-impl Extras for RegistrationExtras {}
-impl Extras for CommonExtras {}
+    /// A field that is replaced keeps its place, and a new one goes last.
+    pub(crate) fn set(&self, extra: &mut Extra, value: &T) {
+        extra.insert(self.name.to_owned(), json!(value));
+    }
+}

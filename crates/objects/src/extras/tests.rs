@@ -3,7 +3,6 @@ use crate::elections;
 use crate::feature_level::FeatureLevel;
 use crate::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, Registration};
 use netsy_api::ids::Session;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 fn fixture<T: JsonObject>(name: &str) -> (T, Vec<u8>) {
@@ -11,36 +10,15 @@ fn fixture<T: JsonObject>(name: &str) -> (T, Vec<u8>) {
     (T::from_json(&bytes).unwrap(), bytes)
 }
 
-fn copy<T: Serialize + DeserializeOwned>(from: &Field<T>, to: &mut Field<T>) {
-    if let Some(value) = from.get() {
-        to.set(&value);
-    }
-}
-
 /// Blanks every value, and writes it again from its typed form.
 fn rewrite(extra: &mut Extra) {
-    let (manifest, lock) = (ManifestExtras::of(extra), LockExtras::of(extra));
-    let (registration, common) = (RegistrationExtras::of(extra), CommonExtras::of(extra));
+    let stored = extra.clone();
     extra.values_mut().for_each(|value| *value = Value::Null);
-    ManifestExtras::update(extra, |to| {
-        copy(&manifest.feature_level, &mut to.feature_level);
-        copy(&manifest.cluster_uid, &mut to.cluster_uid);
-        copy(&manifest.elections, &mut to.elections);
-        copy(&manifest.encryption, &mut to.encryption);
-        copy(&manifest.etcd_import, &mut to.etcd_import);
-    });
-    LockExtras::update(extra, |to| copy(&lock.log_complete_until, &mut to.log_complete_until));
-    RegistrationExtras::update(extra, |to| {
-        copy(&registration.supports, &mut to.supports);
-        copy(&registration.process, &mut to.process);
-        copy(&registration.place, &mut to.place);
-        copy(&registration.probed_store, &mut to.probed_store);
-        copy(&registration.trusted_cas, &mut to.trusted_cas);
-        copy(&registration.member, &mut to.member);
-        copy(&registration.removed_at_ms, &mut to.removed_at_ms);
-        copy(&registration.lost, &mut to.lost);
-    });
-    CommonExtras::update(extra, |to| copy(&common.log_reach, &mut to.log_reach));
+    macro_rules! copy {
+        ($($field:ident),*) => { $(if let Some(value) = $field.get(&stored) { $field.set(extra, &value); })* };
+    }
+    copy!(FEATURE_LEVEL, CLUSTER_UID, ELECTIONS, ENCRYPTION, ETCD_IMPORT, LOG_COMPLETE_UNTIL, LOG_REACH);
+    copy!(SUPPORTS, PROCESS, PLACE, PROBED_STORE, TRUSTED_CAS, MEMBER, REMOVED_AT_MS, LOST);
 }
 
 fn check_round_trip<T: JsonObject>(names: &[&str], extra: fn(&mut T) -> &mut Extra) {
@@ -83,13 +61,9 @@ fn the_fields_without_a_fixture_round_trip() {
 
 #[test]
 fn an_update_keeps_unknown_and_malformed_fields_in_their_places() {
-    let mut fields =
-        extra(r#"{"z":null,"lost":"a","member":{"x":1,"name":"n"},"probed_store":"a","place":7,"a":[1.5]}"#);
-    RegistrationExtras::update(&mut fields, |fields| {
-        fields.lost.remove();
-        fields.probed_store.set(&"b".to_owned());
-        fields.removed_at_ms.set(&UnixMillis(1));
-    });
+    let mut fields = extra(r#"{"z":null,"member":{"x":1,"name":"n"},"probed_store":"a","place":7,"a":[1.5]}"#);
+    PROBED_STORE.set(&mut fields, &"b".to_owned());
+    REMOVED_AT_MS.set(&mut fields, &UnixMillis(1));
     let expected = r#"{"z":null,"member":{"x":1,"name":"n"},"probed_store":"b","place":7,"a":[1.5],"removed_at_ms":1}"#;
     assert_eq!(text(&fields), expected);
 }
