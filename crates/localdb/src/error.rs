@@ -169,12 +169,6 @@ impl Error {
         self.is_disk_full() || self.is_busy()
     }
 
-    /// The former name of [`is_transient`](Self::is_transient).
-    #[deprecated(note = "renamed to `is_transient`")]
-    pub fn may_pass(&self) -> bool {
-        self.is_transient()
-    }
-
     /// Whether the disk failed. Its content is then unknown, even if a later sync succeeds.
     pub(crate) fn is_disk_failure(&self) -> bool {
         use rusqlite::ErrorCode::SystemIoFailure;

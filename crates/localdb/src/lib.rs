@@ -17,6 +17,7 @@ mod checkpoint;
 mod checksum;
 mod coalesced_writes;
 mod commit_mark;
+mod compat;
 mod connection;
 #[cfg(feature = "crashfs")]
 pub mod crash_vfs;

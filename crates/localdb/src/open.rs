@@ -127,12 +127,6 @@ impl LocalDb {
         dir.move_database(quarantine_dir)
     }
 
-    /// The former name of [`quarantine`](Self::quarantine).
-    #[deprecated(note = "renamed to `quarantine`")]
-    pub fn set_aside(dir: &Path, quarantine_dir: &Path) -> Result<(), Error> {
-        Self::quarantine(dir, quarantine_dir)
-    }
-
     /// Removes the database in `dir`, which must not be open. Meant for a database that holds no data.
     ///
     /// # Errors

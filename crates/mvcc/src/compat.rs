@@ -1,6 +1,9 @@
 //! Released items that others have superseded.
 
 use crate::auth::AuthState;
+use crate::error::Error;
+use crate::range_reader::RangeReader;
+use crate::store::Store;
 use crate::system_records::decode;
 use netsy_api::ids::Position;
 use netsy_api::log::Record;
@@ -15,5 +18,13 @@ impl AuthState {
             self.apply_record(record, row)
         };
         replaced.map_err(|error| error.to_string())
+    }
+}
+
+impl RangeReader {
+    /// The former name of [`resume_in`](Self::resume_in).
+    #[deprecated(note = "renamed to `resume_in`")]
+    pub fn go_on_in(&mut self, store: &Store) -> Result<(), Error> {
+        self.resume_in(store)
     }
 }

@@ -236,12 +236,6 @@ impl RangeReader {
         Ok(())
     }
 
-    /// The former name of [`resume_in`](Self::resume_in).
-    #[deprecated(note = "renamed to `resume_in`")]
-    pub fn go_on_in(&mut self, store: &Store) -> Result<(), Error> {
-        self.resume_in(store)
-    }
-
     /// Reads all, over at most `keys_max` keys, without letting go of the lock; returns the scan cost.
     pub(crate) fn step_within(&mut self, store: &Store, keys_max: usize) -> Result<usize, Error> {
         let done = self.step(store, keys_max.saturating_add(1))?;

@@ -6,6 +6,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod compat;
 pub mod framing;
 mod identity;
 mod log_rate_limit;

@@ -26,12 +26,6 @@ impl LogRateLimit {
         self.allow_at(Instant::now())
     }
 
-    /// The former name of [`allow`](Self::allow).
-    #[deprecated(note = "renamed to `allow`")]
-    pub fn not_logged(&self) -> Option<u64> {
-        self.allow()
-    }
-
     fn allow_at(&self, now: Instant) -> Option<u64> {
         let mut state = self.0.lock();
         if state.logged.is_some_and(|at| now < at + EVERY) {

@@ -36,12 +36,6 @@ impl PendingHandshakes {
         let first = self.0.lock().waiting.pop_first();
         first.inspect(|(_, dismissed)| dismissed.notify_one()).is_some()
     }
-
-    /// The former name of [`evict_oldest`](Self::evict_oldest).
-    #[deprecated(note = "renamed to `evict_oldest`")]
-    pub fn dismiss_first(&self) -> bool {
-        self.evict_oldest()
-    }
 }
 
 /// A connection with a pending handshake.
@@ -61,24 +55,11 @@ impl PendingHandshake {
         self.dismissed.notified().await;
     }
 
-    /// The former name of [`evicted`](Self::evicted).
-    #[deprecated(note = "renamed to `evicted`")]
-    pub async fn dismissed(&self) {
-        self.evicted().await;
-    }
-
     /// Marks the handshake as complete, which protects the connection from eviction. Returns false if it was already
     /// evicted.
     #[must_use]
     pub fn complete(&self) -> bool {
         self.all.0.lock().waiting.remove(&self.number).is_some()
-    }
-
-    /// The former name of [`complete`](Self::complete).
-    #[deprecated(note = "renamed to `complete`")]
-    #[must_use]
-    pub fn stays(&self) -> bool {
-        self.complete()
     }
 }
 

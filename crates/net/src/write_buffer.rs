@@ -66,12 +66,6 @@ impl<S> WriteBuffer<S> {
         }
     }
 
-    /// The former name of [`reserve`](Self::reserve).
-    #[deprecated(note = "renamed to `reserve`")]
-    pub fn make_room(&mut self, capacity: usize) {
-        self.reserve(capacity);
-    }
-
     /// Appends `bytes` even if the buffer is full. Use it only for small amounts.
     pub fn put(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
@@ -103,17 +97,6 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         Poll::Ready(Ok(taken.len()))
     }
 
-    /// The former name of [`poll_buffer`](Self::poll_buffer).
-    #[deprecated(note = "renamed to `poll_buffer`")]
-    pub fn poll_take(
-        &mut self,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-        wrote: impl FnMut(usize),
-    ) -> Poll<io::Result<usize>> {
-        self.poll_buffer(cx, bytes, wrote)
-    }
-
     /// Writes and flushes everything, then frees a large buffer.
     pub fn poll_drain(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
         ready!(self.poll_write_out(cx, wrote))?;
@@ -121,12 +104,6 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
             self.out = Vec::new();
         }
         Poll::Ready(Ok(()))
-    }
-
-    /// The former name of [`poll_drain`](Self::poll_drain).
-    #[deprecated(note = "renamed to `poll_drain`")]
-    pub fn poll_empty(&mut self, cx: &mut Context<'_>, wrote: impl FnMut(usize)) -> Poll<io::Result<()>> {
-        self.poll_drain(cx, wrote)
     }
 
     /// Like [`poll_drain`](Self::poll_drain), then shuts the socket down.

@@ -126,12 +126,6 @@ impl StoreError {
         Self::new(ErrorKind::Unclear, op, key, reason)
     }
 
-    /// The former name of [`outcome_unknown`](Self::outcome_unknown).
-    #[deprecated(note = "renamed to `outcome_unknown`")]
-    pub fn unclear(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
-        Self::outcome_unknown(op, key, reason)
-    }
-
     pub fn unavailable(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
         Self::new(ErrorKind::Unavailable, op, key, reason)
     }
@@ -143,12 +137,6 @@ impl StoreError {
     /// Whether the outcome is unknown: the write may have been applied, or may be applied later.
     pub fn is_outcome_unknown(&self) -> bool {
         self.kind == ErrorKind::Unclear
-    }
-
-    /// The former name of [`is_outcome_unknown`](Self::is_outcome_unknown).
-    #[deprecated(note = "renamed to `is_outcome_unknown`")]
-    pub fn is_unclear(&self) -> bool {
-        self.is_outcome_unknown()
     }
 
     /// Whether a later retry may succeed. Includes [`ErrorKind::Unclear`], because a conditional write can be repeated

@@ -142,12 +142,6 @@ impl CallCounts {
         self.ends.get(end as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    /// The former name of [`count_of`](Self::count_of).
-    #[deprecated(note = "renamed to `count_of`")]
-    pub fn ended(&self, end: CallOutcome) -> u64 {
-        self.count_of(end)
-    }
-
     fn count(&self, end: CallOutcome) {
         if let Some(count) = self.ends.get(end as usize) {
             count.fetch_add(1, Ordering::Relaxed);

@@ -14,6 +14,7 @@ pub mod bootstrap;
 pub mod bucket;
 pub mod calls;
 pub mod cleanup;
+mod compat;
 pub mod complete_until;
 pub mod config;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]

@@ -11,6 +11,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod calls;
+mod compat;
 mod config;
 mod connection;
 mod delegation_wire;

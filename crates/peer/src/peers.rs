@@ -145,12 +145,6 @@ impl Peers {
         self.0.hub.tls.as_ref().and_then(PeerTls::expiry)
     }
 
-    /// The former name of [`certificate_expiry`](Self::certificate_expiry).
-    #[deprecated(note = "renamed to `certificate_expiry`")]
-    pub fn certificates_end(&self) -> Option<Expiry> {
-        self.certificate_expiry()
-    }
-
     /// Sends an engine message to `to` over any connection. It is lost if the connection ends or the queue is full.
     pub fn send_engine(&self, to: &NodeId, message: Bytes) -> Result<(), SendError> {
         self.peer(to).ok_or(SendError::Closed)?.send_engine(message)
@@ -182,12 +176,6 @@ impl Peer {
     /// Whether requests can be sent, which needs the outgoing connection to be up.
     pub fn can_request(&self) -> bool {
         self.0.outgoing().is_some()
-    }
-
-    /// The former name of [`can_request`](Self::can_request).
-    #[deprecated(note = "renamed to `can_request`")]
-    pub fn can_ask(&self) -> bool {
-        self.can_request()
     }
 
     /// Connections that were closed because a message from it could not be decoded.

@@ -72,12 +72,6 @@ impl<Out: Message> FrameSender<Out> {
         self.outbox.wait_for_space().await;
     }
 
-    /// The former name of [`wait_for_space`](Self::wait_for_space).
-    #[deprecated(note = "renamed to `wait_for_space`")]
-    pub async fn room(&self) {
-        self.wait_for_space().await;
-    }
-
     /// The number of queued bytes.
     pub fn queued_bytes(&self) -> usize {
         self.outbox.queued()

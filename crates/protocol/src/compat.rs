@@ -1,10 +1,16 @@
-//! The released ways to drive an [`Engine`], as wrappers of its one input and one output.
+//! Released items that others have superseded.
+//!
+//! They include the ways to drive an [`Engine`], as wrappers of its one input and one output.
 
 use crate::command::{Command, LocalOp, StoreCall};
-use crate::config::{Millis, Start};
+use crate::commit::{CommitTracker, VoterConfig};
+use crate::config::{Millis, Settings, Start};
 use crate::engine::Engine;
 use crate::event::{Event, LocalSeq, StreamId};
+use crate::manifest::Manifest;
 use crate::message::{Receipt, ToPrimary};
+use crate::quorum::Voter;
+use crate::read::ReadLease;
 use crate::step::{Input, Note, Output, PeerMessage};
 use crate::witness::{Stamp, WitnessMessage};
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
@@ -242,5 +248,82 @@ mod tests {
         engine.handle(1_000, Event::Message { from: peer.node_id.clone(), message });
         let message = crate::message::Message::ReadIndexRefused { id: 7 };
         assert_eq!(engine.next_command(), Some(Command::Send { to: peer.node_id, message }));
+    }
+}
+
+impl Settings {
+    /// The former name of [`heartbeat_timeout`](Self::heartbeat_timeout).
+    #[deprecated(note = "renamed to `heartbeat_timeout`")]
+    pub fn silence(&self) -> Millis {
+        self.heartbeat_timeout()
+    }
+}
+
+impl Manifest {
+    /// The former name of [`election_participants`](Self::election_participants).
+    #[deprecated(note = "renamed to `election_participants`")]
+    pub fn waited_for(&self) -> impl Iterator<Item = &Voter> {
+        self.election_participants()
+    }
+
+    /// The former name of [`is_voter`](Self::is_voter).
+    #[deprecated(note = "renamed to `is_voter`")]
+    pub fn names(&self, voter: &Voter) -> bool {
+        self.is_voter(voter)
+    }
+}
+
+impl ReadLease {
+    /// The former name of [`invalidate`](Self::invalidate).
+    #[deprecated(note = "renamed to `invalidate`")]
+    pub fn ended(&mut self) {
+        self.invalidate();
+    }
+
+    /// The former name of [`is_valid`](Self::is_valid).
+    #[deprecated(note = "renamed to `is_valid`")]
+    pub fn holds(&self, now_ms: u64) -> bool {
+        self.is_valid(now_ms)
+    }
+}
+
+impl CommitTracker {
+    /// The former name of [`record_durable`](Self::record_durable).
+    #[deprecated(note = "renamed to `record_durable`")]
+    #[must_use]
+    pub fn held(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
+        self.record_durable(voter, through)
+    }
+
+    /// The former name of [`record_uploaded`](Self::record_uploaded).
+    #[deprecated(note = "renamed to `record_uploaded`")]
+    #[must_use]
+    pub fn landed(&mut self, last_index: LogIndex) -> Option<LogIndex> {
+        self.record_uploaded(last_index)
+    }
+
+    /// The former name of [`end_joint`](Self::end_joint).
+    #[deprecated(note = "renamed to `end_joint`")]
+    #[must_use]
+    pub fn settle(&mut self, new: VoterConfig) -> Option<LogIndex> {
+        self.end_joint(new)
+    }
+
+    /// The former name of [`durable_index_of`](Self::durable_index_of).
+    #[deprecated(note = "renamed to `durable_index_of`")]
+    pub fn held_by(&self, voter: &Voter) -> Option<LogIndex> {
+        self.durable_index_of(voter)
+    }
+
+    /// The former name of [`quorum_index_of`](Self::quorum_index_of).
+    #[deprecated(note = "renamed to `quorum_index_of`")]
+    pub fn counted_by(&self, voter_config: &VoterConfig) -> Option<LogIndex> {
+        self.quorum_index_of(voter_config)
+    }
+
+    /// The former name of [`quorum_index`](Self::quorum_index).
+    #[deprecated(note = "renamed to `quorum_index`")]
+    pub fn counted(&self) -> Option<LogIndex> {
+        self.quorum_index()
     }
 }

@@ -61,12 +61,6 @@ impl Settings {
     pub fn heartbeat_timeout(&self) -> Millis {
         self.heartbeat_interval.saturating_mul(u64::from(self.degradation_count.max(1)))
     }
-
-    /// The former name of [`heartbeat_timeout`](Self::heartbeat_timeout).
-    #[deprecated(note = "renamed to `heartbeat_timeout`")]
-    pub fn silence(&self) -> Millis {
-        self.heartbeat_timeout()
-    }
 }
 
 /// The state of the local database at startup.

@@ -90,21 +90,9 @@ impl Manifest {
         self.voters.iter().chain(self.kept.iter().filter(|kept| !self.voters.contains(kept)))
     }
 
-    /// The former name of [`election_participants`](Self::election_participants).
-    #[deprecated(note = "renamed to `election_participants`")]
-    pub fn waited_for(&self) -> impl Iterator<Item = &Voter> {
-        self.election_participants()
-    }
-
     /// Whether `voter` is one of its voters.
     pub fn is_voter(&self, voter: &Voter) -> bool {
         self.voters.contains(voter)
-    }
-
-    /// The former name of [`is_voter`](Self::is_voter).
-    #[deprecated(note = "renamed to `is_voter`")]
-    pub fn names(&self, voter: &Voter) -> bool {
-        self.is_voter(voter)
     }
 }
 

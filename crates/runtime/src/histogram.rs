@@ -90,12 +90,6 @@ impl<U: Unit> Histogram<U> {
         self.observe(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
-    /// The former name of [`observe_duration`](Self::observe_duration).
-    #[deprecated(note = "renamed to `observe_duration`")]
-    pub fn took(&self, time: Duration) {
-        self.observe_duration(time);
-    }
-
     /// The number of observations.
     pub fn count(&self) -> u64 {
         self.inner.get_sample_count()
@@ -105,12 +99,6 @@ impl<U: Unit> Histogram<U> {
     pub fn cumulative_buckets(&self) -> impl Iterator<Item = (f64, u64)> {
         let buckets = self.metric().get_histogram().get_bucket().to_vec();
         buckets.into_iter().map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()))
-    }
-
-    /// The former name of [`cumulative_buckets`](Self::cumulative_buckets).
-    #[deprecated(note = "renamed to `cumulative_buckets`")]
-    pub fn up_to(&self) -> impl Iterator<Item = (f64, u64)> {
-        self.cumulative_buckets()
     }
 
     /// A consistent copy of all buckets, for a scrape.

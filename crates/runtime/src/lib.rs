@@ -8,6 +8,7 @@
 #[doc(hidden)]
 pub mod activity;
 mod clock;
+mod compat;
 pub mod histogram;
 #[doc(hidden)]
 pub mod inline;

@@ -5,6 +5,7 @@
 //! Start reading at [`Server`], then `transport::connection`, which drives one client's connection, and `grpc::call`,
 //! which wraps every call.
 
+mod compat;
 mod endpoint;
 mod gateway;
 pub mod grpc;

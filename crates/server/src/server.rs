@@ -5,12 +5,12 @@ use crate::grpc::call::CallLimits;
 use crate::health_port::{self, HealthPort};
 use crate::metrics::Metrics;
 use crate::site::Site;
-use crate::sockets::{Ports, Sockets};
+use crate::sockets::Sockets;
 use crate::split::Half;
 use crate::transport::Routes;
 use crate::transport::connection::ConnectionLimits;
 use crate::transport::handshake::Handshake;
-use crate::transport::listener::{Acceptor, Listening, Plain};
+use crate::transport::listener::Listening;
 use netsy_net::{Address, Listeners};
 use netsy_node::Node;
 use netsy_node::open_files::ConnectionCaps;
@@ -81,40 +81,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Listens without TLS for clients on `client` and, if given, for probes and scrapers on
-    /// `health`. Must be called in a Tokio runtime.
-    pub async fn start(
-        config: ServerConfig,
-        node: Node,
-        client: SocketAddr,
-        health: Option<SocketAddr>,
-    ) -> Result<Self, ServerError> {
-        Self::start_with(config, node, client, health, Plain).await
-    }
-
-    /// Like [`Self::start`], with a custom acceptor for client connections.
-    pub async fn start_with<A: Acceptor>(
-        config: ServerConfig,
-        node: Node,
-        client: SocketAddr,
-        health: Option<SocketAddr>,
-        acceptor: A,
-    ) -> Result<Self, ServerError> {
-        let ports = Ports::listen(client, health).await?;
-        Self::start_on(config, node, ports, acceptor)
-    }
-
-    /// Like [`Self::start_with`], on ports that are already bound.
-    pub fn start_on<A: Acceptor>(
-        config: ServerConfig,
-        node: Node,
-        ports: Ports,
-        acceptor: A,
-    ) -> Result<Self, ServerError> {
-        let settings = (config, Options::default(), GatewayOptions::default());
-        Self::launch(settings, node, ports.0, acceptor, A::IDENTIFIES)
-    }
-
     /// Serves on any number of listeners, each with the TLS of its [`Endpoint`](crate::Endpoint).
     pub fn serve(
         config: ServerConfig,
@@ -128,7 +94,7 @@ impl Server {
         Self::launch((config, options, gateway), node, sockets, handshake, identifies)
     }
 
-    fn launch(
+    pub(crate) fn launch(
         (config, options, gateway): (ServerConfig, Options, GatewayOptions),
         node: Node,
         Sockets { clients, http, metrics: probes, http2, latencies }: Sockets,

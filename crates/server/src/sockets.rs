@@ -114,12 +114,6 @@ impl Sockets {
             task,
         })
     }
-
-    /// The former name of [`serve_probes`](Self::serve_probes).
-    #[deprecated(note = "renamed to `serve_probes`")]
-    pub fn answer_probes(self, why: watch::Receiver<String>) -> Result<Starting, ServerError> {
-        self.serve_probes(why)
-    }
 }
 
 /// [`Sockets`] that respond to probes and refuse clients.

@@ -70,12 +70,6 @@ impl Node {
         Ok(self.0.reader.range(request).await?.0)
     }
 
-    /// The former name of [`range_applied`](Self::range_applied).
-    #[deprecated(note = "renamed to `range_applied`")]
-    pub async fn range_shown(&self, request: &RangeRequest) -> Result<RangeResult, NodeError> {
-        self.range_applied(request).await
-    }
-
     /// Reads a range in pages of one revision. The first step is linearizable unless the request is serializable.
     pub async fn range_pages(&self, request: RangeRequest, first_keys: usize) -> Result<RangePages, NodeError> {
         let begin = || std::future::ready(RangePages::begin(&self.0.reader, &request, first_keys));
@@ -90,12 +84,6 @@ impl Node {
     /// Runs a read-only transaction on this node's applied state; see [`range_applied`](Self::range_applied).
     pub async fn read_txn_applied(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
         Ok(self.0.reader.txn(request).await?.0)
-    }
-
-    /// The former name of [`read_txn_applied`](Self::read_txn_applied).
-    #[deprecated(note = "renamed to `read_txn_applied`")]
-    pub async fn read_txn_shown(&self, request: &TxnRequest) -> Result<(TxnResult, Revision), NodeError> {
-        self.read_txn_applied(request).await
     }
 
     /// A read-only transaction, and the reservation to keep until it is sent. `serializable` overrides the request's
@@ -119,12 +107,6 @@ impl Node {
         let mut reservation = Reservation::default();
         self.0.reader.budget.resize(&mut reservation, bytes).await?;
         Ok(reservation.attach(copy()))
-    }
-
-    /// The former name of [`reserved_copy`](Self::reserved_copy).
-    #[deprecated(note = "renamed to `reserved_copy`")]
-    pub async fn held_copy(&self, bytes: usize, copy: impl FnOnce() -> Bytes) -> Result<Bytes, NodeError> {
-        self.reserved_copy(bytes, copy).await
     }
 
     /// Completes an estimate against the current state and returns it, in bytes.

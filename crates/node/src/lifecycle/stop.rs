@@ -85,12 +85,6 @@ impl Node {
         Ok(())
     }
 
-    /// The former name of [`quarantine`](Self::quarantine).
-    #[deprecated(note = "renamed to `quarantine`")]
-    pub async fn set_aside(&self) -> Result<(), StartError> {
-        self.quarantine().await
-    }
-
     /// Whether client requests should stop waiting for a Primary if none is known: this is the last node and it is
     /// stopping, the last node has already stopped, or this node has ended and cannot learn of a new Primary.
     pub fn is_over(&self) -> bool {
@@ -103,12 +97,6 @@ impl Node {
     /// Whether any peer is connected.
     pub fn has_connected_peers(&self) -> bool {
         self.0.peers.any_connected()
-    }
-
-    /// The former name of [`has_connected_peers`](Self::has_connected_peers).
-    #[deprecated(note = "renamed to `has_connected_peers`")]
-    pub fn has_company(&self) -> bool {
-        self.has_connected_peers()
     }
 
     async fn leave(&self) -> Result<(), String> {

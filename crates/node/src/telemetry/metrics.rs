@@ -323,12 +323,6 @@ impl Proposal<'_> {
         self.failed = false;
     }
 
-    /// The former name of [`responded`](Self::responded).
-    #[deprecated(note = "renamed to `responded`")]
-    pub fn answered(self) {
-        self.responded();
-    }
-
     /// Records the result of a write on this node.
     pub(crate) fn ended(self, error: Option<&NodeError>) {
         match error {

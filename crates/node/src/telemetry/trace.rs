@@ -80,7 +80,7 @@ pub fn part(name: &'static str) -> Option<Span> {
     child_span(name)
 }
 
-type Attribute = (&'static str, Value);
+pub(crate) type Attribute = (&'static str, Value);
 
 fn key_values<const N: usize>(attributes: [Attribute; N]) -> Vec<KeyValue> {
     attributes.into_iter().map(|(what, value)| KeyValue::new(what, value)).collect()
@@ -90,12 +90,6 @@ impl Span {
     /// Starts a child span.
     pub fn child_span<const N: usize>(&self, name: &'static str, attributes: [Attribute; N]) -> Self {
         self.child(SpanBuilder::from_name(name).with_attributes(key_values(attributes)))
-    }
-
-    /// The former name of [`child_span`](Self::child_span).
-    #[deprecated(note = "renamed to `child_span`")]
-    pub fn part<const N: usize>(&self, name: &'static str, attributes: [Attribute; N]) -> Self {
-        self.child_span(name, attributes)
     }
 
     /// Starts a client span for a call to another node.

@@ -266,12 +266,6 @@ impl Selection {
     pub fn indexes(&self) -> impl Iterator<Item = u32> + '_ {
         self.runs().flat_map(|(first, end)| first..end)
     }
-
-    /// The former name of [`indexes`](Self::indexes).
-    #[deprecated(note = "renamed to `indexes`")]
-    pub fn places(&self) -> impl Iterator<Item = u32> + '_ {
-        self.indexes()
-    }
 }
 
 #[cfg(test)]

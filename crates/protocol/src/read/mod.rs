@@ -91,21 +91,9 @@ impl ReadLease {
         self.sent_at_ms = None;
     }
 
-    /// The former name of [`invalidate`](Self::invalidate).
-    #[deprecated(note = "renamed to `invalidate`")]
-    pub fn ended(&mut self) {
-        self.invalidate();
-    }
-
     /// Whether the lease is valid. Check it *after* reading the state.
     pub fn is_valid(&self, now_ms: u64) -> bool {
         self.sent_at_ms.is_some_and(|sent| now_ms.saturating_sub(sent) < self.duration_ms())
-    }
-
-    /// The former name of [`is_valid`](Self::is_valid).
-    #[deprecated(note = "renamed to `is_valid`")]
-    pub fn holds(&self, now_ms: u64) -> bool {
-        self.is_valid(now_ms)
     }
 
     /// Whether a renewal should be sent, so that reads need not wait for one.

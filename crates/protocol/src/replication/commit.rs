@@ -133,25 +133,11 @@ impl CommitTracker {
         self.advance()
     }
 
-    /// The former name of [`record_durable`](Self::record_durable).
-    #[deprecated(note = "renamed to `record_durable`")]
-    #[must_use]
-    pub fn held(&mut self, voter: &Voter, through: LogIndex) -> Option<LogIndex> {
-        self.record_durable(voter, through)
-    }
-
     /// Records an uploaded chunk that ends at `last_index` (R5 b). Returns the new commit index if it advanced.
     #[must_use]
     pub fn record_uploaded(&mut self, last_index: LogIndex) -> Option<LogIndex> {
         self.uploaded = self.uploaded.max(last_index);
         self.advance()
-    }
-
-    /// The former name of [`record_uploaded`](Self::record_uploaded).
-    #[deprecated(note = "renamed to `record_uploaded`")]
-    #[must_use]
-    pub fn landed(&mut self, last_index: LogIndex) -> Option<LogIndex> {
-        self.record_uploaded(last_index)
     }
 
     /// R10 (1): from now on, a commit needs a quorum of both the old and the new configuration.
@@ -175,13 +161,6 @@ impl CommitTracker {
         self.advance()
     }
 
-    /// The former name of [`end_joint`](Self::end_joint).
-    #[deprecated(note = "renamed to `end_joint`")]
-    #[must_use]
-    pub fn settle(&mut self, new: VoterConfig) -> Option<LogIndex> {
-        self.end_joint(new)
-    }
-
     /// Drops the durable index of a disconnected node, unless it is a voter.
     pub fn forget(&mut self, voter: &Voter) {
         let joint = self.joint.as_ref().is_some_and(|joint| joint.voters.contains(voter));
@@ -193,12 +172,6 @@ impl CommitTracker {
     /// The durable index of `voter`, if known.
     pub fn durable_index_of(&self, voter: &Voter) -> Option<LogIndex> {
         self.durable.get(voter).copied()
-    }
-
-    /// The former name of [`durable_index_of`](Self::durable_index_of).
-    #[deprecated(note = "renamed to `durable_index_of`")]
-    pub fn held_by(&self, voter: &Voter) -> Option<LogIndex> {
-        self.durable_index_of(voter)
     }
 
     /// The greatest index that is durable on a commit quorum of `voter_config`, or `None` if only uploads commit.
@@ -217,12 +190,6 @@ impl CommitTracker {
         indexes.get(quorum.checked_sub(1)?).copied()
     }
 
-    /// The former name of [`quorum_index_of`](Self::quorum_index_of).
-    #[deprecated(note = "renamed to `quorum_index_of`")]
-    pub fn counted_by(&self, voter_config: &VoterConfig) -> Option<LogIndex> {
-        self.quorum_index_of(voter_config)
-    }
-
     /// The greatest index that is durable on every quorum in force, or `None` if only uploads commit.
     pub fn quorum_index(&self) -> Option<LogIndex> {
         let current = self.quorum_index_of(&self.current)?;
@@ -231,12 +198,6 @@ impl CommitTracker {
             Some(joint) => Some(current.min(self.quorum_index_of(joint)?)),
             None => Some(current),
         }
-    }
-
-    /// The former name of [`quorum_index`](Self::quorum_index).
-    #[deprecated(note = "renamed to `quorum_index`")]
-    pub fn counted(&self) -> Option<LogIndex> {
-        self.quorum_index()
     }
 
     fn advance(&mut self) -> Option<LogIndex> {

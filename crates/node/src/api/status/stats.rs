@@ -186,12 +186,6 @@ impl Node {
         }
     }
 
-    /// The former name of [`stats`](Self::stats).
-    #[deprecated(note = "renamed to `stats`")]
-    pub fn figures(&self) -> NodeStats {
-        self.stats()
-    }
-
     /// Includes the stopped members of a cluster in etcd mode.
     #[doc(hidden)]
     pub fn links(&self) -> Vec<LinkStats> {
