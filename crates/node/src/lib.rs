@@ -91,7 +91,6 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,
-    netsy_objects::encryption::{EncryptionState, KeyId},
     netsy_protocol::delegation::Elections,
 };
 

@@ -43,8 +43,5 @@ pub(crate) fn kept_chunk(listing: &LogListing) -> Option<ChunkSeq> {
 
 /// R4: a seal is never deleted, as it fences the earlier Primary.
 pub(crate) fn is_kept_seal(chunk: &ChunkMeta) -> bool {
-    if is_mutant("SealsDeleted") {
-        return false;
-    }
-    chunk.is_seal()
+    chunk.is_seal() && !is_mutant("SealsDeleted")
 }

@@ -1,9 +1,9 @@
 //! Deliberately broken variants of the rules, for the simulator to catch.
 //!
-//! To add one, list it below. Then put its switch in an early return above the real rule, in a short function that
-//! decides only that rule. Here that function takes the active mutant as an argument and tests it with `is_mutant!`;
-//! the other crates use `netsy_runtime::simulation::is_mutant`. The code that does the work calls the function, and has
-//! no switch. A test in `testing/sim` checks that.
+//! To add one, list it below. Then put its switch in a short function that decides only that rule: after the real rule
+//! if the function is one expression, otherwise in an early return above it. Here that function takes the active mutant
+//! as an argument and tests it with `is_mutant!`; the other crates use `netsy_runtime::simulation::is_mutant`. The code
+//! that does the work calls the function, and has no switch. A test in `testing/sim` checks that.
 
 /// `is_mutant!(active, Name)`: whether the `Option<Mutant>` is the mutant of that name. Always false without the
 /// feature.

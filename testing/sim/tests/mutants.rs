@@ -186,8 +186,8 @@ fn scripts() -> String {
 /// The most lines that the body of a function with a switch may have.
 const RULE_LINES_MAX: usize = 12;
 
-/// The line numbers of the switches in formatted `code` that are not the condition of an early return, at the top level
-/// of a short function that is not async.
+/// The line numbers of the switches in formatted `code` that are out of place. A switch belongs in a short function
+/// that is not async: anywhere if the body is one expression, otherwise in the condition of a top-level early return.
 fn misplaced_switches(code: &str) -> Vec<usize> {
     let lines: Vec<(usize, &str)> =
         code.lines().map(|line| (line.len() - line.trim_start().len(), line.trim_start())).collect();
@@ -201,18 +201,26 @@ fn misplaced_switches(code: &str) -> Vec<usize> {
         let (depth, signature) = lines[head];
         let open = (head..at).find(|line| lines[*line].1.ends_with('{'))?;
         let close = (at..lines.len()).find(|line| lines[*line] == (depth, "}"))?;
+        if close - open - 1 > RULE_LINES_MAX || signature.contains("async fn") {
+            return Some(false);
+        }
+        // A statement ends with a semicolon, or with a block that more code follows.
+        let ends_statement =
+            |line: usize| lines[line].1.ends_with(';') || lines[line] == (depth + 4, "}") && line + 1 < close;
+        if !(open + 1..close).any(ends_statement) {
+            return Some(true);
+        }
         let statement = (open + 1..=at).rfind(|line| lines[*line].0 == depth + 4)?;
         let then = (statement..close).find(|line| lines[*line].1.ends_with('{'))?;
         let end = (then..close).find(|line| lines[*line] == (depth + 4, "}"))?;
         let returns = lines[then..end].iter().any(|(indent, text)| *indent == depth + 8 && text.starts_with("return"));
-        let is_short = close - open - 1 <= RULE_LINES_MAX && !signature.contains("async fn");
-        Some(is_short && lines[statement].1.starts_with("if ") && at <= then && returns)
+        Some(lines[statement].1.starts_with("if ") && at <= then && returns)
     };
     (0..lines.len()).filter(|at| is_switch(lines[*at].1) && is_placed(*at) != Some(true)).map(|at| at + 1).collect()
 }
 
 #[test]
-fn every_switch_is_an_early_return_of_a_short_function() {
+fn every_switch_is_in_a_short_rule_function() {
     let (mut paths, mut misplaced) =
         (vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates")], vec![]);
     while let Some(path) = paths.pop() {
@@ -235,4 +243,9 @@ fn misplaced_switches_are_found() {
     assert_eq!(misplaced_switches(&rule.replace("real()", "real() || is_mutant!(mutant, B)")), [5]);
     assert_eq!(misplaced_switches(&rule.replace("true", "is_mutant(\"B\")")), [3]);
     assert_eq!(misplaced_switches(&rule.replace("    real()\n", &"    step();\n".repeat(RULE_LINES_MAX))), [2]);
+
+    let expression = "fn rule() -> bool {\n    real() || is_mutant(\"A\")\n}\n";
+    assert!(misplaced_switches(expression).is_empty());
+    assert_eq!(misplaced_switches(&format!("async {expression}")), [2]);
+    assert_eq!(misplaced_switches(&expression.replace("real()", "step();\n    real()")), [3]);
 }

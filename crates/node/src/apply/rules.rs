@@ -6,32 +6,20 @@ use netsy_runtime::simulation::is_mutant;
 
 /// Entries up to the end of an `installed` snapshot are gone from the database, and need no applying.
 pub(super) fn is_in_snapshot(index: LogIndex, installed: LogIndex) -> bool {
-    if is_mutant("ApplyIgnoresInstall") {
-        return false;
-    }
-    index <= installed
+    index <= installed && !is_mutant("ApplyIgnoresInstall")
 }
 
 /// If another snapshot was `installed` during the load of the one that ends at `loaded`, the rows were a mix of both.
 pub(super) fn is_consistent_load(loaded: LogIndex, installed: LogIndex) -> bool {
-    if is_mutant("ApplyIgnoresInstall") {
-        return true;
-    }
-    loaded == installed
+    loaded == installed || is_mutant("ApplyIgnoresInstall")
 }
 
 /// A read continues only in the state in which it began: a later one may have compacted its revision.
 pub(crate) fn may_continue_read(epoch: &ReadEpoch, current: Generation) -> bool {
-    if is_mutant("ReadAcrossInstall") {
-        return true;
-    }
-    epoch.state() == current
+    epoch.state() == current || is_mutant("ReadAcrossInstall")
 }
 
 /// A snapshot of `state` cannot be completed once its rows may be gone.
 pub(crate) fn may_continue_snapshot(store: &SharedStore, state: Generation) -> bool {
-    if is_mutant("SnapshotAcrossInstall") {
-        return true;
-    }
-    !store.is_replaced(state)
+    !store.is_replaced(state) || is_mutant("SnapshotAcrossInstall")
 }

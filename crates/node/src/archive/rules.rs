@@ -4,16 +4,10 @@ use netsy_runtime::simulation::is_mutant;
 
 /// R14: a Primary-elect, unlike a replica, may use the object log only if it extends to the recorded reach.
 pub(super) fn must_check_reach(is_elected: bool) -> bool {
-    if is_mutant("IgnoreReach") {
-        return false;
-    }
-    is_elected
+    is_elected && !is_mutant("IgnoreReach")
 }
 
 /// R12: entries that the takeover discards must leave the database before anything is uploaded.
 pub(super) fn seal_awaits_truncation() -> bool {
-    if is_mutant("SealBeforeTruncate") {
-        return false;
-    }
-    true
+    !is_mutant("SealBeforeTruncate")
 }

@@ -36,10 +36,7 @@ fn attendance(registry: &Registry, peers: &PeerLinks) -> (Vec<Registration>, Vec
 
 /// R13: a cluster that lists its members forms only with a majority of them.
 fn has_majority(present: usize, missing: usize) -> bool {
-    if is_mutant("FormWithoutMajority") {
-        return true;
-    }
-    missing == 0 || present > missing
+    missing == 0 || present > missing || is_mutant("FormWithoutMajority")
 }
 
 /// Waits a moment for a majority of the listed members, and until `not_before`. Returns whether the cluster may form.

@@ -143,18 +143,12 @@ impl Driver {
 
 /// R9: a replica may apply a committed entry before the Primary does, so even a read under a lease waits for that.
 fn leased_read_waits_for_apply() -> bool {
-    if is_mutant("LeasedReadBeforeApply") {
-        return false;
-    }
-    true
+    !is_mutant("LeasedReadBeforeApply")
 }
 
 /// R9: a read is served only once its read index is applied.
 fn confirmed_read_waits_for_apply() -> bool {
-    if is_mutant("ReadsBeforeShown") {
-        return false;
-    }
-    true
+    !is_mutant("ReadsBeforeShown")
 }
 
 enum Start {

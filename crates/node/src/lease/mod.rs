@@ -3,10 +3,7 @@
 mod expiry;
 /// R9: without an entry in this term, a former Primary that has since expired the lease could be elected again.
 fn renewal_needs_entry(term: Term, last_entry: Term) -> bool {
-    if is_mutant("RenewalLeavesNoEntry") {
-        return false;
-    }
-    last_entry != term
+    last_entry != term && !is_mutant("RenewalLeavesNoEntry")
 }
 
 #[cfg(test)]

@@ -307,8 +307,5 @@ async fn receive_from_follower(
 
 /// R8: once the Primary of `entries_term` is deposed, the commit index no longer refers to the log that it sends.
 fn may_send_commit(commit_term: Term, entries_term: Term) -> bool {
-    if is_mutant("DeposedSendsNewCommit") {
-        return true;
-    }
-    commit_term == entries_term
+    commit_term == entries_term || is_mutant("DeposedSendsNewCommit")
 }

@@ -25,10 +25,8 @@ pub(super) fn apply_before_rollback(committed: LogIndex) -> Option<LogIndex> {
 
 /// R8: a response is sent in log order, once everything that it depends on is committed.
 pub(super) fn may_respond(pending: &PendingResponse, committed: LogIndex, is_next: bool) -> bool {
-    if is_mutant("ProofAlone") && !pending.result.as_ref().is_ok_and(|response| response.written.created_entry) {
-        return true;
-    }
     pending.index <= committed && is_next
+        || is_mutant("ProofAlone") && !pending.result.as_ref().is_ok_and(|response| response.written.created_entry)
 }
 
 /// R9: whether the result of a request that arrives now needs leadership confirmation, having created no entry.

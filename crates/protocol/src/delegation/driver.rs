@@ -11,10 +11,7 @@ use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// R15: only a Primary that has revoked may upload entries that are not committed.
 fn may_upload_uncommitted(primary: &Primary, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, UploadsUncommitted) && primary.serves() {
-        return true;
-    }
-    primary.delegating.authority == Authority::Revoked
+    primary.delegating.authority == Authority::Revoked || is_mutant!(mutant, UploadsUncommitted) && primary.serves()
 }
 
 #[doc(hidden)]

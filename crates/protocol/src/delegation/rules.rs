@@ -28,35 +28,23 @@ pub(crate) fn revocations_needed(rule: QuorumRule, mutant: Option<Mutant>) -> us
 
 /// R15: a Primary does not delegate while a change of the voters is unsettled.
 pub(super) fn voters_are_settled(is_changing: bool, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, DelegatesDuringChange) {
-        return true;
-    }
-    !is_changing
+    !is_changing || is_mutant!(mutant, DelegatesDuringChange)
 }
 
 /// R15: only an entry of the Primary's term makes the logs that hold it outrank all that lack what the bucket committed.
 /// Nothing is committed in a log that has always been empty.
 pub(super) fn has_own_entry(end: Run, term: Term, was_recovered: bool, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, DelegatesWithoutEntry) {
-        return true;
-    }
-    end.term == term || end.last_index == LogIndex(0) && !was_recovered
+    end.term == term || end.last_index == LogIndex(0) && !was_recovered || is_mutant!(mutant, DelegatesWithoutEntry)
 }
 
 /// R15: a Primary delegates once a commit quorum holds its log through `prepared`.
 pub(super) fn is_prepared(on_quorum: Option<LogIndex>, prepared: LogIndex, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, DelegatesBeforeQuorum) {
-        return true;
-    }
-    on_quorum.is_some_and(|index| index >= prepared)
+    on_quorum.is_some_and(|index| index >= prepared) || is_mutant!(mutant, DelegatesBeforeQuorum)
 }
 
 /// R16: a Primary that the Elector chose must revoke, because a predecessor's delegation may be in force.
 pub(super) fn revokes_after_seal(mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, BucketElectionSkipsRevoke) {
-        return false;
-    }
-    true
+    !is_mutant!(mutant, BucketElectionSkipsRevoke)
 }
 
 /// R16: a node keeps the newest record.
@@ -69,26 +57,18 @@ pub(super) fn supersedes(record: &DelegationRecord, stored: &DelegationRecord, m
 
 /// R17: an election counts only where this node's own delegation names the same voters as the election's.
 pub(super) fn upholds(own: Option<&Delegation>, record: &DelegationRecord, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ElectionIgnoresRevoked) {
-        return true;
-    }
     own.zip(record.delegation.as_ref()).is_some_and(|(own, theirs)| own.matches(theirs))
+        || is_mutant!(mutant, ElectionIgnoresRevoked)
 }
 
 /// Section 4: whether an election by the voters can pass a promise that keeps a node from following `term`.
 pub(super) fn voters_can_pass(promised: Term, term: Term, elections: Elections, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, LearnerPromiseUnreported) {
-        return false;
-    }
-    elections == Elections::Voters && same_epoch(term, promised)
+    elections == Elections::Voters && same_epoch(term, promised) && !is_mutant!(mutant, LearnerPromiseUnreported)
 }
 
 /// R16: a node that promised a later term may already have elected its Primary, so its copy does not count.
 pub(crate) fn may_acknowledge(record: Term, promised: Term, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, RevokeIgnoresPromise) {
-        return true;
-    }
-    promised <= record
+    promised <= record || is_mutant!(mutant, RevokeIgnoresPromise)
 }
 
 /// R17: a node promises a term to one election by the voters only. It may repeat the promise to that election.
@@ -101,10 +81,7 @@ pub(crate) fn may_promise(term: Term, promised: Term, is_repeat: bool, mutant: O
 
 /// R17: a delegation allows only later terms. Otherwise it could revive an election that a revocation had stopped.
 pub(crate) fn follows_record(term: Term, record: Term, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, DelegationRevivesElection) {
-        return true;
-    }
-    term > record
+    term > record || is_mutant!(mutant, DelegationRevivesElection)
 }
 
 /// R17: the voters elect in odd terms. This is the first one after `known`.

@@ -36,10 +36,7 @@ const RESPONSES_MAX: usize = 64;
 impl Primary {
     /// Whether this Primary has promised a later term. It then creates no entry, confirms no read and starts no chunk.
     pub(crate) fn promised_later_term(&self, log: &LocalLog, config: &Config) -> bool {
-        if is_mutant!(config.mutant, PrimaryIgnoresOwnPromise) {
-            return false;
-        }
-        log.promised() > self.term
+        log.promised() > self.term && !is_mutant!(config.mutant, PrimaryIgnoresOwnPromise)
     }
 }
 

@@ -26,10 +26,7 @@ pub(crate) fn nonce_of(new: &Manifest, fresh: Nonce, mutant: Option<Mutant>) -> 
 
 /// R2: a node accepts and acknowledges nothing of a term below its promise.
 pub(crate) fn may_accept(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, AcceptBelowPromise) {
-        return true;
-    }
-    term >= promised
+    term >= promised || is_mutant!(mutant, AcceptBelowPromise)
 }
 
 /// R2: the same term may be promised again. Otherwise a lost response would block the election forever.
@@ -66,34 +63,22 @@ pub(crate) fn snapshot_term(covers: Term, mutant: Option<Mutant>) -> Term {
 
 /// R4: a Primary-elect must create a seal before it uploads anything.
 pub(super) fn needs_seal(seal: Seal, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, NoSeal) {
-        return false;
-    }
-    seal != Seal::Valid
+    seal != Seal::Valid && !is_mutant!(mutant, NoSeal)
 }
 
 /// R4: a seal that was just created is valid only if a second listing shows nothing after it.
 pub(super) fn needs_check(seal: Seal, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, NoCheckAfterSeal) {
-        return false;
-    }
-    seal != Seal::Valid
+    seal != Seal::Valid && !is_mutant!(mutant, NoCheckAfterSeal)
 }
 
 /// Section 4: unless it is notified, a previous Primary that still uploads could win the race for the seal forever.
 pub(super) fn notifies_previous(seal_losses: u32, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, SealRaceUntold) {
-        return false;
-    }
-    seal_losses >= SEAL_LOSSES_BEFORE_NOTICE
+    seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !is_mutant!(mutant, SealRaceUntold)
 }
 
 /// R4: a Primary-elect serves only once its log is uploaded `through` the end that it had at the seal.
 pub(super) fn is_tail_uploaded(uploaded: LogIndex, through: LogIndex, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, NoTailUpload) || is_mutant!(mutant, NoTailNoTermCheck) {
-        return true;
-    }
-    uploaded >= through
+    uploaded >= through || is_mutant!(mutant, NoTailUpload) || is_mutant!(mutant, NoTailNoTermCheck)
 }
 
 /// Section 4: the term is at least every healthy node's promise, as a learner gets no request that it could refuse.

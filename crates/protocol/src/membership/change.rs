@@ -99,10 +99,7 @@ impl Change {
 
     /// R10: a swap that was sent may still take effect, even after a read has returned the old manifest.
     fn may_cancel(&self, mutant: Option<Mutant>) -> bool {
-        if is_mutant!(mutant, OldManifestMeansFailed) {
-            return true;
-        }
-        self.step == Step::Waiting
+        self.step == Step::Waiting || is_mutant!(mutant, OldManifestMeansFailed)
     }
 
     fn swap(&mut self, manifest: &ManifestView, config: &Config, outbox: &mut Outbox) {

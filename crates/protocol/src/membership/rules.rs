@@ -25,18 +25,12 @@ pub(super) fn may_change(primary: &Primary, mutant: Option<Mutant>) -> bool {
 
 /// R16: the old voters must no longer be able to elect when a change to them starts.
 pub(super) fn must_revoke(voters_may_elect: bool, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ChangesWhileDelegated) {
-        return false;
-    }
-    voters_may_elect
+    voters_may_elect && !is_mutant!(mutant, ChangesWhileDelegated)
 }
 
 /// R11: witnesses count only until a change begins, that is, under the version of the manifest that they were given in.
 pub(super) fn witnesses_count(given_in: &Manifest, manifest: &Manifest, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, WitnessesSurviveChange) {
-        return true;
-    }
-    given_in.config_version == manifest.config_version
+    given_in.config_version == manifest.config_version || is_mutant!(mutant, WitnessesSurviveChange)
 }
 
 /// R10 (1): during a change, commits and read confirmations also need a quorum of the `new` manifest.

@@ -345,26 +345,17 @@ fn may_store(stamp: &Stamp, session: Session, promised: Term, config: &Config) -
 }
 
 fn is_below_promise(stamp: &Stamp, promised: Term, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, WitnessBelowPromise) {
-        return false;
-    }
-    stamp.term < promised
+    stamp.term < promised && !is_mutant!(mutant, WitnessBelowPromise)
 }
 
 /// R11: a backup gets back the stamps that it witnessed, but not that of the process that it has forgotten.
 fn may_learn(stamp: &Stamp, config: &Config) -> bool {
-    if is_mutant!(config.mutant, StampsStayForgotten) {
-        return false;
-    }
-    stamp.voter.node_id != config.me.node_id
+    stamp.voter.node_id != config.me.node_id && !is_mutant!(config.mutant, StampsStayForgotten)
 }
 
 /// R11: a witness has registered, or has witnesses of its own.
 fn may_witness(registered: bool, own: Option<&StampedProcess>, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, UnregisteredWitness) {
-        return true;
-    }
-    registered || own.is_some_and(|own| own.counted)
+    registered || own.is_some_and(|own| own.counted) || is_mutant!(mutant, UnregisteredWitness)
 }
 
 /// R11: a process that has stored its own stamp has no witness yet.

@@ -12,26 +12,18 @@ use std::collections::BTreeSet;
 
 /// R9: a Primary gives out a read index only after its takeover (R4).
 pub(super) fn gives_read_index(phase: Phase, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ReadBeforeReady) {
-        return true;
-    }
-    phase == Phase::Ready
+    phase == Phase::Ready || is_mutant!(mutant, ReadBeforeReady)
 }
 
 /// R9: it serves its own reads no earlier, so not while it waits for earlier leases.
 pub(super) fn serves_own_reads(phase: Phase, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, LeaseWaitForWritesOnly) && matches!(phase, Phase::LeaseWait | Phase::Starting) {
-        return true;
-    }
     gives_read_index(phase, mutant)
+        || is_mutant!(mutant, LeaseWaitForWritesOnly) && matches!(phase, Phase::LeaseWait | Phase::Starting)
 }
 
 /// R9: nor does it start a leadership confirmation earlier.
 pub(super) fn starts_confirmations(phase: Phase, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, LeaseWaitForWritesOnly) {
-        return true;
-    }
-    gives_read_index(phase, mutant)
+    gives_read_index(phase, mutant) || is_mutant!(mutant, LeaseWaitForWritesOnly)
 }
 
 /// R9: only a Primary that is a quorum by itself, with no change in progress and no later promise, needs no other node.
@@ -41,26 +33,17 @@ pub(super) fn confirms_alone(
     promised_later: bool,
     mutant: Option<Mutant>,
 ) -> bool {
-    if is_mutant!(mutant, NoReadCheck) {
-        return true;
-    }
-    needed == ReadConfirmation::Own && !is_changing && !promised_later
+    needed == ReadConfirmation::Own && !is_changing && !promised_later || is_mutant!(mutant, NoReadCheck)
 }
 
 /// R9, R12: a replica serves a read once its log is verified in the term that confirmed the read.
 pub(super) fn is_verified(confirmed_in: Term, verified_in: Term, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ReadsUnverified) {
-        return true;
-    }
-    confirmed_in <= verified_in
+    confirmed_in <= verified_in || is_mutant!(mutant, ReadsUnverified)
 }
 
 /// R2: a node confirms no read for a term below its promise.
 pub(super) fn may_confirm(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ConfirmBelowPromise) {
-        return true;
-    }
-    promised <= term
+    promised <= term || is_mutant!(mutant, ConfirmBelowPromise)
 }
 
 /// R9 (i): a round confirms only the reads that had arrived when it was sent, and not all up to the `newest`.
@@ -100,18 +83,12 @@ pub(crate) fn round_confirms(tracker: &CommitTracker, confirmed: &BTreeSet<Voter
 
 /// R16: the manifest does not show a Primary that the voters have just elected.
 pub(super) fn manifest_can_confirm(voters_may_elect: bool, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ManifestConfirmsReads) {
-        return true;
-    }
-    !voters_may_elect
+    !voters_may_elect || is_mutant!(mutant, ManifestConfirmsReads)
 }
 
 /// R9 (iii): there is no read lease during a change, as under the new rule a successor might not wait for it.
 pub(crate) fn may_lease(is_changing: bool, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, LeaseDuringChange) {
-        return true;
-    }
-    !is_changing
+    !is_changing || is_mutant!(mutant, LeaseDuringChange)
 }
 
 /// R9 (iii): a lease starts when its manifest read was sent.
@@ -124,10 +101,7 @@ pub(super) fn lease_start(sent: Millis, received: Millis, mutant: Option<Mutant>
 
 /// R9 (iii): a session that has released its lease takes none until the manifest's record of that is removed.
 pub(crate) fn has_released(manifest: &Manifest, session: Session, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ReleasedLeaseUsed) {
-        return false;
-    }
-    manifest.released == Some(session)
+    manifest.released == Some(session) && !is_mutant!(mutant, ReleasedLeaseUsed)
 }
 
 /// R9: whether `me`, newly elected by `manifest`, must wait for an earlier Primary's read lease to expire.
@@ -161,10 +135,7 @@ pub(crate) fn lease_wait(manifest: &Manifest, own: Millis, mutant: Option<Mutant
 
 /// R9: a new Primary serves nothing until its wait for earlier leases ends at `until`.
 pub(crate) fn waits_for_lease(now: Millis, until: Millis, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, LeaseWaitForWritesOnly) {
-        return false;
-    }
-    now < until
+    now < until && !is_mutant!(mutant, LeaseWaitForWritesOnly)
 }
 
 #[cfg(test)]

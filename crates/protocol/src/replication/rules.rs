@@ -23,18 +23,12 @@ pub(super) fn reported_manifest(
 
 /// R2: accepting a chunk first raises the promise to its term.
 pub(super) fn raises_promise(chunk: Term, promised: Term, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, AdoptWithoutPromise) {
-        return false;
-    }
-    chunk > promised
+    chunk > promised && !is_mutant!(mutant, AdoptWithoutPromise)
 }
 
 /// R4: a Primary serves replicas only after the takeover, which may still change its log.
 pub(super) fn serves_replicas(primary: &Primary, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, ServeBeforeSeal) {
-        return true;
-    }
-    primary.replicates()
+    primary.replicates() || is_mutant!(mutant, ServeBeforeSeal)
 }
 
 /// R8: nothing is applied up to a Primary's `commit` index before the log is verified with that Primary.
@@ -63,8 +57,5 @@ pub(crate) fn counted_voter(sender: Voter, manifest: &Manifest, mutant: Option<M
 
 /// R11: a database that holds less than it acknowledged has lost data, and must not keep its incarnation.
 pub(super) fn has_lost_data(common: LogIndex, acknowledged: LogIndex, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, IgnoreIncarnation) {
-        return false;
-    }
-    common < acknowledged
+    common < acknowledged && !is_mutant!(mutant, IgnoreIncarnation)
 }

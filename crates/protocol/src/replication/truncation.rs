@@ -67,18 +67,12 @@ pub(crate) fn after_recovery(
 
 /// R12: a conflict with a log of term `source` is judged only by a manifest or a Welcome that is at least as new.
 pub(super) fn may_judge_conflict(source: Term, known: Option<Term>, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, HaltUnlearned) {
-        return true;
-    }
-    known >= Some(source)
+    known >= Some(source) || is_mutant!(mutant, HaltUnlearned)
 }
 
 /// R12: a conflicting entry from before the last recovery was discarded by it, so its node rebuilds instead of halting.
 pub(super) fn was_discarded(entry: Term, recovered: Option<Recovered>, mutant: Option<Mutant>) -> bool {
-    if is_mutant!(mutant, HaltOnRecovered) {
-        return false;
-    }
-    recovered.is_some_and(|recovered| entry < recovered.term)
+    recovered.is_some_and(|recovered| entry < recovered.term) && !is_mutant!(mutant, HaltOnRecovered)
 }
 
 #[cfg(test)]

@@ -43,10 +43,7 @@ fn is_idempotent(rpc: Rpc) -> bool {
 
 /// R8: a request whose outcome is unknown may have been executed, so only an idempotent one is forwarded again.
 fn may_forward_again(rpc: Rpc) -> bool {
-    if is_mutant("ForwardAgain") {
-        return true;
-    }
-    is_idempotent(rpc)
+    is_idempotent(rpc) || is_mutant("ForwardAgain")
 }
 
 /// Whether `rpc` changes state other than keys, so that its response's revision does not show whether this node has

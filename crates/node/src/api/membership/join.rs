@@ -240,10 +240,7 @@ fn node_id_of(name: &str) -> Result<NodeId, StartError> {
 
 /// R13: a member advertises its registered peer URLs, unless it has none or its flags replace them.
 fn advertises_flags(found: &Registration, flags_replace: bool) -> bool {
-    if is_mutant("DefaultPeerUrlWins") {
-        return true;
-    }
-    flags_replace || found.peer_urls.is_empty()
+    flags_replace || found.peer_urls.is_empty() || is_mutant("DefaultPeerUrlWins")
 }
 
 #[cfg(test)]
