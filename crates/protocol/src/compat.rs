@@ -215,42 +215,6 @@ impl Engine {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fixtures::{process, start};
-
-    #[test]
-    fn a_released_driver_stores_a_stamp_with_a_promise_and_then_sends_the_response() {
-        let mut engine = Engine::new(1_000, start("a"));
-        while engine.next_command().is_some() {}
-        let (primary, stamped) = (process("b").node_id, process("c"));
-        let stamp = Stamp { voter: stamped.voter(), term: Term(1), number: 1 };
-        let store = WitnessMessage::Store { stamp: stamp.clone(), session: stamped.session, known: vec![] };
-        engine.witness_message(1_000, primary.clone(), store);
-
-        assert_eq!(engine.next_witness_message(), None);
-        let Some(Command::Local { seq, op: LocalOp::Promise(_) }) = engine.next_command() else { panic!("no promise") };
-        assert_eq!(engine.take_unsaved_stamps(), Some(vec![stamp.clone()]));
-        assert_eq!(engine.take_unsaved_stamps(), None);
-
-        engine.local_done(1_000, seq);
-        assert_eq!(engine.next_command(), None);
-        let stored = WitnessMessage::Stored { stamp, witness: process("a"), registered: true };
-        assert_eq!(engine.next_witness_message(), Some((primary, stored)));
-    }
-
-    #[test]
-    fn a_released_driver_gets_messages_as_commands() {
-        let (mut engine, peer) = (Engine::new(1_000, start("a")), process("b"));
-        while engine.next_command().is_some() {}
-        let message = crate::message::Message::ReadIndexAsk { id: 7, session: peer.session };
-        engine.handle(1_000, Event::Message { from: peer.node_id.clone(), message });
-        let message = crate::message::Message::ReadIndexRefused { id: 7 };
-        assert_eq!(engine.next_command(), Some(Command::Send { to: peer.node_id, message }));
-    }
-}
-
 impl Settings {
     /// The former name of [`heartbeat_timeout`](Self::heartbeat_timeout).
     #[deprecated(note = "renamed to `heartbeat_timeout`")]
@@ -325,5 +289,41 @@ impl CommitTracker {
     #[deprecated(note = "renamed to `quorum_index`")]
     pub fn counted(&self) -> Option<LogIndex> {
         self.quorum_index()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{process, start};
+
+    #[test]
+    fn a_released_driver_stores_a_stamp_with_a_promise_and_then_sends_the_response() {
+        let mut engine = Engine::new(1_000, start("a"));
+        while engine.next_command().is_some() {}
+        let (primary, stamped) = (process("b").node_id, process("c"));
+        let stamp = Stamp { voter: stamped.voter(), term: Term(1), number: 1 };
+        let store = WitnessMessage::Store { stamp: stamp.clone(), session: stamped.session, known: vec![] };
+        engine.witness_message(1_000, primary.clone(), store);
+
+        assert_eq!(engine.next_witness_message(), None);
+        let Some(Command::Local { seq, op: LocalOp::Promise(_) }) = engine.next_command() else { panic!("no promise") };
+        assert_eq!(engine.take_unsaved_stamps(), Some(vec![stamp.clone()]));
+        assert_eq!(engine.take_unsaved_stamps(), None);
+
+        engine.local_done(1_000, seq);
+        assert_eq!(engine.next_command(), None);
+        let stored = WitnessMessage::Stored { stamp, witness: process("a"), registered: true };
+        assert_eq!(engine.next_witness_message(), Some((primary, stored)));
+    }
+
+    #[test]
+    fn a_released_driver_gets_messages_as_commands() {
+        let (mut engine, peer) = (Engine::new(1_000, start("a")), process("b"));
+        while engine.next_command().is_some() {}
+        let message = crate::message::Message::ReadIndexAsk { id: 7, session: peer.session };
+        engine.handle(1_000, Event::Message { from: peer.node_id.clone(), message });
+        let message = crate::message::Message::ReadIndexRefused { id: 7 };
+        assert_eq!(engine.next_command(), Some(Command::Send { to: peer.node_id, message }));
     }
 }

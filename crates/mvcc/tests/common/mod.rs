@@ -7,7 +7,7 @@ use model::{Kv, OpOut, RangeOut};
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
+use netsy_api::ids::{LeaseId, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Row};
 use netsy_mvcc::*;
 use std::collections::BTreeMap;
