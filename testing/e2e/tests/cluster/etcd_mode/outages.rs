@@ -133,9 +133,13 @@ async fn fail_over_restart_and_catch_up(begin_outage: fn(&Store)) {
     cluster.serves(killed, "after a restart").await;
 
     let (before, endpoints) = (cluster.primary(), format!("--endpoints={}", cluster.members.endpoints()));
+    let old = status(&cluster.members.servers[before])["cluster"].take();
     cluster.members.servers[0].command(&["member", "move-primary", &endpoints]).unwrap();
     cluster.serves(before, "after a transfer").await;
-    assert_ne!(cluster.primary(), before);
+    // A successor that has not reached the bucket since its restart may have transferred leadership back already.
+    let is_successor = |seen: &Value| seen["term"].as_u64() > old["term"].as_u64() && seen["primary"] != old["primary"];
+    let saw_successor = |server| status(server)["elections"].as_array().is_some_and(|all| all.iter().any(is_successor));
+    assert!(old["term"].is_u64() && cluster.members.servers.iter().any(saw_successor));
 
     cluster.members.servers.iter_mut().for_each(Server::kill);
     cluster.members.servers.iter_mut().for_each(Server::spawn);
