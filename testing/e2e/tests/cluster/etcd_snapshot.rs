@@ -10,7 +10,7 @@ const ETCD_ARGS: &str = "--data-dir={data}/etcd\n--listen-client-urls=http://{cl
                          --listen-peer-urls=http://{peer}\n--log-level=warn";
 
 pub fn tool(name: &str) -> PathBuf {
-    let directory = std::env::var_os("ETCD37_BIN").expect("ETCD37_BIN is not set: run scripts/test --full etcd-ci");
+    let directory = std::env::var_os("ETCD37_BIN").expect("ETCD37_BIN is not set: run scripts/test --full etcd-short");
     PathBuf::from(directory).join(name)
 }
 
