@@ -72,11 +72,9 @@ where
     F: Fn(FakeStore, Arc<dyn Bucket>) -> R,
     R: Future<Output = ()>,
 {
-    futures::future::join_all(DIALECTS.map(async |dialect| {
-        let (fake, buckets) = start(dialect).await;
-        case(fake, buckets.data).await;
-    }))
-    .await;
+    // Opening a client blocks this task, which would use up the timeout of another dialect's request.
+    let stores = futures::future::join_all(DIALECTS.map(start)).await;
+    futures::future::join_all(stores.into_iter().map(|(fake, buckets)| case(fake, buckets.data))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
