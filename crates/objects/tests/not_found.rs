@@ -5,7 +5,7 @@ use crate::common;
 use std::time::Duration;
 
 use bytes::Bytes;
-use common::fake::{DIALECTS, config, start};
+use common::fake::{DIALECTS, config, start, start_all};
 use futures::future::join_all;
 use netsy_fakestore::{Calls, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::settle::{Settled, swap_settled};
@@ -38,10 +38,8 @@ async fn errors(bucket: &dyn Bucket) -> Vec<StoreError> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxys_404_is_an_outage_for_every_call() {
     for body in [TRAEFIK, "", "<html>/NoSuchKey was not found</html>", "<Error><Code>NoRoute</Code></Error>"] {
-        join_all(DIALECTS.map(async |dialect| {
-            let fake = FakeStore::start(dialect).await.unwrap();
-            let config = StorageConfig { retry_max_age: Duration::from_millis(20), ..config(&fake) };
-            let bucket = open(&config).await.unwrap().data;
+        join_all(start_all(Duration::from_millis(20)).await.into_iter().map(async |(fake, buckets)| {
+            let (dialect, bucket) = (fake.dialect(), buckets.data);
             fake.inject(Fault::new(Calls::all(), FaultKind::Proxy(404, body)));
             for error in errors(&*bucket).await {
                 assert!(error.is_retryable(), "{dialect:?} {body:?}: {error}");

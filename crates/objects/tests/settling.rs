@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use common::fake::{DIALECTS, RETRY_MAX_AGE, TIMEOUT, config, start};
+use common::fake::{DIALECTS, RETRY_MAX_AGE, TIMEOUT, config, start, start_all};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
 use netsy_objects::{Bucket, CreateOutcome, ErrorKind, StorageConfig, StoreError, SwapOutcome, Version, open};
@@ -72,8 +72,16 @@ where
     F: Fn(FakeStore, Arc<dyn Bucket>) -> R,
     R: Future<Output = ()>,
 {
+    on_every_dialect_with(RETRY_MAX_AGE, case).await;
+}
+
+async fn on_every_dialect_with<F, R>(retry_max_age: Duration, case: F)
+where
+    F: Fn(FakeStore, Arc<dyn Bucket>) -> R,
+    R: Future<Output = ()>,
+{
     // Opening a client blocks this task, which would use up the timeout of another dialect's request.
-    let stores = futures::future::join_all(DIALECTS.map(start)).await;
+    let stores = start_all(retry_max_age).await;
     futures::future::join_all(stores.into_iter().map(|(fake, buckets)| case(fake, buckets.data))).await;
 }
 
@@ -213,11 +221,8 @@ async fn equal_bodies_have_equal_versions_on_s3_and_nonces_keep_them_apart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn throttling_that_outlasts_the_retries_is_a_retryable_error() {
     let slow_down = |n| Fault::new(Calls::all(), FaultKind::StatusBefore(503)).times(n);
-    futures::future::join_all(DIALECTS.map(async |dialect| {
-        let fake = FakeStore::start(dialect).await.unwrap();
-        let max_age = Duration::from_millis(1_500);
-        let bucket = open(&StorageConfig { retry_max_age: max_age, ..config(&fake) }).await.unwrap().data;
-
+    let max_age = Duration::from_secs(3);
+    on_every_dialect_with(max_age, async |fake, bucket| {
         let storm = fake.inject(slow_down(6));
         let first = mine(create(&*bucket, "first").await);
         assert_eq!(storm.hits(), 6);
@@ -238,7 +243,7 @@ async fn throttling_that_outlasts_the_retries_is_a_retryable_error() {
         }
         fake.clear_faults();
         mine(swap(&*bucket, &first, "second").await);
-    }))
+    })
     .await;
 }
 
@@ -292,10 +297,7 @@ async fn a_swap_applied_late_undoes_nothing() {
 /// the write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
-    futures::future::join_all(DIALECTS.map(async |dialect| {
-        let fake = FakeStore::start(dialect).await.unwrap();
-        let bucket =
-            open(&StorageConfig { retry_max_age: Duration::from_millis(1_200), ..config(&fake) }).await.unwrap().data;
+    on_every_dialect_with(Duration::from_millis(1_200), async |fake, bucket| {
         let late = TIMEOUT * 4;
         fake.inject(put_fault(FaultKind::ApplyLate(late)));
         // All later requests are rejected.
@@ -310,7 +312,7 @@ async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
         mine(create(&*bucket, "mine").await);
         // Another writer does not mistake it for its own.
         assert!(matches!(create(&*bucket, "other").await.unwrap(), Settled::Theirs(_)));
-    }))
+    })
     .await;
 }
 

@@ -52,3 +52,14 @@ pub async fn start(dialect: Dialect) -> (FakeStore, Buckets) {
     let buckets = open(&config(&fake)).await.unwrap();
     (fake, buckets)
 }
+
+/// Opens a store of every dialect. Requests that run side by side must begin after this, because opening blocks the task.
+pub async fn start_all(retry_max_age: Duration) -> Vec<(FakeStore, Buckets)> {
+    let mut stores = Vec::new();
+    for dialect in DIALECTS {
+        let fake = FakeStore::start(dialect).await.unwrap();
+        let buckets = open(&StorageConfig { retry_max_age, ..config(&fake) }).await.unwrap();
+        stores.push((fake, buckets));
+    }
+    stores
+}
