@@ -103,14 +103,6 @@ impl Electorate {
             Self::Nobody(voters, elector) => Some(format!("{voters}, and {elector}")),
         }
     }
-
-    /// Whether a delegation is in force. The voters then poll, even while the Elector acts too.
-    fn is_delegated(self) -> bool {
-        match self {
-            Self::Voters => true,
-            Self::Elector(why) | Self::Nobody(why, _) => matches!(why, NotVoters::TooFew | NotVoters::LaterPromise),
-        }
-    }
 }
 
 impl fmt::Display for NotVoters {
@@ -154,7 +146,7 @@ impl Engine {
 
     /// Whether this node takes part in the cluster by a delegation, without reaching the bucket.
     pub fn lacks_bucket(&self) -> bool {
-        !self.reaches_bucket() && self.electorate().is_delegated()
+        !self.reaches_bucket() && self.record() == Record::InForce
     }
 }
 
@@ -180,7 +172,7 @@ impl Engine {
 
     /// The delegation in force.
     pub(crate) fn delegation(&self) -> Option<&Delegation> {
-        self.delegations.record.delegation.as_ref().filter(|_| self.electorate().is_delegated())
+        self.delegations.record.delegation.as_ref().filter(|_| self.record() == Record::InForce)
     }
 
     /// The delegation in force, if this node may poll, promise and elect under it.
@@ -258,7 +250,13 @@ mod tests {
     #[test]
     fn the_voters_poll_exactly_while_a_delegation_is_in_force() {
         for facts in all_facts() {
-            assert_eq!(facts.electorate().is_delegated(), facts.record == Record::InForce, "{facts:?}");
+            let polls = match facts.electorate() {
+                Electorate::Voters => true,
+                Electorate::Elector(why) | Electorate::Nobody(why, _) => {
+                    matches!(why, NotVoters::TooFew | NotVoters::LaterPromise)
+                }
+            };
+            assert_eq!(polls, facts.record == Record::InForce, "{facts:?}");
         }
     }
 
