@@ -219,6 +219,14 @@ impl StartError {
     }
 }
 
+#[doc(hidden)]
+impl StartError {
+    /// Whether a request to the store or the key service failed, for a transient reason or not.
+    pub fn is_failed_request(&self) -> bool {
+        matches!(self, Self::Probe(_) | Self::Store(_) | Self::Manifest(ManifestStoreError::Store(_)))
+    }
+}
+
 impl From<getrandom::Error> for StartError {
     fn from(error: getrandom::Error) -> Self {
         StartError::Random(error.to_string())

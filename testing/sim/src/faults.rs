@@ -147,6 +147,12 @@ impl World {
             Fault::StoreDown { length } => {
                 (0..nodes).for_each(|node| extend(&mut self.machine(node).faults.store_cut, length))
             }
+            Fault::StoreRefuses { length, reads } => {
+                (0..nodes).for_each(|node| self.machine(node).faults.store_refuses = (until(length), reads))
+            }
+            Fault::StoreSlow { length, by } => {
+                (0..nodes).for_each(|node| self.machine(node).faults.store_slow = (until(length), by))
+            }
             Fault::KeyServiceDown { length } => extend(&mut self.key_service_down_until.lock(), length),
             Fault::RotateKey => {
                 return primary.is_some_and(|primary| operate(&primary, |node| rotate_key(primary.clone(), node)));
@@ -245,7 +251,11 @@ impl World {
             // It fails if the node has no database yet.
             (DiskFate::BackedUp, _) => return drop(self.machine(node).back_up(Backup::Stopped)),
             (DiskFate::Wiped, _) => self.machine(node).wipe(registered.map(|(database, _)| database)),
-            (DiskFate::Old, Some(registered)) => self.machine(node).restore(registered, self.scenario.may_delegate()),
+            (DiskFate::Old, Some(registered)) => {
+                // A store that is only slow still exposes a backup.
+                let is_exposed = self.machine(node).faults.store_slow.0 > self.now();
+                self.machine(node).restore(registered, self.scenario.may_delegate() && !is_exposed)
+            }
         };
         changed.expect("a writable directory");
         self.journal.count(if disk == DiskFate::Old { "backup restored" } else { "disk lost" });

@@ -69,6 +69,10 @@ pub enum Fault {
     CutStoreOfPrimary { length: u64 },
     /// Object storage is unavailable to all nodes.
     StoreDown { length: u64 },
+    /// Object storage refuses every write, as when it is over its quota, and with `reads` every other request too.
+    StoreRefuses { length: u64, reads: bool },
+    /// Every response of object storage takes `by` milliseconds longer.
+    StoreSlow { length: u64, by: u64 },
     /// A disk's syncs become very slow.
     SlowDisk { node: usize, length: u64 },
     /// A disk's writes fail for lack of space.

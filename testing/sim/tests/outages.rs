@@ -84,6 +84,37 @@ fn members_restart_all_at_once() {
 }
 
 #[test]
+fn members_restart_from_their_disks_whatever_the_store_does() {
+    let (length, back_at) = (FOR_GOOD, FAULT_AT + 500);
+    for (fault, within) in [
+        (Fault::StoreRefuses { length, reads: false }, 2_000),
+        (Fault::StoreRefuses { length, reads: true }, 2_000),
+        (Fault::StoreSlow { length, by: 2_000 }, 7_000),
+        (Fault::StoreSlow { length, by: 10_000 }, 7_000),
+    ] {
+        for nodes in [1, 3] {
+            let losses = (0..nodes).map(|node| (FAULT_AT, Fault::PowerLoss { node, down: 500 }));
+            let result = clean(scenario(nodes, &losses.chain([(OUTAGE_AT, fault)]).collect::<Vec<_>>()));
+            let first = result.puts.iter().find(|at| **at > back_at);
+            assert!(writes_between(&result, back_at, back_at + within), "{nodes} nodes, {fault:?}: {first:?}");
+            assert_eq!(result.count("start_without_bucket"), nodes as u64);
+        }
+    }
+}
+
+#[test]
+fn a_slow_store_still_exposes_a_backup() {
+    let faults = [
+        (3_000, Fault::Backup { node: 2 }),
+        (4_000, crash(2, 200)),
+        (FAULT_AT - 100, Fault::StoreSlow { length: 15_000, by: 3_000 }),
+        (FAULT_AT, Fault::Crash { node: 2, down: 200, disk: DiskFate::Old }),
+    ];
+    let result = clean(scenario(3, &faults));
+    assert_eq!((result.count("database_is_backup"), result.count("start_without_bucket")), (1, 0));
+}
+
+#[test]
 fn leadership_moves_without_a_failed_request() {
     let result = clean(scenario(3, &[OUTAGE, (FAULT_AT, Fault::Move), (FAULT_AT + 3_000, Fault::Move)]));
     assert_eq!(result.count("the Primary is transferring leadership"), 2);

@@ -15,7 +15,9 @@ use netsy_node::{ClusterCache, Elections, Node, NodeSettings, StartError};
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_objects::{Buckets, keys};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
 
 #[derive(Clone)]
 pub struct EtcdMode {
@@ -64,9 +66,8 @@ impl EtcdMode {
     }
 
     /// Takes the member's identity from its data directory, if the bucket cannot supply it.
-    fn settings_from_cache(&self, launch: &Launch) -> Option<NodeSettings> {
+    fn settings_from_cache(&self, launch: &Launch, cache: &ClusterCache) -> Option<NodeSettings> {
         let Self { member, cluster, .. } = self;
-        let cache = ClusterCache::read(&member.data_dir)?;
         let is_own =
             |own: &&Registration| own.membership().is_some_and(|known| known.name == member.name && !known.removed);
         let own = cache.own().filter(is_own)?;
@@ -154,13 +155,26 @@ impl Mode for EtcdMode {
             let manifest = if cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
             anyhow::Ok(self.settings(launch, cluster_id, joined, manifest.as_ref()))
         };
-        let settings = match from_bucket.await {
-            // At any step, because a store can serve reads while its listings fail.
-            Err(error) if has_data && error.downcast_ref().is_some_and(StartError::storage_is_out) => {
-                self.settings_from_cache(launch).ok_or(error)?
-            }
-            settings => settings?,
+        let cache = ClusterCache::read(&member.data_dir).filter(|_| has_data);
+        let disk_first = cache.as_ref().is_some_and(|cache| cache.can_do_without(&buckets.control.describe()));
+        let cached = cache.and_then(|cache| self.settings_from_cache(launch, &cache));
+        // Only the member list can tell whether other peer URLs in the flags count, so a member that has them waits for it.
+        let has_moved = |cached: &NodeSettings| {
+            member.sets_advertise_peer && cached.config.advertise_peer != texts(&member.advertise_peer)
         };
+        // The other half is for the node's own checks.
+        let wait =
+            cached.as_ref().filter(|cached| disk_first && !has_moved(cached)).map(|cached| cached.bucket_wait / 2);
+        let began = Instant::now();
+        let found = timeout(wait.unwrap_or(Duration::MAX), from_bucket).await;
+        // At any step, because a store can serve reads while its listings fail.
+        let is_stores = |error: &StartError| error.storage_is_out() || disk_first && error.is_failed_request();
+        let mut settings = match found {
+            Ok(Err(error)) if error.downcast_ref().is_some_and(is_stores) => cached.ok_or(error)?,
+            Ok(settings) => settings?,
+            Err(late) => cached.ok_or(late)?,
+        };
+        settings.bucket_wait -= began.elapsed().min(settings.bucket_wait / 2);
         Ok(Prepared { settings, peers: Some(peers.map_or_else(listen, Ok)?) })
     }
 

@@ -40,6 +40,15 @@ impl ClusterCache {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
     }
 
+    /// Whether the voters elected without the bucket, and that bucket was the one at `location`. A failed request is then no
+    /// sign of wrong settings.
+    #[doc(hidden)]
+    pub fn can_do_without(&self, location: &str) -> bool {
+        let manifest = &self.manifest;
+        let has_quorum = manifest.quorum != 0 && manifest.voters.len() >= manifest.copies_min as usize;
+        manifest.voters_elect() && has_quorum && self.own().is_some_and(|own| own.has_probed(location))
+    }
+
     /// Removes the file of an earlier database, which may have been another cluster's.
     pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
         let removed = std::fs::remove_file(data_dir.join(FILE_NAME));

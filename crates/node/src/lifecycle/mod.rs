@@ -9,6 +9,7 @@ mod former_vote;
 mod housekeeping;
 pub(crate) mod identity;
 pub(crate) mod open;
+mod own_disk;
 pub(crate) mod peer_handler;
 mod rebuild;
 mod register;

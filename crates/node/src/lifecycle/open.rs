@@ -2,8 +2,9 @@
 
 use super::checks::{self, Occasion};
 use super::identity::{self, Binding};
+use super::own_disk::{BucketWait, Evidence};
 use super::settings::NodeSettings;
-use super::unregistered::{PendingRegistration, open_unregistered};
+use super::unregistered::{PendingRegistration, open_unregistered, own_cache};
 use super::{rebuild, register};
 use crate::apply::load;
 use crate::cluster::cache::ClusterCache;
@@ -14,6 +15,7 @@ use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::log::progress::known_point;
 use crate::telemetry::metrics::{QUARANTINED, StoreMetrics};
+use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use netsy_api::ids::{Incarnation, Session};
 use netsy_localdb as localdb;
@@ -52,17 +54,29 @@ pub(super) struct Local {
 #[doc(hidden)]
 impl Opened {
     /// Makes one attempt to open. If the bucket is unreachable and the node has run before, opens the local database alone,
-    /// and the node registers in the background. If the error is [`StartError::storage_is_out`], it is safe to retry.
+    /// and the node registers in the background. Where the voters elect, it also does so if the bucket is slow or refuses
+    /// requests. If the error is [`StartError::storage_is_out`], it is safe to retry.
     pub fn with_settings(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartError>> {
         Box::pin(async move {
-            let outage = match Self::open_registered(settings, buckets.clone()).await {
-                Err(error) if error.storage_is_out() => error,
+            let cache = own_cache(&settings.config).await?;
+            let disk_first = cache.is_some_and(|cache| cache.can_do_without(&buckets.control.describe()));
+            let (opened, evidence) = if disk_first {
+                let wait = BucketWait(Some(settings.bucket_wait));
+                tokio::join!(Self::open_within(settings, buckets.clone(), wait), Evidence::read(settings, &buckets))
+            } else {
+                (Self::open_registered(settings, buckets.clone()).await, Evidence::default())
+            };
+            let cause = match opened {
+                Err(error) if error.storage_is_out() || disk_first && error.is_failed_request() => error,
                 opened => return opened,
             };
-            match open_unregistered(settings, buckets, &outage).await {
+            match open_unregistered(settings, buckets.clone(), &cause, &evidence).await {
                 Ok(Some(opened)) => Ok(opened),
-                // Only the bucket can tell whether a damaged database may be rebuilt.
-                Ok(None) | Err(StartError::Database(localdb::Error::Damaged { .. })) => Err(outage),
+                // Only the bucket can tell what becomes of this database, however long that takes.
+                Ok(None) | Err(StartError::Database(localdb::Error::Damaged { .. })) => match disk_first {
+                    true => Self::open_registered(settings, buckets).await,
+                    false => Err(cause),
+                },
                 Err(error) => Err(error),
             }
         })
@@ -73,21 +87,28 @@ impl Opened {
         self.pending_registration.is_none()
     }
 
-    pub(crate) async fn open_registered(settings: &NodeSettings, buckets: Buckets) -> Result<Self, StartError> {
+    pub(crate) fn open_registered(
+        settings: &NodeSettings,
+        buckets: Buckets,
+    ) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(Self::open_within(settings, buckets, BucketWait::UNLIMITED))
+    }
+
+    async fn open_within(settings: &NodeSettings, buckets: Buckets, mut wait: BucketWait) -> Result<Self, StartError> {
         let config = &settings.config;
         let keyring = Keyring::new(settings.keys.clone(), buckets.control.clone());
         let (bucket, store_metrics) = (keyring.attach(buckets.data), buckets.metrics);
         let mut manifest =
             ManifestStore::for_process(buckets.control, Session(random_128()?), settings.feature_level_max)
                 .with_keyring(keyring);
-        let current = checks::bucket(config, &mut manifest, &*bucket, false).await?;
+        let current = wait.limit(checks::bucket(config, &mut manifest, &*bucket, false)).await?;
 
         let log = ObjectLog::new(bucket.clone(), &config.cluster_id);
-        let (local, registrations) = match open_local(settings, &manifest, &log).await {
+        let (local, registrations) = match open_local(settings, &manifest, &log, &mut wait).await {
             Err(StartError::Database(localdb::Error::Damaged { detail, .. })) => {
                 checks::damaged_database(settings, &manifest).await?;
                 rebuild::quarantine(config, &manifest, &log, &detail).await?;
-                open_local(settings, &manifest, &log).await?
+                open_local(settings, &manifest, &log, &mut wait).await?
             }
             opened => opened?,
         };
@@ -111,9 +132,10 @@ async fn open_local(
     settings: &NodeSettings,
     manifest: &ManifestStore,
     log: &ObjectLog,
+    wait: &mut BucketWait,
 ) -> Result<(Local, Vec<Registration>), StartError> {
-    let (db, readers, identity) = open_current(settings, manifest, log).await?;
-    let registrations = manifest.registrations().await?;
+    let (db, readers, identity) = open_current(settings, manifest, log, wait).await?;
+    let registrations = wait.limit(manifest.registrations().err_into()).await?;
     Ok((load_local(&settings.config, db, readers, identity).await?, registrations))
 }
 
@@ -142,6 +164,7 @@ pub(super) async fn open_current(
     settings: &NodeSettings,
     manifest: &ManifestStore,
     log: &ObjectLog,
+    wait: &mut BucketWait,
 ) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
     let config = &settings.config;
     let mut retried = false;
@@ -152,17 +175,18 @@ pub(super) async fn open_current(
         }
         let binding = Binding::of(&db)?;
         let occasion = if retried { Occasion::Retry } else { Occasion::Start };
-        let uid = checks::database(settings, manifest, log, binding, identity.incarnation, occasion).await?;
+        let uid =
+            wait.limit(checks::database(settings, manifest, log, binding, identity.incarnation, occasion)).await?;
         if binding.uid != Some(uid) {
             db.set_note(identity::NOTE, uid.to_string().as_bytes())?;
         }
-        match register::register(manifest, settings, &identity, &mut db).await {
+        match wait.limit(register::register(manifest, settings, &identity, &mut db)).await {
             Ok(boot) => {
                 identity.boot_counter = boot;
                 return Ok((db, readers, identity));
             }
             Err(StartError::Behind) if !retried => {
-                retried = true;
+                (retried, *wait) = (true, BucketWait::UNLIMITED);
                 checks::bucket_is_not_stale(config, log, db.progress().uploaded.seq).await?;
                 drop(db);
                 if !binding.has_entries {
@@ -234,12 +258,13 @@ mod tests {
         let buckets = buckets(directory.path()).await;
         let (manifest, log) = (ManifestStore::new(buckets.control), ObjectLog::new(buckets.data, "c"));
         let mut settings = NodeSettings::new(crate::config::tests::config(&directory.path().join("node")));
-        drop(open_current(&settings, &manifest, &log).await.expect("the first start"));
+        drop(open_current(&settings, &manifest, &log, &mut BucketWait(None)).await.expect("the first start"));
         // The disk is lost, and the next process is killed right after it creates a database.
         settings.config.data_dir = directory.path().join("new");
         let (db, readers, killed) = open(&settings.config).await.expect("a database");
         drop((db, readers));
-        let (db, _readers, identity) = open_current(&settings, &manifest, &log).await.expect("it registers");
+        let (db, _readers, identity) =
+            open_current(&settings, &manifest, &log, &mut BucketWait(None)).await.expect("it registers");
         assert_ne!(identity.incarnation, killed.incarnation, "that one may be a copy of one that was started");
         drop(db);
         let files = std::fs::read_dir(&settings.config.data_dir).expect("the data folder");

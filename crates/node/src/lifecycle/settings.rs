@@ -12,6 +12,9 @@ use std::time::Duration;
 /// Longer than the longest pause between a peer's attempts to connect.
 const CLAIM_WAIT: Duration = Duration::from_millis(1_200);
 
+/// The default of [`NodeSettings::bucket_wait`].
+const BUCKET_WAIT: Duration = Duration::from_secs(5);
+
 /// A node's settings. New ones go here, because a field in [`NodeConfig`] would break the programs that build it.
 #[doc(hidden)]
 #[derive(Clone)]
@@ -29,6 +32,8 @@ pub struct NodeSettings {
     /// How long a node waits before it creates a cluster alone, so that a cluster that expects it can claim it. By default
     /// it waits only if other machines can reach it.
     pub claim_wait: Option<Duration>,
+    /// Where the voters elect, how long a member waits for the bucket in total before it starts from its disk.
+    pub bucket_wait: Duration,
     /// `replication.elections`, if a user chose it. A cluster that differs then deserves a warning.
     pub elections: Option<Elections>,
     /// The command's default for `replication.elections`.
@@ -61,6 +66,7 @@ impl NodeSettings {
             trusted_cas: vec![],
             resume_cluster: None,
             claim_wait: None,
+            bucket_wait: BUCKET_WAIT,
             elections: None,
             default_elections: Elections::Bucket,
             configures_replication: true,

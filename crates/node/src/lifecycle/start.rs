@@ -335,6 +335,7 @@ fn last_led_term(db: &localdb::Writer) -> Result<Option<(Session, Term)>, StartE
 mod tests {
     use super::*;
     use crate::lifecycle::open::open_current;
+    use crate::lifecycle::own_disk::BucketWait;
     use crate::lifecycle::peer_handler::PeerListen;
     use crate::lifecycle::settings::NodeSettings;
     use crate::test_nodes::alone;
@@ -348,9 +349,14 @@ mod tests {
         config.node_id = NodeId::new("other").expect("a name");
         config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
         drop(
-            open_current(&NodeSettings::new(config.clone()), &node.0.registry.store, &node.0.object_log)
-                .await
-                .expect("it registers"),
+            open_current(
+                &NodeSettings::new(config.clone()),
+                &node.0.registry.store,
+                &node.0.object_log,
+                &mut BucketWait(None),
+            )
+            .await
+            .expect("it registers"),
         );
         let other = &config.node_id;
         // Makes the engine read the registrations.

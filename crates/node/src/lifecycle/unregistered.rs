@@ -1,16 +1,18 @@
-//! Starts a node from its disk alone during a bucket outage, and registers it once the bucket is back (R11).
+//! Starts a node from its disk alone if it cannot use the bucket, and registers it once it can (R11).
 
 use super::checks::{self, Occasion};
 use super::identity::{self, Binding};
 use super::open::{self, Opened};
+use super::own_disk::{Evidence, holds_delegation};
 use super::register::register_with;
 use super::settings::NodeSettings;
 use super::supervise::wait_for_storage;
 use crate::cluster::Registry;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::manifest_store::ManifestStore;
+use crate::config::NodeConfig;
 use crate::driver::Driver;
-use crate::error::{Ended, ManifestStoreError, StartError, Unavailable};
+use crate::error::{Ended, StartError, Unavailable};
 use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::write::LogThread;
@@ -32,20 +34,29 @@ pub(super) struct PendingRegistration {
     settings: NodeSettings,
 }
 
-/// Returns `None` unless the data directory holds this node's database and its cache.
+/// The cache of this node, if its database is in the data directory too.
+pub(super) async fn own_cache(config: &NodeConfig) -> Result<Option<ClusterCache>, StartError> {
+    let data_dir = config.data_dir.clone();
+    let cache = blocking(move || ClusterCache::read(&data_dir).filter(|_| localdb::LocalDb::is_in(&data_dir))).await?;
+    Ok(cache.filter(|cache| cache.node_id == config.node_id && cache.manifest.cluster_id == config.cluster_id))
+}
+
+/// Returns `None` unless the data directory holds this node's database and its cache, and the `evidence` has nothing against
+/// them. If the `cause` is no outage, the database must also be able to vote: otherwise an exit is more useful.
 pub(super) async fn open_unregistered(
     settings: &NodeSettings,
     buckets: Buckets,
-    outage: &StartError,
+    cause: &StartError,
+    evidence: &Evidence,
 ) -> Result<Option<Opened>, StartError> {
     let config = &settings.config;
-    let data_dir = config.data_dir.clone();
-    let cache = blocking(move || ClusterCache::read(&data_dir).filter(|_| localdb::LocalDb::is_in(&data_dir))).await?;
-    let is_own =
-        |cache: &ClusterCache| cache.node_id == config.node_id && cache.manifest.cluster_id == config.cluster_id;
-    let Some(cache) = cache.filter(is_own) else { return Ok(None) };
+    let Some(cache) = own_cache(config).await? else { return Ok(None) };
     let (db, readers, identity) = open::open(config).await?;
-    if cache.own().is_none_or(|own| own.incarnation != identity.incarnation) {
+    let binding = Binding::of(&db)?;
+    if cache.own().is_none_or(|own| own.incarnation != identity.incarnation)
+        || evidence.contradicts(binding, &identity)
+        || !(cause.storage_is_out() || holds_delegation(&db)?)
+    {
         return Ok(None);
     }
 
@@ -57,14 +68,14 @@ pub(super) async fn open_unregistered(
     )
     .with_keyring(keyring.clone());
     manifest.observe(&cache.manifest);
-    if let Some(uid) = Binding::of(&db)?.uid {
+    if let Some(uid) = binding.uid {
         manifest.bind(uid);
     }
     let local = open::load_local(config, db, readers, identity.clone()).await?;
     tracing::warn!(
         event = "start_without_bucket",
-        error = %outage,
-        "object storage is not responding; starting from the local database"
+        error = %cause,
+        "starting from the local database; this node registers once it can use object storage"
     );
     Ok(Some(Opened {
         local,
@@ -83,9 +94,8 @@ impl PendingRegistration {
     pub(super) async fn complete(self, registry: Arc<Registry>, log_thread: Arc<LogThread>, driver: Arc<Driver>) {
         // The node is serving, so it outlasts a store that refuses requests, as a registered node does.
         let is_transient = |error: &StartError| match error {
-            StartError::Probe(_) | StartError::Store(_) | StartError::Manifest(ManifestStoreError::Store(_)) => true,
             StartError::Database(error) => error.is_transient(),
-            _ => false,
+            error => error.is_failed_request(),
         };
         match wait_for_storage(|| self.register(&registry, &log_thread), is_transient).await {
             Ok(_) => {

@@ -41,6 +41,7 @@ impl Client {
     async fn read<T: Send>(&self, op: &'static str, key: &str, read: impl Fn(&Store) -> T + Send) -> Result<T> {
         let world = &self.process.world;
         world.journal.count(if op == "list" { "bucket LIST" } else { "bucket GET" });
+        self.check_accepted(op, key, false).await?;
         let deadline = world.now() + READ_RETRY_MS;
         while world.now() < deadline {
             let weather = world.weather();
@@ -65,6 +66,7 @@ impl Client {
     ) -> Result<T> {
         let (world, weather) = (&self.process.world, self.process.world.weather());
         world.journal.count(if op == "delete" { "bucket DELETE" } else { "bucket PUT" });
+        self.check_accepted(op, key, true).await?;
         if self.is_cut() && world.chance(500) {
             sleep(5).await;
             return Err(StoreError::unavailable(op, key, "connection refused"));
@@ -93,6 +95,15 @@ impl Client {
         result
     }
 
+    async fn check_accepted(&self, op: &'static str, key: &str, is_write: bool) -> Result<()> {
+        let (until, reads) = self.process.world.machine(self.process.machine).faults.store_refuses;
+        if until <= self.process.world.now() || !(is_write || reads) {
+            return Ok(());
+        }
+        sleep(self.one_way()).await;
+        Err(StoreError::refused(op, key, "status code: 403"))
+    }
+
     fn uses_other_store(&self) -> bool {
         self.process.state.lock().mistake == Some(Mistake::OtherStore)
     }
@@ -113,7 +124,8 @@ impl Client {
             if world.now() < until && keys::parse_chunk(key).is_some() {
                 (faults.late_responses, faults.late_chunk) = ((0, 0), (key.to_owned(), world.now() + by));
             }
-            if faults.late_chunk.0 == key { faults.late_chunk.1 } else { 0 }
+            let slow_until = if world.now() < faults.store_slow.0 { world.now() + faults.store_slow.1 } else { 0 };
+            slow_until.max(if faults.late_chunk.0 == key { faults.late_chunk.1 } else { 0 })
         };
         world.sleep_until(held_until.max(world.now() + self.one_way())).await;
     }

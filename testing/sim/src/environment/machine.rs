@@ -41,6 +41,10 @@ pub(crate) struct Faults {
     /// For packets to each other machine.
     pub(crate) cut: Vec<u64>,
     pub(crate) store_cut: u64,
+    /// Until when the store refuses writes, and whether it refuses reads too.
+    pub(crate) store_refuses: (u64, bool),
+    /// Until when the store's responses are late, and by how much.
+    pub(crate) store_slow: (u64, u64),
     pub(crate) slow_disk: u64,
     pub(crate) starved: u64,
     /// Until when work of this kind may stall, and for how long.

@@ -1,0 +1,72 @@
+//! Decides whether a member whose cluster elects without the bucket may start from its disk when the bucket fails it (R11).
+
+use super::identity::Binding;
+use super::register::{Boot, boot_state};
+use super::settings::NodeSettings;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::error::StartError;
+use crate::write::worker::DELEGATION_NOTE;
+use netsy_api::ids::ClusterUid;
+use netsy_localdb as localdb;
+use netsy_objects::manifest::Registration;
+use netsy_objects::{Buckets, StoreError, keys};
+use netsy_peer::message_wire::decode_record;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// How much longer a start may wait for the bucket and the key service. Work on the local database does not count.
+pub(super) struct BucketWait(pub(super) Option<Duration>);
+
+impl BucketWait {
+    pub(super) const UNLIMITED: Self = Self(None);
+
+    /// Runs `step`, and fails as in an outage if the time runs out.
+    pub(super) async fn limit<T>(
+        &mut self,
+        step: impl Future<Output = Result<T, StartError>>,
+    ) -> Result<T, StartError> {
+        let Some(left) = &mut self.0 else { return step.await };
+        let began = Instant::now();
+        let result = timeout(*left, step).await;
+        *left = left.saturating_sub(began.elapsed());
+        let late = || StoreError::unavailable("check", keys::CLUSTER, "startup's checks did not finish in time");
+        result.unwrap_or_else(|_| Err(late().into()))
+    }
+}
+
+/// What the bucket says about this node. It is read beside the ordinary checks, which a slow store, or one that takes no
+/// writes, stops before they get this far.
+#[derive(Default)]
+pub(super) struct Evidence {
+    uid: Option<ClusterUid>,
+    registration: Option<Registration>,
+}
+
+impl Evidence {
+    /// Leaves out whatever cannot be read in time.
+    pub(super) async fn read(settings: &NodeSettings, buckets: &Buckets) -> Self {
+        let (store, wait) = (ManifestStore::new(buckets.control.clone()), settings.bucket_wait);
+        let (uid, registration) = tokio::join!(
+            timeout(wait, store.read_identity()),
+            timeout(wait, store.registration(&settings.config.node_id))
+        );
+        Self {
+            uid: uid.ok().and_then(Result::ok).flatten(),
+            registration: registration.ok().and_then(Result::ok).flatten().map(|(found, _)| found),
+        }
+    }
+
+    /// Whether the database is another cluster's, a backup, or a removed member's.
+    pub(super) fn contradicts(&self, binding: Binding, identity: &localdb::Identity) -> bool {
+        let registration = self.registration.as_ref();
+        binding.uid.zip(self.uid).is_some_and(|(own, found)| own != found)
+            || registration.is_some_and(Registration::is_removed)
+            || boot_state(registration, identity) == Boot::Behind
+    }
+}
+
+/// Whether the database's newest record lets it vote without the bucket (R15).
+pub(super) fn holds_delegation(db: &localdb::Writer) -> Result<bool, StartError> {
+    let note = db.note(DELEGATION_NOTE)?.unwrap_or_default();
+    Ok(decode_record(&note).is_ok_and(|record| record.delegation.is_some()))
+}
