@@ -1,7 +1,9 @@
 //! Which server certificates the HTTP client trusts.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
@@ -26,22 +28,52 @@ pub(super) enum TrustError {
     Tls(#[from] Error),
 }
 
+/// Reading the system's certificates is slow, and opening a bucket builds three clients. The limit lets later
+/// clients, such as a key service's, see a changed file.
+const SYSTEM_ROOTS_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The system's certificates.
+#[derive(Clone)]
+struct SystemRoots {
+    roots: RootCertStore,
+    certificates: Vec<CertificateDer<'static>>,
+    errors: String,
+}
+
+impl SystemRoots {
+    fn cached() -> SystemRoots {
+        static CACHE: Mutex<Option<(SystemRoots, Instant)>> = Mutex::new(None);
+        let mut cache = CACHE.lock();
+        if let Some((system, loaded)) = &*cache
+            && loaded.elapsed() < SYSTEM_ROOTS_AGE_MAX
+        {
+            return system.clone();
+        }
+        let found = rustls_native_certs::load_native_certs();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(found.certs.iter().cloned());
+        let errors = found.errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        let system = SystemRoots { roots, certificates: found.certs, errors };
+        // A caller that installs the missing certificates must not get the error again.
+        if !system.roots.is_empty() {
+            *cache = Some((system.clone(), Instant::now()));
+        }
+        system
+    }
+}
+
 /// Trusts the PEM certificates in `bundle` and the system's, which `SSL_CERT_FILE` and `SSL_CERT_DIR` replace.
 pub(super) fn client_config(bundle: Option<&[u8]>) -> Result<ClientConfig, TrustError> {
     // An embedding application may have chosen a provider.
     let _already = rustls::crypto::ring::default_provider().install_default();
     let provider = CryptoProvider::get_default().ok_or(TrustError::NoProvider)?;
 
-    let (mut roots, mut trusted) = (RootCertStore::empty(), Vec::new());
+    let SystemRoots { mut roots, certificates: mut trusted, errors } = SystemRoots::cached();
     for certificate in CertificateDer::pem_slice_iter(bundle.unwrap_or_default()) {
         let certificate = certificate.map_err(TrustError::Pem)?;
         roots.add(certificate.clone()).map_err(TrustError::Certificate)?;
         trusted.push(certificate);
     }
-    let system = rustls_native_certs::load_native_certs();
-    roots.add_parsable_certificates(system.certs.iter().cloned());
-    trusted.extend(system.certs);
-    let errors = system.errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
     if roots.is_empty() {
         let cause = if errors.is_empty() { errors } else { format!(" ({errors})") };
         return Err(TrustError::NoRoots { cause });
