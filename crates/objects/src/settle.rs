@@ -22,7 +22,7 @@ const HEDGES_MAX: u32 = 2;
 /// Copies of larger objects would compete for bandwidth.
 const HEDGED_BYTES_MAX: usize = 2 << 20;
 /// GCS and R2 accept one write a second per object. For this long, a 429 is retried without back-off.
-const THROTTLE_WINDOW: Duration = Duration::from_millis(1_200);
+pub(crate) const THROTTLE_WINDOW: Duration = Duration::from_millis(1_200);
 const THROTTLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Refusals of a swap from the current version before that is an error. A store may refuse one because of a concurrent

@@ -12,3 +12,4 @@ mod probe;
 mod real_servers;
 mod settling;
 mod support;
+mod throttling;

@@ -90,6 +90,11 @@ pub(super) fn is_stores_404(body: &str) -> bool {
     Symptoms::of(body).has_any(&[Symptom::NoObject, Symptom::NoBucket, Symptom::NoResource])
 }
 
+/// Whether the body of an error response reports throttling.
+pub(super) fn has_throttling_code(body: &str) -> bool {
+    Symptoms::of(body).has(Symptom::ThrottlingCode)
+}
+
 /// What is known about a failed call.
 pub(super) struct Failure {
     /// Only quoted in messages.
@@ -129,6 +134,7 @@ impl Failure {
             Symptom::CorruptedInTransit,
             Symptom::BodyTimeout,
             Symptom::Throttled,
+            Symptom::ThrottlingCode,
             Symptom::OtherTransient,
         ])
     }

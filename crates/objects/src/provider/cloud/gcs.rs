@@ -7,6 +7,7 @@ use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorage, GoogleCloudSt
 use object_store::{ClientOptions, RetryConfig};
 
 use super::super::Pair;
+use super::budget::RetryBudget;
 use super::wire::{Wire, chain};
 use super::{
     CloudBucket, Dialect, Limits, STANDARD, check_endpoint, invalid, prefix_of, require_bucket, warn_of_class,
@@ -29,9 +30,12 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let credentials = credentials::gcp::provider(endpoint.as_deref(), credentials::gcp::STORAGE_SCOPE, &wire).await?;
     let credentials = credentials::with_fallback(credentials);
     let headers = object_headers(config)?;
+    let budget = Arc::new(RetryBudget::default());
     let bucket = |limits: Limits, class| {
-        let wire =
-            Wire::new(limits.timeout, None)?.for_store(metrics).with_object_headers(headers.clone()).with_goog_hash();
+        let wire = Wire::new(limits.timeout, None)?
+            .for_store(metrics, &budget)
+            .with_object_headers(headers.clone())
+            .with_goog_hash();
         bucket(config, &prefix, endpoint.as_deref(), limits, class, &credentials, &wire)
     };
     Ok((Arc::new(bucket(Limits::data(config), class)?), Arc::new(bucket(Limits::control(config), STANDARD)?)))

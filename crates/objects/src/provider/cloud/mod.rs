@@ -1,9 +1,10 @@
 //! S3, Google Cloud Storage and Azure Blob Storage through `object_store`.
 //!
 //! Conditional writes use a client without retries, because a retry could conflict with its own first attempt and
-//! mistake it for another writer's. All other calls are retried automatically.
+//! mistake it for another writer's. All other calls are retried automatically. All requests share one retry budget.
 
 mod azure;
+mod budget;
 mod checksum;
 mod endpoint_conflict;
 mod errors;
@@ -184,13 +185,14 @@ impl CloudBucket {
 
     /// The object's size in bytes; `None` if there is no such object.
     async fn size(&self, key: &str) -> Result<Option<u64>> {
-        match self.retrying.head(&self.path("get", key)?).await {
+        let head = self.retrying.head(&self.path("get", key)?).await;
+        match head.map_err(|e| classify("get", key, &e, ErrorKind::Unavailable)) {
             Ok(meta) => Ok(Some(meta.size)),
-            // The response to a HEAD has no body, so only a GET shows who sent the 404 and what is missing.
-            Err(Error::NotFound { .. }) => {
+            // The response to a HEAD has no body, so only a GET shows who sent a 404, or that a 400 means throttling.
+            Err(e) if e.kind == ErrorKind::Refused => {
                 Ok(self.get_with("get", key, GetOptions::default()).await?.map(|found| found.meta.size))
             }
-            Err(e) => Err(classify("get", key, &e, ErrorKind::Unavailable)),
+            Err(e) => Err(e),
         }
     }
 

@@ -8,6 +8,7 @@ use object_store::aws::{
 };
 
 use super::super::Pair;
+use super::budget::RetryBudget;
 use super::wire::{Wire, chain};
 use super::{
     CloudBucket, Dialect, Limits, STANDARD, check_endpoint, check_endpoint_of, endpoint_conflict, invalid, partition,
@@ -35,7 +36,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let control = |setup: &Setup<'_>| setup.bucket(Limits::control(config), &provider, None, metrics);
     if let Some(variable) = setup.conflicting_endpoint() {
         let allowed = check_endpoint_of(endpoint_conflict::VARIABLE, &variable, setup.allow_http);
-        let other = Setup { endpoint: Some(variable), ..setup.clone() };
+        let other = Setup { endpoint: Some(variable), budget: Arc::default(), ..setup.clone() };
         let of_variable = allowed.and_then(|()| control(&other));
         if endpoint_conflict::cluster_is_at_variable(&control(&setup)?, of_variable).await? {
             setup = other;
@@ -67,6 +68,7 @@ struct Setup<'a> {
     class: Option<String>,
     extra_roots: Option<Vec<u8>>,
     region: Option<String>,
+    budget: Arc<RetryBudget>,
 }
 
 impl<'a> Setup<'a> {
@@ -114,6 +116,7 @@ impl<'a> Setup<'a> {
             class,
             extra_roots: None,
             region: config.region.clone().or_else(|| env("AWS_REGION")).or_else(|| env("AWS_DEFAULT_REGION")),
+            budget: Arc::default(),
         })
     }
 
@@ -210,7 +213,7 @@ impl<'a> Setup<'a> {
         class: Option<String>,
         metrics: &Arc<StoreMetrics>,
     ) -> Result<CloudBucket> {
-        let wire = self.wire_for(limits.timeout)?.for_store(metrics);
+        let wire = self.wire_for(limits.timeout)?.for_store(metrics, &self.budget);
         let build = |retry: RetryConfig| -> Result<Arc<AmazonS3>> {
             let built = self
                 .plain_builder()

@@ -9,6 +9,8 @@ pub(super) enum Symptom {
     ClientError,
     /// Status 429.
     Throttled,
+    /// An error code that means throttling, with any status.
+    ThrottlingCode,
     /// Status 501.
     NotImplemented,
     AccessDenied,
@@ -48,6 +50,20 @@ pub(super) enum Symptom {
 const MARKERS: &[(Symptom, &[&str])] = &[
     (Symptom::ClientError, &["status code: 4"]),
     (Symptom::Throttled, &["status code: 429"]),
+    (
+        Symptom::ThrottlingCode,
+        &[
+            "<Code>SlowDown",
+            "<Code>Throttl",
+            "<Code>RequestThrottled",
+            "<Code>TooManyRequests",
+            "<Code>RequestLimitExceeded",
+            "<Code>BandwidthLimitExceeded",
+            "<Code>ServerBusy",
+            "RateLimitExceeded</Code>",
+            "\"rateLimitExceeded\"",
+        ],
+    ),
     (Symptom::NotImplemented, &["status code: 501"]),
     (Symptom::AccessDenied, &["AccessDenied", "status code: 403"]),
     (Symptom::NoObject, &["<Code>NoSuchKey</Code>", "<Code>BlobNotFound</Code>"]),

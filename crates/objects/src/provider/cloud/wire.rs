@@ -1,4 +1,4 @@
-//! The HTTP client under `object_store`, which applies timeouts and records the outcome of each request.
+//! The HTTP client under `object_store`, which applies timeouts and the retry budget, and records each outcome.
 //!
 //! `object_store`'s own errors lose that detail: they conflate a 409 with a 412, and a 5xx with a closed connection.
 
@@ -20,7 +20,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::super::timeout_for;
-use super::errors::{FOREIGN_404, is_stores_404, redacted};
+use super::budget::{RetryBudget, Target};
+use super::errors::{FOREIGN_404, has_throttling_code, is_stores_404, redacted};
 use super::{checksum, trust};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
@@ -35,7 +36,7 @@ const ERROR_BODY_BYTES_MAX: usize = 64 * 1024;
 /// The outcome of a request, as far as the client knows.
 #[derive(Debug, Clone)]
 pub(crate) enum Outcome {
-    /// The connection failed, so the store never saw the request.
+    /// The connection failed or the retry budget was spent, so the store never saw the request.
     NotSent,
     Responded(StatusCode),
     /// Sent, wholly or in part, without a response.
@@ -59,6 +60,8 @@ pub(crate) struct Wire {
     timeout: Duration,
     /// Set if requests go to the store, and not to a credential service.
     metrics: Option<Arc<StoreMetrics>>,
+    /// Set together with `metrics`.
+    budget: Option<Arc<RetryBudget>>,
     /// Extra headers for requests that create an object.
     object_headers: HeaderMap,
     /// Whether uploads carry `x-goog-hash`.
@@ -80,14 +83,16 @@ impl Wire {
             client: builder.build().map_err(|e| fail(chain(&e)))?,
             timeout,
             metrics: None,
+            budget: None,
             object_headers: HeaderMap::new(),
             goog_hash: false,
         })
     }
 
-    /// For requests to the store itself: counts them, and believes a 404 only with one of the store's error codes.
-    pub fn for_store(self, metrics: &Arc<StoreMetrics>) -> Wire {
-        Wire { metrics: Some(metrics.clone()), ..self }
+    /// For requests to the store itself: counts them, charges them to `budget`, and believes a 404 only with one of the
+    /// store's error codes.
+    pub(super) fn for_store(self, metrics: &Arc<StoreMetrics>, budget: &Arc<RetryBudget>) -> Wire {
+        Wire { metrics: Some(metrics.clone()), budget: Some(budget.clone()), ..self }
     }
 
     /// Adds these headers to each request that creates an object. The default headers of [`ClientOptions`] have no
@@ -129,6 +134,18 @@ impl HttpService for Wire {
                 metrics.requests.ended(&parts.method, parts.uri.query().unwrap_or_default(), response);
             }
         };
+        let target = Target::of(&parts.method, &parts.uri);
+        let record = |status: StatusCode, text: &str| {
+            if let Some(budget) = &self.budget {
+                budget.record(&target, status, text);
+            }
+        };
+        if let Some(budget) = &self.budget
+            && let Err(withheld) = budget.admit(&target).await
+        {
+            set(Outcome::NotSent);
+            return Err(HttpError::new(HttpErrorKind::Connect, withheld));
+        }
         let length = body.content_length() as u64;
         let url =
             parts.uri.to_string().parse::<reqwest::Url>().map_err(|e| HttpError::new(HttpErrorKind::Unknown, e))?;
@@ -166,6 +183,9 @@ impl HttpService for Wire {
         // Error bodies are sanitized below. `object_store` would otherwise report an oversized or non-text body instead
         // of the status.
         let plain = parts_back.status.is_success() || parts.method == Method::HEAD;
+        if plain {
+            record(parts_back.status, "");
+        }
         let body = IdleTimeoutBody { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
         let lists = parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query);
         if plain && lists {
@@ -192,6 +212,14 @@ impl HttpService for Wire {
             set(Outcome::Responded(parts_back.status));
             text = format!("{FOREIGN_404}: {text}");
         }
+        let is_other_4xx = parts_back.status.is_client_error() && parts_back.status != StatusCode::TOO_MANY_REQUESTS;
+        if self.metrics.is_some() && is_other_4xx && has_throttling_code(&text) {
+            // Some stores throttle with a 400 or a 403, which `object_store` would not retry.
+            text = format!("sent as {}: {text}", parts_back.status);
+            parts_back.status = StatusCode::TOO_MANY_REQUESTS;
+            set(Outcome::Responded(parts_back.status));
+        }
+        record(parts_back.status, &text);
         Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)))
     }
 }

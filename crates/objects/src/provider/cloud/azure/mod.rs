@@ -12,6 +12,7 @@ use object_store::azure::{MicrosoftAzure, MicrosoftAzureBuilder};
 use self::account::Account;
 pub(super) use self::client::AzureClient;
 use super::super::Pair;
+use super::budget::RetryBudget;
 use super::wire::{Wire, chain};
 use super::{CloudBucket, Dialect, Limits, invalid, prefix_of};
 use crate::bucket::Result;
@@ -29,9 +30,10 @@ pub(crate) fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Resul
     })?;
     let credentials =
         credentials::with_fallback(credentials::azure::provider(&Wire::new(credentials::TIMEOUT, None)?)?);
+    let budget = Arc::new(RetryBudget::default());
     let open = |limits: Limits| {
         let client = AzureClient {
-            wire: Wire::new(limits.timeout, None)?.for_store(metrics),
+            wire: Wire::new(limits.timeout, None)?.for_store(metrics, &budget),
             account: account.clone(),
             container: config.bucket.clone(),
             credentials: Arc::clone(&credentials),
