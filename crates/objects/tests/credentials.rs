@@ -5,6 +5,7 @@
 
 mod azure;
 mod outages;
+mod rewritten;
 mod tls;
 
 use std::process::{Command, Output};
@@ -21,6 +22,8 @@ const CHILD_AZURE: &str = "NETSY_TEST_AZURE";
 const CHILD_GCS: &str = "NETSY_TEST_GCS";
 /// The child first reads, with retries, as a starting node does.
 const CHILD_READS: &str = "NETSY_TEST_READS";
+/// The child first reads the object `stop` until it exists, whatever the errors.
+const CHILD_POLLS: &str = "NETSY_TEST_POLLS";
 const EXPIRES: &str = "2999-01-01T00:00:00Z";
 
 /// Does nothing unless another test runs it as a child process.
@@ -43,6 +46,15 @@ async fn child_writes() {
     };
     let write = async {
         let bucket = open(&config).await?.data;
+        if is_set(CHILD_POLLS) {
+            // Bounded, so that the child of a failed test exits.
+            for _ in 0..1_200 {
+                if matches!(bucket.get("stop").await, Ok(Some(_))) {
+                    break;
+                }
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            }
+        }
         if is_set(CHILD_READS) {
             retried(&*bucket, || bucket.get("written")).await?;
         }

@@ -11,9 +11,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
 
-use super::{env, rebuilt_after_suspend, retry};
+use super::{Files, env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain, dns_suffix};
 
@@ -27,6 +28,26 @@ pub(crate) struct Found {
 }
 
 pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
+    let files = Files::new(credential_files());
+    let Found { provider, region } = from_chain(builder, wire).await?;
+    let (builder, wire) = (builder.clone(), wire.clone());
+    let make = move || {
+        let (builder, wire) = (builder.clone(), wire.clone());
+        async move { from_chain(&builder, &wire).await.map(|found| found.provider) }.boxed()
+    };
+    Ok(Found { provider: files.watch(provider, Box::new(make)), region })
+}
+
+/// The files that the chain may read.
+fn credential_files() -> Vec<PathBuf> {
+    if env("AWS_ACCESS_KEY_ID").is_some() {
+        return Vec::new();
+    }
+    let tokens = ["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"];
+    tokens.into_iter().filter_map(env).map(PathBuf::from).chain(profile_files()).collect()
+}
+
+async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
     let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
     if env("AWS_ACCESS_KEY_ID").is_none()
         && let Some(why) = profile()
@@ -84,12 +105,16 @@ fn profile() -> Option<String> {
     if let Some(name) = env("AWS_PROFILE") {
         return Some(format!("AWS_PROFILE names {name:?}"));
     }
+    profile_files().into_iter().find(|path| path.is_file()).map(|path| format!("there is {}", path.display()))
+}
+
+fn profile_files() -> Vec<PathBuf> {
     let home = env("HOME").map(PathBuf::from);
     let files = [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")];
-    files.into_iter().find_map(|(variable, usual)| {
-        let path = env(variable).map(PathBuf::from).or_else(|| Some(home.as_ref()?.join(usual)))?;
-        path.is_file().then(|| format!("there is {}", path.display()))
-    })
+    files
+        .into_iter()
+        .filter_map(|(variable, usual)| env(variable).map(PathBuf::from).or_else(|| Some(home.as_ref()?.join(usual))))
+        .collect()
 }
 
 #[cfg(not(feature = "aws-profile"))]

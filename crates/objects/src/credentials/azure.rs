@@ -2,11 +2,13 @@
 //!
 //! In this order: bearer token, account key, workload identity, client secret, SAS token, Azure CLI, managed identity.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use object_store::azure::{AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
 
-use super::{env, rebuilt_after_suspend, retry};
+use super::{Files, env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -36,6 +38,13 @@ impl ConnectionString {
 }
 
 pub(crate) fn provider(wire: &Wire) -> Result<AzureCredentialProvider> {
+    let files = Files::new(env("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect());
+    let (first, wire) = (from_chain(wire)?, wire.clone());
+    let make = move || std::future::ready(from_chain(&wire)).boxed();
+    Ok(files.watch(first, Box::new(make)))
+}
+
+fn from_chain(wire: &Wire) -> Result<AzureCredentialProvider> {
     let connection = ConnectionString::from_env()?;
     let mut builder = MicrosoftAzureBuilder::from_env();
     for (key, fallback) in [

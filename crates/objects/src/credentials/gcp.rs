@@ -8,10 +8,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
 
-use super::{env, rebuilt_after_suspend, retry};
+use super::{Files, env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -27,6 +28,16 @@ pub(crate) async fn provider(
     if endpoint.is_some_and(|e| e.starts_with("http://")) {
         return Ok(Arc::new(StaticCredentialProvider::new(GcpCredential { bearer: "emulator".into() })));
     }
+    // `object_store` also reads a key from the file that one of these names.
+    let keys = ["SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH"];
+    let keys = keys.into_iter().filter_map(env).map(PathBuf::from);
+    let files = Files::new(keys.chain(default_file().map(|(path, _)| path)).collect());
+    let (first, wire) = (from_chain(scope, wire)?, wire.clone());
+    let make = move || std::future::ready(from_chain(scope, &wire)).boxed();
+    Ok(files.watch(first, Box::new(make)))
+}
+
+fn from_chain(scope: &'static str, wire: &Wire) -> Result<GcpCredentialProvider> {
     if let Some((path, kind)) = file_kind()?
         && !matches!(kind.as_str(), "service_account" | "authorized_user")
     {
@@ -44,15 +55,17 @@ pub(crate) async fn provider(
     })
 }
 
+/// The path of the Application Default Credentials, and whether a variable names it.
+fn default_file() -> Option<(PathBuf, bool)> {
+    match env("GOOGLE_APPLICATION_CREDENTIALS") {
+        Some(path) => Some((PathBuf::from(path), true)),
+        None => Some((PathBuf::from(env("HOME")?).join(".config/gcloud/application_default_credentials.json"), false)),
+    }
+}
+
 /// The path and `type` field of the credentials file, if there is one.
 fn file_kind() -> Result<Option<(PathBuf, String)>> {
-    let (path, named) = match env("GOOGLE_APPLICATION_CREDENTIALS") {
-        Some(path) => (PathBuf::from(path), true),
-        None => match env("HOME") {
-            Some(home) => (PathBuf::from(home).join(".config/gcloud/application_default_credentials.json"), false),
-            None => return Ok(None),
-        },
-    };
+    let Some((path, named)) = default_file() else { return Ok(None) };
     let refuse =
         |why: String| StoreError::refused("open", "", format_args!("Google credentials {}: {why}", path.display()));
     let text = match std::fs::read(&path) {

@@ -7,6 +7,7 @@ pub(crate) mod azure;
 mod failure;
 pub(crate) mod gcp;
 mod keep;
+mod reread;
 mod sleep;
 
 use std::time::Duration;
@@ -15,6 +16,7 @@ use object_store::RetryConfig;
 
 pub(crate) use self::failure::{failure_kind, has_transient_code};
 pub(crate) use self::keep::with_fallback;
+use self::reread::Files;
 use self::sleep::rebuilt_after_suspend;
 
 /// Timeout of one call to a token or metadata service.

@@ -1,0 +1,179 @@
+//! Rebuilds a credential provider when one of its files is rewritten.
+//!
+//! The libraries read keys once, and token files only when their credentials expire.
+
+use std::fmt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use object_store::CredentialProvider;
+use parking_lot::Mutex;
+
+use crate::bucket::Result;
+use crate::provider::chain;
+
+/// How often requests check the files.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A file that was modified more recently may be incomplete, and a truncated secret looks like a valid one.
+const FILE_AGE_MIN: Duration = Duration::from_secs(1);
+/// Backoff before files that gave no credentials are tried again unchanged: the fault may be the token service's.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
+type Make<T> = Box<dyn Fn() -> BoxFuture<'static, Result<Provider<T>>> + Send + Sync>;
+
+/// Identifies the contents of a file, also if it is replaced through a symbolic link, as Kubernetes does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    length: u64,
+    modified: SystemTime,
+    /// Differs even if a copy preserves `modified`.
+    changed: (i64, i64),
+}
+
+impl Stamp {
+    /// `None` for a missing or empty file.
+    fn of(path: &Path) -> Option<Stamp> {
+        let file = std::fs::metadata(path).ok().filter(|file| file.is_file() && file.len() > 0)?;
+        let changed = (file.ctime(), file.ctime_nsec());
+        Some(Stamp { inode: file.ino(), length: file.len(), modified: file.modified().ok()?, changed })
+    }
+
+    fn is_recent(&self) -> bool {
+        self.modified.elapsed().is_ok_and(|age| age < FILE_AGE_MIN)
+    }
+}
+
+type Stamps = Vec<Option<Stamp>>;
+
+fn stamps(paths: &[PathBuf]) -> Stamps {
+    paths.iter().map(|path| Stamp::of(path)).collect()
+}
+
+/// The files that a provider is built from. They need not exist.
+pub(super) struct Files {
+    paths: Vec<PathBuf>,
+    /// As they were before the current provider was built.
+    loaded: Stamps,
+    checked: Instant,
+    /// The files that last gave no credentials, and when.
+    failed: Option<(Stamps, Instant)>,
+}
+
+impl Files {
+    /// Call this before building the first provider, so that no change is missed.
+    pub(super) fn new(paths: Vec<PathBuf>) -> Files {
+        Files { loaded: stamps(&paths), paths, checked: Instant::now(), failed: None }
+    }
+
+    /// Uses `first` until the files change, and then what `make` builds, once that has returned credentials.
+    pub(super) fn watch<T: Send + Sync + 'static>(self, first: Provider<T>, make: Make<T>) -> Provider<T> {
+        if self.paths.is_empty() {
+            return first;
+        }
+        Arc::new(Rereading { current: Mutex::new(first), files: tokio::sync::Mutex::new(self), make })
+    }
+
+    /// The new stamps, if it is time to read the files again.
+    fn rewritten(&mut self) -> Option<Stamps> {
+        if self.checked.elapsed() < CHECK_INTERVAL {
+            return None;
+        }
+        self.checked = Instant::now();
+        let found = stamps(&self.paths);
+        // A file that was only removed or emptied is about to be written. Without it, the chain would go on to another
+        // identity, such as the machine's.
+        let is_new = found.iter().zip(&self.loaded).any(|(found, loaded)| found.is_some() && found != loaded);
+        let is_recent = found.iter().flatten().any(Stamp::is_recent);
+        let just_failed = self.failed.as_ref().is_some_and(|(tried, at)| *tried == found && at.elapsed() < RETRY_PAUSE);
+        (is_new && !is_recent && !just_failed).then_some(found)
+    }
+
+    /// Logs once for each version of the files.
+    fn fail(&mut self, found: Stamps, error: &str) {
+        if self.failed.as_ref().is_none_or(|(tried, _)| *tried != found) {
+            tracing::warn!(
+                event = "credentials_file_unusable",
+                error = %error,
+                "the rewritten credentials file provides no credentials; using the old ones"
+            );
+        }
+        self.failed = Some((found, Instant::now()));
+    }
+}
+
+struct Rereading<T> {
+    current: Mutex<Provider<T>>,
+    /// Locked during a rebuild, while other requests use `current`.
+    files: tokio::sync::Mutex<Files>,
+    make: Make<T>,
+}
+
+/// Omits the credentials.
+impl<T> fmt::Debug for Rereading<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rereading").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl<T: Send + Sync + 'static> CredentialProvider for Rereading<T> {
+    type Credential = T;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<T>> {
+        if let Ok(mut files) = self.files.try_lock()
+            && let Some(found) = files.rewritten()
+        {
+            match (self.make)().await {
+                Ok(provider) => match provider.get_credential().await {
+                    Ok(credential) => {
+                        *self.current.lock() = Arc::clone(&provider);
+                        files.loaded = found;
+                        return Ok(credential);
+                    }
+                    Err(error) => files.fail(found, &chain(&error)),
+                },
+                Err(error) => files.fail(found, &error.reason),
+            }
+        }
+        let current = Arc::clone(&*self.current.lock());
+        current.get_credential().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::StaticCredentialProvider;
+
+    use super::*;
+    use crate::bucket::StoreError;
+
+    /// The credential is the number in the file.
+    fn read(path: &Path) -> Result<Provider<u8>> {
+        let text = std::fs::read_to_string(path).unwrap_or_default();
+        let number: u8 = text.parse().map_err(|_| StoreError::refused("open", "", "no number"))?;
+        Ok(Arc::new(StaticCredentialProvider::new(number)))
+    }
+
+    #[tokio::test]
+    async fn only_a_usable_file_replaces_the_credentials() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("credentials");
+        std::fs::write(&path, "1").unwrap();
+        let (files, source) = (Files::new(vec![path.clone()]), path.clone());
+        let make: Make<u8> = Box::new(move || Box::pin(std::future::ready(read(&source))));
+        let provider = files.watch(read(&path).unwrap(), make);
+        for (text, expected) in [("", 1), ("half", 1), ("22", 22), ("3x", 22), ("3", 3)] {
+            std::fs::write(&path, text).unwrap();
+            let file = std::fs::File::options().write(true).open(&path).unwrap();
+            file.set_modified(SystemTime::now() - 2 * FILE_AGE_MIN).unwrap();
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            assert_eq!(*provider.get_credential().await.unwrap(), expected, "{text:?}");
+        }
+    }
+}
