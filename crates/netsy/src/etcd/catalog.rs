@@ -59,7 +59,7 @@ const MEMBER: &[Described] = &[
 ];
 
 const CLUSTER: &[Described] = &[
-    ("heartbeat-interval", Number, "Milliseconds between the leader's heartbeats [500]"),
+    ("heartbeat-interval", Number, "Milliseconds between the leader's heartbeats [100]"),
     ("election-timeout", Number, "Milliseconds without a heartbeat after which the leader is replaced [1000]"),
     ("initial-advertise-peer-urls", Text, "Peer URLs in the member list [http://localhost:2380]"),
     ("initial-cluster", Text, "NAME=URL of every member [this member alone]"),

@@ -16,6 +16,8 @@ const QUOTA_BYTES_MAX: u64 = 1 << 60;
 const REQUEST_BYTES_MAX: i64 = 64 << 20;
 const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// etcd's default. A pause can begin just before a heartbeat, so rarer ones would shorten the pause that a Primary survives.
+const HEARTBEAT_MS: u64 = 100;
 const HEARTBEAT_MS_MIN: u64 = 10;
 /// etcd's limit, and more than twice any heartbeat interval that etcd accepts.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
@@ -61,6 +63,8 @@ impl Cluster {
         let has_explicit_id = !settings["cluster_id"].is_null();
         let has_explicit_replication =
             ["copies_min", "quorum"].iter().any(|key| !settings["replication"][key].is_null());
+        let has_explicit_timing =
+            !settings["heartbeat_interval"].is_null() || !settings["elector"]["degradation_count"].is_null();
         let names_a_store = ["bucket_name", "path", "provider"].iter().any(|key| !settings["storage"][key].is_null());
         let uses_local_store = sources.storage_url.is_none() && !names_a_store;
         if let Some(url) = &sources.storage_url {
@@ -88,7 +92,7 @@ impl Cluster {
         };
         cluster.apply_limits(flags, warnings)?;
         cluster.apply_compaction(flags, warnings)?;
-        cluster.apply_timing(flags, warnings)?;
+        cluster.apply_timing(flags, has_explicit_timing, warnings)?;
         Ok(cluster)
     }
 
@@ -121,7 +125,7 @@ impl Cluster {
 
     /// A Primary counts as lost after a number of missed heartbeats, so the interval shrinks until at least two fit the timeout.
     /// Heartbeats never become rarer than configured, because a member of an older release ignores both flags.
-    fn apply_timing(&mut self, flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+    fn apply_timing(&mut self, flags: &Flags, is_configured: bool, warnings: &mut Vec<String>) -> anyhow::Result<()> {
         let mut millis = |name: &str, min: u64, max: u64| {
             let given = flags.number(name, i64::MIN..=i64::MAX)?;
             anyhow::Ok(given.map(|given| {
@@ -134,6 +138,7 @@ impl Cluster {
         };
         let heartbeat = millis("heartbeat-interval", HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX / 2)?;
         let timeout = millis("election-timeout", 2 * HEARTBEAT_MS_MIN, ELECTION_TIMEOUT_MS_MAX)?;
+        let heartbeat = heartbeat.or((!is_configured).then_some(HEARTBEAT_MS));
         if heartbeat.is_none() && timeout.is_none() {
             return Ok(());
         }

@@ -345,10 +345,11 @@ fn the_heartbeat_interval_and_election_timeout_take_effect() {
         let keys = settings(line).unwrap().cluster.config.keys;
         (keys.heartbeat_interval.as_millis(), keys.degradation_count)
     };
-    assert_eq!(timing(""), (500, 2));
+    assert_eq!(timing(""), (100, 10));
     assert_eq!(timing("--heartbeat-interval=100"), (100, 10));
     assert_eq!(timing("--heartbeat-interval=100 --election-timeout=2500"), (100, 25));
-    assert_eq!(timing("--election-timeout=600"), (300, 2));
+    assert_eq!(timing("--election-timeout=600"), (100, 6));
+    assert_eq!(timing("--heartbeat-interval=500 --election-timeout=600"), (300, 2));
     assert_eq!(timing("--heartbeat-interval=1000 --election-timeout=10000"), (500, 20));
     assert_eq!(timing("--heartbeat-interval=0 --election-timeout=0"), (10, 2));
 }
