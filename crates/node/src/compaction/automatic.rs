@@ -11,6 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The longest time between two looks at the role, so that a short term is noticed.
+const TICK_MAX: Duration = Duration::from_secs(1);
+/// How long a new Primary delays an overdue compaction.
+const OVERDUE_DELAY: Duration = Duration::from_secs(1);
+
 pub(crate) struct AutoCompactor {
     pub(crate) state: Arc<AppliedState>,
     pub(crate) driver: Arc<Driver>,
@@ -26,8 +31,8 @@ impl AutoCompactor {
     }
 
     /// Requests a compaction every `compaction_interval` while this node is Primary, keeping `compaction_retention` and
-    /// what live watches need. Replicas sample revisions too. Otherwise nothing would be compacted if no Primary lasted
-    /// as long as the retention.
+    /// what live watches need. Replicas sample revisions and note compactions too. Otherwise nothing would be compacted
+    /// if no Primary lasted as long as the retention or the interval.
     async fn request(&self) {
         let (interval, retention) = (self.interval, self.retention);
         if interval.is_zero() {
@@ -37,9 +42,15 @@ impl AutoCompactor {
         let pause = (interval.min(retention.max(Duration::from_secs(1))) / 10).max(Duration::from_millis(100));
         let mut samples: VecDeque<(Instant, Revision)> = VecDeque::new();
         let (mut previous_term, mut next) = (None, Instant::now());
+        let (mut compacted, mut compacted_at) = (self.state.compact_revision(), Instant::now());
         loop {
-            tokio::time::sleep(pause).await;
-            samples.push_back((Instant::now(), self.state.revision()));
+            tokio::time::sleep(pause.min(TICK_MAX)).await;
+            if samples.back().is_none_or(|(at, _)| at.elapsed() >= pause) {
+                samples.push_back((Instant::now(), self.state.revision()));
+            }
+            if self.state.compact_revision() != compacted {
+                (compacted, compacted_at) = (self.state.compact_revision(), Instant::now());
+            }
             // Of the samples older than the retention, keep only the newest.
             while samples.get(1).is_some_and(|(at, _)| at.elapsed() >= retention) {
                 samples.pop_front();
@@ -47,7 +58,8 @@ impl AutoCompactor {
             let primary_term = self.driver.role().primary().map(|primary| primary.term);
             if primary_term != previous_term {
                 // Give the other nodes, whose watches count too, time to follow the new Primary.
-                (previous_term, next) = (primary_term, Instant::now() + interval);
+                let delay = if compacted_at.elapsed() >= interval { interval.min(OVERDUE_DELAY) } else { interval };
+                (previous_term, next) = (primary_term, Instant::now() + delay);
             }
             if primary_term.is_none() || Instant::now() < next || self.state.store.records().is_migrating() {
                 continue;
@@ -118,7 +130,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let often = |config: &mut crate::NodeConfig| {
             (config.copies_min, config.compaction_retention) = (1, Duration::from_secs(3));
-            config.compaction_interval = Duration::from_millis(100);
+            // Longer than any term, like the retention.
+            config.compaction_interval = Duration::from_secs(3);
         };
         let node = alone(directory.path(), often).await;
         let began = Instant::now();
@@ -126,7 +139,7 @@ mod tests {
             assert!(began.elapsed() < Duration::from_secs(60), "nothing is compacted");
             let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
             node.write(WriteRequest::Put(put)).await.expect("a write");
-            tokio::time::sleep(Duration::from_secs(1)).await;
+            tokio::time::sleep(Duration::from_secs(2)).await;
             let term = node.term();
             node.0.driver.depose(term);
             node.serving().await.expect("serves again");
