@@ -2,16 +2,12 @@
 
 use crate::api::Node;
 use crate::apply::store::Generation;
+use crate::compaction::free_pages;
 use crate::error::NodeError;
 use crate::read::KEYS_PER_STEP;
 use netsy_api::ids::{Position, Revision};
 use netsy_mvcc::{HashKv, PrefixScan, PrefixUsage};
-use std::time::Duration;
 
-/// Pages freed per defragmentation step.
-const VACUUM_PAGES: u32 = 64;
-/// Pause between steps, so that writes can proceed.
-const VACUUM_PAUSE: Duration = Duration::from_millis(2);
 /// Rows and bytes per read when computing a hash.
 const HASH_ROWS: usize = 4096;
 const HASH_BYTES: usize = 4 << 20;
@@ -35,15 +31,7 @@ impl Node {
 
     /// Frees the local database's unused space, in steps so that requests can proceed.
     pub async fn defragment(&self) -> Result<(), NodeError> {
-        loop {
-            let step = self.0.log_thread.with(|db| db.vacuum_step(VACUUM_PAGES)).await?;
-            let step = step.map_err(|e| NodeError::Storage(e.to_string()))?;
-            if step.freed_pages == 0 || step.left_pages == 0 {
-                self.0.local.measure_size().await;
-                return Ok(());
-            }
-            tokio::time::sleep(VACUUM_PAUSE).await;
-        }
+        free_pages::reclaim(&self.0.local, &self.0.log_thread, 0).await
     }
 
     /// Hashes the keys at the newest revision. Nodes with the same state and compaction revision get the same hash.
@@ -109,6 +97,8 @@ mod tests {
     use super::*;
     use crate::error::Unavailable;
     use crate::test_nodes::alone;
+    use std::time::Duration;
+
     #[tokio::test]
     async fn a_wait_for_local_durability_fails_when_the_node_halts() {
         let directory = tempfile::tempdir().expect("a directory");

@@ -18,6 +18,7 @@ use crate::cluster::{cache, clock_skew, encryption, founding};
 use crate::compaction::automatic::AutoCompactor;
 use crate::compaction::by_revision::RevisionCompactor;
 use crate::compaction::deletion::RowDeleter;
+use crate::compaction::free_pages;
 use crate::config::NodeConfig;
 use crate::driver::lost_commits::LOST_COMMIT_REPORTS;
 use crate::driver::{Context, Driver, Workers};
@@ -215,6 +216,10 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
         let compactor =
             wire!(RevisionCompactor { state, driver, proposer; node_id: config.node_id.clone(), revisions_kept: kept });
         host.spawn_until_stop("compaction by revision", compactor.run());
+    }
+    // Further timers would change what each of the simulator's seeds does.
+    if !netsy_runtime::simulation::is_active() {
+        host.spawn_until_stop("free pages", free_pages::run(local.clone(), log_thread.clone(), config.db_bytes_max));
     }
     host.spawn("physical compaction", node.row_deleter.clone().run());
     host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));
