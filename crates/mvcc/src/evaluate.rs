@@ -1,5 +1,6 @@
 //! Evaluates a write request against the head state, on the Primary.
 
+use crate::allowance::Allowance;
 use crate::compare::ScanBudget;
 use crate::effects::Effects;
 use crate::error::Error;
@@ -28,8 +29,16 @@ impl Store {
         check_request(request, self.config.txn_ops_max)?;
         self.check_alarms(request)?;
         let bytes_max = self.config.entry_bytes_max;
+        let mut allowance = Allowance::new(&self.config);
         let mut effects = Effects::new(self, usize::from(!matches!(request, WriteRequest::Txn(_))), bytes_max);
-        match run(&mut effects, request, values) {
+        let mut outcome = run(&mut effects, request, values, &mut allowance);
+        if outcome.is_ok() && allowance.is_exceeded {
+            drop(outcome);
+            effects.abort();
+            (effects, allowance) = (Effects::new(self, 0, bytes_max), Allowance::UNLIMITED);
+            outcome = run(&mut effects, request, values, &mut allowance);
+        }
+        match outcome {
             Ok(outcome) => {
                 let done = effects.commit(term, now, None);
                 if let (Outcome::LeaseGrant { id, ttl_seconds }, WriteRequest::LeaseGrant { now_ms, .. }) =
@@ -84,7 +93,12 @@ fn check_request(request: &WriteRequest, txn_ops_max: usize) -> Result<(), Error
     }
 }
 
-fn run(effects: &mut Effects<'_>, request: &WriteRequest, values: &dyn ValueSource) -> Result<Outcome, Error> {
+fn run(
+    effects: &mut Effects<'_>,
+    request: &WriteRequest,
+    values: &dyn ValueSource,
+    allowance: &mut Allowance,
+) -> Result<Outcome, Error> {
     Ok(match request {
         WriteRequest::Put(request) => {
             if request.lease != 0 && !effects.store.lessor.contains(LeaseId(request.lease)) {
@@ -97,7 +111,7 @@ fn run(effects: &mut Effects<'_>, request: &WriteRequest, values: &dyn ValueSour
             let (deleted, prevs) = delete_range(effects, request, &mut ScanBudget(usize::MAX))?;
             Outcome::DeleteRange { deleted, prevs }
         }
-        WriteRequest::Txn(request) => Outcome::Txn(txn::run(effects, request, values)?),
+        WriteRequest::Txn(request) => Outcome::Txn(txn::run(effects, request, values, allowance)?),
         WriteRequest::LeaseGrant { id, ttl_seconds, candidates, .. } => grant(effects, *id, *ttl_seconds, candidates)?,
         WriteRequest::LeaseRevoke { id } => {
             if !effects.store.lessor.contains(*id) {

@@ -11,6 +11,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
 mod alarms;
+mod allowance;
 mod apply;
 pub mod auth;
 mod block;

@@ -97,6 +97,10 @@ pub struct RangeReader {
     count: u64,
     kvs: Vec<KvRef>,
     key_bytes: usize,
+    /// A larger result is discarded. See [`Self::keep_at_most`].
+    kept_bytes_max: usize,
+    /// Set once the result is discarded: the number of discarded values that a sort would have read from the database.
+    discarded: Option<usize>,
     done: bool,
 }
 
@@ -149,6 +153,8 @@ impl RangeReader {
             count: 0,
             kvs: Vec::new(),
             key_bytes: 0,
+            kept_bytes_max: usize::MAX,
+            discarded: None,
             done: false,
         })
     }
@@ -266,6 +272,28 @@ impl RangeReader {
             self.has_stored |= matches!(kv.value, ValueRef::Stored(_));
         }
         self.kvs.push(kv);
+        if self.discarded.is_some() || self.own_bytes() > self.kept_bytes_max {
+            self.discarded = Some(self.discarded.unwrap_or(0) + self.wanted().len());
+            self.kvs.clear();
+        }
+    }
+
+    /// Discards the result if it exceeds `bytes`. The scan then continues only to determine its cost.
+    pub(crate) fn keep_at_most(&mut self, bytes: usize) {
+        self.kept_bytes_max = bytes;
+    }
+
+    /// If the result was discarded, the length that [`wanted`](Self::wanted) would have had.
+    pub(crate) fn discarded(&self) -> Option<usize> {
+        self.discarded
+    }
+
+    /// Starts again at the same revision if the result was discarded, and keeps all of it this time.
+    pub(crate) fn restart_if_discarded(&mut self) {
+        if self.discarded.take().is_some() {
+            (self.scanned, self.collected, self.count, self.key_bytes) = (0, 0, 0, 0);
+            (self.after, self.kept_bytes_max, self.done) = (None, usize::MAX, false);
+        }
     }
 
     /// Whether keys are collected in their final order, so that [`take_page`](Self::take_page) can stream them.
@@ -284,7 +312,7 @@ impl RangeReader {
 
     /// The memory that the result uses so far, in bytes and excluding values. Valid only if no page was taken.
     pub fn own_bytes(&self) -> usize {
-        self.kvs.len() * size_of::<KvRef>() + self.key_bytes
+        if self.discarded.is_some() { 0 } else { self.kvs.len() * size_of::<KvRef>() + self.key_bytes }
     }
 
     /// The read revision, which is known after the first step.

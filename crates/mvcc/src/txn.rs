@@ -1,5 +1,6 @@
 //! Executes transactions in etcd's order: evaluate all compares, validate the chosen operations, then run them.
 
+use crate::allowance::Allowance;
 use crate::check;
 use crate::compare::{Compares, Path, ScanBudget};
 use crate::effects::Effects;
@@ -13,15 +14,20 @@ use netsy_api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use netsy_api::ids::{LeaseId, Revision};
 
 /// Validates and runs a transaction at the head. After an error the effects are partial, and the caller must abort
-/// them.
-pub(crate) fn run(effects: &mut Effects<'_>, txn: &TxnRequest, values: &dyn ValueSource) -> Result<TxnResult, Error> {
+/// them. If `allowance` is exceeded afterwards, the result is incomplete.
+pub(crate) fn run(
+    effects: &mut Effects<'_>,
+    txn: &TxnRequest,
+    values: &dyn ValueSource,
+    allowance: &mut Allowance,
+) -> Result<TxnResult, Error> {
     let store = &*effects.store;
     let before = store.head;
     let mut budget = ScanBudget(store.config.txn_scan_keys_max);
     let path = Compares { store, at: before.revision, values, budget: &mut budget }.path(txn)?;
     let ops = branch(txn, &path, &mut 0);
     check_ops(ops, &path, &mut 1, (before.revision, before.compact), &|put| check_put(store, put))?;
-    Run { effects, values, path: &path, budget }.txn(txn, &mut 0)
+    Run { effects, values, path: &path, budget, allowance }.txn(txn, &mut 0)
 }
 
 /// The operations of the branch that element `at` of the path selects. Advances `at`.
@@ -78,10 +84,16 @@ fn read(
     at: Revision,
     values: &dyn ValueSource,
     budget: &mut ScanBudget,
+    allowance: &mut Allowance,
 ) -> Result<RangeResult, Error> {
     let mut reader = RangeReader::fixed(range, at, at)?;
+    reader.keep_at_most(allowance.bytes);
     let scanned = reader.step_within(store, budget.0)?;
     budget.0 = budget.0.checked_sub(scanned).ok_or(Error::TooManyOps)?;
+    allowance.spend(&reader);
+    for _ in 0..reader.discarded().unwrap_or(0) {
+        budget.spend_value()?;
+    }
     let mut found = Vec::new();
     for at in reader.wanted() {
         budget.spend_value()?;
@@ -96,6 +108,7 @@ struct Run<'r, 's> {
     values: &'r dyn ValueSource,
     path: &'r Path,
     budget: ScanBudget,
+    allowance: &'r mut Allowance,
 }
 
 impl Run<'_, '_> {
@@ -113,7 +126,14 @@ impl Run<'_, '_> {
         Ok(match &op.request {
             Some(Request::RequestRange(range)) => {
                 let revision = self.effects.revision();
-                OpResult::Range(read(self.effects.store, range, revision, self.values, &mut self.budget)?)
+                OpResult::Range(read(
+                    self.effects.store,
+                    range,
+                    revision,
+                    self.values,
+                    &mut self.budget,
+                    self.allowance,
+                )?)
             }
             Some(Request::RequestPut(put)) => {
                 crate::evaluate::put(self.effects, put, self.values)?;

@@ -1,5 +1,6 @@
 //! Executes read-only transactions, in steps that each hold the store's lock only briefly.
 
+use crate::allowance::Allowance;
 use crate::compare::{Compares, ScanBudget};
 use crate::error::Error;
 use crate::pins::Pin;
@@ -27,6 +28,7 @@ pub struct TxnReader {
     next: usize,
     /// The remaining scan budget, in keys.
     budget: usize,
+    allowance: Allowance,
     /// Protects the revisions that the ranges read until all have finished.
     pin: Option<Pin>,
 }
@@ -54,7 +56,8 @@ impl TxnReader {
             }
         }
         let pin = Some(store.pins.pin(lowest));
-        Ok(Self { at, succeeded: path.first().copied().unwrap_or(false), ranges, next: 0, budget: budget.0, pin })
+        let (succeeded, allowance) = (path.first().copied().unwrap_or(false), Allowance::new(&store.config));
+        Ok(Self { at, succeeded, ranges, next: 0, budget: budget.0, allowance, pin })
     }
 
     /// Scans up to `keys_budget` more keys (at least one), and returns whether all ranges are complete. The caller
@@ -63,6 +66,7 @@ impl TxnReader {
         let mut left = keys_budget.max(1);
         while let Some(range) = self.ranges.get_mut(self.next) {
             let before = range.scan_cost();
+            range.keep_at_most(self.allowance.bytes);
             // Allow one key more than the budget, to detect that it is exceeded.
             let done = range.step(store, left.min(self.budget.saturating_add(1)))?;
             let scanned = range.scan_cost() - before;
@@ -71,10 +75,16 @@ impl TxnReader {
             if !done {
                 return Ok(false);
             }
+            self.allowance.spend(range);
             self.next += 1;
             if left == 0 && self.next < self.ranges.len() {
                 return Ok(false);
             }
+        }
+        if self.allowance.is_exceeded {
+            self.ranges.iter_mut().for_each(RangeReader::restart_if_discarded);
+            (self.next, self.budget, self.allowance) = (0, usize::MAX, Allowance::UNLIMITED);
+            return Ok(false);
         }
         self.pin = None;
         Ok(true)

@@ -604,3 +604,44 @@ fn the_estimate_of_a_result_matches_its_size_at_any_step_length() {
         assert_eq!(h.txn(request).unwrap().sum_over_keys(netsy_mvcc::KvRef::own_bytes), estimate.bytes());
     }
 }
+
+/// A store with 100 keys of 200 bytes, whose range takes about 30 kB.
+fn with_long_keys(txn_scan_keys_max: usize) -> Harness {
+    let store = Store::new(StoreConfig { txn_scan_keys_max, ..StoreConfig::default() });
+    let mut h = Harness { store, ..Harness::default() };
+    for n in 0..100 {
+        h.put(&format!("k{n:0199}"), "value");
+    }
+    h.settle();
+    h
+}
+
+#[test]
+fn a_transaction_over_its_scan_limit_is_refused_before_its_result_is_built() {
+    let h = with_long_keys(10_000);
+    let mut reader = TxnReader::new(&txn(vec![], vec![op_range("k", "l"); 128], vec![]), &h.store, &h.db).unwrap();
+    let error = loop {
+        match reader.step(&h.store, 7) {
+            Ok(done) => assert!(!done && reader.own_bytes() <= 80_000, "{} bytes", reader.own_bytes()),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error, Error::TooManyOps);
+}
+
+#[test]
+fn a_transaction_that_is_measured_first_has_the_same_result_and_effects() {
+    for ranges in [1, 2, 3, 10] {
+        let (mut measured, mut direct) = (with_long_keys(5_000), with_long_keys(1_000_000));
+        let reads = vec![op_range("k", "l"); ranges];
+        let read = txn(vec![], reads.clone(), vec![]);
+        for step in [1, 7, 512] {
+            assert_eq!(measured.read_txn(&read, step).unwrap(), direct.read_txn(&read, step).unwrap());
+        }
+        let ops = [vec![op_put("kz", "new")], reads.clone(), vec![op_delete("k0", "k1")], reads].concat();
+        let write = txn(vec![], ops, vec![]);
+        assert_eq!(measured.txn(write.clone()).unwrap(), direct.txn(write).unwrap());
+        assert_eq!(measured.store.head_revision(), direct.store.head_revision());
+        assert_eq!(measured.range(&range("k", "l")).unwrap().count, 1);
+    }
+}
