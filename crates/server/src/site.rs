@@ -54,6 +54,10 @@ impl Routes for Site {
         Some(self.service.node().response_budget().clone())
     }
 
+    fn is_stalled(&self) -> bool {
+        self.service.node().stall().is_some()
+    }
+
     fn http(self: Arc<Self>, request: Request<()>) -> BoxFuture<'static, Response<Bytes>> {
         web::client_port(self.service.clone(), request).boxed()
     }

@@ -43,6 +43,10 @@ impl Routes for Half {
         self.site.response_budget()
     }
 
+    fn is_stalled(&self) -> bool {
+        self.serves_grpc && self.site.is_stalled()
+    }
+
     fn http(self: Arc<Self>, request: Request<()>) -> BoxFuture<'static, Response<Bytes>> {
         if self.serves_grpc { std::future::ready(self.wrong_port()).boxed() } else { self.site.clone().http(request) }
     }

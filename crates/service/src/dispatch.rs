@@ -5,7 +5,7 @@ use crate::auth::{admin, certificate};
 use crate::body::Body;
 use crate::concurrency::{election, lock};
 use crate::context::{Metadata, RequestContext};
-use crate::errors::no_leader;
+use crate::errors::{no_leader, stalled};
 use crate::request::{Envelope, Request};
 use crate::rpc::{Flow, Rpc};
 use crate::status::Status;
@@ -59,6 +59,11 @@ impl Service {
     pub(crate) fn context(&self, metadata: Metadata, rpc: Rpc) -> Result<RequestContext, Status> {
         let Metadata { started, timeout, require_leader, connection, .. } = metadata;
         certificate::permit(rpc, connection.certificate.as_ref(), self.plain_clients_operate)?;
+        if let Some(reason) = self.node.stall()
+            && rpc.is_refused_in_stall()
+        {
+            return Err(stalled(reason));
+        }
         // A new stream gets the same grace period as an open one, because its client's node may just have crashed.
         let is_leaderless = || if rpc.flow() == Flow::Unary { !self.has_leader() } else { self.node.is_leaderless() };
         if require_leader && is_leaderless() {

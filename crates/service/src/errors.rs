@@ -87,6 +87,11 @@ pub fn server_stopped() -> Status {
     Status::new(Code::Unavailable, "etcdserver: server stopped")
 }
 
+/// The node cannot apply, and did not execute the request.
+pub(crate) fn stalled(reason: &str) -> Status {
+    Status::new(Code::Unavailable, format!("netsy: this member cannot serve because {reason}: use another member"))
+}
+
 /// The client ended a call without sending its request.
 pub fn no_message() -> Status {
     Status::internal("the request holds no message: send one length-prefixed message")

@@ -1,19 +1,52 @@
-//! grpc.health.v1: one service, named by the empty name.
+//! Whether this node can serve: grpc.health.v1, with one service named by the empty name, and the check behind `/readyz`.
 
-use crate::Service;
 use crate::body::Body;
-use crate::errors::{cancelled, server_stopped};
+use crate::deadline::until;
+use crate::errors::{cancelled, server_stopped, status, timed_out};
+use crate::migration::proxy::before_read;
+use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use crate::stream::{Requests, Responses};
+use crate::{Certificate, Connection, Metadata, Service};
 use netsy_api::health::health_check_response::ServingStatus;
 use netsy_api::health::{HealthCheckRequest, HealthCheckResponse};
+use tokio::time::Instant;
+
+impl Service {
+    /// Takes every step of a linearizable read that can fail or wait, without reading a key.
+    #[doc(hidden)]
+    pub async fn check_linearizable_read(&self) -> Result<(), Status> {
+        // A probe has no credentials, so the node makes the request in its own name.
+        let identity = self.node.identity();
+        let own = format!("netsy://{}/peer/{}", identity.cluster_name, identity.node_id);
+        let connection = Connection::new(own.parse::<Certificate>().ok());
+        let metadata =
+            Metadata { started: Instant::now(), timeout: None, require_leader: false, token: None, connection };
+        let cx = self.context(metadata, Rpc::Range)?;
+        until(cx.deadline, timed_out, before_read(self, &cx, false, 0)).await??;
+        until(cx.deadline, timed_out, self.node.read_index()).await?.map_err(status)
+    }
+
+    /// Resolves once clients must move their streams and waits to another node: this one is stopping or stalled.
+    pub(crate) async fn dismissing_clients(&self) {
+        let stalled = async {
+            // The sender lives as long as the node.
+            let _ = self.node.watch_stall().wait_for(Option::is_some).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.draining() => {}
+            () = stalled => {}
+        }
+    }
+}
 
 /// Check.
 pub(crate) fn check(service: &Service, request: &HealthCheckRequest) -> Result<Body, Status> {
     if !request.service.is_empty() {
         return Err(Status::new(Code::NotFound, "unknown service"));
     }
-    Ok(Body::of(&health_response(serving(service.is_draining()))))
+    Ok(Body::of(&health_response(serving(service))))
 }
 
 /// Watch: the state now, and again whenever it changes.
@@ -23,23 +56,32 @@ pub(crate) async fn watch(
     sink: &mut dyn Responses,
 ) -> Result<(), Status> {
     let request: HealthCheckRequest = requests.single().await?;
-    let known = request.service.is_empty();
-    let first = if known { serving(service.is_draining()) } else { ServingStatus::ServiceUnknown };
-    sink.send_body(Body::of(&health_response(first))).await?;
-    tokio::select! {
-        biased;
-        () = sink.gone() => Err(cancelled()),
-        () = service.draining() => {
-            if known && first == ServingStatus::Serving {
-                sink.send_body(Body::of(&health_response(ServingStatus::NotServing))).await?;
-            }
-            Err(server_stopped())
+    let (mut stalls, mut sent) = (service.node.watch_stall(), None);
+    loop {
+        let is_last = service.is_draining();
+        let now = if request.service.is_empty() { serving(service) } else { ServingStatus::ServiceUnknown };
+        if sent.replace(now) != Some(now) {
+            sink.send_body(Body::of(&health_response(now))).await?;
+        }
+        if is_last {
+            return Err(server_stopped());
+        }
+        tokio::select! {
+            biased;
+            () = sink.gone() => return Err(cancelled()),
+            () = service.draining() => {}
+            // The sender lives as long as the node.
+            _ = stalls.changed() => {}
         }
     }
 }
 
-fn serving(draining: bool) -> ServingStatus {
-    if draining { ServingStatus::NotServing } else { ServingStatus::Serving }
+fn serving(service: &Service) -> ServingStatus {
+    if service.is_draining() || service.node.stall().is_some() {
+        ServingStatus::NotServing
+    } else {
+        ServingStatus::Serving
+    }
 }
 
 fn health_response(status: ServingStatus) -> HealthCheckResponse {

@@ -131,6 +131,17 @@ rpcs! {
 }
 
 impl Rpc {
+    /// Whether a node that cannot apply refuses it. The others let an operator examine and repair the cluster.
+    #[doc(hidden)]
+    pub fn is_refused_in_stall(self) -> bool {
+        match self.service() {
+            "etcdserverpb.Maintenance" => self == Self::Snapshot,
+            "etcdserverpb.Auth" => !matches!(self, Self::Authenticate | Self::AuthStatus),
+            "etcdserverpb.Cluster" | "netsy.operator.Operator" | "grpc.health.v1.Health" => false,
+            _ => true,
+        }
+    }
+
     /// Whether it changes users, roles or the state of authentication.
     pub(crate) fn changes_auth(self) -> bool {
         let reads =

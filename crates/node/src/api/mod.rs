@@ -42,6 +42,11 @@ use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::object_log::ObjectLog;
 use parking_lot::RwLock;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often [`Node::serving`] tries again while the node is stalled.
+const STALL_PAUSE: Duration = Duration::from_millis(100);
 
 /// A handle on a running node; clones share it.
 #[derive(Clone)]
@@ -85,7 +90,13 @@ impl Node {
 
     /// Waits until this node serves linearizable reads: it is Primary, or follows one and is up to date.
     pub async fn serving(&self) -> Result<(), NodeError> {
-        self.read_index().await?;
+        while let Err(error) = self.read_index().await {
+            // A stall fails reads, but it ends by itself.
+            if !matches!(error, NodeError::Storage(_)) || self.0.host.is_ended() {
+                return Err(error);
+            }
+            tokio::time::sleep(STALL_PAUSE).await;
+        }
         // A read waits for this only briefly.
         tokio::select! {
             biased;
@@ -116,6 +127,18 @@ impl Node {
                 self.0.config.chunk_age
             ),
         })
+    }
+
+    /// Why this node cannot apply what its cluster commits, if so. Its clients should use another node meanwhile.
+    #[doc(hidden)]
+    pub fn stall(&self) -> Option<&'static str> {
+        self.0.state.stall.reason()
+    }
+
+    /// Follows [`Self::stall`].
+    #[doc(hidden)]
+    pub fn watch_stall(&self) -> watch::Receiver<Option<&'static str>> {
+        self.0.state.stall.subscribe()
     }
 
     /// This node's identity.

@@ -6,10 +6,12 @@ pub(crate) mod history;
 pub(crate) mod load;
 pub(crate) mod records;
 pub(crate) mod rules;
+pub(crate) mod stall;
 pub(crate) mod store;
 
 use crate::apply::compactions::CompactionHistory;
 use crate::apply::history::StoreHistory;
+use crate::apply::stall::Stall;
 use crate::apply::store::SharedStore;
 use crate::config::{NodeConfig, REQUEST_TIMEOUT};
 use crate::error::{NodeError, Unavailable};
@@ -27,6 +29,7 @@ pub(crate) struct AppliedState {
     pub(crate) store: SharedStore,
     pub(crate) hub: WatchHub,
     pub(crate) compactions: CompactionHistory,
+    pub(crate) stall: Stall,
     applied: watch::Sender<LogIndex>,
     /// Separate from `applied`, so that a write does not wake the compaction task.
     compacted: watch::Sender<Revision>,
@@ -56,6 +59,7 @@ impl AppliedState {
             hub: WatchHub::start_in(Some(host.clone()), history, revision, options)?,
             store,
             compactions: CompactionHistory::new(index, compacted),
+            stall: Stall::default(),
             applied: watch::Sender::new(index),
             compacted: watch::Sender::new(compacted),
             host,
@@ -89,10 +93,31 @@ impl AppliedState {
         Ok(())
     }
 
+    /// Like [`Self::wait_applied`], but fails if the node is or becomes stalled.
+    pub(crate) async fn wait_readable(&self, index: LogIndex) -> Result<(), NodeError> {
+        while self.applied_index() < index {
+            self.check_not_stalled()?;
+            self.host.wait_for(&self.applied, |applied| *applied >= index || self.stall.is_active()).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_not_stalled(&self) -> Result<(), NodeError> {
+        self.stall.reason().map_or(Ok(()), |reason| Err(NodeError::Storage(reason.to_owned())))
+    }
+
+    pub(crate) fn set_stall(&self, reason: Option<&'static str>) {
+        self.stall.set(reason);
+        // Wakes the requests that wait for an entry.
+        self.applied.send_modify(|_| ());
+    }
+
+    /// Fails if the node is or becomes stalled.
     pub(crate) async fn wait_revision(&self, revision: Revision) -> Result<(), NodeError> {
         // Not `wait_for`: it would take the store's lock while it holds the channel's.
         let mut applied = self.watch_applied();
         while self.revision() < revision {
+            self.check_not_stalled()?;
             tokio::select! {
                 biased;
                 changed = applied.changed() => changed.map_err(|_| Unavailable::Stopped)?,

@@ -73,7 +73,7 @@ impl Driver {
                     if let ReadOutcome::Ready(index) = outcome {
                         drop(wait);
                         if confirmed_read_waits_for_apply() {
-                            state.wait_applied(index).await?;
+                            state.wait_readable(index).await?;
                         }
                         return Ok(ReadPermit(None));
                     }
@@ -83,6 +83,7 @@ impl Driver {
             if host.is_ended() || self.has_stopped() {
                 return Err(Unavailable::Stopped.into());
             }
+            state.check_not_stalled()?;
             let _ = tokio::time::timeout(NO_PRIMARY_PAUSE, leader.changed()).await;
         }
     }

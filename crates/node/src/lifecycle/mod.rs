@@ -16,6 +16,7 @@ pub(crate) mod replacement;
 mod resume;
 mod rules;
 pub(crate) mod settings;
+mod stall;
 mod start;
 mod stop;
 pub(crate) mod supervise;

@@ -1,7 +1,7 @@
 //! Connects the components of a node, and starts their threads and tasks.
 
 use super::open::Local;
-use super::{feature_level, first_elections, former_vote, housekeeping, peer_handler, resume};
+use super::{feature_level, first_elections, former_vote, housekeeping, peer_handler, resume, stall};
 use crate::api::status::StatusCache;
 use crate::api::{Components, Node};
 use crate::apply::AppliedState;
@@ -220,6 +220,7 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     // Further timers would change what each of the simulator's seeds does.
     if !netsy_runtime::simulation::is_active() {
         host.spawn_until_stop("free pages", free_pages::run(local.clone(), log_thread.clone(), config.db_bytes_max));
+        host.spawn_until_stop("stalls", stall::run(state.clone(), driver.clone(), registry.clone(), metrics.clone()));
     }
     host.spawn("physical compaction", node.row_deleter.clone().run());
     host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));

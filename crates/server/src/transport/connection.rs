@@ -9,8 +9,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use h2::server::Connection;
+use h2::server::{Connection, SendResponse};
 use h2::{Ping, PingPong, Reason};
+use netsy_service::rpc::Rpc;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
@@ -27,6 +28,13 @@ use tokio::time::{Sleep, sleep};
 /// Meanwhile its data is read and discarded. Unread data would make the kernel send a TCP reset, which can discard the
 /// GOAWAY or fail the client's next write before it reads. The client would then not know that it can retry elsewhere.
 const LINGER: Duration = Duration::from_secs(1);
+
+/// How long a stalled node delays its side of a handshake.
+///
+/// A gRPC client reconnects at once after a GOAWAY, and balances over the connections that have received SETTINGS. The
+/// delay makes it retry refused calls on another node. Refusing the connection would also keep operators out, and the
+/// client's backoff would delay its return by up to two minutes.
+const STALLED_HANDSHAKE_DELAY: Duration = Duration::from_millis(500);
 
 /// The HTTP/2 settings and limits of one connection.
 #[derive(Clone, Debug)]
@@ -102,6 +110,9 @@ where
     R: Routes,
 {
     wire.log_refusals(client.addr);
+    if routes.is_stalled() {
+        sleep(STALLED_HANDSHAKE_DELAY).await;
+    }
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(limits.stream_window_bytes)
@@ -264,11 +275,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
                 Poll::Ready(Some(Err(e))) => return Err(h2_error(e)),
                 Poll::Ready(Some(Ok((request, send)))) => {
                     progress = Progress::Some;
+                    if self.routes.is_stalled()
+                        && Rpc::of_path(request.uri().path()).is_some_and(Rpc::is_refused_in_stall)
+                    {
+                        self.send_away(send);
+                        continue;
+                    }
                     let (head, body) = request.into_parts();
                     self.start(cx, Incoming { head, body, send, shared: self.shared.clone() });
                 }
             }
         }
+    }
+
+    /// Refuses a call and ends the connection. etcd's client does not retry a write after any gRPC status, but gRPC itself
+    /// retries a refused stream, and the GOAWAY makes it choose another connection.
+    fn send_away(&mut self, mut send: SendResponse<Bytes>) {
+        if !std::mem::replace(&mut self.draining, true) {
+            self.h2.graceful_shutdown();
+        }
+        send.send_reset(Reason::REFUSED_STREAM);
     }
 
     fn start(&mut self, cx: &mut Context<'_>, incoming: Incoming) {

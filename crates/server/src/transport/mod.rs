@@ -53,6 +53,11 @@ pub(crate) trait Routes: Send + Sync + Sized + 'static {
         None
     }
 
+    /// Whether the node cannot apply, so that gRPC clients should move to another.
+    fn is_stalled(&self) -> bool {
+        false
+    }
+
     /// Responds to a plain HTTP request, ignoring its body.
     fn http(self: Arc<Self>, request: Request<()>) -> BoxFuture<'static, Response<Bytes>>;
 

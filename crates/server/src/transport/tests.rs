@@ -3,6 +3,7 @@
 mod drain;
 mod early;
 mod flush;
+mod stalled;
 
 use super::connection::ConnectionLimits;
 use super::listener::{Acceptor, Listening, Plain};

@@ -3,10 +3,7 @@
 use super::{JSON, Query, respond};
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use netsy_service::deadline::until;
-use netsy_service::errors::timed_out;
 use netsy_service::{Service, alarm_name};
-use tokio::time::Instant;
 
 pub(super) async fn health(service: &Service, query: Query<'_>) -> Response<Bytes> {
     let failure = failure_reason(service, query).await;
@@ -46,10 +43,5 @@ async fn failure_reason(service: &Service, query: Query<'_>) -> Option<String> {
 
 /// Checks that the node can serve a linearizable read.
 pub(super) async fn linearizable_read(service: &Service) -> Result<(), String> {
-    let deadline = Instant::now() + service.request_timeout();
-    match until(deadline, timed_out, service.node().read_index()).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(late) => Err(late.message.into_owned()),
-    }
+    service.check_linearizable_read().await.map_err(|status| status.message.into_owned())
 }

@@ -98,7 +98,7 @@ pub(crate) async fn observe(
             let revision = tokio::select! {
                 biased;
                 () = responses.gone() => return Err(crate::errors::cancelled()),
-                () = service.draining() => return Err(server_stopped()),
+                () = service.dismissing_clients() => return Err(server_stopped()),
                 revision = changes.next() => revision?,
             };
             let Some(revision) = revision else { break };

@@ -62,7 +62,7 @@ pub(super) async fn acquire(
             () = result.closed() => Err(cancelled()),
             first = wait_until_first(&service, &cx, &name, &ticket) => first,
             () = client_deadline => Err(timed_out()),
-            () = service.draining() => Err(server_stopped()),
+            () = service.dismissing_clients() => Err(server_stopped()),
         };
         match outcome {
             Ok(header) => {

@@ -30,7 +30,7 @@ pub(crate) async fn keep_alive(
     requests: &mut dyn Requests,
     sink: &mut dyn Responses,
 ) -> Result<(), Status> {
-    let mut draining = pin!(service.draining());
+    let mut draining = pin!(service.dismissing_clients());
     let mut leaderless = pin!(service.node.leader_lost());
     let mut renewals = FuturesOrdered::new();
     // The unsent part of a response. Keep reading requests while it is blocked: a partly decompressed request would

@@ -65,7 +65,7 @@ pub(crate) async fn watch(
     let stopped = async {
         tokio::select! {
             biased;
-            () = service.draining() => {}
+            () = service.dismissing_clients() => {}
             () = migration::stops_serving(&service.node) => {}
         }
     };
@@ -81,7 +81,7 @@ async fn caught_up(service: &Service, require_leader: bool, responses: &mut dyn 
         // The sender lives as long as the service.
         _ = caught_up.wait_for(|&caught_up| caught_up) => Ok(()),
         () = responses.gone() => Err(cancelled()),
-        () = service.draining() => Err(server_stopped()),
+        () = service.dismissing_clients() => Err(server_stopped()),
         () = service.node.leader_lost(), if require_leader => Err(no_leader()),
     }
 }

@@ -1,0 +1,34 @@
+//! Whether this node cannot apply what its cluster commits, and so sends its clients away. `lifecycle::stall` decides.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
+
+#[derive(Default)]
+pub(crate) struct Stall {
+    reason: watch::Sender<Option<&'static str>>,
+    /// Whether there is a reason, for the request path.
+    is_active: AtomicBool,
+    /// The engine has reported a disk operation that has not finished for seconds.
+    pub(crate) disk_hangs: AtomicBool,
+}
+
+impl Stall {
+    /// Why the node is stalled, if it is.
+    pub(crate) fn reason(&self) -> Option<&'static str> {
+        if self.is_active() { *self.reason.borrow() } else { None }
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<&'static str>> {
+        self.reason.subscribe()
+    }
+
+    pub(super) fn set(&self, reason: Option<&'static str>) {
+        // First, so that a client whose stream ends cannot open another here.
+        self.is_active.store(reason.is_some(), Ordering::Release);
+        self.reason.send_replace(reason);
+    }
+}

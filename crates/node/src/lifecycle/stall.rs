@@ -1,0 +1,156 @@
+//! Detects that this node cannot apply what its cluster commits, and that it can again.
+
+use crate::apply::AppliedState;
+use crate::cluster::Registry;
+use crate::driver::Driver;
+use crate::telemetry::metrics::Metrics;
+use netsy_api::ids::LogIndex;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Time is counted in samples, so that a pause of the whole process is not taken for a stall.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// Samples with a full disk that make a stall.
+const FULL_SAMPLES: u32 = 2;
+/// Samples without progress that make a stall: 4 s, as for a disk operation.
+const STUCK_SAMPLES: u32 = 16;
+
+const DISK_FULL: &str = "the disk is full";
+const DISK_HANGS: &str = "a disk operation has stalled";
+const STUCK: &str = "committed entries are not being applied";
+
+#[derive(Clone, Copy, Default)]
+struct Sample {
+    /// The node is Primary or alone, so no other node could serve its clients better.
+    is_last_resort: bool,
+    knows_primary: bool,
+    disk_is_full: bool,
+    disk_hangs: bool,
+    applied: LogIndex,
+    committed: LogIndex,
+}
+
+#[derive(Default)]
+struct Detector {
+    previous: Sample,
+    full_samples: u32,
+    stuck_samples: u32,
+    reason: Option<&'static str>,
+}
+
+impl Detector {
+    /// Returns why the node is stalled, if it is.
+    fn observe(&mut self, now: Sample) -> Option<&'static str> {
+        let previous = std::mem::replace(&mut self.previous, now);
+        // Without a Primary, missing entries are no fault of this node.
+        let is_behind = now.knows_primary && now.applied < previous.committed.min(now.committed);
+        let count = |samples: u32, holds: bool| if holds { samples.saturating_add(1) } else { 0 };
+        self.full_samples = count(self.full_samples, now.disk_is_full);
+        self.stuck_samples = count(self.stuck_samples, is_behind && now.applied == previous.applied);
+        self.reason = if now.is_last_resort {
+            None
+        } else if self.full_samples >= FULL_SAMPLES {
+            Some(DISK_FULL)
+        } else if self.reason.is_some() && (is_behind || now.disk_hangs) {
+            // Clients return only once the node has caught up.
+            self.reason
+        } else if now.disk_hangs {
+            Some(DISK_HANGS)
+        } else {
+            (self.stuck_samples >= STUCK_SAMPLES).then_some(STUCK)
+        };
+        self.reason
+    }
+}
+
+pub(super) async fn run(state: Arc<AppliedState>, driver: Arc<Driver>, registry: Arc<Registry>, metrics: Arc<Metrics>) {
+    let mut detector = Detector::default();
+    loop {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        let (is_primary, knows_primary) = (driver.role().is_primary(), driver.role().has_leader());
+        let reason = detector.observe(Sample {
+            is_last_resort: is_primary || (!knows_primary && registry.registrations().len() <= 1),
+            knows_primary,
+            disk_is_full: metrics.local_fault().is_some(),
+            disk_hangs: state.stall.disk_hangs.load(Ordering::Relaxed),
+            applied: state.applied_index(),
+            committed: driver.committed(),
+        });
+        if reason == state.stall.reason() {
+            continue;
+        }
+        state.set_stall(reason);
+        match reason {
+            Some(reason) => {
+                tracing::warn!(event = "clients_refused", reason, "this node cannot apply: sending its clients away");
+            }
+            None => tracing::info!(event = "clients_accepted", "this node accepts clients again"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::NodeError;
+    use crate::test_nodes::{HungDisk, buckets, eventually, member};
+    use netsy_api::etcdserverpb::PutRequest;
+    use netsy_mvcc::WriteRequest;
+
+    fn replica(applied: u64, committed: u64) -> Sample {
+        Sample { knows_primary: true, applied: LogIndex(applied), committed: LogIndex(committed), ..Sample::default() }
+    }
+
+    /// How many samples pass before a stall, if there is one within a minute.
+    fn stalls_after(sample: impl Fn(u64) -> Sample) -> Option<u64> {
+        let mut detector = Detector::default();
+        (0..240).find(|n| detector.observe(sample(*n)).is_some())
+    }
+
+    #[test]
+    fn a_node_that_cannot_apply_is_stalled() {
+        assert_eq!(stalls_after(|_| Sample { disk_is_full: true, ..replica(5, 5) }), Some(1));
+        assert_eq!(stalls_after(|_| Sample { disk_hangs: true, knows_primary: false, ..replica(5, 5) }), Some(0));
+        assert_eq!(stalls_after(|_| replica(5, 6)), Some(16));
+    }
+
+    #[test]
+    fn a_node_that_is_idle_catching_up_leaderless_or_the_last_resort_is_not_stalled() {
+        assert_eq!(stalls_after(|_| replica(5, 5)), None);
+        assert_eq!(stalls_after(|n| replica(n / 8, 1_000)), None);
+        assert_eq!(stalls_after(|_| Sample { knows_primary: false, ..replica(5, 6) }), None);
+        assert_eq!(stalls_after(|_| Sample { is_last_resort: true, disk_is_full: true, ..replica(5, 6) }), None);
+    }
+
+    #[test]
+    fn a_stall_ends_once_the_node_has_caught_up() {
+        let mut detector = Detector::default();
+        let full = Sample { disk_is_full: true, ..replica(5, 100) };
+        let reasons = [full, full, replica(50, 110), replica(110, 120)].map(|sample| detector.observe(sample));
+        assert_eq!(reasons, [None, Some(DISK_FULL), Some(DISK_FULL), None]);
+    }
+
+    #[tokio::test]
+    async fn a_replica_whose_disk_hangs_fails_waiting_requests_and_returns_by_itself() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+        let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
+        eventually("a second voter", || a.0.driver.status().manifest.is_some_and(|m| m.voters.len() == 2)).await;
+        let disk = HungDisk::of(&b).await;
+        let next = b.revision().next();
+        let waited = tokio::time::timeout(Duration::from_secs(60), b.wait_revision(next)).await;
+        assert!(matches!(waited, Ok(Err(NodeError::Storage(_)))), "{waited:?}");
+        assert!(b.stall().is_some() && b.status().ready.is_err());
+        assert_eq!(a.stall(), None);
+        disk.resume().await;
+        eventually("the stall to end", || b.stall().is_none()).await;
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+        let revision = a.write(WriteRequest::Put(put)).await.expect("a write").revision;
+        b.serving().await.expect("serves again");
+        assert!(b.revision() >= revision);
+        for node in [a, b] {
+            node.finish().await;
+        }
+    }
+}
