@@ -18,7 +18,7 @@ const STUCK_SAMPLES: u32 = 16;
 
 const DISK_FULL: &str = "the disk is full";
 const DISK_HANGS: &str = "a disk operation has stalled";
-const STUCK: &str = "committed entries are not being applied";
+const BEHIND: &str = "committed entries have waited seconds to be applied";
 
 #[derive(Clone, Copy, Default)]
 struct Sample {
@@ -52,13 +52,11 @@ impl Detector {
             None
         } else if self.full_samples >= FULL_SAMPLES {
             Some(DISK_FULL)
-        } else if self.reason.is_some() && (is_behind || now.disk_hangs) {
-            // Clients return only once the node has caught up.
-            self.reason
         } else if now.disk_hangs {
             Some(DISK_HANGS)
         } else {
-            (self.stuck_samples >= STUCK_SAMPLES).then_some(STUCK)
+            // After a stall, clients return only once the node has caught up.
+            (self.stuck_samples >= STUCK_SAMPLES || (self.reason.is_some() && is_behind)).then_some(BEHIND)
         };
         self.reason
     }
@@ -128,7 +126,7 @@ mod tests {
         let mut detector = Detector::default();
         let full = Sample { disk_is_full: true, ..replica(5, 100) };
         let reasons = [full, full, replica(50, 110), replica(110, 120)].map(|sample| detector.observe(sample));
-        assert_eq!(reasons, [None, Some(DISK_FULL), Some(DISK_FULL), None]);
+        assert_eq!(reasons, [None, Some(DISK_FULL), Some(BEHIND), None]);
     }
 
     #[tokio::test]
