@@ -1,0 +1,113 @@
+//! Tests that a new process could unwrap the data keys that a restore needs. It uses no key in memory.
+
+use super::{KeyId, KeyObject, KeySettings, key_id_of};
+use crate::bucket::{Bucket, ErrorKind, Result, StoreError};
+use crate::keys::{self, SnapshotKey};
+use crate::read::{list_all, retried};
+use futures::future::BoxFuture;
+
+/// Which wrapping keys to try on the current data key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tried {
+    /// Every one, to find a spare key that no longer works.
+    Each,
+    /// All at once until one works, so that an outage of another delays nothing.
+    Any,
+}
+
+/// The result of a check.
+#[derive(Clone, Debug, Default)]
+pub struct KeyFindings {
+    /// Why a data key that a restore needs cannot be obtained.
+    pub unusable: Option<StoreError>,
+    /// A sentence for each wrapping key that does not unwrap the current data key. Empty after [`Tried::Any`].
+    pub failing: Vec<String>,
+}
+
+/// Checks one bucket repeatedly.
+#[derive(Debug, Default)]
+pub struct UnwrapCheck {
+    /// A restore was seen to need this key alone, which saves the listings until the next rotation.
+    sole_key: Option<KeyId>,
+}
+
+impl UnwrapCheck {
+    /// Fails only if the bucket does not respond, which says nothing about the keys.
+    pub fn run<'a>(
+        &'a mut self,
+        bucket: &'a dyn Bucket,
+        settings: &'a KeySettings,
+        current: KeyId,
+        tried: Tried,
+    ) -> BoxFuture<'a, Result<KeyFindings>> {
+        Box::pin(async move {
+            let mut findings = KeyFindings::default();
+            let needed = match self.needed(bucket, current).await {
+                Ok(needed) => needed,
+                Err(error) if error.kind == ErrorKind::Refused => {
+                    findings.unusable = Some(error);
+                    return Ok(findings);
+                }
+                Err(error) => return Err(error),
+            };
+            for object in &needed {
+                let mut is_unwrapped = false;
+                if tried == Tried::Each && object.id == current {
+                    for key in &settings.wrapping_keys {
+                        let alone = KeySettings { wrapping_keys: vec![key.clone()], required: settings.required };
+                        match alone.unwrap(object).await {
+                            Ok(_) => is_unwrapped = true,
+                            Err(error) => {
+                                findings.failing.push(format!("wrapping key {} fails: {}", key.name(), error.reason));
+                            }
+                        }
+                    }
+                }
+                if !is_unwrapped && let Err(error) = settings.unwrap(object).await {
+                    findings.unusable = Some(error);
+                    break;
+                }
+            }
+            Ok(findings)
+        })
+    }
+
+    /// The current key first. Until a snapshot has it, also the key of the newest snapshot and all later ones.
+    async fn needed(&mut self, bucket: &dyn Bucket, current: KeyId) -> Result<Vec<KeyObject>> {
+        let mut needed = vec![KeyObject::read(bucket, current).await?.0];
+        if self.sole_key == Some(current) {
+            return Ok(needed);
+        }
+        let base = newest_snapshot_key(bucket).await?;
+        if base != Some(current) {
+            let mut since = None;
+            if let Some(base) = base {
+                let (object, _) = KeyObject::read(bucket, base).await?;
+                since = Some(object.created_at);
+                needed.push(object);
+            }
+            for id in KeyObject::list(bucket).await? {
+                if id != current && Some(id) != base {
+                    let (object, _) = KeyObject::read(bucket, id).await?;
+                    if Some(object.created_at) >= since {
+                        needed.push(object);
+                    }
+                }
+            }
+        }
+        self.sole_key = (needed.len() == 1).then_some(current);
+        Ok(needed)
+    }
+}
+
+/// `None` if there is no snapshot, or it is not encrypted.
+async fn newest_snapshot_key(bucket: &dyn Bucket) -> Result<Option<KeyId>> {
+    let listed = list_all(bucket, keys::SNAPSHOTS, None).await?;
+    let is_manifest = |name: &String| matches!(keys::parse_snapshot(name), Some(SnapshotKey::Manifest(_)));
+    // The index in a name has a fixed width.
+    let Some(name) = listed.into_iter().map(|object| object.key).filter(is_manifest).max() else { return Ok(None) };
+    match retried(bucket, || bucket.get(&name)).await? {
+        Some(object) => Ok(key_id_of(&object.bytes)),
+        None => Err(StoreError::unavailable("get", name.as_str(), "it was deleted after the listing")),
+    }
+}
