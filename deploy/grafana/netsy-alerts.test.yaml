@@ -507,6 +507,32 @@ tests:
           - { labels: '{alertname="NetsyBucketDamaged", job="netsy"}', value: 1 }
       - { eval_time: 16m, expr: *firing, exp_samples: [] }
 
+  - name: NetsyBucketNotRestorable
+    interval: 30s
+    input_series:
+      - { series: 'netsy_bucket_verdict{job="netsy", instance="a", state="restorable"}', values: 1x9 0x19 1x9 }
+      - { series: 'netsy_bucket_verdict{job="netsy", instance="a", state="stale"}', values: 0x9 1x4 0x24 }
+      - { series: 'netsy_bucket_verdict{job="netsy", instance="a", state="unrestorable"}', values: 0x14 1x14 0x9 }
+    promql_expr_test:
+      - { eval_time: 9m30s, expr: *firing, exp_samples: [] }
+      - eval_time: 10m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyBucketNotRestorable", job="netsy"}', value: 1 }
+      - { eval_time: 16m, expr: *firing, exp_samples: [] }
+
+  - name: NetsyWrappingKeyFailing
+    interval: 30s
+    input_series:
+      - { series: 'netsy_wrapping_keys_failing{job="netsy", instance="a"}', values: 0x9 1x19 0x9 }
+    promql_expr_test:
+      - { eval_time: 9m30s, expr: *firing, exp_samples: [] }
+      - eval_time: 10m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyWrappingKeyFailing", job="netsy"}', value: 1 }
+      - { eval_time: 16m, expr: *firing, exp_samples: [] }
+
   - name: NetsyBucketIgnoresConditions
     interval: 30s
     input_series:

@@ -228,6 +228,35 @@ groups:
             `bucket_repair_failed` says what blocks the repair.
           runbook: docs/backup.md#automatic-bucket-checks
 
+      - alert: NetsyBucketNotRestorable
+        # NetsyUnarchived covers the state "behind".
+        expr: max by (namespace, job) (netsy_bucket_verdict{state=~"stale|unrestorable"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }}: a new node may be unable to restore the cluster"
+          description: >-
+            An object is missing or damaged, no wrapping key unwraps the data key, or the bucket could not be checked for ten
+            minutes. The nodes' disks may hold the only usable copy of the data, and a node may not start again.
+          action: >-
+            Keep the nodes running and keep their disks. `netsy status --check` on each node names the cause. Put back the
+            object, key file, key or credentials; the alert clears within a minute.
+          runbook: docs/status.md#restorability
+
+      - alert: NetsyWrappingKeyFailing
+        expr: netsy_wrapping_keys_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a wrapping key does not unwrap the data key"
+          description: >-
+            A key file was replaced, a key was disabled or scheduled for deletion, or the node's credentials have expired.
+            The node serves with the data key in its memory, but needs a wrapping key to start.
+          action: >-
+            `wrapping_key_failed` in the node's log names the key and the error. Restore it, or run `netsy keys rewrap` if
+            the key is new. Do not restart the node unless another key works.
+          runbook: docs/encryption.md#outages-and-wrong-keys
+
       - alert: NetsyBucketIgnoresConditions
         expr: max by (namespace, job) (netsy_bucket_conditions_ignored) > 0
         for: 1m

@@ -92,6 +92,7 @@ pub use {
     error::ChangeError,
     host::observation::Observation,
     netsy_protocol::delegation::Elections,
+    snapshot::verdict::{Restorability, RestoreState},
 };
 
 /// Deprecated: the former name of [`stats`].

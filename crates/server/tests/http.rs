@@ -299,6 +299,8 @@ async fn the_status_is_served_while_object_storage_hangs() {
     assert_eq!(said.count(), 1, "{status:#}");
     assert_eq!(status["nodes"][0]["unarchived_entries"], 1);
     assert_eq!(status["bucket"]["snapshots"], Value::Null);
+    counted(&server, "netsy_ready 0").await;
+    counted(&server, r#"netsy_state_health{state="degraded"} 1"#).await;
     waits.abort();
 }
 

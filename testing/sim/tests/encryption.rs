@@ -47,7 +47,7 @@ fn no_write_or_failover_waits_for_the_key_service() {
     let faults = [(6_000, Fault::KeyServiceDown { length: END }), (9_000, crash)];
     let result = clean(Encryption::FromStart, &faults, |_| {});
     assert!(result.puts.iter().any(|at| (9_100..12_000).contains(at)));
-    assert_eq!(result.count("key service unreachable"), 0);
+    assert_eq!(result.count("data_key_unavailable"), 0);
 }
 
 #[test]

@@ -163,7 +163,7 @@ impl Host for Process<'_> {
         if served.is_err() {
             return;
         }
-        let started = Started { client: server.client_addr(), survives: node.survives().unwrap_or_default() };
+        let started = Started { client: server.client_addr(), survives: node.first_durability() };
         tracing::info!(event = "durability", "durability: {}", started.survives);
         (self.welcome)(&started);
         tracing::info!(

@@ -13,6 +13,8 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_secs(1);
 /// With authentication enabled, the request for prefixes waits for a Primary. The rest of the status must not.
 const PREFIXES_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `--check` waits for a verdict on the bucket. A new Primary begins its first check after five seconds.
+const VERDICT_WAIT_MAX: Duration = Duration::from_secs(15);
 const UNKNOWN: &str = "unknown";
 
 #[derive(Args)]
@@ -20,6 +22,9 @@ pub struct StatusArgs {
     /// Print the raw status as JSON, without sampling rates for a second.
     #[arg(long)]
     json: bool,
+    /// Fail on any problem, or unless a recent check found the bucket restorable.
+    #[arg(long)]
+    check: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -27,6 +32,9 @@ pub struct StatusArgs {
 pub fn run(args: &StatusArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     runtime.block_on(async {
+        if args.check {
+            return check(args).await;
+        }
         let first = fetch(&args.node).await?;
         if args.json {
             return say(&format!("{first:#}\n"));
@@ -40,6 +48,53 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<()> {
             tokio::time::timeout(PREFIXES_TIMEOUT, args.node.call_async("Prefixes", &PrefixesRequest {})).await;
         say(&prefixes(response.unwrap_or_else(|_| Err(anyhow!("no response within {PREFIXES_TIMEOUT:?}")))))
     })
+}
+
+async fn check(args: &StatusArgs) -> anyhow::Result<()> {
+    let began = tokio::time::Instant::now();
+    let mut status = fetch(&args.node).await?;
+    while list(&status["trouble"]).is_empty()
+        && status["bucket"]["verdict"]["state"] == UNKNOWN
+        && began.elapsed() < VERDICT_WAIT_MAX
+    {
+        tokio::time::sleep(PAUSE).await;
+        status = fetch(&args.node).await?;
+    }
+    if args.json {
+        say(&format!("{status:#}\n"))?;
+    } else {
+        MemberNames::of(&status).apply(&mut status);
+        say(&problems(&status))?;
+    }
+    judge(&status)?;
+    if args.json { Ok(()) } else { say(&format!("no problems; restorable {}\n", restorable(&status["bucket"]))) }
+}
+
+/// Fails unless the status has no problem, and evidence that the bucket is restorable.
+fn judge(status: &Value) -> anyhow::Result<()> {
+    match (list(&status["trouble"]).len(), status["bucket"]["verdict"]["state"].as_str()) {
+        (0, Some("restorable")) => Ok(()),
+        (0, Some(_)) => bail!("the bucket is not known to be restorable: see bucket_check_failed in the Primary's log"),
+        (0, None) => bail!("the node reports no verdict on the bucket: upgrade it, or run `netsy verify`"),
+        (1, _) => bail!("the cluster has a problem"),
+        (count, _) => bail!("the cluster has {count} problems"),
+    }
+}
+
+/// A problem can quote the response of a store or a key service.
+fn problems(status: &Value) -> String {
+    let mut out = String::new();
+    for problem in list(&status["trouble"]) {
+        out.push_str("PROBLEM: ");
+        for character in text(problem).chars() {
+            match character {
+                '\'' | '"' | '\\' => out.push(character),
+                _ => out.extend(character.escape_debug()),
+            }
+        }
+        out.push('\n');
+    }
+    out
 }
 
 async fn fetch(node: &NodeArgs) -> anyhow::Result<Value> {
@@ -91,12 +146,8 @@ fn format_status(before: &Value, now: &Value) -> String {
     if let Some(state) = cluster["migration"]["state"].as_str() {
         out.push_str(&format!("migration from etcd: {}\n", state.escape_debug()));
     }
-    let trouble = list(&now["trouble"]);
-    if !trouble.is_empty() {
-        out.push('\n');
-    }
-    for wrong in trouble {
-        out.push_str(&format!("PROBLEM: {}\n", text(wrong)));
+    if !list(&now["trouble"]).is_empty() {
+        out.push_str(&format!("\n{}", problems(now)));
     }
     let head = ["NODE", "ROLE", "CONNECTED", "LAG", "UPLOAD LAG", "VERSION", "CLIENT URLS"];
     let nodes = list(&now["nodes"]).iter().map(|node| node_row(node, &now["seen_by"]));
@@ -106,7 +157,7 @@ fn format_status(before: &Value, now: &Value) -> String {
         ("contents", contents(&now["database"])),
         ("writes", writes(before, now)),
         ("bucket", bucket(&now["bucket"])),
-        ("restorable", restorable(&now["bucket"]["restorable"])),
+        ("restorable", restorable(&now["bucket"])),
     ];
     out.push_str(&format!("\n{}", aligned(facts.map(|(name, fact)| vec![name.to_owned(), fact]).into())));
     out.push_str("\nrecent elections\n");
@@ -253,7 +304,11 @@ fn contents(database: &Value) -> String {
     format!("keys {keys}, leases {leases}, watches on this node {watches}; {compaction}")
 }
 
-fn restorable(range: &Value) -> String {
+fn restorable(bucket: &Value) -> String {
+    let (range, verdict) = (&bucket["restorable"], &bucket["verdict"]);
+    if verdict["state"] == "unrestorable" {
+        return "no: see the problems above".to_owned();
+    }
     if range.is_null() {
         return "unknown: needs a successful bucket check by the Primary".to_owned();
     }
@@ -262,7 +317,9 @@ fn restorable(range: &Value) -> String {
         Some(time) => format!("revision {} ({})", number(&range["from_revision"]), format_time(time)),
         None => "the start of the log".to_owned(),
     };
-    format!("from {from} to revision {}", number(&range["to_revision"]))
+    let checked = verdict["checked_seconds_ago"].as_f64().map(|ago| format!(", checked {} ago", seconds(ago)));
+    let checked = checked.unwrap_or_default();
+    format!("from {from} to revision {}{checked}", number(&range["to_revision"]))
 }
 
 /// Keys are arbitrary bytes, so they are escaped for the terminal.
@@ -389,6 +446,26 @@ mod tests {
         old["bucket"]["restorable"] = Value::Null;
         let shown = format_status(&old, &old);
         assert!(shown.contains("database    unknown\ncontents    unknown\n") && shown.contains("restorable  unknown"));
+    }
+
+    #[test]
+    fn the_check_passes_only_without_problems_and_with_a_restorable_bucket() {
+        let mut status = status(1_000, 100, 50);
+        status["bucket"]["verdict"] = json!({ "state": "restorable", "checked_seconds_ago": 12.0 });
+        assert!(judge(&status).is_err(), "a voter is not connected");
+        status["trouble"] = json!([]);
+        assert!(judge(&status).is_ok());
+        assert!(restorable(&status["bucket"]).ends_with("to revision 6, checked 12.0 s ago"));
+        for state in [Value::Null, json!("unknown"), json!("behind"), json!("stale"), json!("unrestorable")] {
+            status["bucket"]["verdict"]["state"] = state;
+            assert!(judge(&status).is_err(), "{status}");
+        }
+        assert!(restorable(&status["bucket"]).starts_with("no: "));
+    }
+
+    #[test]
+    fn a_problem_cannot_control_the_terminal() {
+        assert_eq!(problems(&json!({ "trouble": ["it's \u{1b}[2J"] })), "PROBLEM: it's \\u{1b}[2J\n");
     }
 
     #[test]

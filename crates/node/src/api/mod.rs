@@ -96,26 +96,13 @@ impl Node {
 
     /// One line on the durability of an acknowledged write, or `None` if the manifest is not known yet.
     pub fn survives(&self) -> Option<String> {
-        let manifest = self.0.registry.manifest()?;
-        let bucket = self.0.object_log.bucket().describe();
-        Some(match manifest.rule().commit {
-            None => {
-                format!(
-                    "a write is acknowledged once it is in {bucket}: it survives the loss of this node and its disk"
-                )
-            }
-            Some(1) => format!(
-                "a write is acknowledged once it is synced to this node's disk, and is in {bucket} within {:?}: it \
-                 survives a crash or power loss, but losing the disk loses the most recent writes",
-                self.0.config.chunk_age
-            ),
-            Some(copies) => format!(
-                "a write is acknowledged once {copies} of {} nodes have synced it to their disks, and is in {bucket} \
-                 within {:?}",
-                manifest.voters.len(),
-                self.0.config.chunk_age
-            ),
-        })
+        self.0.bucket_checker.durability(self.0.bucket_checker.verdict().state)
+    }
+
+    /// Like [`survives`](Self::survives), for a caller that logs it. From then on the node logs each change.
+    #[doc(hidden)]
+    pub fn first_durability(&self) -> String {
+        self.0.bucket_checker.first_durability()
     }
 
     /// This node's identity.

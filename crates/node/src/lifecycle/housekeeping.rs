@@ -7,6 +7,7 @@ use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;
 use crate::log::progress::save_progress;
+use crate::snapshot::check::BucketChecker;
 use crate::telemetry::BucketHealth;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
@@ -92,10 +93,12 @@ pub(super) async fn update_key_file(local: Arc<LocalLog>) {
     }
 }
 
-pub(super) async fn log_outages(health: Arc<BucketHealth>) {
+/// Logs what only the passing of time reveals: requests without a response, stalled uploads and overdue checks.
+pub(super) async fn log_outages(health: Arc<BucketHealth>, checker: Arc<BucketChecker>) {
     loop {
         health.log.log_if_new();
         health.control.log_if_new();
+        checker.log_changes();
         tokio::time::sleep(OUTAGE_INTERVAL).await;
     }
 }

@@ -87,6 +87,7 @@ impl Node {
         spawn_tasks(&node.0, revisions_kept);
         if !registry.store.keyring.settings().is_empty() {
             host.spawn_until_stop("plaintext check", node.clone().check_plaintext_repeatedly());
+            host.spawn_until_stop("wrapping key check", node.0.bucket_checker.clone().check_keys_repeatedly());
         }
         if resumes {
             host.spawn_until_stop("resumption notice", resume::announce(node.clone(), is_alone));
@@ -238,7 +239,7 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("clock skew", clock_skew::watch(peers.clone()));
-    host.spawn_until_stop("bucket outages", housekeeping::log_outages(health.clone()));
+    host.spawn_until_stop("bucket outages", housekeeping::log_outages(health.clone(), node.bucket_checker.clone()));
     host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));
 }
 

@@ -25,7 +25,8 @@ impl Node {
         }
         // The last node is not Primary, so the engine requested no check. It can detect damage but not repair it.
         let verified = tokio::time::timeout_at(deadline, node.bucket_checker.verify()).await;
-        verified.map_err(|_| "the bucket could not be verified within drain_timeout: keep the data directory")?
+        let undone = "the bucket could not be verified within drain_timeout: keep the data directory";
+        verified.map_err(|_| node.bucket_checker.explain(undone.to_owned()))?
     }
 
     /// Marks the node's registration as stopped. Call it after [`drain`](Self::drain), once no request is in flight.

@@ -120,7 +120,7 @@ impl Node {
             tracing::info!(event = "drain_vote_kept", "stopped: this node keeps its vote, so keep its data directory");
             return Exit::Stopped;
         }
-        let what = if has_peers { "the other nodes keep serving" } else { "object storage has everything" };
+        let what = if has_peers { "the cluster no longer needs this node" } else { "object storage has everything" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
     }

@@ -8,9 +8,12 @@ use crate::lease::Leases;
 use crate::log::LocalLog;
 use crate::propose::Proposer;
 use crate::snapshot::Snapshotter;
+use crate::snapshot::findings::Findings;
+use crate::snapshot::verdict::Restorability;
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use netsy_objects::StoreError;
+use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::probe::ConditionCheck;
 use netsy_objects::snapshot::{Auditor, HistoryStart, ScrubBudget, Verdict};
@@ -18,10 +21,11 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The interval starts short, because nothing checked the bucket while there was no Primary, and then doubles.
-const INTERVAL_MIN: Duration = Duration::from_secs(5);
-const INTERVAL_MAX: Duration = Duration::from_secs(60);
+pub(super) const INTERVAL_MIN: Duration = Duration::from_secs(5);
+pub(super) const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const PERIODIC_BUDGET: ScrubBudget = ScrubBudget { objects: 32, bytes: 4 << 20, time: Duration::from_secs(60) };
 /// For a cluster that has uploaded nothing since the last check. Its listings still find every missing object.
 const IDLE_BUDGET: ScrubBudget = ScrubBudget { objects: 2, ..PERIODIC_BUDGET };
@@ -38,7 +42,7 @@ pub struct ArchiveStatus {
     pub damage: Option<String>,
     /// The finding and its remedy, while the store ignores write conditions. Only the Primary reports it.
     pub conditions_ignored: Option<String>,
-    /// The oldest restorable state. Only the Primary reports it, after its first check.
+    /// The oldest restorable state. Only the Primary reports it, while its checks pass.
     pub history_start: Option<HistoryStart>,
     /// Bucket checks that found no damage.
     pub checks_intact: u64,
@@ -46,28 +50,28 @@ pub struct ArchiveStatus {
     pub checks_damaged: u64,
     /// Bucket checks that could not be completed.
     pub checks_failed: u64,
-    /// Times that damage was found and a later check passed.
+    /// Times that damage was found and the bucket became restorable again.
     pub repairs: u64,
     /// File names of the lost-commit reports in the data directory.
     pub lost_commit_reports: Vec<String>,
+    /// This node's verdict. A replica's covers only its own keys.
+    #[doc(hidden)]
+    pub verdict: Restorability,
+    /// This node's wrapping keys that did not unwrap the current data key.
+    #[doc(hidden)]
+    pub failing_wrapping_keys: usize,
 }
 
 impl ArchiveStatus {
     /// One sentence for each problem that needs an operator's attention.
     pub fn trouble(&self) -> Vec<String> {
-        let damage = self.damage.iter().map(|damage| {
-            format!("the bucket is damaged and not repaired yet, so keep all data directories: {damage}")
-        });
         let lost = self.lost_commit_reports.iter().map(|name| {
             format!(
                 "the cluster lost committed writes, and this node quarantined its copy: read {name} in its data \
                  directory, then delete that file"
             )
         });
-        let ignored = self.conditions_ignored.iter().map(|finding| {
-            format!("the store ignores write conditions, so no node can restart; keep all data directories: {finding}")
-        });
-        damage.chain(ignored).chain(lost).collect()
+        self.verdict.problems.iter().cloned().chain(lost).collect()
     }
 }
 
@@ -87,28 +91,17 @@ pub(crate) struct BucketChecker {
 
 #[derive(Default)]
 pub(crate) struct Audit {
-    pub(super) status: Mutex<ArchiveStatus>,
+    pub(super) findings: Mutex<Findings>,
     /// Locked for a whole check and its repair.
     auditor: tokio::sync::Mutex<Auditor>,
     conditions: tokio::sync::Mutex<ConditionCheck>,
 }
 
 impl BucketChecker {
-    pub(crate) fn status(&self) -> ArchiveStatus {
-        let mut status = self.audit.status.lock().clone();
-        status.lost_commit_reports = self.lost_commit_reports.lock().clone();
-        if !self.driver.role().is_primary() {
-            (status.damage, status.conditions_ignored, status.history_start) = (None, None, None);
-        }
-        status
-    }
-
     /// Checks the bucket periodically until the term of `primary` ends.
     pub(crate) async fn run(&self, primary: &Primary) {
         let checks = async {
-            // The result of an earlier term may be days old.
-            self.audit.status.lock().history_start = None;
-            self.audit.status.lock().conditions_ignored = None;
+            self.begin_term();
             let (mut interval, mut checked) = (INTERVAL_MIN, None);
             let mut checks_since_conditions_verified = 0;
             loop {
@@ -116,7 +109,10 @@ impl BucketChecker {
                 let uploaded = Some(self.local.uploaded());
                 let is_idle = std::mem::replace(&mut checked, uploaded) == uploaded && interval == INTERVAL_MAX;
                 interval = (interval * 2).min(INTERVAL_MAX);
-                let verdict = self.check_and_repair(if is_idle { IDLE_BUDGET } else { PERIODIC_BUDGET }).await;
+                // A Primary that the manifest names has just read the control objects, for its start or its election.
+                let is_named = self.snapshotter.registry.manifest().is_some_and(|known| known.term == primary.term);
+                let budget = if is_idle { IDLE_BUDGET } else { PERIODIC_BUDGET };
+                let verdict = self.check_and_repair(budget, interval == INTERVAL_MAX || !is_named).await;
                 let mut passed = matches!(verdict, Verdict::Intact { .. });
                 checks_since_conditions_verified += 1;
                 let is_due = !is_idle || checks_since_conditions_verified >= IDLE_CHECKS_PER_CONDITION_CHECK;
@@ -140,10 +136,18 @@ impl BucketChecker {
         }
     }
 
+    /// A pass in an earlier term may be days old.
+    fn begin_term(&self) {
+        let mut findings = self.audit.findings.lock();
+        (findings.elected_at, findings.objects_at) = (Some(Instant::now()), None);
+        (findings.status.history_start, findings.status.conditions_ignored) = (None, None);
+    }
+
     /// Returns whether the store was seen to enforce a create-only write. Enabling versioning ends that on Ceph.
-    async fn check_conditions(&self) -> bool {
+    pub(super) async fn check_conditions(&self) -> bool {
         let outcome = self.audit.conditions.lock().await.run(&**self.object_log.bucket()).await;
-        let mut status = self.audit.status.lock();
+        let mut findings = self.audit.findings.lock();
+        let status = &mut findings.status;
         match outcome {
             Ok(None) => {
                 if status.conditions_ignored.take().is_some() {
@@ -165,16 +169,17 @@ impl BucketChecker {
         false
     }
 
-    /// Checks the bucket and, on the Primary, repairs it. Returns the verdict of the last check.
-    pub(super) async fn check_and_repair(&self, budget: ScrubBudget) -> Verdict {
+    /// Checks the bucket and, on the Primary, repairs it. Returns the result of the last check of the data objects.
+    /// Without `with_control`, it reads the control objects only to confirm a repair.
+    pub(super) async fn check_and_repair(&self, budget: ScrubBudget, with_control: bool) -> Verdict {
         let mut auditor = self.audit.auditor.lock().await;
-        let mut verdict = self.check(&mut auditor, budget).await;
+        let mut verdict = self.check(&mut auditor, budget, with_control).await;
         for _ in 0..REPAIRS_MAX {
             if !matches!(verdict, Verdict::Damaged(_)) || !self.driver.role().is_primary() {
                 break;
             }
             self.repair_or_log().await;
-            verdict = self.check(&mut auditor, budget).await;
+            verdict = self.check(&mut auditor, budget, with_control).await;
         }
         verdict
     }
@@ -189,34 +194,57 @@ impl BucketChecker {
         Ok(())
     }
 
-    async fn check(&self, auditor: &mut Auditor, budget: ScrubBudget) -> Verdict {
-        let verdict = match self.repair_data_keys().await {
+    /// Whatever damaged the data may have hit the other objects too, so a repair counts only once they are checked.
+    async fn check_other_objects(&self, with_control: bool) -> Result<(), StoreError> {
+        let awaits_repair = self.audit.findings.lock().awaited_repair.is_some();
+        let has_control_fault = self.audit.findings.lock().control.is_some();
+        if with_control || awaits_repair || has_control_fault {
+            self.check_control_objects().await?;
+        }
+        if awaits_repair {
+            self.check_keys(&mut UnwrapCheck::default(), Tried::Any).await;
+        }
+        Ok(())
+    }
+
+    async fn check(&self, auditor: &mut Auditor, budget: ScrubBudget, with_control: bool) -> Verdict {
+        let began = Instant::now();
+        let mut verdict = match self.repair_data_keys().await {
             Ok(()) => auditor.check(&self.object_log, self.local.uploaded(), budget).await,
             Err(error) => Verdict::Inconclusive(error.into()),
         };
-        let mut status = self.audit.status.lock();
-        status.history_start = auditor.history_start();
-        match &verdict {
+        if matches!(verdict, Verdict::Intact { .. })
+            && let Err(error) = self.check_other_objects(with_control).await
+        {
+            verdict = Verdict::Inconclusive(error.into());
+        }
+        self.record(&verdict, began, auditor.history_start());
+        self.log_changes();
+        verdict
+    }
+
+    fn record(&self, verdict: &Verdict, began: Instant, history_start: Option<HistoryStart>) {
+        let mut findings = self.audit.findings.lock();
+        findings.status.history_start = history_start;
+        findings.is_inconclusive = matches!(verdict, Verdict::Inconclusive(_));
+        match verdict {
             Verdict::Intact { .. } => {
-                status.checks_intact += 1;
-                if let Some(damage) = status.damage.take() {
-                    status.repairs += 1;
-                    tracing::info!(event = "bucket_repaired", %damage, "the bucket is restorable again");
-                }
+                findings.status.checks_intact += 1;
+                (findings.status.damage, findings.objects_at) = (None, Some(began));
             }
             Verdict::Damaged(error) => {
-                status.checks_damaged += 1;
+                findings.status.checks_damaged += 1;
                 let damage = error.to_string();
-                if status.damage.as_ref() != Some(&damage) {
+                if findings.status.damage.as_ref() != Some(&damage) {
                     tracing::error!(event = "bucket_damaged", %damage, "an object that a restore reads is missing or damaged");
                 }
-                status.damage = Some(damage);
+                findings.awaited_repair = Some(damage.clone());
+                (findings.status.damage, findings.objects_at) = (Some(damage), Some(began));
             }
             Verdict::Inconclusive(error) => {
-                status.checks_failed += 1;
+                findings.status.checks_failed += 1;
                 tracing::warn!(event = "bucket_check_failed", %error, "the bucket could not be checked");
             }
         }
-        verdict
     }
 }

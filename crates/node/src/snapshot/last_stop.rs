@@ -1,6 +1,7 @@
 //! The bucket check before the last node stops: after a clean exit, operators may discard every disk.
 
 use crate::snapshot::check::BucketChecker;
+use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::snapshot::{ScrubBudget, Verdict};
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SCRUB_TIME_DIVISOR: u32 = 10;
 
 impl BucketChecker {
-    /// Checks the bucket whenever the engine is about to give up the cluster's last vote. Returns only if the bucket is
-    /// damaged and cannot be repaired, with the reason.
+    /// Checks the bucket whenever the engine is about to give up the cluster's last vote. Returns only if a new node
+    /// could not restore from it, with the reason.
     pub(crate) async fn guard_last_vote(&self) -> String {
         let requested = || self.driver.bucket_check_requested();
         loop {
@@ -30,34 +31,41 @@ impl BucketChecker {
     /// Checks the bucket until there is a verdict. The caller bounds the time.
     pub(crate) async fn verify(&self) -> Result<(), String> {
         let time = self.config.drain_timeout / SCRUB_TIME_DIVISOR;
-        loop {
-            match self.check_and_repair(ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time }).await {
-                Verdict::Intact { fully_read } => {
-                    tracing::info!(
-                        event = "bucket_verified",
-                        fully_read,
-                        "the bucket has every object that a restore needs"
-                    );
-                    return Ok(());
-                }
-                Verdict::Damaged(damage) => return Err(self.unrepaired(&damage.to_string())),
+        let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time };
+        let fully_read = loop {
+            // The engine reads the manifest itself before it lets the node leave.
+            match self.check_and_repair(budget, false).await {
+                Verdict::Intact { fully_read } => break fully_read,
+                Verdict::Damaged(_) => return Err(self.explain("the bucket was not repaired".to_owned())),
                 Verdict::Inconclusive(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
+        };
+        while !self.check_keys(&mut UnwrapCheck::default(), Tried::Any).await {
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
+        let ignored_conditions = self.audit.findings.lock().status.conditions_ignored.is_some();
+        if ignored_conditions {
+            self.check_conditions().await;
+        }
+        self.log_changes();
+        // The engine itself waits for the uploads.
+        if !self.obstacles().is_empty() {
+            return Err(self.explain("a new node could not restore the cluster".to_owned()));
+        }
+        tracing::info!(event = "bucket_verified", fully_read, "the bucket has every object that a restore needs");
+        Ok(())
     }
 
-    /// Adds known damage to the reason for a stop that timed out.
+    /// Adds the known obstacles to a restore to the reason for an incomplete stop.
     pub(crate) fn explain(&self, undone: String) -> String {
-        match &self.audit.status.lock().damage {
-            Some(damage) => format!("{undone}; {}", self.unrepaired(damage)),
-            None => undone,
+        let obstacles = self.obstacles();
+        if obstacles.is_empty() {
+            return undone;
         }
-    }
-
-    fn unrepaired(&self, damage: &str) -> String {
         format!(
-            "the bucket is damaged and was not repaired: {damage}. Keep {}, which may be the only complete copy: start the \
-         node again and wait for the log event bucket_repaired",
+            "{undone}; {}. Keep {}, which may be the only complete copy: remove the cause, start the node again and \
+             wait until `netsy status --check` passes",
+            obstacles.join("; "),
             self.config.data_dir.display()
         )
     }

@@ -1,11 +1,17 @@
 //! Keeps the bucket compact and restorable: merges chunks, writes snapshots and collects garbage (`schedule`,
-//! `writer`, `history_limit`), and checks and repairs the result (`check`, `repair`).
+//! `writer`, `history_limit`), checks and repairs the result (`check`, `start_check`, `repair`), and judges whether it
+//! can be restored from (`findings`, `verdict`).
 
 pub(crate) mod check;
+mod findings;
 mod history_limit;
 mod last_stop;
 mod repair;
 mod schedule;
+mod start_check;
+#[cfg(test)]
+mod tests;
+pub(crate) mod verdict;
 mod writer;
 
 use crate::apply::AppliedState;

@@ -242,6 +242,12 @@ fn archive(service: &Service, page: &mut Page) {
     page.gauge("netsy_bucket_damaged", help, u8::from(status.damage.is_some()));
     let help = "Whether the store ignored the condition of a create-only write in the last check.";
     page.gauge("netsy_bucket_conditions_ignored", help, u8::from(status.conditions_ignored.is_some()));
+    let state = status.verdict.state;
+    let known = (service.node().is_primary() || state != netsy_node::RestoreState::Unknown).then_some(state.name());
+    let states = netsy_node::RestoreState::ALL.map(netsy_node::RestoreState::name);
+    page.state("netsy_bucket_verdict", "Whether a new node could restore the cluster now.", "state", &states, known);
+    let help = "This node's wrapping keys that did not unwrap the current data key in the last check.";
+    page.gauge("netsy_wrapping_keys_failing", help, status.failing_wrapping_keys);
     let name = "netsy_bucket_checks_total";
     page.head(MetricType::COUNTER, name, "Checks that the bucket can be restored from.");
     page.sample(&[("result", "intact")], status.checks_intact);

@@ -9,7 +9,9 @@ use http::header::{CACHE_CONTROL, HeaderValue};
 use http::{Response, StatusCode};
 use netsy_api::ids::NodeId;
 use netsy_api::log::AlarmKind;
-use netsy_node::{BucketView, ElectionSeen, KnownBy, NodeStatus, NodeView, Overview, Progress, SnapshotSeen};
+use netsy_node::{
+    BucketView, ElectionSeen, KnownBy, NodeStatus, NodeView, Overview, Progress, Restorability, SnapshotSeen,
+};
 use netsy_service::metrics::REQUEST_SECONDS;
 use netsy_service::{Service, WriteSample, alarm_name};
 use serde_json::{Value, json};
@@ -18,9 +20,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) async fn status(service: &Service, with_history: bool) -> Response<Bytes> {
     let overview = service.node().overview().await;
+    let verdict = service.node().restorability().await;
     // Read first, so that no sample is newer than the status.
     let history = with_history.then(|| service.write_history());
-    let mut status = to_json(service, &overview);
+    let mut status = to_json(service, &overview, verdict);
     if let Some(history) = history {
         let sample = |sample: &WriteSample| json!({ "up_ms": sample.up.as_millis() as u64, "writes": writes(sample) });
         status["history"] = history.iter().map(sample).collect();
@@ -39,12 +42,12 @@ fn fresh(code: StatusCode, body: &Value) -> Response<Bytes> {
     response
 }
 
-fn to_json(service: &Service, overview: &Overview) -> Value {
+fn to_json(service: &Service, overview: &Overview, verdict: Restorability) -> Value {
     let cluster = &overview.cluster;
     let status = service.node().status();
     let sample = service.write_sample();
     let mut archive = service.node().archive_status();
-    archive.damage.clone_from(&overview.bucket.damage);
+    archive.verdict = verdict;
     let nodes = cluster.nodes.iter().zip(&overview.progress);
     let (migration, electorate) = (service.migration_view(), service.node().electorate());
     let cannot_follow = Vec::from_iter(text(&migration.problem).map(|why| format!("cannot follow etcd: {why}")));
@@ -86,7 +89,7 @@ fn to_json(service: &Service, overview: &Overview) -> Value {
         },
         "writes": writes(&sample),
         "elections": overview.elections.iter().map(election).collect::<Vec<_>>(),
-        "bucket": bucket(service, &cluster.store, &overview.bucket),
+        "bucket": bucket(service, &cluster.store, &overview.bucket, &archive.verdict),
     })
 }
 
@@ -185,7 +188,7 @@ fn election(seen: &ElectionSeen) -> Value {
     })
 }
 
-fn bucket(service: &Service, place: &str, bucket: &BucketView) -> Value {
+fn bucket(service: &Service, place: &str, bucket: &BucketView, verdict: &Restorability) -> Value {
     let metrics = service.node().metrics();
     json!({
         "place": place,
@@ -193,6 +196,7 @@ fn bucket(service: &Service, place: &str, bucket: &BucketView) -> Value {
         "trouble": bucket.trouble,
         "last_entry": bucket.last_index.0,
         "revision": bucket.revision.0,
+        "verdict": { "state": verdict.state.name(), "checked_seconds_ago": verdict.age.map(seconds) },
         "restorable": bucket.restorable.map(|range| json!({
             "from_revision": range.from.revision.0,
             "from_ms": range.from.time.map(|time| time.0),

@@ -155,7 +155,10 @@ impl Fixture {
 
         self.proxy.set(Mode::Refuse);
         self.write().await;
+        // The last stop needs a wrapping key that works.
+        self.proxy.set(Mode::Pass);
         self.wipe().await;
+        self.proxy.set(Mode::Refuse);
         self.set(&[(KEYS, &key)]);
         self.assert_waits(&key).await;
         self.set(&[(KEYS, &both)]);

@@ -8,6 +8,7 @@ use crate::api::operator::{ClusterView, end_at};
 use crate::api::status::snapshots::SnapshotSeen;
 use crate::api::{Components, Node};
 use crate::host::clock::unix_millis;
+use crate::snapshot::verdict::{Restorability, RestoreState};
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision};
 use netsy_objects::manifest::Registration;
@@ -115,7 +116,9 @@ impl Node {
         let _looking = node.status_cache.reading.lock().await;
         let registrations = current_registrations(node).await;
         let status = node.driver.status();
-        let cluster = self.view_of(&registrations, &status).await;
+        let mut cluster = self.view_of(&registrations, &status).await;
+        let verdict = verdict_of(node, primary).state;
+        cluster.survives = node.bucket_checker.durability(verdict).unwrap_or_default();
         let names: Vec<&NodeId> = cluster.nodes.iter().map(|view| &view.node_id).collect();
         let mut progress = progress_of(node, &status, cluster.primary.as_ref(), &names).await;
         for (name, progress) in names.into_iter().zip(&mut progress).filter(|(name, _)| **name != cluster.seen_by) {
@@ -143,7 +146,9 @@ impl Node {
                 last_index: logged.last_index,
                 revision: logged.revision,
                 snapshots,
-                restorable: Restorable::of(node).or_else(|| primary?.restorable()),
+                restorable: Restorable::of(node)
+                    .or_else(|| primary?.restorable())
+                    .filter(|_| verdict != RestoreState::Unrestorable),
                 damage: node.bucket_checker.status().damage.or_else(|| primary?.bucket_damage()),
             },
             keys,
@@ -151,9 +156,24 @@ impl Node {
         }
     }
 
+    /// Whether a new node could restore the cluster now. A replica requests the Primary's verdict.
+    #[doc(hidden)]
+    pub async fn restorability(&self) -> Restorability {
+        let primary = PrimaryView::fetch(&self.0).await;
+        verdict_of(&self.0, primary.as_ref())
+    }
+
     /// How long this process has run as this node.
     pub fn uptime(&self) -> Duration {
         self.0.status_cache.started.elapsed()
+    }
+}
+
+fn verdict_of(node: &Components, primary: Option<&PrimaryView>) -> Restorability {
+    let own = node.bucket_checker.verdict();
+    match primary {
+        Some(primary) => primary.verdict().with_own(own),
+        None => own,
     }
 }
 

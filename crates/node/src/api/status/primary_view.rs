@@ -4,6 +4,7 @@ use super::overview::progress_of;
 use crate::api::Components;
 use crate::api::status::overview::{KnownBy, Progress, Restorable};
 use crate::cluster::peer_call::PeerCall;
+use crate::snapshot::verdict::{Evidence, Restorability, RestoreState};
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term, UnixMillis};
 use netsy_api::peer::{NotRun, PrimaryView as Message, primary_view as wire};
@@ -21,7 +22,19 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 
 /// The Primary's response.
 #[derive(Clone)]
-pub(super) struct PrimaryView(Arc<Message>);
+pub(super) struct PrimaryView(Arc<Message>, Arc<VerdictFields>);
+
+/// Further fields of the same message, which earlier releases skip. The generated struct is public and cannot grow.
+#[derive(Clone, PartialEq, prost::Message)]
+struct VerdictFields {
+    /// Empty from an earlier release.
+    #[prost(string, tag = "100")]
+    state: String,
+    #[prost(string, repeated, tag = "101")]
+    problems: Vec<String>,
+    #[prost(uint64, optional, tag = "102")]
+    age_ms: Option<u64>,
+}
 
 /// The outcome of the last request, successful or not.
 #[derive(Default)]
@@ -72,6 +85,18 @@ impl PrimaryView {
         self.0.bucket_damage.clone()
     }
 
+    pub(super) fn verdict(&self) -> Restorability {
+        let fields = &self.1;
+        match RestoreState::ALL.into_iter().find(|state| state.name() == fields.state) {
+            Some(state) => Restorability {
+                state,
+                problems: fields.problems.clone(),
+                age: fields.age_ms.map(Duration::from_millis),
+            },
+            None => Evidence { damage: self.0.bucket_damage.as_deref(), ..Evidence::default() }.judge(),
+        }
+    }
+
     pub(super) fn election_cause(&self, term: Term) -> Option<String> {
         self.0.elections.iter().find(|election| election.term == term.0).map(|election| election.cause.clone())
     }
@@ -79,7 +104,8 @@ impl PrimaryView {
 
 async fn request(node: &Components, primary: &NodeId) -> Option<PrimaryView> {
     let response = node.peers.call(primary, PeerCall::PrimaryView, Bytes::new(), REQUEST_TIMEOUT).await?;
-    Some(PrimaryView(Arc::new(Message::decode(response).ok()?)))
+    let verdict = VerdictFields::decode(response.clone()).ok()?;
+    Some(PrimaryView(Arc::new(Message::decode(response).ok()?), Arc::new(verdict)))
 }
 
 /// Responds to a replica's request.
@@ -115,5 +141,8 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
         bucket_damage: node.bucket_checker.status().damage,
         elections: elections.collect(),
     };
-    ForwardReply::Answer(view.encode_to_vec().into())
+    let Restorability { state, problems, age } = node.bucket_checker.verdict();
+    let verdict =
+        VerdictFields { state: state.name().to_owned(), problems, age_ms: age.map(|age| age.as_millis() as u64) };
+    ForwardReply::Answer([view.encode_to_vec(), verdict.encode_to_vec()].concat().into())
 }

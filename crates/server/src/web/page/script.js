@@ -235,7 +235,8 @@ function show(status) {
   document.title = `${cluster.id} – netsy`;
   byId("cluster").textContent = cluster.id;
   byId("seen").textContent = `Reported by ${status.seen_by} at ${clock(status.time_ms)}`;
-  verdict(status.trouble.length > 0 ? status.trouble : ["No problems detected."], status.trouble.length > 0);
+  const clear = bucket.verdict.state === "restorable" ? "No problems detected." : "No problems detected. The bucket check has no result yet.";
+  verdict(status.trouble.length > 0 ? status.trouble : [clear], status.trouble.length > 0);
   facts("facts", [
     ["Primary", cluster.primary ?? "none"],
     ["Elector", cluster.elector ?? UNKNOWN],

@@ -1,0 +1,130 @@
+//! What the checks last found, the verdict that follows from it, and the log lines for its changes.
+
+use crate::snapshot::check::{ArchiveStatus, BucketChecker};
+use crate::snapshot::verdict::{self, Evidence, Restorability, RestoreState};
+use netsy_objects::encryption::unwrap_check::KeyFindings;
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) status: ArchiveStatus,
+    /// When this node last became the Primary.
+    pub(super) elected_at: Option<Instant>,
+    /// When the latest check of the objects that had a result in this term began.
+    pub(super) objects_at: Option<Instant>,
+    pub(super) is_inconclusive: bool,
+    /// What is wrong with the manifest or a registration.
+    pub(super) control: Option<String>,
+    pub(super) keys: KeyFindings,
+    /// When the check that found `keys` began.
+    pub(super) keys_at: Option<Instant>,
+    /// Damage for which `bucket_repaired` has not been logged yet.
+    pub(super) awaited_repair: Option<String>,
+    /// The problems in the last `bucket_not_restorable`, until `bucket_restorable`.
+    logged_problems: Option<String>,
+    /// The last `durability` line, if the program logs one.
+    logged_durability: Option<String>,
+}
+
+impl BucketChecker {
+    pub(crate) fn status(&self) -> ArchiveStatus {
+        let (verdict, findings) = (self.verdict(), self.audit.findings.lock());
+        let mut status = findings.status.clone();
+        status.failing_wrapping_keys = findings.keys.failing.len();
+        drop(findings);
+        status.lost_commit_reports = self.lost_commit_reports.lock().clone();
+        if !self.driver.role().is_primary() {
+            (status.damage, status.conditions_ignored, status.history_start) = (None, None, None);
+        }
+        if !matches!(verdict.state, RestoreState::Restorable | RestoreState::Behind) {
+            status.history_start = None;
+        }
+        status.verdict = verdict;
+        status
+    }
+
+    /// This node's verdict. A replica knows only about its own keys.
+    pub(crate) fn verdict(&self) -> Restorability {
+        let Some(primary) = self.driver.role().primary() else {
+            let findings = self.audit.findings.lock();
+            let node = self.config.node_id.as_str();
+            return Evidence { node, keys: Some(&findings.keys), ..Evidence::default() }.judge();
+        };
+        let backlog = primary.uploads.backlog(self.local.uploaded().last_index);
+        let upload_delay = backlog.age.saturating_sub(self.config.chunk_age);
+        let findings = self.audit.findings.lock();
+        Evidence { upload_delay, ..self.evidence(&findings) }.judge()
+    }
+
+    /// What the checks found that would make a restore or a restart fail, whatever this node's role.
+    pub(super) fn obstacles(&self) -> Vec<String> {
+        let findings = self.audit.findings.lock();
+        self.evidence(&findings).obstacles()
+    }
+
+    fn evidence<'a>(&'a self, findings: &'a Findings) -> Evidence<'a> {
+        let encrypts = self.snapshotter.registry.store.keyring.current().is_some();
+        // `None` is less than any time.
+        let oldest = if encrypts { findings.objects_at.min(findings.keys_at) } else { findings.objects_at };
+        Evidence {
+            node: self.config.node_id.as_str(),
+            damage: findings.status.damage.as_deref(),
+            control: findings.control.as_deref(),
+            conditions_ignored: findings.status.conditions_ignored.as_deref(),
+            keys: Some(&findings.keys),
+            age: oldest.map(|at| at.elapsed()),
+            in_office: findings.elected_at.map_or(Duration::ZERO, |at| at.elapsed()),
+            is_inconclusive: findings.is_inconclusive,
+            upload_delay: Duration::ZERO,
+        }
+    }
+
+    /// What an acknowledged write survives under this verdict; `None` if the manifest is not known yet.
+    pub(crate) fn durability(&self, state: RestoreState) -> Option<String> {
+        let manifest = self.snapshotter.registry.manifest()?;
+        Some(verdict::durability(&manifest, &self.object_log.bucket().describe(), self.config.chunk_age, state))
+    }
+
+    /// Returns the `durability` line for the caller to log. [`log_changes`](Self::log_changes) logs the later ones.
+    pub(crate) fn first_durability(&self) -> String {
+        let line = self.durability(self.verdict().state).unwrap_or_default();
+        self.audit.findings.lock().logged_durability = Some(line.clone());
+        line
+    }
+
+    /// Logs how the verdict has changed since the last call. Does no I/O.
+    pub(crate) fn log_changes(&self) {
+        let verdict = self.verdict();
+        let durability = self.durability(verdict.state);
+        let mut findings = self.audit.findings.lock();
+        if verdict.state.needs_disks() && self.driver.role().is_primary() {
+            let problems = verdict.problems.join("; ");
+            if findings.logged_problems.as_ref() != Some(&problems) {
+                tracing::warn!(
+                    event = "bucket_not_restorable",
+                    state = verdict.state.name(),
+                    %problems,
+                    "a new node may be unable to restore the current state"
+                );
+                findings.logged_problems = Some(problems);
+            }
+        }
+        // A check may have found damage since the verdict was taken.
+        if verdict.state == RestoreState::Restorable && findings.status.damage.is_none() {
+            if let Some(damage) = findings.awaited_repair.take() {
+                findings.status.repairs += 1;
+                tracing::info!(event = "bucket_repaired", %damage, "the bucket is restorable again");
+            }
+            if findings.logged_problems.take().is_some() {
+                tracing::info!(event = "bucket_restorable", "a new node could restore the current state again");
+            }
+        }
+        if let (Some(logged), Some(line)) = (&mut findings.logged_durability, durability)
+            && *logged != line
+        {
+            tracing::info!(event = "durability", "durability: {}", line);
+            *logged = line;
+        }
+    }
+}

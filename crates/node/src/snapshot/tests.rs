@@ -1,0 +1,148 @@
+//! The verdict of running nodes, in the states where an all-clear would be false.
+
+use super::verdict::RestoreState;
+use crate::api::Node;
+use crate::lifecycle::open::Opened;
+use crate::lifecycle::settings::NodeSettings;
+use crate::test_nodes::{alone, buckets, eventually, member};
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_mvcc::WriteRequest;
+use netsy_objects::encryption::KeySettings;
+use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
+use netsy_objects::encryption::wrapping::LocalKey;
+use netsy_objects::snapshot::ScrubBudget;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const PROMISE: &str = "survives the loss of this node and its disk";
+
+async fn put(node: &Node) {
+    node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() })).await.expect("a write");
+}
+
+fn write_new_key(path: &Path) {
+    let (_, text) = LocalKey::generate().expect("a key");
+    fs::write(path, text.as_bytes()).expect("written");
+}
+
+/// A lone node with two key files.
+async fn encrypted(directory: &Path) -> (Node, [PathBuf; 2]) {
+    let paths = ["first", "second"].map(|name| directory.join(name));
+    let mut names = vec![];
+    for path in &paths {
+        write_new_key(path);
+        names.push(format!("file:{}", path.display()));
+    }
+    let mut settings = NodeSettings::new(crate::config::tests::config(&directory.join("node")));
+    settings.keys = KeySettings::parse(names.iter().map(String::as_str)).expect("names");
+    let opened = Opened::with_settings(&settings, buckets(directory).await).await.expect("opens");
+    let node = Node::start_on(opened, None).expect("starts");
+    node.serving().await.expect("serves");
+    put(&node).await;
+    (node, paths)
+}
+
+/// Runs every check now.
+async fn check(node: &Node) -> RestoreState {
+    let checker = &node.0.bucket_checker;
+    let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time: Duration::from_secs(60) };
+    checker.check_keys(&mut UnwrapCheck::default(), Tried::Each).await;
+    checker.check_and_repair(budget, true).await;
+    checker.verdict().state
+}
+
+#[tokio::test]
+async fn the_verdict_follows_the_key_files() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (node, [first, second]) = encrypted(directory.path()).await;
+    assert_eq!(check(&node).await, RestoreState::Restorable);
+    assert_eq!(node.archive_status().trouble(), Vec::<String>::new());
+
+    let key = fs::read(&first).expect("read");
+    write_new_key(&first);
+    assert_eq!(check(&node).await, RestoreState::Restorable, "the other key works");
+    let status = node.archive_status();
+    assert!(status.failing_wrapping_keys == 1 && status.trouble()[0].contains("first fails"), "{status:?}");
+
+    fs::remove_file(second).expect("removed");
+    assert_eq!(check(&node).await, RestoreState::Unrestorable);
+    assert!(!node.survives().expect("a line").contains(PROMISE));
+    assert_eq!(node.overview().await.bucket.restorable, None);
+
+    fs::write(first, key).expect("written");
+    assert_eq!(check(&node).await, RestoreState::Restorable);
+    assert!(node.survives().expect("a line").contains(PROMISE));
+    node.drain().await.expect("one key suffices");
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn the_last_stop_is_incomplete_if_no_wrapping_key_works() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (node, paths) = encrypted(directory.path()).await;
+    for path in &paths {
+        write_new_key(path);
+    }
+    let undone = node.drain().await.expect_err("the disk is the only readable copy");
+    assert!(undone.contains("needs the wrapping key"), "{undone}");
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn damage_is_not_repaired_until_a_member_could_start() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
+    put(&node).await;
+    node.0.driver.wait_uploaded(node.0.state.applied_index()).await.expect("uploaded");
+    eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
+    let store = directory.path().join("store");
+    let (registration, aside) = (store.join("nodes/n.json"), directory.path().join("aside"));
+    fs::rename(&registration, &aside).expect("moved");
+    fs::remove_file(store.join(netsy_objects::keys::chunk(node.0.local.uploaded().seq))).expect("removed");
+
+    assert_eq!(check(&node).await, RestoreState::Unrestorable);
+    let status = node.archive_status();
+    assert_eq!((status.damage.as_deref(), status.repairs), (None, 0), "{status:?}");
+    assert!(status.trouble()[0].contains("nodes/n.json is missing"), "{status:?}");
+
+    fs::rename(aside, registration).expect("moved back");
+    assert_eq!(check(&node).await, RestoreState::Restorable);
+    assert_eq!(node.archive_status().repairs, 1);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_lone_member_that_restarts_does_not_promise_to_survive_its_disk() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
+    put(&node).await;
+    node.drain().await.expect("drains");
+    // The next process starts with this manifest.
+    assert!(node.0.registry.manifest().expect("a manifest").voters.is_empty());
+    let line = node.survives().expect("a line");
+    assert!(line.contains("losing the disk loses the most recent writes"), "{line}");
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_replica_reports_the_verdict_of_the_primary() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+    let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
+    let began = tokio::time::Instant::now();
+    loop {
+        assert!(began.elapsed() < Duration::from_secs(120), "timed out waiting for the verdict");
+        let (primary, replica) = if a.is_primary() { (&a, &b) } else { (&b, &a) };
+        check(primary).await;
+        let verdict = replica.restorability().await;
+        if verdict.state == RestoreState::Restorable && !replica.is_primary() {
+            assert!(verdict.age.is_some());
+            assert_eq!(replica.archive_status().verdict.state, RestoreState::Unknown, "it has checked nothing itself");
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    b.finish().await;
+    a.finish().await;
+}
