@@ -1,4 +1,5 @@
 //! The integration tests, in one binary because each binary is compiled and linked on its own.
 
 mod go_netsy;
+mod live_migration;
 mod wrong_clocks;

@@ -6,6 +6,7 @@
 mod by_time;
 mod catalog;
 mod completeness;
+mod etcd_copy;
 mod replay;
 
 pub(crate) use catalog::{Base, Catalog, Plan, last_chunk, start_of};
@@ -16,6 +17,7 @@ use crate::point::{Moment, Point, Range, now};
 use crate::progress::Progress;
 use crate::state::State;
 use completeness::Claims;
+use etcd_copy::EtcdCopy;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, Revision, UnixMillis};
 use netsy_objects::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
@@ -152,7 +154,7 @@ impl Timeline {
         State::read(&self.progress, prefix, async |output| self.scan(point, &output).await).await
     }
 
-    /// The available points, oldest first. Reads only the ends of each range.
+    /// The available points, oldest first. Reads only the ends of each range, and a copy of etcd that begins one.
     pub async fn ranges(&self) -> Result<Vec<Range>> {
         loop {
             match self.ranges_in(&self.catalog().await?).await {
@@ -183,7 +185,11 @@ impl Timeline {
                     break;
                 }
             }
-            ranges.push(Range { first, last });
+            let mut copy = EtcdCopy::default();
+            if first.revision <= Revision(1) {
+                copy = self.read_past_copy(copy, plan.objects, start_of(base).last_index).await?;
+            }
+            ranges.push(copy.narrow(Range { first, last }));
         }
         Ok(ranges)
     }

@@ -1,5 +1,6 @@
 //! Replays a snapshot and the log after it up to a point, around damaged objects where others hold the same.
 
+use super::etcd_copy::EtcdCopy;
 use super::{Base, Catalog, Timeline, beginning, start_of};
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, Range};
@@ -45,6 +46,8 @@ pub(crate) struct Replayed {
     last_index: LogIndex,
     /// An entry beyond the point was met.
     passed_point: bool,
+    /// Has seen what was sent.
+    copy: EtcdCopy,
     /// What stopped it before the point and the end of the log.
     pub(crate) gap: Option<ReadError>,
 }
@@ -90,6 +93,7 @@ impl Timeline {
             };
             let Some(replayed) = self.replay(catalog, &base, stop, output).await? else { continue };
             if stop.is_reached_by(&replayed) {
+                self.require_whole(point, &base, replayed.copy, replayed.last_index).await?;
                 return Ok(replayed.range.last);
             }
             blocked = Some((start_of(&base).seq, replayed.gap));
@@ -103,8 +107,10 @@ impl Timeline {
             let catalog = self.catalog().await?;
             let is_next = |base: &&Base| stretches.last().is_none_or(|(_, last)| start_of(base).seq > last.log.seq);
             let Some(base) = catalog.bases.iter().find(is_next).cloned() else { break };
-            let replayed = self.replay(catalog, &base, Stop::End, output).await?;
-            stretches.extend(replayed.map(|replayed| (start_of(&base).seq, replayed)));
+            if let Some(mut replayed) = self.replay(catalog, &base, Stop::End, output).await? {
+                replayed.range = replayed.copy.narrow(replayed.range);
+                stretches.push((start_of(&base).seq, replayed));
+            }
         }
         Ok(stretches)
     }
@@ -112,19 +118,23 @@ impl Timeline {
     /// `None`: the snapshot cannot be read, and the caller must choose from a new catalog.
     async fn replay(&self, mut catalog: Catalog, base: &Base, stop: Stop, output: &Output) -> Result<Option<Replayed>> {
         output.send(Batch::Begin(base.clone())).await?;
-        let mut first = Moment::default();
+        let (mut first, mut copy) = (Moment::default(), EtcdCopy::default());
         if let Some(snapshot) = base {
             first = Moment::of_snapshot(snapshot);
             let mut parts = load_snapshot(self.log.bucket().clone(), snapshot);
             while let Some(rows) = parts.next().await {
                 match rows {
-                    Ok(rows) => output.send(Batch::Rows(rows)).await?,
+                    Ok(rows) => {
+                        copy.see_rows(&rows);
+                        output.send(Batch::Rows(rows)).await?;
+                    }
                     Err(error) => return self.note(error).map(|_| None),
                 }
             }
+            copy.end_snapshot(snapshot.revision);
         }
         let (range, log) = (Range { first, last: first }, start_of(base));
-        let mut replayed = Replayed { range, log, last_index: log.last_index, passed_point: false, gap: None };
+        let mut replayed = Replayed { range, log, last_index: log.last_index, passed_point: false, copy, gap: None };
         loop {
             let plan = catalog.plan(replayed.log.seq);
             let obstacle = match (self.follow(plan.objects, stop, &mut replayed, output).await, plan.gap) {
@@ -155,6 +165,9 @@ impl Timeline {
             let entries: Vec<_> =
                 new.iter().take_while(|entry| stop.includes(entry.index, entry.revision)).cloned().collect();
             replayed.passed_point = entries.len() < new.len();
+            for entry in &entries {
+                replayed.copy.see(entry);
+            }
             if let Some(last) = entries.last() {
                 (replayed.range.last, replayed.last_index) = (Moment::of(last), last.index);
                 output.send(Batch::Entries(before.next_position, entries)).await?;
