@@ -95,17 +95,33 @@ exchange_directories() {
   stop new && terminate old && mv "$dir"/{old,exchanged} && mv "$dir"/{other,old} && mv "$dir"/{exchanged,other} && start old
 }
 
-# etcd returns to a backup of its directory, and reaches netsy's revision with another write.
-refuses_difference() {
-  terminate old && cp -a "$dir"/{old,other} && start old && ctl old put last original &&
+# diverge N: etcd returns to a backup of its directory, and reaches netsy's revision with one other write and N equal ones.
+diverge() {
+  rm -rf "$dir/other" && terminate old && cp -a "$dir"/{old,other} && start old && ctl old put last original && repeat "$1" &&
     within 30 prints original ctl new get last --print-value-only &&
-    exchange_directories && ctl old put last diverged && start_follower root &&
+    exchange_directories && ctl old put last diverged && repeat "$1" && start_follower root
+}
+
+repeat() {
+  local i
+  for ((i = 0; i < $1; i++)); do ctl old put repeated same || return; done
+}
+
+aborts_after_restore() {
+  diverge 1 && gauges_show aborted && migrate status | grep "was restored" &&
+    exchange_directories && start_follower root && follow
+}
+
+# The difference is older than the revisions that a new connection compares.
+refuses_difference() {
+  diverge 100 && fails_with "would be refused" cutover --dry-run --max-pause=5s &&
     fails_with "differ in 1 of their keys at revision $(revision old)" cutover --max-pause=5s &&
     prints '' ctl old alarm list && gauges_show following && exchange_directories && start_follower root
 }
 
 gives_up() {
-  fails_with "pass --yes" migrate cutover &&
+  cutover --dry-run --max-pause=5s && prints '' ctl old alarm list && gauges_show following &&
+    fails_with "pass --yes" migrate cutover &&
     fails_with "would have paused" migrate cutover --yes --skip-client-check --max-pause=1ms &&
     within 10 ctl old put last "carries on"
 }
@@ -122,7 +138,8 @@ takes_over() {
 
 # With its alarm disarmed, etcd is the control once more. Both sides expire the lock's lease.
 release_both() {
-  stop holder && ctl old alarm disarm && within 20 prints '' ctl old get --prefix held/ && within 20 prints '' ctl new get --prefix held/ &&
+  stop holder && ctl old alarm disarm && migrate status | grep "fence was lifted" &&
+    within 20 prints '' ctl old get --prefix held/ && within 20 prints '' ctl new get --prefix held/ &&
     ctl old put last released && ctl new put last released
 }
 
@@ -144,8 +161,9 @@ suite_live() {
   check "$name: another cluster's fence aborts the migration" yields_to_another_fence || return
   check "$name: the cutover refuses while a client watches etcd" refuses_with_watcher || return
   check "$name: the gauges show a failure only while etcd is down" reports_outage || return
+  check "$name: a restored etcd aborts the migration" aborts_after_restore || return
   check "$name: the cutover refuses if a key differs" refuses_difference || return
-  check "$name: etcd carries on after a cutover that is unconfirmed or too slow" gives_up || return
+  check "$name: etcd carries on after a cutover that is a dry run, unconfirmed or too slow" gives_up || return
   check "$name: netsy takes over, and a lock keeps its holder" takes_over || return
   check "$name: the gauges show that the migration is done" gauges_show 'done'
   check "$name: netsy expires leases by itself" release_both || return

@@ -166,6 +166,9 @@ impl Service {
             Request::OperatorSetDataKey(request) => operator::set_data_key(self, cx, request).await,
             Request::OperatorMigration(_) => migration::operator::view(self, cx).await,
             Request::OperatorMigrate(request) => Box::pin(migration::operator::migrate(self, cx, request)).await,
+            Request::OperatorCheckCutover(request) => {
+                Box::pin(migration::operator::check_cutover(self, cx, request)).await
+            }
             Request::OperatorMigrationBarrier(request) => Box::pin(migration::proxy::barrier(self, cx, request)).await,
             Request::OperatorRemoveNode(request) => operator::remove_node(self, cx, request).await,
             Request::OperatorRecover(request) => operator::recover(self, cx, request).await,

@@ -102,6 +102,7 @@ requests! {
     OperatorMigration(operator::MigrationRequest),
     OperatorMigrate(operator::MigrateRequest),
     OperatorMigrationBarrier(operator::MigrationBarrierRequest),
+    OperatorCheckCutover(operator::CheckCutoverRequest),
 }
 
 /// A request together with its encoding, so that forwarding and retries need no copy.
@@ -173,6 +174,7 @@ impl Request {
             | Self::OperatorSetDataKey(_)
             | Self::OperatorMigration(_)
             | Self::OperatorMigrate(_)
+            | Self::OperatorCheckCutover(_)
             | Self::OperatorMigrationBarrier(_)
             | Self::OperatorRemoveNode(_) => true,
             other => other.rpc().changes_auth(),

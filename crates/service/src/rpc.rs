@@ -128,6 +128,7 @@ rpcs! {
     OperatorMigration = "netsy.operator.Operator" / "Migration", Unary;
     OperatorMigrate = "netsy.operator.Operator" / "Migrate", Unary;
     OperatorMigrationBarrier = "netsy.operator.Operator" / "MigrationBarrier", Unary;
+    OperatorCheckCutover = "netsy.operator.Operator" / "CheckCutover", Unary;
 }
 
 impl Rpc {

@@ -6,7 +6,7 @@ use crate::{input, logs};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use netsy_api::operator::migrate_request::{Abort, Action, Cutover, Follow};
-use netsy_api::operator::{MigrateRequest, MigrationRequest, MigrationView};
+use netsy_api::operator::{CheckCutoverRequest, CutoverCheck, MigrateRequest, MigrationRequest, MigrationView};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_net::Url;
@@ -48,6 +48,9 @@ pub struct CutoverArgs {
     /// Do not ask to confirm.
     #[arg(long)]
     yes: bool,
+    /// Print the plan and run its checks, but neither fence etcd nor take over.
+    #[arg(long)]
+    dry_run: bool,
     /// Give up, and let etcd carry on, if fencing it takes longer.
     #[arg(long, default_value = "700ms", value_name = "DURATION", value_parser = millis)]
     max_pause: u32,
@@ -79,10 +82,10 @@ pub fn run(command: &MigrateCommand) -> anyhow::Result<()> {
 fn follow(node: &NodeArgs, endpoints: Vec<String>) -> anyhow::Result<()> {
     start(node, Action::Follow(Follow { endpoints }))?;
     let view = wait_while(node, |view| match state(view) {
-        Some(State::Following) => view.etcd_revision == 0 || lag(view) > LAG_REVISIONS_MAX,
+        Some(State::Following) => view.etcd_revision == 0 || lag(view) > LAG_REVISIONS_MAX || !view.problem.is_empty(),
         other => other == Some(State::Copying),
     })?;
-    ensure!(state(&view) != Some(State::Aborted), "the migration was aborted: {}", record(&view)?.reason);
+    ensure!(state(&view) != Some(State::Aborted), "the migration was aborted: {}", printable(&record(&view)?.reason));
     say(&describe(&view))
 }
 
@@ -95,10 +98,16 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
     if let Some(why) = migration.refusal() {
         bail!(why);
     }
+    if args.dry_run && migration.is_pending() {
+        say(&plan(&view, migration, &options))?;
+        warn(&args.node);
+        return dry_run(&args.node, options);
+    }
     if view.cutover_running {
         say("A cutover is already running, with the options that started it.\n")?;
     } else if migration.is_pending() {
         say(&plan(&view, migration, &options))?;
+        warn(&args.node);
         ensure!(args.yes || confirms()?, "the cutover was not confirmed. Nothing was done");
         start(&args.node, Action::Cutover(options))?;
     }
@@ -108,8 +117,32 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
         "" => "the Primary or the migration changed meanwhile: see `netsy migrate status`, and try again",
         why => why,
     };
-    ensure!(state(&view) == Some(State::Done), "etcd carries on: {why}");
+    ensure!(state(&view) == Some(State::Done), "netsy has not taken over: {}", printable(why));
     say(&describe(&view))
+}
+
+fn check(node: &NodeArgs, start: Option<Cutover>, wants_warnings: bool) -> anyhow::Result<CutoverCheck> {
+    node.call("CheckCutover", &CheckCutoverRequest { start, wants_warnings })
+}
+
+/// A node of an older release cannot be asked, which must not prevent its cutover.
+fn warn(node: &NodeArgs) {
+    let warnings = match check(node, None, true) {
+        Ok(checked) => checked.warnings,
+        Err(error) => vec![format!("cannot check that netsy has a bucket and etcd's automatic compaction: {error:#}")],
+    };
+    for warning in warnings {
+        logs::on_stderr(&format!("warning: {}", printable(&warning)));
+    }
+}
+
+fn dry_run(node: &NodeArgs, options: Cutover) -> anyhow::Result<()> {
+    check(node, Some(options), false)?;
+    wait_while(node, |_| check(node, None, false).is_ok_and(|checked| checked.running))?;
+    let checked = check(node, None, false)?;
+    ensure!(checked.failure.is_empty(), "the cutover would be refused: {}", printable(&checked.failure));
+    ensure!(checked.passed, "the dry run was interrupted: see `netsy migrate status`, and try again");
+    say("Dry run: the checks before step 3 pass. etcd was not fenced, so the pause was not measured.\n")
 }
 
 fn plan(view: &MigrationView, migration: &Migration, options: &Cutover) -> String {
@@ -192,8 +225,14 @@ fn describe(view: &MigrationView) -> String {
     }
     out + match migration.state() {
         State::Copying => "Keys are served once the copy is complete.\n",
+        State::Following if !view.problem.is_empty() => "Requests to netsy may fail until that problem is fixed.\n",
+        State::Following if view.etcd_revision == 0 => "The Primary has not reached etcd yet.\n",
         State::Following => "Writes go to etcd. Point every client at netsy, then run `netsy migrate cutover`.\n",
         State::Fencing => "Writes wait for the cutover.\n",
+        State::Done if !view.problem.is_empty() => "netsy has taken over, but etcd's fence has not held.\n",
+        State::Done if view.etcd_revision == 0 => {
+            "netsy has taken over. It cannot query etcd to check the fence: make sure that etcd is stopped.\n"
+        }
         State::Done => "netsy has taken over. Stop etcd, and do not disarm its alarm.\n",
         State::Aborted => "netsy serves no keys. Point every client at etcd, or run `netsy migrate follow` again.\n",
     }
@@ -201,8 +240,10 @@ fn describe(view: &MigrationView) -> String {
 
 fn sides(view: &MigrationView, migration: &Migration) -> String {
     let etcd_revision = match (migration.state(), view.etcd_revision) {
+        (State::Done, _) if !view.problem.is_empty() => format!(", left at revision {}", migration.final_revision),
         (State::Done, _) => format!(", fenced at revision {}", migration.final_revision),
         (State::Aborted, _) | (_, 0) => String::new(),
+        (_, revision) if !view.problem.is_empty() => format!(", last seen at revision {revision}"),
         (_, revision) => format!(", revision {}", revision.max(view.revision)),
     };
     let [keys, leases, users] = [(view.keys, "key"), (view.leases, "lease"), (view.users, "user")]
@@ -231,7 +272,9 @@ fn lag(view: &MigrationView) -> i64 {
 
 /// etcd's errors and member names pass through here.
 fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+    let is_bidirectional =
+        |c: char| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.replace(|c: char| c.is_control() || is_bidirectional(c), " ")
 }
 
 fn record(view: &MigrationView) -> anyhow::Result<&Migration> {
@@ -256,4 +299,36 @@ fn millis(text: &str) -> Result<u32, String> {
         .ok()
         .filter(|duration| (Duration::from_millis(1)..=DURATION_MAX).contains(duration));
     duration.map(|duration| duration.as_millis() as u32).ok_or_else(|| "write a duration from 1ms to 1h".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn described(state: State, etcd_revision: i64, problem: &str) -> String {
+        let migration = Some(Migration { final_revision: 7, ..Migration::default() }.entering(state));
+        describe(&MigrationView {
+            migration,
+            revision: 7,
+            etcd_revision,
+            problem: problem.to_owned(),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn status_invites_clients_only_while_etcd_is_followed() {
+        let invites = |etcd_revision: i64, problem: &str| {
+            described(State::Following, etcd_revision, problem).contains("Point every client at netsy")
+        };
+        assert_eq!([invites(7, ""), invites(0, ""), invites(7, "connection refused")], [true, false, false]);
+    }
+
+    #[test]
+    fn status_tells_a_confirmed_fence_from_an_unknown_and_a_lifted_one() {
+        assert!(described(State::Done, 7, "").ends_with("do not disarm its alarm.\n"));
+        assert!(described(State::Done, 0, "").contains("cannot query etcd"));
+        let lifted = described(State::Done, 9, "was\u{202e}lifted");
+        assert!(lifted.contains("PROBLEM: was lifted") && !lifted.contains("fenced at"), "{lifted}");
+    }
 }

@@ -64,6 +64,7 @@ pub(crate) fn permit(rpc: Rpc, certificate: Option<&Certificate>, plain_operates
             | Rpc::OperatorSetElections
             | Rpc::OperatorSetDataKey
             | Rpc::OperatorMigrate
+            | Rpc::OperatorCheckCutover
             | Rpc::OperatorRemoveNode
             | Rpc::OperatorRecover
             | Rpc::MoveLeader

@@ -132,6 +132,7 @@ fn is_operator_rpc(rpc: Rpc) -> bool {
             | Rpc::OperatorSetDataKey
             | Rpc::OperatorMigration
             | Rpc::OperatorMigrate
+            | Rpc::OperatorCheckCutover
             | Rpc::OperatorRemoveNode
     )
 }

@@ -97,6 +97,7 @@ pub(super) struct Member {
     token: Option<HeaderValue>,
     traffic: Arc<Traffic>,
     retired: watch::Sender<bool>,
+    trusted: watch::Sender<bool>,
 }
 
 impl Member {
@@ -106,7 +107,8 @@ impl Member {
         let login = credentials::login(&parsed)?;
         let (socket, origin) = dial(&parsed).await?;
         let (requests, retired) = (handshake(socket).await?, watch::Sender::new(false));
-        let mut member = Self { url: url.to_owned(), origin, requests, token: None, traffic, retired };
+        let trusted = watch::Sender::new(false);
+        let mut member = Self { url: url.to_owned(), origin, requests, token: None, traffic, retired, trusted };
         if let Some(login) = login {
             match member.call::<AuthenticateResponse>(Rpc::Authenticate, login).await {
                 Err(Failure::AuthNotEnabled) => {}
@@ -127,6 +129,19 @@ impl Member {
 
     pub(super) async fn retired(&self) {
         drop(self.retired.subscribe().wait_for(|retired| *retired).await);
+    }
+
+    /// Records that this member has the history that netsy has copied. It cannot be restored within one connection.
+    pub(super) fn trust(&self) {
+        self.trusted.send_replace(true);
+    }
+
+    pub(super) fn is_trusted(&self) -> bool {
+        *self.trusted.borrow()
+    }
+
+    pub(super) async fn trusted(&self) {
+        drop(self.trusted.subscribe().wait_for(|trusted| *trusted).await);
     }
 
     /// The header of a read that returns no data. `revision` 0 is the newest.

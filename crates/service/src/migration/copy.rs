@@ -74,7 +74,7 @@ impl Follower<'_> {
         }
         file.free().await;
         self.shared.progress.begin("applying the writes made during the copy");
-        spool.replay(self.node.revision(), &self.shared.progress, |steps| self.commit(steps)).await?;
+        spool.replay(self.node.revision(), &self.shared.progress, |steps| self.commit_revisions(steps)).await?;
         // The revision from before the copy would show no lag. With 0, `follow` waits for the next poll.
         self.etcd.last_revision.store(0, Ordering::Relaxed);
         // Nothing is served before this commit.
@@ -84,7 +84,7 @@ impl Follower<'_> {
 
     /// Only a snapshot has the password hashes.
     pub(super) async fn refresh_auth(&self) -> Result<(), MigrationError> {
-        if self.etcd.member().await?.auth_differs(&self.node.auth()).await? {
+        if self.etcd.trusted_member().await?.auth_differs(&self.node.auth()).await? {
             let (image, _file) =
                 self.download().await.inspect_err(|_| self.shared.auth_is_stale.store(true, Ordering::Relaxed))?;
             self.commit(vec![Step::Auth(image.records)]).await?;

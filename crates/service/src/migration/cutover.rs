@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 impl Follower<'_> {
-    /// After an error, the caller must abandon the attempt.
-    pub(super) async fn cutover(&self, options: &Cutover) -> Result<(), MigrationError> {
+    /// All that precedes the fence. It changes nothing in etcd.
+    pub(super) async fn check_cutover(&self, options: &Cutover) -> Result<(), MigrationError> {
         let pause_max = Duration::from_millis(options.pause_ms_max.into());
         self.check_own_state()?;
         self.etcd.member().await?.check_alarms(&*self.record()?).await?;
@@ -31,12 +31,18 @@ impl Follower<'_> {
             sleep_until(quiet_until).await;
             Census::take(&self.etcd, &options.metrics_urls, pause_max).await?.check_since(&before)?;
         }
+        Ok(())
+    }
 
+    /// After an error, the caller must abandon the attempt.
+    pub(super) async fn cutover(&self, options: &Cutover) -> Result<(), MigrationError> {
+        self.check_cutover(options).await?;
+        let pause_max = Duration::from_millis(options.pause_ms_max.into());
         self.shared.progress.begin("fencing etcd");
         let _polling = self.polling.lock().await;
         // Leaves few TTLs to fetch while writes wait.
         self.poll().await?;
-        let (member, record, began) = (self.etcd.member().await?, self.record()?, Instant::now());
+        let (member, record, began) = (self.etcd.trusted_member().await?, self.record()?, Instant::now());
         let fencing = Arc::new(record.entering(State::Fencing));
         self.commit(vec![transition(&record, Migration::clone(&fencing))]).await?;
         let Ok(steps) = timeout_at(began + pause_max, self.fence(&member, &fencing)).await else {

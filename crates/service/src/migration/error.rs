@@ -29,6 +29,9 @@ pub(super) enum MigrationError {
     /// Only a new copy can continue.
     #[error("etcd has compacted a revision that is still needed")]
     Compacted,
+    /// Only a new copy can continue.
+    #[error("etcd's next changes do not fit into one watch response")]
+    TooLarge,
     /// The copy differs from etcd, and no later copy can repair that.
     #[error("{0}")]
     Diverged(String),
@@ -40,7 +43,7 @@ pub(super) enum MigrationError {
 impl MigrationError {
     /// Whether the follower repeats the step after a pause.
     pub(super) fn is_retryable(&self) -> bool {
-        !matches!(self, Self::Compacted | Self::Diverged(_) | Self::Refused(_))
+        !matches!(self, Self::Compacted | Self::TooLarge | Self::Diverged(_) | Self::Refused(_))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The etcd cluster that is followed. All requests go to one member until that fails.
 
-use super::connection::{Failure, Member, Traffic};
+use super::connection::{Failure, Member, RESPONSE_TIMEOUT, Traffic};
 use super::error::{MigrationError, refuse};
 use crate::errors::Cause;
 use crate::rpc::Rpc;
@@ -52,6 +52,23 @@ impl Etcd {
         }
         problems.sort();
         Err(Failure::NotRun(problems.join("; ")))
+    }
+
+    /// The member in use, once the follower's watch has found netsy's history there.
+    pub(super) async fn trusted_member(&self) -> Result<Arc<Member>, Failure> {
+        let member = self.member().await?;
+        if !member.is_trusted() {
+            tokio::select! {
+                biased;
+                () = member.trusted() => {}
+                () = member.retired() => {}
+                () = tokio::time::sleep(RESPONSE_TIMEOUT) => {}
+            }
+        }
+        if member.is_trusted() {
+            return Ok(member);
+        }
+        Err(Failure::not_run("its history has not been compared with netsy's yet").at(&member.url))
     }
 
     /// A new connection to a member that belongs to the right cluster, and has applied all that netsy has.

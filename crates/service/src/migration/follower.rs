@@ -1,8 +1,8 @@
 //! Runs the migration on whichever node is Primary.
 
-use super::Migrator;
 use super::error::MigrationError;
 use super::etcd::Etcd;
+use super::{Migrator, Requested};
 use crate::Service;
 use netsy_api::etcdserverpb::AlarmType;
 use netsy_api::etcdserverpb::alarm_request::AlarmAction;
@@ -162,7 +162,7 @@ impl Follower<'_> {
     }
 
     pub(super) async fn poll(&self) -> Result<(), MigrationError> {
-        let (member, own) = (self.etcd.member().await?, self.node.revision());
+        let (member, own) = (self.etcd.trusted_member().await?, self.node.revision());
         self.etcd.revision(&member, 0).await?;
         let compacted = member.compact_revision(self.node.compact_revision(), own).await?;
         let leases = self.lease_changes(&member).await?;
@@ -174,9 +174,13 @@ impl Follower<'_> {
         let mut requests = self.shared.cutover.subscribe();
         loop {
             let requested = requests.borrow_and_update().clone();
-            if let Some(options) = requested {
-                let Err(why) = self.cutover(&options).await else { return Ok(()) };
-                tracing::warn!(event = "cutover_failed", %why, "the cutover did not take over; etcd carries on");
+            if let Some(Requested { options, is_dry_run: true }) = &requested {
+                let outcome = self.check_cutover(options).await.map_err(|why| why.to_string());
+                *self.shared.dry_run.lock() = Some(outcome);
+                self.shared.cutover.send_replace(None);
+            } else if let Some(Requested { options, .. }) = &requested {
+                let Err(why) = self.cutover(options).await else { return Ok(()) };
+                tracing::warn!(event = "cutover_failed", %why, "the cutover did not take over");
                 self.commit(vec![]).await?;
                 self.abandon(&self.record()?).await?;
                 *self.shared.cutover_failure.lock() = why.to_string();

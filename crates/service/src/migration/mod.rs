@@ -9,15 +9,18 @@ mod credentials;
 mod cutover;
 mod error;
 mod etcd;
+mod fence;
 mod follower;
 mod leases;
 pub(crate) mod operator;
 mod other_clients;
 pub(crate) mod preflight;
 pub(crate) mod proxy;
+mod same_history;
 mod scratch_file;
 mod spool;
 mod tail;
+mod warnings;
 
 pub use credentials::MIGRATION_VARIABLES;
 pub(crate) use follower::run;
@@ -45,18 +48,30 @@ pub(crate) struct Migrator {
     progress: Progress,
     /// The current failure of each of the follower's tasks.
     problems: Mutex<BTreeMap<&'static str, String>>,
-    /// The cutover that was requested and has not ended.
-    cutover: watch::Sender<Option<Cutover>>,
+    /// The cutover or dry run that was requested and has not ended.
+    cutover: watch::Sender<Option<Requested>>,
     cutover_failure: Mutex<String>,
+    /// The outcome of the last dry run, once it has ended.
+    dry_run: Mutex<Option<Result<(), String>>>,
+    fence: fence::FenceChecker,
     /// The attempts whose alarms were seen to be disarmed.
     lifted: AtomicU32,
     /// etcd's users or roles have changed, and copying them has failed.
     auth_is_stale: AtomicBool,
 }
 
+#[derive(Clone)]
+struct Requested {
+    options: Cutover,
+    is_dry_run: bool,
+}
+
 impl Migrator {
     fn etcd(&self, node: &Node, migration: &Migration) -> Arc<Etcd> {
         let mut etcd = self.etcd.lock();
+        // A request with an outdated record must not replace the follower's client: nothing would check its members.
+        let applied = node.migration();
+        let migration = applied.as_deref().unwrap_or(migration);
         etcd.take_if(|etcd| etcd.endpoints != migration.endpoints);
         etcd.get_or_insert_with(|| Arc::new(Etcd::new(node.clone(), migration))).clone()
     }
@@ -78,6 +93,7 @@ impl Migrator {
     fn reset(&self) {
         self.progress.begin("");
         self.problems.lock().clear();
+        *self.dry_run.lock() = None;
         self.cutover.send_replace(None);
     }
 }

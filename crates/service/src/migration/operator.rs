@@ -1,8 +1,9 @@
-//! The operator's requests: status, follow, cutover and abort.
+//! The operator's requests: status, follow, cutover, its dry run, and abort.
 
 use super::error::{MigrationError, refuse};
 use super::follower::transition;
-use super::preflight;
+use super::warnings::warnings;
+use super::{Requested, preflight};
 use crate::Service;
 use crate::body::Body;
 use crate::context::RequestContext;
@@ -12,7 +13,7 @@ use crate::operator::{change_is_late, declined};
 use crate::status::Status;
 use netsy_api::ids::Term;
 use netsy_api::operator::migrate_request::{Action, Cutover};
-use netsy_api::operator::{MigrateRequest, MigrationView};
+use netsy_api::operator::{CheckCutoverRequest, CutoverCheck, MigrateRequest, MigrationView};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_mvcc::mirror::Step;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 const URLS_MAX: usize = 32;
+const NOT_FOLLOWING: &str = "this cluster does not follow etcd: run `netsy migrate follow` first";
 
 impl Service {
     /// The migration as this node sees it. Only the Primary knows etcd's revision, the step and the problem.
@@ -28,7 +30,7 @@ impl Service {
     pub fn migration_view(&self) -> MigrationView {
         let (node, shared) = (&self.node, &self.migrator);
         // Read first: once it is false, the record and the failure show the outcome.
-        let cutover_running = shared.cutover.borrow().is_some();
+        let cutover_running = shared.cutover.borrow().as_ref().is_some_and(|running| !running.is_dry_run);
         let Some(migration) = node.migration() else { return MigrationView::default() };
         let (status, (step, step_bytes)) = (node.status(), shared.progress.current());
         MigrationView {
@@ -51,7 +53,39 @@ impl Service {
 pub(crate) async fn view(service: &Service, cx: &RequestContext) -> Result<Body, Status> {
     // A deposed Primary would report a cutover as failed that its successor has completed.
     until(cx.deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
-    Ok(Body::of(&service.migration_view()))
+    let mut view = service.migration_view();
+    if let Some(record) = view.migration.clone().filter(|record| !record.is_pending()) {
+        let check = Box::pin(service.migrator.fence.check(&record));
+        let fence = until(cx.deadline, timed_out, check).await.ok().flatten();
+        view.etcd_revision = fence.map_or(0, |fence| fence.revision);
+        view.problem = fence.map(|fence| fence.problem(record.final_revision)).unwrap_or_default();
+    }
+    Ok(Body::of(&view))
+}
+
+pub(crate) async fn check_cutover(
+    service: &Service,
+    cx: &RequestContext,
+    request: CheckCutoverRequest,
+) -> Result<Body, Status> {
+    let (node, shared) = (&service.node, &service.migrator);
+    if node.leadership().is_none() {
+        return Err(status(Unavailable::NotPrimary.into()));
+    }
+    let record = node.migration().filter(|record| record.is_pending()).ok_or_else(|| declined(NOT_FOLLOWING))?;
+    let mut check = CutoverCheck::default();
+    if request.wants_warnings {
+        check.warnings = until(cx.deadline, timed_out, warnings(node, &record)).await?;
+    }
+    if let Some(options) = request.start {
+        request_cutover(service, &record, options, true).map_err(declined)?;
+    }
+    // Read first: once it is false, the outcome is there.
+    check.running = shared.cutover.borrow().as_ref().is_some_and(|running| running.is_dry_run);
+    let outcome = shared.dry_run.lock().clone();
+    check.passed = outcome == Some(Ok(()));
+    check.failure = outcome.and_then(Result::err).unwrap_or_default();
+    Ok(Body::of(&check))
 }
 
 pub(crate) async fn migrate(service: &Service, cx: &RequestContext, request: MigrateRequest) -> Result<Body, Status> {
@@ -65,8 +99,8 @@ pub(crate) async fn migrate(service: &Service, cx: &RequestContext, request: Mig
                 record.final_revision
             )),
             (Action::Follow(options), record) => follow(node, term, record, options.endpoints).await,
-            (_, None) => refuse("this cluster does not follow etcd: run `netsy migrate follow` first"),
-            (Action::Cutover(options), Some(record)) => request_cutover(service, &record, options),
+            (_, None) => refuse(NOT_FOLLOWING),
+            (Action::Cutover(options), Some(record)) => request_cutover(service, &record, options, false),
             (Action::Abort(_), Some(record)) => {
                 let aborted =
                     Migration { reason: "an operator aborted it".to_owned(), ..record.entering(State::Aborted) };
@@ -107,7 +141,12 @@ async fn follow(
     Ok(node.mirror(term, vec![Step::Transition { from, to }]).await?)
 }
 
-fn request_cutover(service: &Service, record: &Migration, options: Cutover) -> Result<(), MigrationError> {
+fn request_cutover(
+    service: &Service,
+    record: &Migration,
+    options: Cutover,
+    is_dry_run: bool,
+) -> Result<(), MigrationError> {
     if let Some(why) = record.refusal() {
         return refuse(why);
     }
@@ -120,10 +159,14 @@ fn request_cutover(service: &Service, record: &Migration, options: Cutover) -> R
     let is_new = service.migrator.cutover.send_if_modified(|running| {
         let is_new = running.is_none();
         if is_new {
-            service.migrator.cutover_failure.lock().clear();
-            *running = Some(options);
+            if is_dry_run {
+                *service.migrator.dry_run.lock() = None;
+            } else {
+                service.migrator.cutover_failure.lock().clear();
+            }
+            *running = Some(Requested { options, is_dry_run });
         }
         is_new
     });
-    if is_new { Ok(()) } else { refuse("a cutover is already running: see `netsy migrate status`") }
+    if is_new { Ok(()) } else { refuse("a cutover or its dry run is already running: see `netsy migrate status`") }
 }

@@ -52,7 +52,7 @@ impl Census {
     pub(super) async fn take(etcd: &Etcd, urls: &[String], pause_max: Duration) -> Result<Self, MigrationError> {
         let urls = if urls.is_empty() { &etcd.endpoints } else { urls };
         let take = async {
-            let scrapes = try_join_all(urls.iter().map(|url| prepare(url))).await?;
+            let scrapes = try_join_all(urls.iter().map(|url| prepare(url, "metrics"))).await?;
             let paused = async {
                 let _none_in_flight = etcd.traffic.gate.write().await;
                 let own = etcd.traffic.sent.lock().clone();
@@ -154,20 +154,23 @@ fn label<'a>(series: &'a str, name: &str) -> Option<&'a str> {
     series.split(['{', ',']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix("=\"")?.split('"').next())
 }
 
-/// Connects, and returns the future that requests the page.
-async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<Response<Incoming>, Failure>>, Failure> {
+/// Connects, and returns the future that requests the page. `path` has no leading slash.
+pub(super) async fn prepare<'a>(
+    url: &'a str,
+    path: &'static str,
+) -> Result<BoxFuture<'a, Result<Response<Incoming>, Failure>>, Failure> {
     let named = move |failure: Failure| failure.at(url);
     let parsed: Url = url.parse().map_err(Failure::NotRun)?;
     let (socket, origin) = dial(&parsed).await.map_err(named)?;
     let scrape = async move {
         // Without TLS, etcd takes all HTTP/2 for gRPC.
         let response = if parsed.is_tls() {
-            let request = Request::get(format!("{origin}metrics")).body(Body::empty()).map_err(Failure::not_run)?;
+            let request = Request::get(format!("{origin}{path}")).body(Body::empty()).map_err(Failure::not_run)?;
             handshake(socket).await?.send_request(request).await
         } else {
             let (mut requests, connection) = http1::handshake(TokioIo::new(socket)).await.map_err(Failure::not_run)?;
             netsy_runtime::spawn(connection.map(drop));
-            let request = Request::get("/metrics").header(HOST, origin.host().unwrap_or_default());
+            let request = Request::get(format!("/{path}")).header(HOST, origin.host().unwrap_or_default());
             requests.send_request(request.body(Body::empty()).map_err(Failure::not_run)?).await
         };
         response.map_err(Failure::not_run)
@@ -175,7 +178,7 @@ async fn prepare(url: &str) -> Result<BoxFuture<'_, Result<Response<Incoming>, F
     Ok(scrape.map(move |response| response.map_err(named)).boxed())
 }
 
-async fn read_page(response: Response<Incoming>) -> Result<String, Failure> {
+pub(super) async fn read_page(response: Response<Incoming>) -> Result<String, Failure> {
     let page = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect();
     let page =
         tokio::time::timeout(RESPONSE_TIMEOUT, page).await.map_err(Failure::not_run)?.map_err(Failure::not_run)?;

@@ -66,7 +66,7 @@ pub(crate) async fn barrier(
 async fn catch_up(service: &Service, at: i64) -> Result<(), Status> {
     while let Some(record) = pending(service)? {
         let etcd = etcd_of_primary(service, &record)?;
-        let read = async { etcd.revision(&*etcd.member().await?, at).await };
+        let read = async { etcd.revision(&*etcd.trusted_member().await?, at).await };
         match unless_changed(service, &record, read).await {
             Some(Ok(revision)) => return service.node.wait_revision(revision).await.map_err(status),
             // etcd may have compacted `at`, and netsy not yet.
@@ -211,7 +211,7 @@ impl Proxy<'_> {
         while let Some((record, etcd)) = self.following().await? {
             service.node.authorize_write(&self.cx.caller, &write).map_err(refused)?;
             let send = async {
-                let member = etcd.member().await?;
+                let member = etcd.trusted_member().await?;
                 if let WriteRequest::LeaseGrant { id, ttl_seconds, .. } = write {
                     service.migrator.grants.note(id, ttl_seconds);
                 }

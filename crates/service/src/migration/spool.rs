@@ -48,7 +48,6 @@ impl Spool {
                 let response = response?.filter(|response| !response.canceled).ok_or(MigrationError::WatchEnded)?;
                 if !response.events.is_empty() {
                     bytes += response.encoded_len();
-                    frame.fragment = response.fragment;
                     frame.events.extend(response.events);
                 }
             }
@@ -111,9 +110,9 @@ mod tests {
     use netsy_api::mvccpb::{Event, KeyValue};
 
     /// One event, large enough to end its frame and its batch.
-    fn response((mod_revision, fragment): (i64, bool)) -> Result<WatchResponse, Failure> {
+    fn response(mod_revision: i64) -> Result<WatchResponse, Failure> {
         let kv = Some(KeyValue { mod_revision, value: vec![7; BATCH_BYTES].into(), ..Default::default() });
-        Ok(WatchResponse { events: vec![Event { kv, ..Default::default() }], fragment, ..Default::default() })
+        Ok(WatchResponse { events: vec![Event { kv, ..Default::default() }], ..Default::default() })
     }
 
     fn spool(bytes_max: u64) -> Spool {
@@ -137,9 +136,9 @@ mod tests {
     #[tokio::test]
     async fn a_broken_watch_leaves_its_whole_revisions() {
         let spool = spool(SPOOL_BYTES_MAX);
-        let responses = stream::iter([(5, false), (6, true), (6, false), (7, false), (8, true)]).map(response);
+        let responses = stream::iter([5, 6, 7]).map(response);
         assert_eq!(spool.record(responses).await.unwrap_err().to_string(), "etcd ended the watch");
-        assert_eq!(replayed(&spool, 6).await.unwrap(), [(5, 1), (6, 2), (7, 1)]);
+        assert_eq!(replayed(&spool, 6).await.unwrap(), [(5, 1), (6, 1), (7, 1)]);
         assert_eq!(replayed(&spool, 3).await.unwrap_err().to_string(), "etcd sent revision 5 after 3");
     }
 
@@ -165,7 +164,7 @@ mod tests {
     #[tokio::test]
     async fn recording_stops_at_the_limit() {
         let spool = spool(5_000_000);
-        let responses = stream::iter(2..20).map(|revision| response((revision, false)));
+        let responses = stream::iter(2..20).map(response);
         assert_eq!(spool.record(responses).await.unwrap_err().to_string(), "the recorded changes exceed 5000000 bytes");
         assert_eq!(replayed(&spool, 1).await.unwrap(), [(2, 1), (3, 1), (4, 1)]);
     }

@@ -4,7 +4,9 @@ use super::connection::{Failure, Member, RESPONSE_TIMEOUT};
 use super::copy::{BATCH_BYTES, BATCH_REVISIONS};
 use super::error::MigrationError;
 use super::follower::{Follower, transition};
+use super::same_history::{check_events, check_keys};
 use crate::rpc::Rpc;
+use crate::status::Code;
 use bytes::Bytes;
 use futures::FutureExt;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
@@ -21,14 +23,20 @@ use std::time::Duration;
 use tonic::Streaming;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A watch that is behind and sends nothing for this long is opened again.
+/// A watch that is behind and sends nothing for this long is opened again. etcd then builds its response again, so the
+/// limit doubles until one arrives.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(320);
 
 impl Follower<'_> {
-    /// Returns once etcd has compacted a revision that is still needed, and a new copy is due.
+    /// Returns once a new copy is due, or the migration is aborted because etcd has another history.
     pub(super) async fn tail(&self) -> Result<(), MigrationError> {
+        let mut stall_timeout = STALL_TIMEOUT;
         loop {
-            let Err(error) = self.watch().await;
+            let Err(error) = self.watch(&mut stall_timeout).await;
+            if let MigrationError::Diverged(why) = error {
+                return self.abort(why).await;
+            }
             if !error.is_retryable() {
                 break;
             }
@@ -39,62 +47,105 @@ impl Follower<'_> {
         self.commit(vec![transition(&record, record.entering(State::Copying))]).await
     }
 
-    async fn watch(&self) -> Result<Infallible, MigrationError> {
+    async fn watch(&self, stall_timeout: &mut Duration) -> Result<Infallible, MigrationError> {
         let member = self.etcd.member().await?;
-        // From a revision that netsy has already, because older versions of etcd lose the deletes at exactly their
-        // compaction revision.
         let start = self.node.revision();
-        let mut responses = member.watch_all(start).await?;
+        let first = tokio::select! {
+            biased;
+            () = member.retired() => return Err(has_failed(&member)),
+            first = check_keys(self.node, &member, start) => first?,
+        };
+        let mut responses = member.watch_all(first).await?;
         let mut batch = Batch::default();
         loop {
+            let (was_behind, limit) = (self.is_behind() || !member.is_trusted(), *stall_timeout);
             let mut next = tokio::select! {
                 biased;
-                () = member.retired() => return Err(MigrationError::Watch(format!("{} has failed a request", member.url))),
+                () = member.retired() => return Err(has_failed(&member)),
                 response = member.next(&mut responses) => Some(response),
-                () = self.stalled(&member) => continue,
+                () = tokio::time::sleep(limit) => None,
             };
+            if next.is_none() {
+                if !was_behind {
+                    continue;
+                }
+                member.retire();
+                *stall_timeout = STALL_TIMEOUT_MAX.min(limit * 2);
+                return Err(MigrationError::Watch(format!("{} has not sent its changes within {limit:?}", member.url)));
+            }
             while let Some(response) = next.take() {
-                let response: WatchResponse = response?.ok_or(MigrationError::WatchEnded)?;
-                if response.compact_revision > 0 {
+                let response: WatchResponse = response.map_err(watch_error)?.ok_or(MigrationError::WatchEnded)?;
+                if response.compact_revision > start.0 {
                     return Err(MigrationError::Compacted);
+                }
+                if response.compact_revision > 0 {
+                    return Err(MigrationError::Watch("etcd compacted the revisions that were compared".to_owned()));
                 }
                 if response.canceled {
                     member.retire();
                     return Err(MigrationError::Watch(format!("etcd cancelled the watch: {}", response.cancel_reason)));
                 }
+                check_events(self.node, &member, &response.events, start).await?;
                 batch.add(response);
                 next = if batch.is_full() { None } else { member.next(&mut responses).now_or_never() };
             }
-            self.commit(batch.take()).await?;
-            if self.node.revision() > start || !self.is_behind() {
+            self.commit_revisions(batch.take()).await?;
+            if member.is_trusted() && (self.node.revision() > start || !self.is_behind()) {
+                *stall_timeout = STALL_TIMEOUT;
                 self.shared.report("watch", Ok(()));
             }
         }
     }
 
+    /// One response of etcd can hold 1,000 revisions of any size.
+    pub(super) async fn commit_revisions(&self, steps: Vec<Step>) -> Result<(), MigrationError> {
+        for proposal in proposals(steps) {
+            self.commit(proposal).await?;
+        }
+        Ok(())
+    }
+
     fn is_behind(&self) -> bool {
         self.node.revision().0 < self.etcd.last_revision.load(Ordering::Relaxed)
     }
+}
 
-    async fn stalled(&self, member: &Member) {
-        let was_behind = self.is_behind();
-        tokio::time::sleep(STALL_TIMEOUT).await;
-        if was_behind {
-            member.retire();
+fn has_failed(member: &Member) -> MigrationError {
+    MigrationError::Watch(format!("{} has failed a request", member.url))
+}
+
+/// gRPC refuses to send a message above its limit with the first code, and to receive one with the second.
+fn watch_error(failure: Failure) -> MigrationError {
+    match failure {
+        Failure::Status(status) if matches!(status.code, Code::ResourceExhausted | Code::OutOfRange) => {
+            MigrationError::TooLarge
         }
+        other => other.into(),
     }
 }
 
+/// Ends each proposal at the revision with which it reaches [`BATCH_BYTES`].
+fn proposals(steps: Vec<Step>) -> Vec<Vec<Step>> {
+    let (mut proposals, mut current, mut bytes) = (vec![], vec![], 0);
+    for step in steps {
+        if bytes >= BATCH_BYTES {
+            proposals.push(std::mem::take(&mut current));
+            bytes = 0;
+        }
+        if let Step::Revision(_, changes) = &step {
+            bytes += changes.iter().map(Mutation::payload_bytes).sum::<usize>();
+        }
+        current.push(step);
+    }
+    proposals.push(current);
+    proposals
+}
+
 impl Member {
+    /// Without `fragment`: etcd takes quadratic time to split a response, which is minutes for one large delete.
     pub(super) async fn watch_all(&self, start: Revision) -> Result<Streaming<WatchResponse>, Failure> {
         let (all, start_revision) = (Bytes::from_static(&[0]), start.0);
-        let create = WatchCreateRequest {
-            key: all.clone(),
-            range_end: all,
-            start_revision,
-            fragment: true,
-            ..Default::default()
-        };
+        let create = WatchCreateRequest { key: all.clone(), range_end: all, start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.within(RESPONSE_TIMEOUT, self.stream(Rpc::Watch, request)).await
     }
@@ -104,16 +155,11 @@ impl Member {
 #[derive(Default)]
 pub(super) struct Batch {
     revisions: Vec<(Revision, Vec<Mutation>)>,
-    /// The last revision may continue in the next fragment.
-    is_partial: bool,
     bytes: usize,
 }
 
 impl Batch {
     pub(super) fn add(&mut self, response: WatchResponse) {
-        if !response.events.is_empty() {
-            self.is_partial = response.fragment;
-        }
         for event in response.events {
             let kind = event.r#type();
             let KeyValue { key, value, create_revision, mod_revision, version, lease } = event.kv.unwrap_or_default();
@@ -134,11 +180,9 @@ impl Batch {
         self.bytes >= BATCH_BYTES || self.revisions.len() >= BATCH_REVISIONS
     }
 
-    /// Removes the complete revisions.
     pub(super) fn take(&mut self) -> Vec<Step> {
         self.bytes = 0;
-        let complete = self.revisions.len() - usize::from(self.is_partial);
-        self.revisions.drain(..complete).map(|(revision, changes)| Step::Revision(revision, changes)).collect()
+        self.revisions.drain(..).map(|(revision, changes)| Step::Revision(revision, changes)).collect()
     }
 }
 
@@ -148,23 +192,19 @@ mod tests {
     use netsy_api::mvccpb::Event;
 
     #[test]
-    fn a_revision_that_spans_fragments_is_appended_whole() {
-        let mut batch = Batch::default();
-        let mut complete_after = |revisions: &[i64], fragment| -> Vec<(i64, usize)> {
-            let event = |&mod_revision| Event {
-                kv: Some(KeyValue { mod_revision, ..Default::default() }),
-                ..Default::default()
-            };
-            batch.add(WatchResponse { events: revisions.iter().map(event).collect(), fragment, ..Default::default() });
-            let size = |step| match step {
-                Step::Revision(revision, changes) => (revision.0, changes.len()),
-                other => panic!("{other:?}"),
-            };
-            batch.take().into_iter().map(size).collect()
+    fn a_large_response_is_split_between_revisions() {
+        let value = Bytes::from(vec![7; BATCH_BYTES / 2]);
+        let event = |mod_revision: i64| Event {
+            kv: Some(KeyValue { mod_revision, value: value.clone(), ..Default::default() }),
+            ..Default::default()
         };
-        assert_eq!(complete_after(&[5, 6], true), [(5, 1)]);
-        assert_eq!(complete_after(&[], false), []);
-        assert_eq!(complete_after(&[6], true), []);
-        assert_eq!(complete_after(&[6, 7], false), [(6, 3), (7, 1)]);
+        let mut batch = Batch::default();
+        batch.add(WatchResponse { events: [5, 6, 6, 6, 7, 8, 9].map(event).into(), ..Default::default() });
+        let size = |step: &Step| match step {
+            Step::Revision(revision, changes) => (revision.0, changes.len()),
+            other => panic!("{other:?}"),
+        };
+        let sizes: Vec<Vec<_>> = proposals(batch.take()).iter().map(|steps| steps.iter().map(size).collect()).collect();
+        assert_eq!(sizes, [vec![(5, 1), (6, 3)], vec![(7, 1), (8, 1)], vec![(9, 1)]]);
     }
 }
