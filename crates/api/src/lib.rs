@@ -8,6 +8,8 @@ pub mod ids;
 pub mod log;
 pub mod log_wire;
 mod migration;
+#[doc(hidden)]
+pub mod printable;
 pub mod revision_bump;
 
 /// Generated from `proto/`. The wire contract fixes the names.

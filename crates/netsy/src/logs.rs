@@ -2,6 +2,7 @@
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
+use netsy_api::printable;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::borrow::Cow;
 use std::fmt;
@@ -81,7 +82,7 @@ where
 
 /// Reports a setting that has no effect or is probably a mistake: in the log if there is one, else on standard error.
 pub fn config_warning(warning: &str) {
-    let warning = escape_controls(warning).replace('\n', "\\n");
+    let warning = printable::line(warning);
     if tracing::dispatcher::get_default(|dispatch| dispatch.is::<tracing::subscriber::NoSubscriber>()) {
         on_stderr(&format!("warning: {warning}"));
     } else {
@@ -91,11 +92,6 @@ pub fn config_warning(warning: &str) {
 
 pub fn config_warnings(warnings: &[String]) {
     warnings.iter().for_each(|warning| config_warning(warning));
-}
-
-/// Escapes control characters other than newline, so that echoed input cannot control the terminal.
-fn escape_controls(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\n' { c.escape_debug().to_string() } else { c.into() }).collect()
 }
 
 fn lines<W>(args: &LogArgs, colours: bool, writer: W) -> anyhow::Result<Dispatch>
@@ -112,7 +108,9 @@ where
         .log_internal_errors(false);
     Ok(match args.log_format {
         LogFormat::Text => builder.fmt_fields(EventLast).finish().with(filter_fn(has_no_secrets)).into(),
-        LogFormat::Json => builder.json().flatten_event(true).finish().with(filter_fn(has_no_secrets)).into(),
+        LogFormat::Json => {
+            builder.map_writer(Escaping).json().flatten_event(true).finish().with(filter_fn(has_no_secrets)).into()
+        }
     })
 }
 
@@ -127,7 +125,44 @@ pub fn fatal_error(error: &str) {
 
 /// Writes a line to standard error. Unlike `eprintln!`, it does not panic if the pipe is closed.
 pub fn on_stderr(line: &str) {
-    let _ = writeln!(io::stderr(), "{}", escape_controls(line));
+    let _ = writeln!(io::stderr(), "{}", one_message(line));
+}
+
+/// Escapes `text` and indents its further lines, so that none of them passes for a message of its own.
+fn one_message(text: &str) -> String {
+    printable::lines(text).replace("\n  ", "\n").replace('\n', "\n  ")
+}
+
+/// Unlike clap's own `exit`, it escapes the arguments that the error repeats.
+pub fn exit_with_usage(usage: &clap::Error) -> ! {
+    let _ = write!(io::stderr(), "{}", printable::lines(&usage.render().to_string()));
+    std::process::exit(usage.exit_code())
+}
+
+/// Escapes what JSON leaves as it is. Each write is a whole log line.
+struct Escaping<W>(W);
+
+impl<'w, W: MakeWriter<'w>> MakeWriter<'w> for Escaping<W> {
+    type Writer = Escaping<W::Writer>;
+
+    fn make_writer(&'w self) -> Self::Writer {
+        Escaping(self.0.make_writer())
+    }
+
+    fn make_writer_for(&'w self, line: &Metadata<'_>) -> Self::Writer {
+        Escaping(self.0.make_writer_for(line))
+    }
+}
+
+impl<W: io::Write> io::Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(printable::lines(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// The AWS libraries log whole requests, including their credentials, at trace level.
@@ -155,7 +190,7 @@ fn without_data(said: &str) -> &str {
     said.split(['"', '\'', '`', '[', '{', '(', '<']).next().unwrap_or_default().trim_end()
 }
 
-/// Formats a text line's fields as usual, except that the event's name comes last, out of the reader's way.
+/// Formats a text line's fields as usual, except that they are escaped and the event's name comes last.
 struct EventLast;
 
 impl<'writer> FormatFields<'writer> for EventLast {
@@ -181,17 +216,26 @@ impl Visit for WithoutEvent<'_> {
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == EVENT {
             self.event = Some(value.to_owned());
+        } else if field.name() == "message" {
+            self.record_debug(field, &format_args!("{value}"));
         } else {
-            self.others.record_str(field, value);
+            self.record_debug(field, &value);
         }
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        self.others.record_error(field, value);
+        let (mut text, mut source) = (value.to_string(), value.source());
+        while let Some(cause) = source {
+            text = format!("{text}: {cause}");
+            source = cause.source();
+        }
+        self.record_debug(field, &format_args!("{text}"));
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.others.record_debug(field, value);
+        let text = format!("{value:?}");
+        let text = if field.name() == "backtrace" { printable::lines(&text) } else { printable::line(&text) };
+        self.others.record_debug(field, &format_args!("{text}"));
     }
 }
 
@@ -289,6 +333,20 @@ mod tests {
             "primary": "n1", "target": "netsy::logs::tests",
         });
         assert_eq!(line, known);
+    }
+
+    #[test]
+    fn logged_text_stays_on_its_line_and_controls_no_terminal() {
+        let key = "a\nINFO\u{1b}[2J\u{9b}\u{202e}";
+        let error = io::Error::other(key);
+        let error: &(dyn std::error::Error + 'static) = &error;
+        let log = || tracing::info!(quoted = key, shown = %key, error, "{key}");
+        let [text, json] = [LogFormat::Text, LogFormat::Json].map(|format| written("info", format, log));
+        for line in [&text, &json] {
+            assert!(line.trim_end().bytes().all(|byte| (b' '..=b'~').contains(&byte)), "{line:?}");
+        }
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&json).expect("JSON")["shown"], key);
+        assert_eq!(one_message("a\u{202e}\nnetsy: b\n  c"), "a\\u202e\n  netsy: b\n  c");
     }
 
     #[test]

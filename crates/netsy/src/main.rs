@@ -139,7 +139,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     }
     // Before a usage error, which a misspelled variable may explain.
     logs::config_warnings(&warnings);
-    Ok(parsed.unwrap_or_else(|usage| usage.exit()))
+    Ok(parsed.unwrap_or_else(|usage| logs::exit_with_usage(&usage)))
 }
 
 fn run(command: Command) -> anyhow::Result<()> {

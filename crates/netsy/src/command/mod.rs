@@ -42,5 +42,5 @@ pub fn completions(shell: clap_complete::Shell, mut cli: clap::Command) -> anyho
     // Buffered, because the generator panics if standard output is closed.
     let mut script = vec![];
     clap_complete::generate(shell, &mut cli, "netsy", &mut script);
-    node_client::say(&String::from_utf8_lossy(&script))
+    node_client::say_verbatim(&String::from_utf8_lossy(&script))
 }

@@ -311,8 +311,13 @@ pub fn short(database: &str) -> &str {
     database.get(..8).unwrap_or(database)
 }
 
-/// Prints to standard output, and ignores a closed pipe.
+/// Prints text or JSON to standard output, with control and bidirectional characters other than newline escaped.
 pub fn say(text: &str) -> anyhow::Result<()> {
+    say_verbatim(&netsy_api::printable::lines(text))
+}
+
+/// Prints data to standard output, and ignores a closed pipe.
+pub fn say_verbatim(text: &str) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing the output"),
