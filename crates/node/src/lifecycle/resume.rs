@@ -8,6 +8,7 @@ use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use netsy_api::ids::ClusterUid;
+use netsy_objects::import::ImportRecord;
 
 /// Keeps a node with an empty disk from reviving a cluster under CAs that none of its nodes trusted. That is what a
 /// reinstallation looks like, and it would give the old data to the holders of new certificates.
@@ -41,9 +42,16 @@ pub(super) async fn check_cas(
     )))
 }
 
-/// Logs what a node with an empty disk found in a used bucket, unless it only joined a running cluster.
+/// Logs what a node with an empty disk found in a used bucket, unless it only joined a running cluster or an import
+/// has just filled the bucket.
 pub(super) async fn announce(node: Node, was_alone: bool) {
+    let found = node.0.registry.store.newest();
     if node.serving().await.is_err() || !was_alone && !node.is_primary() {
+        return;
+    }
+    // An import writes term 1, and the first Primary may already have begun term 2.
+    let is_first_start = |term: u64| term == 1 || node.term().0 == 2;
+    if found.is_some_and(|manifest| ImportRecord::of(&manifest).is_some() && is_first_start(manifest.term.0)) {
         return;
     }
     let store = &node.0.registry.store;
