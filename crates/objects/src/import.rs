@@ -70,12 +70,60 @@ pub struct ImportReport {
     pub seen: Vec<Nonce>,
     /// The import that the member has joined with this directory.
     pub joined: Option<Nonce>,
+    /// Missing for a lone member, a restored directory, and a release that neither writes nor reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digests: Option<Digests>,
+}
+
+/// What members compare to find one whose data has diverged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Digests {
+    /// The revisions that the database has.
+    pub span: Span,
+    /// A hash of its leases, users and roles.
+    pub leases_and_auth: String,
+    /// One for each span that it shares with another member.
+    pub keys: Vec<KeysDigest>,
+}
+
+impl Digests {
+    /// The hash of the keys in `span`, once the member has computed it.
+    pub fn of_keys(&self, span: Span) -> Option<&str> {
+        self.keys.iter().find(|digest| digest.span == span).map(|digest| digest.hash.as_str())
+    }
+}
+
+/// A hash of the keys at the start of a span, and of their changes within it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeysDigest {
+    /// What was hashed.
+    pub span: Span,
+    /// In hexadecimal.
+    pub hash: String,
+}
+
+/// A range of etcd's revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    /// The first, or 0 if nothing was compacted.
+    pub compacted: i64,
+    /// The last.
+    pub revision: i64,
+}
+
+impl Span {
+    /// The revisions that are in both.
+    pub fn shared_with(self, other: Self) -> Option<Self> {
+        let shared =
+            Self { compacted: self.compacted.max(other.compacted), revision: self.revision.min(other.revision) };
+        (shared.compacted <= shared.revision).then_some(shared)
+    }
 }
 
 impl ImportReport {
     /// `nonce` must be random.
     pub fn new(directory: DirectorySummary, nonce: Nonce) -> Self {
-        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, directory, nonce, seen: vec![], joined: None }
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, directory, nonce, seen: vec![], joined: None, digests: None }
     }
 }
 

@@ -3,10 +3,12 @@
 //! Each member writes a report of its directory to the bucket, and adds the nonces of the reports that it reads. A member
 //! trusts only reports with its own nonce, so none that is left from an earlier attempt.
 
+use super::comparison::{self, Comparison};
 use super::error::{ImportError, Result};
+use crate::source::DatabaseHasher;
 use netsy_api::ids::Nonce;
 use netsy_objects::import::{DirectorySummary, EtcdMember, ImportRecord, ImportReport};
-use netsy_objects::manifest::JsonObject;
+use netsy_objects::manifest::{JsonObject, MemberId};
 use netsy_objects::read::{list_all, retried};
 use netsy_objects::settle::{Settled, swap_settled};
 use netsy_objects::{Bucket, Version, keys};
@@ -39,6 +41,9 @@ pub struct Reports {
     /// The import that this member had joined before this start, and with which directory.
     joined: Option<(Nonce, DirectorySummary)>,
     version: Option<Version>,
+    /// `None` if there is nothing to compare this member's database with.
+    hasher: Option<DatabaseHasher>,
+    comparison: Comparison,
 }
 
 impl Reports {
@@ -49,7 +54,18 @@ impl Reports {
         let stored = stored
             .map_err(|source| ImportError::DamagedReport { name: format!("{}/{key}", bucket.describe()), source })?;
         let joined = stored.as_ref().and_then(|stored| Some((stored.joined?, stored.directory.clone())));
-        Ok(Self { bucket, own, stored, joined, version: found.map(|found| found.version) })
+        let version = found.map(|found| found.version);
+        Ok(Self { bucket, own, stored, joined, version, hasher: None, comparison: Comparison::default() })
+    }
+
+    /// Makes this member's database take part in the comparison.
+    pub fn compare_with(&mut self, hasher: DatabaseHasher) {
+        self.hasher = Some(hasher);
+    }
+
+    /// What the last choice was based on.
+    pub fn comparison(&self) -> &Comparison {
+        &self.comparison
     }
 
     pub fn directory(&self) -> &DirectorySummary {
@@ -77,13 +93,48 @@ impl Reports {
         }
     }
 
-    /// Exchanges reports once. Fails if no directory is known to have every acknowledged write.
+    /// Exchanges reports once. Fails if no directory is known to have every acknowledged write, or it is unclear which
+    /// of two different ones is right.
     pub async fn choose(&mut self, voters: &[EtcdMember]) -> Result<Choice> {
         let others = self.read_others().await?;
         self.own.seen = others.iter().map(|report| report.nonce).collect();
+        self.hash_shared(&others).await?;
         self.publish().await?;
-        let current = others.into_iter().filter(|report| report.seen.contains(&self.own.nonce));
-        choose(self.directory(), current.map(|report| report.directory).collect(), voters)
+        let current: Vec<_> = others.into_iter().filter(|report| report.seen.contains(&self.own.nonce)).collect();
+        let mut voting: Vec<_> = current.iter().chain([&self.own]).collect();
+        voting.retain(|report| voters.iter().any(|voter| voter.id == report.directory.member_id));
+        let compared = if voting.len() < voters.len() {
+            Some(Comparison::default())
+        } else {
+            comparison::compare(self.own.directory.member_id, &voting, voters)?
+        };
+        let Some(compared) = compared else {
+            return Ok(Choice::Waiting("waiting for the other members to hash their data".to_owned()));
+        };
+        self.comparison = compared;
+        let others = current.into_iter().map(|report| report.directory).collect();
+        choose(self.directory(), others, voters, &self.comparison.outvoted)
+    }
+
+    /// Adds to this member's report a hash of what it has in common with each of the `others`.
+    async fn hash_shared(&mut self, others: &[ImportReport]) -> Result<()> {
+        let Some(hasher) = self.hasher.clone() else { return Ok(()) };
+        let mut digests = match self.own.digests.clone() {
+            Some(digests) => digests,
+            None => {
+                let hasher = hasher.clone();
+                tokio::task::spawn_blocking(move || hasher.outline()).await??
+            }
+        };
+        for other in others.iter().filter_map(|other| other.digests.as_ref()) {
+            let missing = digests.span.shared_with(other.span).filter(|span| digests.of_keys(*span).is_none());
+            if let Some(span) = missing {
+                let hasher = hasher.clone();
+                digests.keys.push(tokio::task::spawn_blocking(move || hasher.keys(span)).await??);
+            }
+        }
+        self.own.digests = Some(digests);
+        Ok(())
     }
 
     /// Records that this directory has joined the import.
@@ -121,9 +172,14 @@ impl Reports {
     }
 }
 
-/// Chooses the most advanced directory once every voter has reported. Restored directories are all alike, so a majority of
-/// them is enough: etcd cannot have served without one of those.
-fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdMember]) -> Result<Choice> {
+/// Chooses the most advanced directory that is not `outvoted`, once every voter has reported. Restored directories are all
+/// alike, so a majority of them is enough: etcd cannot have served without one of those.
+fn choose(
+    own: &DirectorySummary,
+    others: Vec<DirectorySummary>,
+    voters: &[EtcdMember],
+    outvoted: &[MemberId],
+) -> Result<Choice> {
     let mut all: Vec<_> = others.into_iter().chain([own.clone()]).collect();
     all.retain(|directory| voters.iter().any(|voter| voter.id == directory.member_id));
     let missing = voters.iter().filter(|voter| all.iter().all(|directory| directory.member_id != voter.id));
@@ -146,11 +202,14 @@ fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdM
             missing.join(" and ")
         )));
     }
-    all.sort_by_key(|directory| (std::cmp::Reverse(directory.applied), directory.member_id));
+    all.sort_by_key(|directory| {
+        (outvoted.contains(&directory.member_id), std::cmp::Reverse(directory.applied), directory.member_id)
+    });
     // etcd acknowledges an entry only once it is in the WALs of a majority.
-    let ahead = all.iter().filter(|directory| directory.last_pending > all[0].applied);
+    let ends = all.iter().map(|directory| directory.last_pending.max(directory.applied));
+    let ahead = ends.filter(|end| *end > all[0].applied);
     if ahead.clone().count() * 2 > all.len() {
-        let pending = ahead.map(|directory| directory.last_pending).max().unwrap_or_default();
+        let pending = ahead.max().unwrap_or_default();
         return Err(ImportError::BehindWal { pending, applied: all[0].applied });
     }
     Ok(if all[0].member_id == own.member_id { Choice::Own(all) } else { Choice::Other })
@@ -160,7 +219,6 @@ fn choose(own: &DirectorySummary, others: Vec<DirectorySummary>, voters: &[EtcdM
 mod tests {
     use super::*;
     use netsy_api::ids::UnixMillis;
-    use netsy_objects::manifest::MemberId;
 
     fn directory(id: u64, applied: u64, last_pending: u64) -> DirectorySummary {
         let (cluster_id, member_id, contents) = (MemberId(9), MemberId(id), format!("entry {applied}"));
@@ -183,13 +241,20 @@ mod tests {
     fn choice(members: &[(u64, u64)]) -> Result<Choice> {
         let mut all: Vec<_> =
             (1..).zip(members).map(|(id, &(applied, pending))| directory(id, applied, pending)).collect();
-        choose(&all.remove(0), all, &voters(members.len() as u64))
+        choose(&all.remove(0), all, &voters(members.len() as u64), &[])
     }
 
     #[test]
     fn the_most_advanced_directory_is_chosen() {
         assert!(matches!(choice(&[(9, 0), (9, 0), (5, 0)]), Ok(Choice::Own(all)) if all.len() == 3));
         assert_eq!(choice(&[(8, 9), (9, 0), (5, 9)]).unwrap(), Choice::Other);
+    }
+
+    #[test]
+    fn an_outvoted_directory_is_not_chosen_but_its_wal_counts() {
+        let with = |third| choose(&directory(2, 9, 0), vec![directory(1, 12, 0), third], &voters(3), &[MemberId(1)]);
+        assert!(matches!(with(directory(3, 9, 0)), Ok(Choice::Own(all)) if all.len() == 3));
+        assert!(matches!(with(directory(3, 9, 12)), Err(ImportError::BehindWal { pending: 12, applied: 9 })));
     }
 
     #[test]
@@ -203,7 +268,7 @@ mod tests {
     #[test]
     fn a_restored_directory_needs_a_majority_of_its_kind() {
         let restored = |id| DirectorySummary { restored: true, ..directory(id, 3, 0) };
-        let with = |others: &[DirectorySummary]| choose(&restored(2), others.to_vec(), &voters(3));
+        let with = |others: &[DirectorySummary]| choose(&restored(2), others.to_vec(), &voters(3), &[]);
         assert!(matches!(with(&[]), Ok(Choice::Waiting(_))));
         assert_eq!(with(&[restored(1)]).unwrap(), Choice::Own(vec![restored(2), restored(1)]));
         assert!(with(&[DirectorySummary { contents: "other".into(), ..restored(1) }]).is_err());

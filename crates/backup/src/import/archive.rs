@@ -63,7 +63,7 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
     tracing::warn!(
         event = "cluster_replaced",
         earlier = format!("{}/{prefix}", bucket.describe()),
-        "a restored etcd snapshot replaces the cluster in the bucket; the earlier one stays restorable until you delete it"
+        "a restored etcd snapshot replaces the cluster in the bucket; the earlier one was moved without being verified"
     );
     lock.set_archive(None).await
 }

@@ -62,6 +62,11 @@ pub enum ImportError {
          {MAY_LACK_WRITES}"
     )]
     BehindWal { pending: u64, applied: u64 },
+    #[error(
+        "the etcd members {first} and {second} have different data, and no majority shows which is right: start etcd and \
+         replace the member that is wrong, or restore a healthy member's snapshot with etcdutl on every member"
+    )]
+    Diverged { first: String, second: String },
     #[error("another member was restored from a different snapshot: restore the same one on every member")]
     SnapshotsDiffer,
     #[error(

@@ -5,6 +5,7 @@
 
 mod agreement;
 mod archive;
+mod comparison;
 mod error;
 mod lock;
 mod marker;
@@ -148,6 +149,10 @@ impl Import<'_> {
         self.host.check_etcd_stopped(&founders).await.map_err(ImportError::Host)?;
         probe::probe_conditions(&*self.buckets.data).await.map_err(StartError::from)?;
         let mut reports = Reports::open(self.buckets.data.clone(), ImportReport::new(own.clone(), nonce()?)).await?;
+        // Restored directories are compared by their contents.
+        if !own.restored && directory.voters.len() > 1 {
+            reports.compare_with(directory.hasher.clone());
+        }
         // With a database of its own, a member can only confirm that etcd's directory was imported.
         let may_import = !is_imported && (own.restored || !has_data);
         let record = self.find_or_import(directory, &founders, &peer_urls, &mut reports, may_import, progress).await?;
@@ -267,8 +272,22 @@ impl Import<'_> {
         let target = Target::open(self.keys.attach(bucket.clone()), settings).await?.recording(record);
         let options = RestoreOptions { point: Point::Latest, bump_revision: None };
         let restored = target.restore(&directory.source, options, progress).await?;
+        for member in &reports.comparison().outvoted {
+            let member = comparison::name(*member, &directory.voters);
+            tracing::warn!(
+                event = "etcd_member_outvoted",
+                "the data of etcd member {member} differs from the majority's, and was not imported"
+            );
+        }
+        if let Some(member) = directory.corrupt_member {
+            tracing::warn!(
+                event = "etcd_snapshot_suspect",
+                "the imported snapshot has etcd's CORRUPT alarm for member {member:x}: its data may be wrong if it is that member's"
+            );
+        }
         tracing::info!(
             event = "etcd_imported",
+            confirmed_by = reports.comparison().confirmations,
             store = bucket.describe(),
             revision = restored.revision.0,
             keys = restored.keys,

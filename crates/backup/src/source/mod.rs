@@ -6,6 +6,7 @@ mod etcd_file;
 mod legacy_bucket;
 
 pub use data_directory::DataDirectory;
+pub(crate) use etcd_directory::DatabaseHasher;
 pub use etcd_directory::{EtcdDirectory, EtcdPaths};
 pub use etcd_file::EtcdFile;
 pub use legacy_bucket::LegacyBucket;

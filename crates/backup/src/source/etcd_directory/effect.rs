@@ -94,21 +94,40 @@ fn request_field(mut data: Bytes) -> Result<Option<u32>, prost::DecodeError> {
     Ok(None)
 }
 
+/// Whether the request at an index would leave the database as it is, given which leases exist. It is only called if the
+/// database has the effect of every earlier entry.
+pub(super) type ChangesNothing<'a> = dyn Fn(u64, &dyn Fn(i64) -> bool) -> bool + 'a;
+
 /// Returns the index up to which a database has every entry's effect, and the index of the last entry that it may lack,
 /// or 0. The database records the index `recorded` and has the items `present`. `tail` is the WAL after that index.
-pub(super) fn compare(recorded: u64, present: &BTreeSet<Item>, tail: &[(u64, Effect)], commit: u64) -> (u64, u64) {
+pub(super) fn compare(
+    recorded: u64,
+    present: &BTreeSet<Item>,
+    tail: &[(u64, Effect)],
+    commit: u64,
+    changes_nothing: &ChangesNothing<'_>,
+) -> (u64, u64) {
     let committed = &tail[..tail.partition_point(|(index, _)| *index <= commit)];
     let deleted = |(_, effect): &(u64, Effect)| if let Effect::Deletes(item) = effect { Some(*item) } else { None };
     let deleted: BTreeSet<_> = committed.iter().filter_map(deleted).collect();
-    let mut applied = recorded;
+    let (mut applied, mut existing) = (recorded, present.clone());
     for &(index, effect) in committed {
+        if index != applied + 1 {
+            break;
+        }
         let is_reflected = match effect {
             Effect::None => true,
-            Effect::Creates(item) => present.contains(&item) || deleted.contains(&item),
-            Effect::Deletes(item) => !present.contains(&item),
-            Effect::Unknown => false,
+            Effect::Creates(item) => {
+                existing.insert(item);
+                present.contains(&item) || deleted.contains(&item)
+            }
+            Effect::Deletes(item) => {
+                existing.remove(&item);
+                !present.contains(&item)
+            }
+            Effect::Unknown => changes_nothing(index, &|lease| existing.contains(&Item::Lease(lease))),
         };
-        if index != applied + 1 || !is_reflected {
+        if !is_reflected {
             break;
         }
         applied = index;
@@ -128,7 +147,17 @@ mod tests {
 
     fn after_ten(present: &[Item], effects: &[Effect], commit: u64) -> (u64, u64) {
         let tail: Vec<_> = (11..).zip(effects.iter().copied()).collect();
-        compare(10, &present.iter().copied().collect(), &tail, commit)
+        compare(10, &present.iter().copied().collect(), &tail, commit, &|_, _| false)
+    }
+
+    #[test]
+    fn a_request_is_evaluated_with_the_leases_of_its_time() {
+        let puts_with_lease = |effects: &[Effect]| {
+            let tail: Vec<_> = (11..).zip(effects.iter().copied()).collect();
+            compare(10, &BTreeSet::new(), &tail, 13, &|_, has_lease| !has_lease(7))
+        };
+        assert_eq!(puts_with_lease(&[Creates(LEASE), Deletes(LEASE), Unknown]), (13, 0));
+        assert_eq!(puts_with_lease(&[Creates(LEASE), Unknown, Deletes(LEASE)]), (11, 13));
     }
 
     #[test]
@@ -145,6 +174,6 @@ mod tests {
         assert_eq!(after_ten(&[], &[Effect::None, Unknown, Effect::None], 13), (11, 12));
         // The WAL's commit index is not synced, so an entry beyond it may have been acknowledged.
         assert_eq!(after_ten(&[], &[Unknown], 10), (10, 11));
-        assert_eq!(compare(10, &BTreeSet::new(), &[(50, Effect::None)], 50), (10, 49));
+        assert_eq!(compare(10, &BTreeSet::new(), &[(50, Effect::None)], 50, &|_, _| true), (10, 49));
     }
 }

@@ -1,7 +1,9 @@
 //! Reads the data directory of a stopped etcd member, 3.4 to 3.7, and changes nothing in it.
 
+mod digest;
 mod effect;
 mod members;
+mod request;
 mod wal;
 
 use super::{EtcdFile, Source};
@@ -12,14 +14,17 @@ use crate::progress::Progress;
 use effect::Item;
 use netsy_api::etcdserverpb::{AlarmMember, AlarmType};
 use netsy_api::ids::UnixMillis;
-use netsy_objects::import::{DirectorySummary, EtcdMember};
+use netsy_objects::import::{Digests, DirectorySummary, EtcdMember, KeysDigest, Span};
 use netsy_objects::manifest::MemberId;
 use prost::Message;
+use request::Database;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use wal::Wal;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -76,6 +81,29 @@ pub struct EtcdDirectory {
     pub voters: Vec<EtcdMember>,
     /// The database.
     pub source: Source,
+    /// The member for which etcd had raised the CORRUPT alarm when the restored snapshot was taken.
+    pub(crate) corrupt_member: Option<u64>,
+    pub(crate) hasher: DatabaseHasher,
+}
+
+/// Computes what members compare. Its methods read the whole database, and block.
+#[derive(Clone)]
+pub(crate) struct DatabaseHasher {
+    name: String,
+    bolt: Arc<BoltFile<File>>,
+    progress: Progress,
+}
+
+impl DatabaseHasher {
+    pub(crate) fn outline(&self) -> Result<Digests> {
+        digest::outline(&*self.bolt, &self.progress).map_err(|error| Error::unusable(&self.name, error))
+    }
+
+    pub(crate) fn keys(&self, span: Span) -> Result<KeysDigest> {
+        let hash =
+            digest::keys(&*self.bolt, span, &self.progress).map_err(|error| Error::unusable(&self.name, error))?;
+        Ok(KeysDigest { span, hash })
+    }
 }
 
 impl EtcdDirectory {
@@ -86,7 +114,16 @@ impl EtcdDirectory {
         let file = lock(paths).map_err(unusable)?;
         let database = EtcdFile::open(file, &paths.database().display().to_string(), true, progress)?;
         let (summary, voters) = describe(paths, &database.bolt, progress).map_err(unusable)?;
-        Ok(Self { summary, voters, source: Source::Etcd(database) })
+        let corrupt_member = corrupt_member(&database.bolt).map_err(unusable)?;
+        // A snapshot keeps the alarm, so the remedy would otherwise end here again.
+        if let Some(member) = corrupt_member.filter(|_| !summary.restored) {
+            return Err(unusable(io::Error::other(format!(
+                "etcd has raised the CORRUPT alarm for member {member:x}: start etcd, replace that member and run `etcdctl \
+                 alarm disarm`; or restore a healthy member's snapshot with etcdutl"
+            ))));
+        }
+        let hasher = DatabaseHasher { name: name.clone(), bolt: database.bolt.clone(), progress: progress.clone() };
+        Ok(Self { summary, voters, source: Source::Etcd(database), corrupt_member, hasher })
     }
 }
 
@@ -119,10 +156,12 @@ fn describe(
             paths.wal.display()
         )));
     }
-    check_alarms(bolt)?;
     progress.begin("reading etcd's WAL");
     let recorded = consistent_index(bolt)?;
     let wal = Wal::read(&files, recorded)?;
+    if wal.metadata.member_id == 0 || wal.metadata.cluster_id == 0 {
+        return Err(damaged("its WAL ends before it names its member"));
+    }
     // etcd elects its first leader in term 2, and only etcdutl writes a snapshot before that.
     let restored = wal.state.term == 1 && wal.snapshot_index > 0;
     let members = if restored { members::restored(&wal)? } else { members::current(paths, bolt, &wal)? };
@@ -131,7 +170,16 @@ fn describe(
         present.insert(Item::Lease(StoredLease::decode(value).map_err(damaged)?.id));
         Ok(())
     })?;
-    let (applied, last_pending) = effect::compare(recorded, &present, &wal.tail, wal.state.commit);
+    // Most directories have no such request, and their keys need not be read.
+    let database: OnceCell<io::Result<Database>> = OnceCell::new();
+    let (applied, last_pending) =
+        effect::compare(recorded, &present, &wal.tail, wal.state.commit, &|index, has_lease| {
+            wal.requests.get(&index).is_some_and(|request| {
+                let read = database.get_or_init(|| Database::read(bolt));
+                read.as_ref().is_ok_and(|read| read.is_unchanged_by(request.clone(), has_lease))
+            })
+        });
+    database.into_inner().transpose()?;
     let summary = DirectorySummary {
         cluster_id: MemberId(wal.metadata.cluster_id),
         member_id: MemberId(wal.metadata.member_id),
@@ -158,13 +206,16 @@ fn consistent_index(bolt: &BoltFile<File>) -> io::Result<u64> {
     Ok(index)
 }
 
-fn check_alarms(bolt: &BoltFile<File>) -> io::Result<()> {
-    bolt.for_each("alarm", &mut |key, _| match AlarmMember::decode(key).map_err(damaged)?.alarm() {
-        AlarmType::Corrupt => Err(io::Error::other(
-            "etcd has raised the CORRUPT alarm: repair it and disarm the alarm, or restore a snapshot with etcdutl",
-        )),
-        AlarmType::None | AlarmType::Nospace => Ok(()),
-    })
+fn corrupt_member(bolt: &BoltFile<File>) -> io::Result<Option<u64>> {
+    let mut member = None;
+    bolt.for_each("alarm", &mut |key, _| {
+        let alarm = AlarmMember::decode(key).map_err(damaged)?;
+        if alarm.alarm() == AlarmType::Corrupt {
+            member = Some(alarm.member_id);
+        }
+        Ok(())
+    })?;
+    Ok(member)
 }
 
 /// The files of two restores of one snapshot differ, but not this.

@@ -9,6 +9,8 @@ use crate::bolt::damaged;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -23,6 +25,8 @@ const CONF_CHANGE_ENTRY: i32 = 1;
 const LENGTH_BYTES: u64 = 8;
 /// A write that a crash interrupted leaves whole sectors of zeros.
 const SECTOR_BYTES: u64 = 512;
+/// Further requests are not kept, and so count as writes.
+const REQUEST_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Message)]
 struct Record {
@@ -78,6 +82,9 @@ pub(super) struct Wal {
     pub(super) conf_changes: Vec<ConfChange>,
     /// The entries after the index that was passed to [`Wal::read`], in order.
     pub(super) tail: Vec<(u64, Effect)>,
+    /// The requests in `tail` whose effect is unknown, by index.
+    pub(super) requests: BTreeMap<u64, Bytes>,
+    request_bytes: usize,
     crc: u32,
 }
 
@@ -106,6 +113,12 @@ impl Wal {
                 break;
             }
             if length + padding > size - offset {
+                let mut rest = vec![];
+                file.read_to_end(&mut rest)?;
+                // A crash or a full disk cut the write short, so it was never synced. etcd drops it too.
+                if is_last && (length <= size - offset || !self.begins_with_record(&rest)) {
+                    break;
+                }
                 return Err(damaged(format!("the record at byte {offset} is longer than the file")));
             }
             let mut bytes = vec![0; (length + padding) as usize];
@@ -120,6 +133,24 @@ impl Wal {
             offset += length + padding;
         }
         Ok(())
+    }
+
+    /// Tells a record whose length is damaged, and which acknowledged writes may follow, from one that was cut short.
+    fn begins_with_record(&mut self, bytes: &[u8]) -> bool {
+        let mut rest = bytes;
+        for fields in 1..=3 {
+            let skipped = decode_key(&mut rest)
+                .and_then(|(field, wire_type)| skip_field(wire_type, field, &mut rest, DecodeContext::default()));
+            if skipped.is_err() {
+                return false;
+            }
+            // A record has a kind and a checksum, and may have data.
+            if fields > 1 && Record::decode(&bytes[..bytes.len() - rest.len()]).is_ok_and(|record| self.check(&record))
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Each file begins with the checksum that the one before ended with, so a missing file is noticed too.
@@ -142,14 +173,19 @@ impl Wal {
                 let Entry { kind, index, data } = Entry::decode(record.data)?;
                 // A new leader's entry replaces the uncommitted ones from its index on.
                 self.tail.truncate(self.tail.partition_point(|(earlier, _)| *earlier < index));
+                drop(self.requests.split_off(&index));
                 self.last_index = index;
                 let change = (kind == CONF_CHANGE_ENTRY).then(|| ConfChange::decode(data.clone())).transpose()?;
                 if index > after {
                     let effect = match &change {
                         Some(change) => change.effect(),
-                        None if kind == NORMAL_ENTRY => Effect::of_request(data),
+                        None if kind == NORMAL_ENTRY => Effect::of_request(data.clone()),
                         None => Effect::Unknown,
                     };
+                    if kind == NORMAL_ENTRY && effect == Effect::Unknown && self.request_bytes < REQUEST_BYTES_MAX {
+                        self.request_bytes += data.len();
+                        self.requests.insert(index, data);
+                    }
                     self.tail.push((index, effect));
                 }
                 self.conf_changes.extend(change);
@@ -212,6 +248,22 @@ mod tests {
         for (file, is_last) in [(&torn, false), (&flipped, true)] {
             assert!(indexes(file, is_last).unwrap_err().to_string().contains("does not match its checksum"));
         }
+    }
+
+    #[test]
+    fn the_last_file_may_end_anywhere_in_a_record() {
+        let (first, whole) = (file(&[(2, 10)]).len(), file(&[(2, 10), (3, 200)]));
+        for end in first..whole.len() {
+            assert_eq!(indexes(&whole[..end], true).unwrap(), [2], "{end}");
+        }
+        assert!(indexes(&whole[..first + 20], false).is_err());
+    }
+
+    #[test]
+    fn a_damaged_length_does_not_hide_later_records() {
+        let mut damaged = file(&[(2, 10), (3, 200), (4, 10)]);
+        damaged[file(&[(2, 10)]).len() + 3] = 1;
+        assert!(indexes(&damaged, true).unwrap_err().to_string().contains("longer than the file"));
     }
 
     #[test]

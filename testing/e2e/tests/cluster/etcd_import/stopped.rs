@@ -17,6 +17,7 @@ async fn a_single_member_is_imported_once_and_can_roll_back() {
 
     start(servers, use_netsy).await;
     assert_eq!(contents(&servers[0]), expected);
+    assert!(!servers[0].process.log_since_start().contains("cluster_resumed"));
     assert_eq!(etcdctl(&servers[0], "get key --rev 2 --print-value-only"), "old\n");
     assert!(etcdctl(&servers[0], &format!("lease timetolive {lease} --keys")).contains("[kept]"));
     etcdctl(&servers[0], "put key netsy");
@@ -74,6 +75,31 @@ async fn a_cluster_is_imported_from_its_most_advanced_member() {
         assert_eq!(contents(server), expected);
     }
     assert_eq!(etcdctl(&members.servers[0], "member list").matches(", Member-").count(), 3);
+}
+
+#[tokio::test]
+async fn a_diverged_member_gets_the_data_of_the_majority() {
+    let mut members = Members::new(3, "http", &[]);
+    start(&mut members.servers, use_etcd).await;
+    etcdctl(&members.servers[0], "put key right-value");
+    for server in &members.servers {
+        assert_eq!(value(server), "right-value");
+    }
+    stop(&mut members.servers).await;
+    let path = members.servers[2].data_dir().join("member/snap/db");
+    let mut database = std::fs::read(&path).unwrap();
+    let places = database.windows(11).enumerate().filter(|(_, bytes)| *bytes == b"right-value");
+    let places: Vec<usize> = places.map(|(at, _)| at).collect();
+    for at in places {
+        database[at..at + 5].copy_from_slice(b"wrong");
+    }
+    std::fs::write(&path, database).unwrap();
+
+    start(&mut members.servers, use_netsy).await;
+    for server in &members.servers {
+        assert_eq!(value(server), "right-value");
+    }
+    assert!(members.servers.iter().any(|server| server.process.log_since_start().contains("etcd_member_outvoted")));
 }
 
 #[tokio::test]
