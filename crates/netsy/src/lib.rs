@@ -24,6 +24,8 @@ mod embed;
 pub mod input;
 #[doc(hidden)]
 pub mod launch;
+#[doc(hidden)]
+pub mod version;
 
 pub use embed::{Builder, Embedded, Error};
 /// etcd's request and response messages.

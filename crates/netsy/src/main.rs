@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 /// A replicated key-value database that speaks the etcd v3 API and keeps its data in object storage.
 #[derive(Parser)]
-#[command(name = "netsy", version, about, max_term_width = 100)]
+#[command(name = "netsy", version = netsy::version::FULL, about, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -5,6 +5,7 @@
 //! Start reading at [`Server`], then `transport::connection`, which drives one client's connection, and `grpc::call`,
 //! which wraps every call.
 
+mod commit;
 mod compat;
 mod endpoint;
 mod gateway;
@@ -19,6 +20,8 @@ mod tls;
 pub(crate) mod transport;
 pub(crate) mod web;
 
+#[doc(hidden)]
+pub use commit::set_commit;
 pub use endpoint::{Endpoint, Endpoints, Security, Tls};
 pub use gateway::GatewayOptions;
 pub use netsy_service::Options;

@@ -152,7 +152,7 @@ fn welcome(started: &Started, data_dir: &Path) -> String {
          \x20     etcdctl --endpoints={client} get hello\n\
          \x20     netsy dev --nodes 3    instead of this one: a cluster, to try failover by hand\n\n\
          Ctrl-C stops it; the same command resumes with the same data.\n",
-        version = env!("CARGO_PKG_VERSION"),
+        version = netsy::version::FULL,
         store = data_dir.join("store").display(),
         node = data_dir.join("node").display(),
     )

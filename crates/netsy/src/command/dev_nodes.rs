@@ -348,7 +348,7 @@ fn welcome(cluster: &Cluster, nodes: &[Node], view: Option<&ClusterView>) {
     let endpoints: Vec<String> = nodes.iter().map(|node| node.client.to_string()).collect();
     print_line(&format!(
         "netsy {}: {} nodes for development, one cluster, serving the etcd v3 API\n",
-        env!("CARGO_PKG_VERSION"),
+        netsy::version::FULL,
         nodes.len()
     ));
     for node in nodes {

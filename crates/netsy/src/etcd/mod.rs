@@ -100,7 +100,8 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
 
 /// Tools parse the first line to choose flags and API calls.
 fn version() -> String {
-    format!("etcd Version: {}\nnetsy Version: {}\n", netsy_service::versions::SERVER, env!("CARGO_PKG_VERSION"))
+    let commit = netsy::version::commit().map(|commit| format!("Git SHA: {commit}\n")).unwrap_or_default();
+    format!("etcd Version: {}\nnetsy Version: {}\n{commit}", netsy_service::versions::SERVER, env!("CARGO_PKG_VERSION"))
 }
 
 fn check_unsupported(flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result<()> {

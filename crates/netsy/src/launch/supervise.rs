@@ -34,6 +34,7 @@ pub fn run<'a>(
     host: &'a dyn Host,
     mut stop: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, anyhow::Result<Outcome>> {
+    netsy_server::set_commit(crate::version::commit());
     Box::pin(async move {
         loop {
             if let Some(outcome) = run_once(launch, mode, host, &mut stop).await? {

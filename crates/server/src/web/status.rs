@@ -54,6 +54,8 @@ fn to_json(service: &Service, overview: &Overview) -> Value {
         "time_ms": now.as_millis() as u64,
         "up_ms": sample.up.as_millis() as u64,
         "seen_by": cluster.seen_by.as_str(),
+        "version": env!("CARGO_PKG_VERSION"),
+        "commit": crate::commit::get(),
         "cluster": {
             "id": cluster.cluster_id,
             "uid": service.node().cluster_uid().map(|uid| uid.to_string()),

@@ -165,3 +165,19 @@ fn commands_that_newcomers_guess_work_or_point_to_etcdctl() {
         assert!(server.command(words).unwrap_err().contains("etcdctl get KEY"));
     }
 }
+
+#[tokio::test]
+async fn the_command_line_and_the_status_give_the_same_version_and_commit() {
+    netsy_only!();
+    let mut server = netsy_e2e::Server::new(Default::default());
+    server.start_again().await;
+    let status = netsy_e2e::http::get(server.address(), "/status").await.expect("the status");
+    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+    let version = status["version"].as_str().expect("a version");
+    // A build outside a checkout has none.
+    let commit = status["commit"].as_str();
+    let suffix = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
+    assert_eq!(server.command(&["--version"]).unwrap(), format!("netsy {version}{suffix}\n"));
+    let as_etcd = server.command(&["etcd", "--version"]).unwrap();
+    assert!(as_etcd.starts_with("etcd Version: ") && as_etcd.contains(commit.unwrap_or(version)), "{as_etcd}");
+}
