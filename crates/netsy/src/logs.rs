@@ -57,22 +57,35 @@ impl LogArgs {
     }
 }
 
+/// How text lines look.
+#[derive(Clone, Copy)]
+pub struct Style {
+    pub colours: bool,
+    /// Whether a line names the module that logged it.
+    pub modules: bool,
+}
+
+impl Style {
+    /// For files.
+    pub const PLAIN: Self = Self { colours: false, modules: true };
+}
+
 /// Whether the log format is JSON.
 static JSON: AtomicBool = AtomicBool::new(false);
 
 /// Starts logging. Call it once, before anything is logged.
 pub fn start(args: &LogArgs) -> anyhow::Result<()> {
-    start_to(args, io::IsTerminal::is_terminal(&io::stderr()), io::stderr)
+    start_to(args, Style { colours: io::IsTerminal::is_terminal(&io::stderr()), modules: true }, io::stderr)
 }
 
 /// Like [`start`], for another destination than standard error.
-pub fn start_to<W>(args: &LogArgs, colours: bool, writer: W) -> anyhow::Result<()>
+pub fn start_to<W>(args: &LogArgs, style: Style, writer: W) -> anyhow::Result<()>
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
     let mut warnings = vec![];
     let args = &LogArgs { log: crate::log_filter::directives(&args.log, &mut warnings), ..*args };
-    lines(args, colours, writer)?.try_init().map_err(|e| anyhow!("logs: {e}"))?;
+    lines(args, style, writer)?.try_init().map_err(|e| anyhow!("logs: {e}"))?;
     JSON.store(args.log_format == LogFormat::Json, Ordering::Relaxed);
     std::panic::set_hook(Box::new(panicked));
     config_warnings(&warnings);
@@ -98,7 +111,7 @@ fn escape_controls(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && c != '\n' { c.escape_debug().to_string() } else { c.into() }).collect()
 }
 
-fn lines<W>(args: &LogArgs, colours: bool, writer: W) -> anyhow::Result<Dispatch>
+fn lines<W>(args: &LogArgs, style: Style, writer: W) -> anyhow::Result<Dispatch>
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
@@ -107,11 +120,13 @@ where
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
-        .with_ansi(colours)
+        .with_ansi(style.colours)
         // Internal errors go to standard error, which panics if that is what cannot be written.
         .log_internal_errors(false);
     Ok(match args.log_format {
-        LogFormat::Text => builder.fmt_fields(EventLast).finish().with(filter_fn(has_no_secrets)).into(),
+        LogFormat::Text => {
+            builder.with_target(style.modules).fmt_fields(EventLast).finish().with(filter_fn(has_no_secrets)).into()
+        }
         LogFormat::Json => builder.json().flatten_event(true).finish().with(filter_fn(has_no_secrets)).into(),
     })
 }
@@ -231,7 +246,7 @@ mod tests {
         let lines_written = Lines::default();
         let writer = lines_written.clone();
         let args = LogArgs { log: log.to_owned(), log_format };
-        let dispatch = lines(&args, false, move || writer.clone()).expect("a filter");
+        let dispatch = lines(&args, Style::PLAIN, move || writer.clone()).expect("a filter");
         tracing::dispatcher::with_default(&dispatch, work);
         String::from_utf8(lines_written.0.lock().expect("no panic").clone()).expect("text")
     }

@@ -23,7 +23,9 @@ pub fn start(args: &LogArgs) -> anyhow::Result<()> {
         std::thread::sleep(HOLD_TIME);
         release();
     });
-    logs::start_to(args, io::stderr().is_terminal(), Held)
+    // Only someone who writes a filter needs the modules' names.
+    let style = logs::Style { colours: io::stderr().is_terminal(), modules: args.log != "info" };
+    logs::start_to(args, style, Held)
 }
 
 /// Writes the lines so far to standard error, and all later ones at once.

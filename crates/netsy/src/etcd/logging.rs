@@ -33,7 +33,7 @@ pub fn start(flags: &Flags) -> anyhow::Result<()> {
         return logs::start(&args);
     }
     let files = outputs.iter().map(|output| open(output).with_context(|| format!("--log-outputs {output:?}")));
-    logs::start_to(&args, false, Arc::new(Outputs(files.collect::<anyhow::Result<_>>()?)))
+    logs::start_to(&args, logs::Style::PLAIN, Arc::new(Outputs(files.collect::<anyhow::Result<_>>()?)))
 }
 
 /// systemd connects standard error to its journal.

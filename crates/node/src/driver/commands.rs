@@ -172,7 +172,8 @@ impl Driver {
         primary.end(if stopping { Unavailable::Stopped } else { Unavailable::LeaderChanged });
         self.workers.streams.close_replicas();
         if primary.leads() {
-            if stopping {
+            // The engine drains before the host stops.
+            if stopping || self.status().stopping {
                 tracing::info!(event = "primary_ended", term = term.0, "this node is no longer Primary");
             } else {
                 tracing::warn!(event = "primary_ended", term = term.0, "this node is no longer Primary");

@@ -181,3 +181,28 @@ async fn the_command_line_and_the_status_give_the_same_version_and_commit() {
     let as_etcd = server.command(&["etcd", "--version"]).unwrap();
     assert!(as_etcd.starts_with("etcd Version: ") && as_etcd.contains(commit.unwrap_or(version)), "{as_etcd}");
 }
+
+#[tokio::test]
+async fn one_node_logs_no_module_paths_and_no_warning_at_ctrl_c() {
+    netsy_only!();
+    let directory = tempfile::tempdir().expect("a directory");
+    let log = directory.path().join("log");
+    let mut child = Command::new(Kind::Netsy.binary())
+        .args(["dev", "--listen-client", &format!("127.0.0.1:{}", free_ports(1))])
+        .env_remove("NETSY_LOG")
+        .current_dir(directory.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(std::fs::File::create(&log).expect("a file"))
+        .spawn()
+        .expect("start netsy dev");
+    let keyboard = child.stdin.take().expect("a pipe");
+    let mut dev = Dev { child, keyboard, screen: channel().1, seen: vec![] };
+    let logged = || std::fs::read_to_string(&log).expect("the log");
+    netsy_e2e::eventually("it is ready", || logged().contains("event=ready")).await;
+    dev.ctrl_c();
+    assert!(dev.child.wait().expect("its end").success());
+    let text = logged();
+    let ended = text.lines().rfind(|line| line.contains("event=primary_ended")).expect("it steps down");
+    assert!(ended.contains(" INFO ") && !text.contains("netsy_node::"), "{text}");
+}
