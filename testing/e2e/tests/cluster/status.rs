@@ -103,6 +103,12 @@ async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
     let verdict = "document.getElementById('verdict').textContent";
     let missing = format!("voter n{old} is not connected to this node");
     browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains(&missing))).await;
+    let minority = "1 of 3 voters is down or unreachable. A majority and a Primary remain.";
+    browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.starts_with(minority))).await;
+    let links = "[...document.querySelectorAll('#nodes tbody a')].map(link => link.host)";
+    let others: Value =
+        (1..=3).filter(|number| *number != watched).map(|number| nodes.node(number).address().to_string()).collect();
+    assert_eq!(browser.evaluate(links), others);
     let elected = "document.querySelector('#elections tbody tr').textContent";
     browser.wait_for(elected, |row| row.as_str().is_some_and(|row| row.contains(&format!("n{new}")))).await;
     nodes.node(old).start_again().await;

@@ -75,11 +75,28 @@ function facts(id, pairs) {
 
 // Read aloud when it changes: so it is touched only then.
 let verdictShown = "";
-function verdict(lines, bad) {
-  const now = JSON.stringify([lines, bad]);
+function verdict(lines, level) {
+  const now = JSON.stringify([lines, level]);
   if (now === verdictShown) return;
   verdictShown = now;
-  byId("verdict").replaceChildren(...lines.map((line) => element("p", line, bad ? "verdict bad" : "verdict")));
+  byId("verdict").replaceChildren(...lines.map((line) => element("p", line, `verdict ${level}`)));
+}
+
+// The lines and the level of the verdict: a cluster that has lost a minority still serves.
+function judge({ cluster, nodes, trouble }) {
+  if (cluster.quorum_lost) {
+    const details = trouble.some((line) => line.includes(cluster.quorum_lost)) ? trouble : [cluster.quorum_lost, ...trouble];
+    return [["Quorum is lost: writes and linearizable reads are blocked.", ...details], "bad"];
+  }
+  if (trouble.length === 0) return [["No problems detected."], "good"];
+  const voters = nodes.filter((node) => node.voter || node.voter_lost);
+  const down = voters.filter((node) => !node.connected).length;
+  const voting = voters.filter((node) => node.connected && node.voter).length;
+  const hasPrimary = nodes.some((node) => node.primary && node.connected);
+  if (down === 0 || !hasPrimary || voting * 2 <= voters.length) return [trouble, "bad"];
+  const summary = `${down} of ${voters.length} voters ${down === 1 ? "is" : "are"} down or unreachable. A majority and a Primary remain.`;
+  // Each missing voter has one line, so any further line is another problem.
+  return [[summary, ...trouble], trouble.length > down ? "bad" : "degraded"];
 }
 
 // ---- rates ----
@@ -200,8 +217,31 @@ function role(node) {
   return roles.join(", ");
 }
 
-function nodeRow(node, seenBy) {
-  const name = rowHead([node.name, element("small", node.client_urls.join(" "))]);
+function clientUrls(node) {
+  return node.client_urls.flatMap((text) => {
+    try {
+      return [new URL(text)].filter((url) => ["http:", "https:"].includes(url.protocol));
+    } catch {
+      return [];
+    }
+  });
+}
+
+// Another node's page. A client port without TLS serves it. Nodes do not advertise their health port, so a node on another
+// host is assumed to use the port of this page.
+function pageOf(node, own) {
+  const urls = clientUrls(node);
+  const plain = urls.find((url) => url.protocol === "http:");
+  if (plain) return `${plain.origin}/`;
+  const ownHosts = own ? clientUrls(own).map((url) => url.hostname) : [];
+  const elsewhere = urls.find((url) => !ownHosts.includes(url.hostname));
+  return elsewhere && location.port ? `${location.protocol}//${elsewhere.hostname}:${location.port}/` : null;
+}
+
+function nodeRow(node, seenBy, own) {
+  const page = node === own ? null : pageOf(node, own);
+  const label = page ? Object.assign(element("a", node.name), { href: page }) : node.name;
+  const name = rowHead([label, element("small", node.client_urls.join(" "))]);
   const connected = node.name === seenBy ? "this node" : node.connected ? "yes" : "no";
   const behind = node.lag_entries === null ? UNKNOWN : `${node.known_by === "report" && node.lag_entries > 0 ? "≤ " : ""}${count(node.lag_entries)}`;
   const oldest = node.unarchived_seconds === 0 ? "none" : span(node.unarchived_seconds);
@@ -235,7 +275,7 @@ function show(status) {
   document.title = `${cluster.id} – netsy`;
   byId("cluster").textContent = cluster.id;
   byId("seen").textContent = `Reported by ${status.seen_by} at ${clock(status.time_ms)}`;
-  verdict(status.trouble.length > 0 ? status.trouble : ["No problems detected."], status.trouble.length > 0);
+  verdict(...judge(status));
   facts("facts", [
     ["Primary", cluster.primary ?? "none"],
     ["Elector", cluster.elector ?? UNKNOWN],
@@ -243,7 +283,8 @@ function show(status) {
     ["Term", count(cluster.term)],
     ["Revision", count(cluster.revision)],
   ]);
-  rows("nodes", nodes.map((node) => nodeRow(node, status.seen_by)), "None.");
+  const own = nodes.find((node) => node.name === status.seen_by);
+  rows("nodes", nodes.map((node) => nodeRow(node, status.seen_by, own)), "None.");
   const notes = cluster.survives ? [`Durability: ${cluster.survives}.`] : [];
   if (cluster.migration) notes.push(`Migration from etcd at ${cluster.migration.from.join(", ")}: ${cluster.migration.state}.`);
   if (cluster.encryption) {
@@ -309,11 +350,11 @@ async function ask() {
   if (!document.hidden) timer = setTimeout(ask, EVERY_MS);
   if (status === null) {
     const since = answeredAt === null ? "" : ` since ${clock(answeredAt)}; the data below is stale`;
-    verdict([`No response from this node${since} (${why}).`], true);
+    verdict([`No response from this node${since} (${why}).`], "bad");
     return;
   }
   answeredAt = Date.now();
-  if (status.starting) verdict([`This node is starting: ${status.starting}`], true);
+  if (status.starting) verdict([`This node is starting: ${status.starting}`], "bad");
   else show(withMemberNames(status));
 }
 
