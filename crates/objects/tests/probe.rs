@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use common::fake::{DIALECTS, config, start};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
+use netsy_objects::probe::live::{self, Permission, Step};
 use netsy_objects::probe::{ConditionCheck, probe};
 use netsy_objects::{StorageConfig, SwapOutcome, open};
 
@@ -221,4 +222,61 @@ async fn the_repeated_check_raises_no_false_alarm_and_leaves_at_most_one_object(
         check.run(&*buckets.data).await.unwrap();
         assert_eq!(fake.keys().len(), 0);
     }
+}
+
+async fn live_steps(fake: &FakeStore) -> Vec<Step> {
+    // An overloaded machine needs longer than the usual timeout for the large object.
+    let patient = StorageConfig { timeout: Duration::from_secs(30), ..config(fake) };
+    let buckets = open(&patient).await.unwrap();
+    let mut steps = vec![];
+    live::check(&*buckets.data, &mut |step| steps.push(step)).await;
+    steps
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_live_check_passes_on_suitable_stores_and_removes_only_its_own_objects() {
+    for dialect in DIALECTS {
+        let fake = FakeStore::start(dialect).await.unwrap();
+        let other = "probe/000000000001-0000000000000000/object";
+        fake.put_object(other, "another probe's");
+        let steps = live_steps(&fake).await;
+        assert!(steps.len() == 14 && steps.iter().all(|step| step.problem.is_none()), "{steps:#?}");
+        assert_eq!(fake.keys(), [other]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_live_check_names_exactly_the_missing_permissions() {
+    let [list, write] = [(Op::List, Permission::List), (Op::Put, Permission::Write)];
+    let [read, delete] = [(Op::Get, Permission::Read), (Op::Delete, Permission::Delete)];
+    for denied in [vec![list], vec![write], vec![read], vec![delete], vec![write, delete], vec![list, read, delete]] {
+        for dialect in DIALECTS {
+            let fake = FakeStore::start(dialect).await.unwrap();
+            for (op, _) in &denied {
+                fake.inject(Fault::new(Calls::new(*op, "*"), FaultKind::Rejected(403, "AccessDenied")));
+            }
+            let steps = live_steps(&fake).await;
+            let missing: Vec<_> = steps.iter().filter_map(|step| step.missing).collect();
+            assert_eq!(missing, denied.iter().map(|(_, permission)| *permission).collect::<Vec<_>>(), "{steps:#?}");
+            let is_left = denied.contains(&delete) && !denied.contains(&write);
+            let is_named =
+                steps.iter().filter_map(|step| step.problem.as_ref()).any(|text| text.contains("is left under"));
+            assert_eq!((fake.keys().len(), is_named), (usize::from(is_left), is_left), "{steps:#?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_live_check_blames_no_permission_for_wrong_keys_or_ignored_conditions() {
+    let fake = FakeStore::start(Dialect::S3).await.unwrap();
+    fake.set_conditions(Conditions::Ignored);
+    let steps = live_steps(&fake).await;
+    let failed: Vec<_> =
+        steps.iter().filter(|step| step.problem.is_some()).map(|step| (step.name, step.missing)).collect();
+    assert_eq!(failed, [("create-only writes", None)]);
+    assert_eq!(fake.keys(), Vec::<String>::new());
+
+    fake.inject(Fault::new(Calls::all(), FaultKind::Rejected(403, "SignatureDoesNotMatch")));
+    let steps = live_steps(&fake).await;
+    assert!(matches!(&steps[..], [Step { problem: Some(_), missing: None, .. }]), "{steps:#?}");
 }

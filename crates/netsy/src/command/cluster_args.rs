@@ -14,15 +14,26 @@ const CLUSTER_ID: &str = "etcd-cluster";
 pub struct ClusterArgs {
     /// The cluster's JSONC file, or just its bucket: an s3://, gs://, az:// or file:// URL. Defaults to NETSY_STORAGE_URL.
     #[arg(long, env = "NETSY_CONFIG", value_name = "FILE|URL")]
-    config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
     /// The cluster's name, if there is no file [default: etcd-cluster].
     #[arg(long, value_name = "NAME")]
-    cluster_id: Option<String>,
+    pub cluster_id: Option<String>,
 }
 
 impl ClusterArgs {
     /// With a URL, every other setting has its default.
     pub fn load(&self) -> anyhow::Result<Loaded> {
+        let mut loaded = self.read()?;
+        if let (Some(given), Some(url)) = (&self.config, std::env::var_os("NETSY_STORAGE_URL"))
+            && given.as_os_str() != url.as_os_str()
+        {
+            let warning = "NETSY_STORAGE_URL has no effect beside --config or NETSY_CONFIG, except with `netsy etcd`";
+            loaded.warnings.push(format!("{warning}: unset one of them"));
+        }
+        Ok(loaded)
+    }
+
+    fn read(&self) -> anyhow::Result<Loaded> {
         let (what, url) = match &self.config {
             None => {
                 let url = std::env::var("NETSY_STORAGE_URL");

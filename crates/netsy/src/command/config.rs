@@ -1,35 +1,72 @@
 //! `netsy config check`.
 
 use super::cluster_args::ClusterArgs;
+use super::config_live;
 use super::node_client::say;
-use crate::config::{self, Source};
-use crate::logs;
+use crate::config::{self, Effective, Source};
+use crate::{etcd, logs};
 use anyhow::Context;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 #[derive(Subcommand)]
 pub enum ConfigCommand {
     /// Validate a cluster file and print each effective value with its source.
-    Check(ClusterArgs),
+    Check(CheckArgs),
+}
+
+#[derive(Args)]
+pub struct CheckArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Check a member of `netsy etcd`; implied by etcd's flags or ETCD_* variables.
+    #[arg(long)]
+    etcd: bool,
+    /// Also test the bucket and the wrapping keys, and estimate the monthly cost.
+    #[arg(long)]
+    live: bool,
+    /// The member's flags, as for `netsy etcd`.
+    #[arg(last = true, value_name = "ETCD_FLAG")]
+    flags: Vec<String>,
 }
 
 pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
-    let ConfigCommand::Check(cluster) = command;
-    let loaded = cluster.load()?;
-    let width = loaded.effective.iter().map(|e| e.key.len()).max().unwrap_or(0);
+    let ConfigCommand::Check(args) = command;
+    let is_implied = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment();
+    let config = if args.etcd || !args.flags.is_empty() || is_implied {
+        let mut warnings = vec![];
+        let (config, effective) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
+        say(&table(&effective, "default"))?;
+        logs::config_warnings(&warnings);
+        logs::on_stderr("These are the settings of `netsy etcd`.");
+        config
+    } else {
+        let mut loaded = args.cluster.load()?;
+        say(&table(&loaded.effective, "default; \"voters\" with `netsy etcd`"))?;
+        logs::config_warnings(&loaded.warnings);
+        logs::on_stderr(
+            "These are the settings of `netsy server`. For `netsy etcd`, whose defaults differ, add --etcd.",
+        );
+        if args.live {
+            keep_existing_location(&mut loaded)?;
+        }
+        loaded.config
+    };
+    if args.live { config_live::run(&config) } else { Ok(()) }
+}
+
+fn table(effective: &[Effective], default_elections: &str) -> String {
+    let width = effective.iter().map(|e| e.key.len()).max().unwrap_or(0);
     let mut lines = String::new();
-    for line in &loaded.effective {
+    for line in effective {
         let source = match line.source {
-            Source::Default if line.key == "replication.elections" => "default; \"voters\" with `netsy etcd`",
+            Source::Default if line.key == "replication.elections" => default_elections,
             Source::Default => "default",
             Source::File => "file",
             Source::Variable(name) => name,
         };
         lines.push_str(&format!("{:width$}  {:24}  ({source})\n", line.key, line.value));
     }
-    say(&lines)?;
-    logs::config_warnings(&loaded.warnings);
-    Ok(())
+    lines
 }
 
 /// Runs [`keep_existing`](config::location::keep_existing) outside a Tokio runtime, and logs its warning.

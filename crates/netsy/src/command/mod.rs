@@ -4,8 +4,9 @@ mod auth;
 pub mod backup;
 pub mod certs;
 pub mod cluster;
-mod cluster_args;
+pub mod cluster_args;
 pub mod config;
+mod config_live;
 #[cfg(feature = "crashfs")]
 pub mod crashfs;
 pub mod dev;

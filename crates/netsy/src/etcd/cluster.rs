@@ -30,6 +30,8 @@ pub struct Sources {
 #[derive(Clone, Debug)]
 pub struct Cluster {
     pub config: ClusterConfig,
+    /// Every setting before the flags apply, for `netsy config check`.
+    pub before_flags: Vec<config::Effective>,
     /// The cluster file names the cluster, so the bucket's id is never adopted.
     pub has_explicit_id: bool,
     /// The cluster file sets `copies_min` or `quorum`, so a cluster that differs deserves a warning.
@@ -81,6 +83,7 @@ impl Cluster {
         warnings.extend(loaded.warnings);
         let mut cluster = Self {
             config: loaded.config,
+            before_flags: loaded.effective,
             has_explicit_id,
             has_explicit_replication,
             uses_local_store,

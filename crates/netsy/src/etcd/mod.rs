@@ -4,6 +4,7 @@
 //! settings, and [`mode`] runs a node with those.
 
 mod catalog;
+pub mod check;
 mod cluster;
 mod config_file;
 mod endpoints;
@@ -60,12 +61,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     check_server_variables(server, &mut warnings)?;
 
     let member = Member::new(&flags)?;
-    let storage_url = flags::aliased_variable("NETSY_STORAGE_URL")?.map(OsString::into_string).transpose();
-    let sources = Sources {
-        storage_url: storage_url.map_err(|url| anyhow!("NETSY_STORAGE_URL {url:?} is not valid UTF-8: rename it"))?,
-        cluster_file: flags::aliased_variable("NETSY_CONFIG")?.map(Into::into),
-    };
-    let mut cluster = Cluster::new(&flags, &member, &sources, &mut warnings)?;
+    let mut cluster = Cluster::new(&flags, &member, &sources()?, &mut warnings)?;
     cluster.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     let client_tls = TlsPlan::for_clients(&flags, &member, &mut warnings)?;
     let peer_tls = TlsPlan::for_peers(&flags, &member, &mut warnings)?;
@@ -96,6 +92,14 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
         ..Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints)
     };
     run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, &|_| {})
+}
+
+fn sources() -> anyhow::Result<Sources> {
+    let storage_url = flags::aliased_variable("NETSY_STORAGE_URL")?.map(OsString::into_string).transpose();
+    Ok(Sources {
+        storage_url: storage_url.map_err(|url| anyhow!("NETSY_STORAGE_URL {url:?} is not valid UTF-8: rename it"))?,
+        cluster_file: flags::aliased_variable("NETSY_CONFIG")?.map(Into::into),
+    })
 }
 
 /// Tools parse the first line to choose flags and API calls.

@@ -93,10 +93,15 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
         "NETSY_BIND_ELECTION" | "NETSY_ADVERTISE_ELECTION" => {
             "is a Go Netsy variable and has no effect: elections use the peer port".to_owned()
         }
-        "NETSY_STORAGE_URL" => "applies only to `netsy etcd`: set storage in the cluster file".to_owned(),
+        "NETSY_STORAGE_URL" => (command.get_name() == "dev")
+            .then(|| "has no effect on `netsy dev`, which stores its objects in its data directory".to_owned())?,
         "AWS_ROLE_ARN" if env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").is_none() => {
             "has no effect without AWS_WEB_IDENTITY_TOKEN_FILE: to assume a role, set role_arn in an AWS profile"
                 .to_owned()
+        }
+        // `config check` reads them, unless the environment is that of `netsy server`.
+        _ if name.starts_with("ETCD_") && command.get_name() == "check" && env::var_os("NETSY_NODE_ID").is_none() => {
+            return None;
         }
         _ if name.starts_with("ETCD_") => "has no effect: netsy does not read etcd's server variables".to_owned(),
         _ if trim(name).to_ascii_uppercase().starts_with("NETSY_") => {

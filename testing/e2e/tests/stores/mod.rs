@@ -5,6 +5,7 @@
 
 mod backup;
 mod conditions;
+mod config_check;
 mod damaged;
 mod everything;
 mod inspect;

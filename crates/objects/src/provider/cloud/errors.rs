@@ -81,6 +81,13 @@ pub(crate) fn is_not_implemented(error: &StoreError) -> bool {
     Symptoms::of(&error.reason).has(Symptom::NotImplemented)
 }
 
+/// Whether the store accepted the credentials, and denied them this request.
+pub(crate) fn is_denied(error: &StoreError) -> bool {
+    let symptoms = Symptoms::of(&error.reason);
+    let other_causes = [Symptom::WrongKeys, Symptom::ClockSkew, Symptom::AzureAuthenticationFailed];
+    error.kind == ErrorKind::Refused && symptoms.has(Symptom::AccessDenied) && !symptoms.has_any(&other_causes)
+}
+
 pub(super) fn no_object(text: &str) -> bool {
     Symptoms::of(text).has(Symptom::NoObject)
 }

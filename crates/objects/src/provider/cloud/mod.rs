@@ -44,7 +44,7 @@ use crate::keys;
 use crate::read::retried;
 
 pub(crate) use self::azure::open as open_azure;
-pub(crate) use self::errors::{is_not_implemented, is_throttled};
+pub(crate) use self::errors::{is_denied, is_not_implemented, is_throttled};
 pub(crate) use self::gcs::open as open_gcs;
 pub(crate) use self::partition::dns_suffix;
 pub(crate) use self::s3::open as open_s3;

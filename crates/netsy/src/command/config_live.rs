@@ -1,0 +1,133 @@
+//! `netsy config check --live`: tests the bucket and the wrapping keys, and estimates the cost of the requests.
+
+use super::node_client::say;
+use crate::config::ClusterConfig;
+use anyhow::{Context, ensure};
+use netsy_objects::encryption::KeySettings;
+use netsy_objects::probe::live::{self, Step};
+use netsy_objects::{Provider, StorageConfig};
+use std::time::{Duration, Instant};
+
+const MONTH: Duration = Duration::from_secs(30 * 86_400);
+// The prices and request counts are those of docs/capacity.md.
+const PUT_DOLLARS: f64 = 5.0 / 1e6;
+const GET_DOLLARS: f64 = 0.4 / 1e6;
+const IDLE_DOLLARS: f64 = 2.75;
+/// A chunk's PUT, and its share of a merge of 65 chunks: 68 GET, 1 PUT and 7 LIST.
+const CHUNK_DOLLARS: f64 = PUT_DOLLARS + (68.0 * GET_DOLLARS + 8.0 * PUT_DOLLARS) / 65.0;
+
+pub fn run(config: &ClusterConfig) -> anyhow::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
+    let result = runtime.block_on(check(config));
+    runtime.shutdown_background();
+    result
+}
+
+async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
+    let provider = config.storage.provider;
+    let scratch = if provider == Provider::File { Some(scratch_directory(&config.storage)?) } else { None };
+    let mut storage = config.storage.clone();
+    if let Some(scratch) = &scratch {
+        storage.path = scratch.path().to_owned();
+        storage.key_prefix.clear();
+    }
+    let buckets = netsy_objects::open(&storage).await?;
+    say(&format!("\nTesting {}:\n", buckets.data.describe()))?;
+
+    let (mut failed, mut write) = (0_usize, Duration::ZERO);
+    let mut on_step = |step: Step| {
+        let missing = step.missing.map(|permission| permission.name(provider));
+        failed += usize::from(step.problem.is_some());
+        if step.name == live::WRITE_STEP {
+            write = step.took;
+        }
+        // The objects must be removed even if the output fails.
+        let _ = say(&line(step.name, step.took, step.problem.as_deref(), missing));
+    };
+    live::check(&*buckets.data, &mut on_step).await;
+
+    for key in &config.encryption.wrapping_keys {
+        let (only, began) =
+            (KeySettings { wrapping_keys: vec![key.clone()], ..KeySettings::default() }, Instant::now());
+        let problem = only.check().await.err().map(|error| error.reason);
+        failed += usize::from(problem.is_some());
+        say(&line(&format!("wrap and unwrap with {}", key.name()), began.elapsed(), problem.as_deref(), None))?;
+    }
+    ensure!(
+        failed == 0,
+        "{failed} of the tests failed: correct that, and run the check again. The permissions are in docs/security.md and \
+         docs/encryption.md"
+    );
+    if provider == Provider::File {
+        return say("\nAll tests passed. Requests to a directory cost nothing.\n");
+    }
+    say(&format!("\nAll tests passed.\n\n{}", cost(config, write)))
+}
+
+/// A temporary directory on the store's file system. Opening the store itself would create it, owned by this user.
+fn scratch_directory(storage: &StorageConfig) -> anyhow::Result<tempfile::TempDir> {
+    let store = std::path::absolute(storage.path.join(&storage.key_prefix)).context("storage.path")?;
+    let parent = store.ancestors().find(|path| path.exists()).unwrap_or(&store);
+    tempfile::tempdir_in(parent)
+        .with_context(|| format!("cannot write in {}: correct storage.path or its permissions", parent.display()))
+}
+
+fn line(name: &str, took: Duration, problem: Option<&str>, missing: Option<&str>) -> String {
+    let verdict = if problem.is_some() { "FAILED" } else { "ok" };
+    let mut text = format!("  {verdict:6}  {:8.1} ms  {name}\n", took.as_secs_f64() * 1000.0);
+    if let Some(permission) = missing {
+        text.push_str(&format!("          missing permission: {permission}\n"));
+    }
+    if let Some(problem) = problem {
+        // It quotes the store's response.
+        text.push_str(&format!("          {}\n", problem.replace(char::is_control, " ")));
+    }
+    text
+}
+
+/// The monthly cost of three nodes that upload one chunk in every `interval`.
+fn dollars(interval: Duration) -> f64 {
+    IDLE_DOLLARS + CHUNK_DOLLARS * MONTH.div_duration_f64(interval.max(Duration::from_millis(1)))
+}
+
+/// `write` is the measured latency of one write, which limits the rate of uploads.
+fn cost(config: &ClusterConfig, write: Duration) -> String {
+    let mut text = format!(
+        "Expected cost of requests a month, at S3's typical prices and without storage (docs/capacity.md):\n\
+         \x20 ${IDLE_DOLLARS:<7.2} three idle nodes\n"
+    );
+    if config.quorum != 0 {
+        let busy = dollars(config.chunk_age.max(write));
+        text.push_str(&format!("  ${busy:<7.0} three nodes with continuous small writes\n"));
+    }
+    text.push_str(&format!(
+        "  ${:<7.0} continuous writes that commit through the bucket (quorum 0, or fewer nodes than copies_min)\n",
+        dollars(write)
+    ));
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_estimate_agrees_with_the_capacity_page() {
+        assert!((17.0..=19.0).contains(&dollars(Duration::from_secs(1))));
+        assert!((510.0..=530.0).contains(&dollars(Duration::from_millis(30))));
+        let page = include_str!("../../../../docs/capacity.md");
+        let idle = format!("| {IDLE_DOLLARS} |");
+        for figure in [idle.as_str(), "68 GET, 1 PUT, 7 LIST", "about $520"] {
+            assert!(page.contains(figure), "{figure}");
+        }
+    }
+
+    #[test]
+    fn a_directory_is_tested_without_leaving_anything() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let storage = serde_json::json!({ "provider": "file", "path": directory.path().join("new/store") });
+        let file = serde_json::json!({ "cluster_id": "c", "storage": storage });
+        run(&crate::config::from_json(&file).expect("valid").config).expect("a suitable store");
+        assert_eq!(directory.path().read_dir().expect("a directory").count(), 0);
+    }
+}

@@ -1,0 +1,140 @@
+//! `netsy config check` for a member: the settings that `netsy etcd` would run with, and the source of each.
+
+use super::cluster::{Cluster, Sources};
+use super::flags::{self, Flags, Request};
+use super::member::Member;
+use super::security::{self, TlsPlan};
+use crate::command::cluster_args::{ClusterArgs, as_url};
+use crate::command::server::ServerArgs;
+use crate::config::{ClusterConfig, Effective, Source, document, values};
+use crate::input;
+use anyhow::{bail, ensure};
+use clap::Args;
+use netsy_node::Elections;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Whether variables configure an etcd member, and none names a node of `netsy server`.
+pub fn is_members_environment() -> bool {
+    let variables: Vec<_> = input::variables().collect();
+    let sets_no_flag = Flags::default().complete(&variables, &mut vec![]).is_ok_and(|flags| flags == Flags::default());
+    let has_alias = variables.iter().any(|(name, _)| name.starts_with("ETCD_NETSY_"));
+    (has_alias || !sets_no_flag) && std::env::var_os("NETSY_NODE_ID").is_none()
+}
+
+/// Validates `arguments` and the environment as a starting member does, but loads no certificate and writes nothing.
+pub fn settings(
+    named: &ClusterArgs,
+    arguments: &[String],
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<(ClusterConfig, Vec<Effective>)> {
+    ensure!(named.cluster_id.is_none(), "--cluster-id does not apply to `netsy etcd`: use --initial-cluster-token");
+    let Request::Run(flags) = flags::parse(arguments)? else {
+        bail!("--help and --version are not settings: pass them to `netsy etcd`");
+    };
+    let flags = flags.complete(&input::variables().collect::<Vec<_>>(), warnings)?;
+    super::check_unsupported(&flags, warnings)?;
+    super::check_server_variables(&ServerArgs::augment_args(clap::Command::new("server")), warnings)?;
+    super::feature_level_max()?;
+    let mut sources = super::sources()?;
+    // A member reads NETSY_CONFIG as a path, so only the flag may be a URL.
+    if let Some(value) = named.config.as_ref().filter(|value| sources.cluster_file.as_ref() != Some(*value)) {
+        match as_url(value) {
+            Some(url) => sources.storage_url = Some(url.to_owned()),
+            None => sources.cluster_file = Some(value.clone()),
+        }
+    }
+    let member = Member::new(&flags)?;
+    let cluster = Cluster::new(&flags, &member, &sources, warnings)?;
+    TlsPlan::for_clients(&flags, &member, warnings)?;
+    TlsPlan::for_peers(&flags, &member, warnings)?;
+    security::auth_options(&flags, warnings)?;
+    if cluster.uses_local_store {
+        warnings.push("NETSY_STORAGE_URL is not set: all data stays in the data directory".to_owned());
+    }
+    warnings.sort();
+    warnings.dedup();
+    let effective = effective(&flags, &sources, &cluster)?;
+    Ok((cluster.config, effective))
+}
+
+fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Result<Vec<Effective>> {
+    let file = match &sources.cluster_file {
+        Some(path) => document::expand_dotted_keys(&document::load(path)?, &mut vec![]),
+        None => Value::Null,
+    };
+    let mut lines = cluster.before_flags.clone();
+    for line in &mut lines {
+        // The URL and etcd's defaults were merged into the file's settings.
+        if line.source == Source::File && file.pointer(&format!("/{}", line.key.replace('.', "/"))).is_none() {
+            line.source = match line.key.as_str() {
+                "cluster_id" if flags.is_set("initial-cluster-token") => Source::Variable("--initial-cluster-token"),
+                key if key.starts_with("storage.") && !cluster.uses_local_store => {
+                    Source::Variable("NETSY_STORAGE_URL")
+                }
+                _ => Source::Default,
+            };
+        }
+        let Some((value, set_by)) = after_flags(&cluster.config, &line.key) else { continue };
+        match set_by.iter().copied().find(|flag| flags.is_set(flag.trim_start_matches('-'))) {
+            Some(flag) if value != line.value || line.source == Source::Default => line.source = Source::Variable(flag),
+            _ => {}
+        }
+        line.value = value;
+    }
+    if let Some(revisions) = cluster.revisions_kept {
+        let source = Source::Variable("--auto-compaction-retention");
+        lines.push(Effective { key: "revisions kept by compaction".to_owned(), value: revisions.to_string(), source });
+    }
+    Ok(lines)
+}
+
+/// The value of a setting that etcd mode changes after it has read the file, and the flags that do.
+fn after_flags(config: &ClusterConfig, key: &str) -> Option<(String, &'static [&'static str])> {
+    const TIMING: &[&str] = &["--election-timeout", "--heartbeat-interval"];
+    const COMPACTION: &[&str] = &["--auto-compaction-retention"];
+    let bytes = |bytes: u64| format!("{:?}", values::format_bytes(bytes));
+    let duration = |duration: Duration| format!("{:?}", values::format_duration(duration));
+    let found: (String, &'static [&'static str]) = match key {
+        "limits.db_bytes_max" => (bytes(config.db_bytes_max), &["--quota-backend-bytes"]),
+        "limits.request_bytes_max" => (bytes(config.request_bytes_max as u64), &["--max-request-bytes"]),
+        "limits.txn_ops_max" => (config.txn_ops_max.to_string(), &["--max-txn-ops"]),
+        "watch_progress_interval" => (duration(config.watch_progress_interval), &["--watch-progress-notify-interval"]),
+        "compaction_interval" => (duration(config.compaction_interval), COMPACTION),
+        "compaction_retention" => (duration(config.compaction_retention), COMPACTION),
+        "heartbeat_interval" => (duration(config.keys.heartbeat_interval), TIMING),
+        "elector.degradation_count" => (config.keys.degradation_count.to_string(), TIMING),
+        "replication.elections" => (format!("{:?}", config.elections.unwrap_or(Elections::Voters).name()), &[]),
+        _ => return None,
+    };
+    Some(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_value_is_the_members_and_names_its_source() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("cluster.jsonc");
+        std::fs::write(&path, r#"{ "limits.txn_ops_max": 7, "snapshot": { "retention": "2h" } }"#).expect("written");
+        let sources = Sources { storage_url: Some("s3://bucket/prefix".to_owned()), cluster_file: Some(path) };
+        let arguments = ["--max-txn-ops=9", "--auto-compaction-retention=30m"].map(str::to_owned);
+        let Request::Run(flags) = flags::parse(&arguments).expect("valid") else { panic!("no settings") };
+        let cluster = Cluster::new(&flags, &Member::new(&flags).expect("valid"), &sources, &mut vec![]).expect("valid");
+        let lines = effective(&flags, &sources, &cluster).expect("valid");
+        for (key, value, source) in [
+            ("limits.db_bytes_max", "\"2 GiB\"", Source::Default),
+            ("replication.elections", "\"voters\"", Source::Default),
+            ("drain_timeout", "\"5s\"", Source::Default),
+            ("snapshot.retention", "\"2h\"", Source::File),
+            ("storage.bucket_name", "\"bucket\"", Source::Variable("NETSY_STORAGE_URL")),
+            ("limits.txn_ops_max", "9", Source::Variable("--max-txn-ops")),
+            ("compaction_retention", "\"30m\"", Source::Variable("--auto-compaction-retention")),
+        ] {
+            let line = lines.iter().find(|line| line.key == key).expect(key);
+            assert_eq!((line.value.as_str(), line.source), (value, source), "{key}");
+        }
+    }
+}

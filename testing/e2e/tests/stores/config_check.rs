@@ -1,0 +1,49 @@
+//! `netsy config check` in the environment of a member of `netsy etcd`.
+
+use crate::stores::setup::environment;
+use netsy_e2e::{Kind, netsy_only};
+use netsy_fakestore::{BUCKET, Calls, Dialect, FakeStore, Fault, FaultKind, Op};
+use std::process::Command;
+
+/// Whether the command succeeded, and its output.
+fn check(store: &FakeStore, variables: &[(&str, &str)], arguments: &[&str]) -> (bool, String) {
+    let mut command = Command::new(Kind::Netsy.binary());
+    command.args(["config", "check"]).args(arguments).envs(environment()).envs(variables.iter().copied());
+    command.env("NETSY_STORAGE_URL", format!("s3://{BUCKET}/members"));
+    command.env("AWS_ENDPOINT_URL", store.endpoint()).env("AWS_ALLOW_HTTP", "true");
+    let output = command.output().expect("it runs");
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_follows_the_command_that_the_environment_is_for() {
+    netsy_only!();
+    let store = FakeStore::start(Dialect::S3).await.unwrap();
+    for ((passed, output), quota) in [
+        (check(&store, &[], &[]), "8 GiB"),
+        (check(&store, &[("ETCD_NAME", "a")], &[]), "2 GiB"),
+        (check(&store, &[], &["--etcd"]), "2 GiB"),
+        (check(&store, &[], &["--", "--quota-backend-bytes=1073741824"]), "1 GiB"),
+    ] {
+        let has_quota = output.lines().any(|line| line.starts_with("limits.db_bytes_max") && line.contains(quota));
+        assert!(passed && has_quota, "{output}");
+        assert!(!output.contains("warning: NETSY_STORAGE_URL") && !output.contains("warning: ETCD_NAME"), "{output}");
+    }
+    assert_eq!(store.calls(&Calls::all()), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_live_check_gives_the_cost_or_what_is_missing() {
+    netsy_only!();
+    let store = FakeStore::start(Dialect::S3).await.unwrap();
+    let (passed, output) = check(&store, &[], &["--live"]);
+    assert!(passed && output.contains(" ms  read a range") && output.contains("three idle nodes"), "{output}");
+    assert_eq!(store.keys(), Vec::<String>::new());
+
+    store.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(403, "AccessDenied")));
+    let directory = tempfile::tempdir().unwrap();
+    let key = format!("file:{}", directory.path().join("absent.key").display());
+    let (passed, output) = check(&store, &[("NETSY_ENCRYPTION_KEYS", key.as_str())], &["--live"]);
+    assert!(!passed && output.contains("missing permission: s3:PutObject"), "{output}");
+    assert!(output.lines().any(|line| line.contains("FAILED") && line.ends_with(&key)), "{output}");
+}
