@@ -172,7 +172,8 @@ async fn the_command_line_and_the_status_give_the_same_version_and_commit() {
     let mut server = netsy_e2e::Server::new(Default::default());
     server.start_again().await;
     let status = netsy_e2e::http::get(server.address(), "/status").await.expect("the status");
-    let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+    let (_, body) = status.split_once("\r\n\r\n").expect("a body");
+    let status: serde_json::Value = serde_json::from_str(body).expect("JSON");
     let version = status["version"].as_str().expect("a version");
     // A build outside a checkout has none.
     let commit = status["commit"].as_str();
