@@ -25,7 +25,7 @@ groups:
             Check whether the processes are running, and read the end of their logs. If they are, /readyz on the health
             port reports what a node is waiting for. Start the nodes with their existing data directories, which may
             hold the only copy of the last acknowledged writes.
-          runbook: docs/troubleshooting.md#recover-from-quorum-loss
+          runbook: docs/runbooks.md#netsyclusterdown
 
       - alert: NetsyQuorumLost
         expr: max by (namespace, job) (netsy_quorum_missing_voters) > 0
@@ -40,7 +40,7 @@ groups:
             Start the missing nodes with their existing data directories; `netsy member list` and /health name them.
             Only if their disks are permanently lost: `netsy recover --lost NODE,…` reports the possible data loss and,
             once confirmed, continues without them.
-          runbook: docs/troubleshooting.md#recover-from-quorum-loss
+          runbook: docs/runbooks.md#netsyquorumlost
 
       - alert: NetsyCommittedWritesLost
         expr: netsy_lost_commit_reports > 0
@@ -52,7 +52,7 @@ groups:
             This node quarantined its database, which holds them, and rejoined.
           action: >-
             Follow lost-commits-*.txt in the node's data directory to recover the writes. Delete that file to clear the alert.
-          runbook: docs/troubleshooting.md#committed-writes-were-lost
+          runbook: docs/runbooks.md#netsycommittedwriteslost
 
       - alert: NetsyNoPrimary
         expr: >-
@@ -68,7 +68,7 @@ groups:
           action: >-
             /health on a node's health port reports what it is waiting for. Check whether NetsyBucketDown is firing, and
             whether the nodes can reach each other's peer ports.
-          runbook: docs/logs.md#elector-elections-primary
+          runbook: docs/runbooks.md#netsynoprimary
 
       - alert: NetsyPrimaryLost
         expr: >-
@@ -85,7 +85,7 @@ groups:
           action: >-
             Find out why the node went down: check the end of its log (`drain_done` marks a graceful shutdown), the
             kernel log (out of memory) and the machine. Restart it with its data directory.
-          runbook: docs/troubleshooting.md#a-node-is-down
+          runbook: docs/runbooks.md#netsyprimarylost
 
       - alert: NetsyNodeDown
         expr: up{job=~".*netsy.*"} == 0
@@ -100,7 +100,7 @@ groups:
             Check whether the process is running, and read the end of its log. Restart it; if its disk is lost, use an
             empty data directory, and it restores from its peers or the bucket. To retire it, run `netsy member remove
             NAME` and remove it from Prometheus' targets.
-          runbook: docs/troubleshooting.md#a-node-is-down
+          runbook: docs/runbooks.md#netsynodedown
 
       - alert: NetsyNoSpareNode
         expr: >-
@@ -117,7 +117,7 @@ groups:
           action: >-
             Restart the missing node, or start another with the cluster file (in etcd mode, after `etcdctl member add`):
             it joins, catches up and becomes a voter. `netsy member list` shows the members.
-          runbook: docs/operations.md#resize
+          runbook: docs/runbooks.md#netsynosparenode
 
       - alert: NetsyNodeNotReady
         # The second: a node that does not reach the others finds nothing wrong with itself, and serves nobody.
@@ -130,7 +130,7 @@ groups:
             The node is running but cannot serve requests, so load balancers and Kubernetes send it none.
           action: >-
             Request /readyz on its health port: the failing check gives the reason.
-          runbook: docs/troubleshooting.md#a-node-is-not-ready
+          runbook: docs/runbooks.md#netsynodenotready
 
       - alert: NetsyPrimaryChangesOften
         expr: >-
@@ -144,7 +144,7 @@ groups:
           action: >-
             Check for node restarts (NetsyNodeRestarts), for disk or CPU saturation that delays heartbeats, and for
             packet loss between nodes. The Elector logs the reason for each election.
-          runbook: docs/logs.md#elector-elections-primary
+          runbook: docs/runbooks.md#netsyprimarychangesoften
 
       - alert: NetsyNodeRestarts
         expr: changes(process_start_time_seconds{job=~".*netsy.*"}[30m]) > 2
@@ -156,7 +156,7 @@ groups:
             be killed for running out of memory or by a liveness probe.
           action: >-
             Read the last lines of its log before the latest start, which give the reason, and the kernel log.
-          runbook: docs/logs.md#start-and-stop
+          runbook: docs/runbooks.md#netsynoderestarts
 
   - name: netsy-certificates
     rules:
@@ -172,7 +172,7 @@ groups:
           action: >-
             Install a new certificate: nodes reload it within seconds, without a restart. The dashboard shows which node
             is affected.
-          runbook: docs/operations.md#rotate-certificates
+          runbook: docs/runbooks.md#netsycertificatenearlyexpired
 
       - alert: NetsyCertificateExpiresSoon
         expr: >-
@@ -187,7 +187,7 @@ groups:
           action: >-
             Check why cert-manager, or whatever renews certificates, has not done so, and whether the log has
             `certificates_rejected`. To renew manually, use `netsy certs`.
-          runbook: docs/operations.md#rotate-certificates
+          runbook: docs/runbooks.md#netsycertificateexpiressoon
 
   - name: netsy-bucket
     rules:
@@ -212,7 +212,7 @@ groups:
             The Primary logs the store's response. If there is none, check the store's status page, the network and DNS.
             If it is a rejection, check the credentials and the bucket's policy, encryption key and quota. Do not
             restart nodes until the store recovers.
-          runbook: docs/logs.md#bucket
+          runbook: docs/runbooks.md#netsybucketdown
 
       - alert: NetsyBucketDamaged
         expr: max by (namespace, job) (netsy_bucket_damaged) > 0
@@ -226,7 +226,7 @@ groups:
           action: >-
             Keep the nodes running and keep their disks. In the Primary's log, `bucket_damaged` names the object and
             `bucket_repair_failed` says what blocks the repair.
-          runbook: docs/backup.md#automatic-bucket-checks
+          runbook: docs/runbooks.md#netsybucketdamaged
 
       - alert: NetsyBucketIgnoresConditions
         expr: max by (namespace, job) (netsy_bucket_conditions_ignored) > 0
@@ -240,7 +240,7 @@ groups:
           action: >-
             Keep the nodes running and keep their disks. Read `bucket_conditions_ignored` in the Primary's log, and move
             the cluster to a bucket that enforces conditions.
-          runbook: docs/object-stores.md#versioning
+          runbook: docs/runbooks.md#netsybucketignoresconditions
 
       - alert: NetsyBucketRepaired
         # Not increase(): a repair at startup can precede the first scrape.
@@ -255,7 +255,7 @@ groups:
             lose data.
           action: >-
             Find the object in the log event `bucket_damaged`. Check the bucket's lifecycle rules and who else can write to it.
-          runbook: docs/logs.md#bucket
+          runbook: docs/runbooks.md#netsybucketrepaired
 
       - alert: NetsyUnarchived
         expr: max by (namespace, job) (netsy_primary_chunk_buffer_age_seconds) > 60
@@ -269,7 +269,7 @@ groups:
           action: >-
             If NetsyBucketDown is firing, follow that alert. Otherwise uploads cannot keep up: compare the write rate
             with the upload latency on the dashboard. Meanwhile, do not kill nodes or delete disks.
-          runbook: docs/logs.md#bucket
+          runbook: docs/runbooks.md#netsyunarchived
 
       - alert: NetsyWritesWaitForBucket
         expr: >-
@@ -286,7 +286,7 @@ groups:
           action: >-
             Find the lagging or unresponsive replica on the dashboard. Check its disk, its CPU and its network path to
             the Primary.
-          runbook: docs/logs.md#voters-quorum-write-path
+          runbook: docs/runbooks.md#netsywriteswaitforbucket
 
       - alert: NetsySnapshotOverdue
         # The second: a cluster that never had a snapshot has no age of one. Then its oldest process tells since when, at least.
@@ -312,7 +312,7 @@ groups:
             an empty node must replay the whole log since the last snapshot, and the object log keeps growing.
           action: >-
             Find the error in the log of the node that writes snapshots. Restarting that node moves the task to another.
-          runbook: docs/logs.md#snapshots-restores-compaction-leases
+          runbook: docs/runbooks.md#netsysnapshotoverdue
 
       - alert: NetsyBackgroundWorkFails
         # Work that hangs is given up after ten minutes or more, and another node is to do it then: failures may be that far apart,
@@ -328,7 +328,7 @@ groups:
           action: >-
             The dashboard shows the affected nodes. Their logs name the object and the store's response; the usual cause
             is a missing list or delete permission.
-          runbook: docs/logs.md#snapshots-restores-compaction-leases
+          runbook: docs/runbooks.md#netsybackgroundworkfails
 
   - name: netsy-backup
     rules:
@@ -344,7 +344,7 @@ groups:
           action: >-
             Read the follower's standard error, which names the store that fails. If none does, compare the cluster's
             write rate with the bandwidth between the follower and both stores.
-          runbook: docs/backup.md#follow-a-bucket
+          runbook: docs/runbooks.md#netsybackuplagging
 
       - alert: NetsyBackupFollowerDown
         expr: >-
@@ -358,7 +358,7 @@ groups:
             A follower that was scraped within the last day is gone, so the backup may no longer advance.
           action: >-
             Read the end of its standard error, and start it again. It resumes where the backup ends.
-          runbook: docs/backup.md#follow-a-bucket
+          runbook: docs/runbooks.md#netsybackupfollowerdown
 
   - name: netsy-disk
     rules:
@@ -373,7 +373,7 @@ groups:
           action: >-
             Delete unneeded keys and compact (`etcdctl compact REVISION`), or raise `limits.db_bytes_max`. Then run
             `etcdctl alarm disarm`.
-          runbook: docs/troubleshooting.md#disk-full-or-quota-exceeded
+          runbook: docs/runbooks.md#netsynospace
 
       - alert: NetsyCorrupt
         expr: max by (namespace, job) (netsy_alarm{alarm="CORRUPT"}) > 0
@@ -387,7 +387,7 @@ groups:
             Compare the nodes (`etcdctl endpoint hashkv --cluster`). Stop the one that differs, move its data directory
             away and keep it, and start the node empty: it restores from its peers. Then run `etcdctl alarm disarm`.
             Please report it.
-          runbook: docs/troubleshooting.md#replace-a-nodes-database
+          runbook: docs/runbooks.md#netsycorrupt
 
       - alert: NetsyDatabaseDamaged
         expr: netsy_local_db_damage_reports > 0
@@ -399,7 +399,7 @@ groups:
           action: >-
             Read damaged-*.txt in the node's data directory, and check the disk and the kernel log. Delete that file to clear
             the alert.
-          runbook: docs/integrity.md#damaged-databases
+          runbook: docs/runbooks.md#netsydatabasedamaged
 
       - alert: NetsyStateDigestMismatch
         expr: netsy_state_digest_mismatch > 0
@@ -413,7 +413,7 @@ groups:
           action: >-
             Keep every node's data directory. Start any stopped nodes, so that a majority can identify the damaged one.
             Otherwise follow the runbook.
-          runbook: docs/integrity.md#digest-mismatches
+          runbook: docs/runbooks.md#netsystatedigestmismatch
 
       - alert: NetsyDatabaseNearlyFull
         expr: >-
@@ -428,7 +428,7 @@ groups:
           action: >-
             Check whether compaction keeps up (a lagging watch delays it: NetsyWatchersBehind) and which keys are
             growing. Delete unneeded keys, or raise `limits.db_bytes_max` on all nodes.
-          runbook: docs/troubleshooting.md#disk-full-or-quota-exceeded
+          runbook: docs/runbooks.md#netsydatabasenearlyfull
 
       - alert: NetsyDiskNearlyFull
         expr: netsy_disk_available_bytes / netsy_disk_size_bytes < 0.1
@@ -443,7 +443,7 @@ groups:
           action: >-
             Check what else is filling the disk. `etcdctl defrag` releases the database's unused space. Otherwise give
             the node a larger disk: stop it, and start it with an empty data directory there.
-          runbook: docs/troubleshooting.md#disk-full-or-quota-exceeded
+          runbook: docs/runbooks.md#netsydisknearlyfull
 
       - alert: NetsyBacklogFillsDisk
         # A backlog normally lasts for seconds after each compaction, so it must never have been empty.
@@ -461,7 +461,7 @@ groups:
           action: >-
             Restore access to the bucket (NetsyBucketDown). Until then, enlarge the disks or reduce the writes. Keep the
             data directories: they hold the only copy of what was not uploaded.
-          runbook: docs/capacity.md#during-a-bucket-outage
+          runbook: docs/runbooks.md#netsybacklogfillsdisk
 
       - alert: NetsyHistoryShortened
         expr: sum by (namespace, job) (increase(netsy_history_shortened_total[6h])) > 0
@@ -474,7 +474,7 @@ groups:
           action: >-
             `netsy status` shows how far back restores reach. Raise the limit if the store has space, or lower
             `snapshot.retention` to match.
-          runbook: docs/capacity.md#history
+          runbook: docs/runbooks.md#netsyhistoryshortened
 
       - alert: NetsyDiskSlow
         expr: >-
@@ -491,7 +491,7 @@ groups:
           action: >-
             Check what else uses the disk, and whether a cloud volume has exhausted its burst credit. If the node is
             Primary, run `netsy member move-primary`.
-          runbook: docs/metrics.md#the-local-database
+          runbook: docs/runbooks.md#netsydiskslow
 
   - name: netsy-requests
     rules:
@@ -510,7 +510,7 @@ groups:
             Another firing alert usually names the cause. Otherwise find the status code on the dashboard:
             ResourceExhausted is a limit or a full database, Unavailable a missing Primary or an object storage outage,
             Internal a bug.
-          runbook: docs/metrics.md#requests
+          runbook: docs/runbooks.md#netsyrequestsfail
 
       - alert: NetsyWritesSlow
         expr: >-
@@ -526,7 +526,7 @@ groups:
           action: >-
             Find where the time goes on the dashboard: local commits (NetsyDiskSlow), late replicas or the bucket
             (NetsyWritesWaitForBucket), or queueing under too many writes.
-          runbook: docs/metrics.md#writes
+          runbook: docs/runbooks.md#netsywritesslow
 
       - alert: NetsyReplicaBehind
         expr: netsy_primary_replica_lag_entries > 10000
@@ -540,7 +540,7 @@ groups:
           action: >-
             If the lag is falling, wait. Otherwise check the replica's disk, its CPU and its network path to the
             Primary.
-          runbook: docs/metrics.md#replication
+          runbook: docs/runbooks.md#netsyreplicabehind
 
       - alert: NetsyWatchersBehind
         expr: etcd_debugging_mvcc_slow_watcher_total{job=~".*netsy.*"} > 0
@@ -553,7 +553,7 @@ groups:
             grows.
           action: >-
             Identify the clients from the node's connections, and fix or restart them.
-          runbook: docs/metrics.md#watches-and-leases
+          runbook: docs/runbooks.md#netsywatchersbehind
 
       - alert: NetsyConnectionsRefused
         expr: increase(netsy_client_connections_refused_total[5m]) > 0
@@ -565,7 +565,7 @@ groups:
             Clients cannot connect to this node; they fail over if they have another endpoint.
           action: >-
             Find the client that opens so many connections; each should keep one. Spread clients across all nodes.
-          runbook: docs/metrics.md#requests
+          runbook: docs/runbooks.md#netsyconnectionsrefused
 
       - alert: NetsyHandlerPanic
         expr: increase(netsy_handler_panics_total[1h]) > 0
@@ -576,4 +576,4 @@ groups:
             This is a bug in netsy. The request failed; other requests are unaffected.
           action: >-
             Please report it, with the lines around "panic" in the node's log.
-          runbook: docs/logs.md#bugs
+          runbook: docs/runbooks.md#netsyhandlerpanic
