@@ -121,12 +121,11 @@ where
         .with_env_filter(filter)
         .with_writer(writer)
         .with_ansi(style.colours)
+        .with_target(style.modules || args.log_format == LogFormat::Json)
         // Internal errors go to standard error, which panics if that is what cannot be written.
         .log_internal_errors(false);
     Ok(match args.log_format {
-        LogFormat::Text => {
-            builder.with_target(style.modules).fmt_fields(EventLast).finish().with(filter_fn(has_no_secrets)).into()
-        }
+        LogFormat::Text => builder.fmt_fields(EventLast).finish().with(filter_fn(has_no_secrets)).into(),
         LogFormat::Json => builder.json().flatten_event(true).finish().with(filter_fn(has_no_secrets)).into(),
     })
 }

@@ -6,7 +6,7 @@ use super::member::Member;
 use super::security::{self, TlsPlan};
 use crate::command::cluster_args::{ClusterArgs, as_url};
 use crate::command::server::ServerArgs;
-use crate::config::{ClusterConfig, Effective, Source, document, values};
+use crate::config::{ClusterConfig, Effective, Source, document, in_file, values};
 use crate::input;
 use anyhow::{bail, ensure};
 use clap::Args;
@@ -60,7 +60,10 @@ pub fn settings(
 
 fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Result<Vec<Effective>> {
     let file = match &sources.cluster_file {
-        Some(path) => document::expand_dotted_keys(&document::load(path)?, &mut vec![]),
+        Some(path) => {
+            let root = document::load(path).map_err(|problem| in_file(path, &[problem]))?;
+            document::expand_dotted_keys(&root, &mut vec![])
+        }
         None => Value::Null,
     };
     let mut lines = cluster.before_flags.clone();
