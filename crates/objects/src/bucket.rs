@@ -108,13 +108,18 @@ pub enum ErrorKind {
 
 /// A failed call to the store.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("object storage: {op} {key:?}: {reason}")]
+#[error("{}: {op} {key:?}: {reason}", subject(.op))]
 pub struct StoreError {
     pub kind: ErrorKind,
     /// `get`, `create`, `swap`, `list`, `delete`, `upload`, `download`.
     pub op: &'static str,
     pub key: String,
     pub reason: String,
+}
+
+/// The failure of a wrapping key has the same type, but must not send an operator to the store.
+fn subject(op: &str) -> &'static str {
+    if matches!(op, "wrap" | "unwrap") { "encryption" } else { "object storage" }
 }
 
 impl StoreError {

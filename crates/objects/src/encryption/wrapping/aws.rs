@@ -1,5 +1,6 @@
 //! `awskms:ARN`: a symmetric key or an alias in AWS KMS.
 
+use super::identity::Identity;
 use super::{Failure, InvalidKeyName, WrappingKey, service};
 use crate::credentials;
 use crate::encryption::{KeyId, Wrapping};
@@ -8,7 +9,7 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
-use object_store::aws::{AmazonS3Builder, AwsAuthorizer};
+use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredential};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -19,6 +20,7 @@ pub(super) struct AwsKms {
     name: String,
     arn: String,
     region: String,
+    identity: Identity<AwsCredential>,
 }
 
 impl AwsKms {
@@ -26,25 +28,31 @@ impl AwsKms {
         let is_region = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
             ["arn", _, "kms", region, _, key] if is_region(region) && key.contains('/') => {
-                Ok(Self { name, arn: arn.to_owned(), region: region.to_owned() })
+                Ok(Self { name, arn: arn.to_owned(), region: region.to_owned(), identity: Identity::new() })
             }
             _ => Err(InvalidKeyName::NoArn { name }),
         }
     }
 
     async fn call(&self, action: &str, id: KeyId, field: &str, value: &str) -> Result<Value, Failure> {
-        let default = format!("https://kms.{}.{}", self.region, dns_suffix(&self.region));
+        let is_fips = credentials::env("AWS_USE_FIPS_ENDPOINT").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let host = if is_fips { "kms-fips" } else { "kms" };
+        let default = format!("https://{host}.{}.{}", self.region, dns_suffix(&self.region));
         let (url, wire) = (service::endpoint(ENDPOINT_VARIABLE, default)? + "/", service::client(&["AWS_CA_BUNDLE"])?);
-        // Only the credentials of this client are used.
-        let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
-        let provider = credentials::with_fallback(credentials::aws::provider(&builder, &wire).await?.provider);
-        let credential = provider.get_credential().await?;
+        let build = async {
+            // Only the credentials of this client are used.
+            let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
+            Ok::<_, Failure>(credentials::aws::provider(&builder, &wire).await?.provider)
+        };
+        let credential = self.identity.get(Box::pin(build)).await?;
         let body = json!({ "KeyId": self.arn, field: value, "EncryptionContext": { "netsy-data-key": id } });
         let target = format!("TrentService.{action}");
         let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", &target)];
         let mut request = service::request(Method::POST, &url, &headers, body.to_string())?;
         AwsAuthorizer::new(&credential, "kms", &self.region).try_authorize(&mut request, None)?;
-        service::send(&wire, request, &[]).await
+        let response = service::send(&wire, request, &[]).await;
+        self.identity.forget_after(response.as_ref().err()).await;
+        response
     }
 }
 

@@ -10,12 +10,16 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use http::{Method, StatusCode};
+use parking_lot::Mutex;
 use reqwest::Url;
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
 
 const API_VERSION: &str = "7.4";
 const METADATA_ENDPOINT: &str = "http://169.254.169.254/metadata/identity/oauth2/token";
+/// Shorter than the life that any issued token has left.
+const TOKEN_REUSE: Duration = Duration::from_secs(60);
 
 pub(super) struct KeyVault {
     name: String,
@@ -23,6 +27,8 @@ pub(super) struct KeyVault {
     key_url: String,
     /// The audience of tokens: the vault's host without its first label.
     resource: String,
+    /// The last `authorization` header, so that a retry has its whole time limit for the vault.
+    bearer: Mutex<Option<(Zeroizing<String>, Instant)>>,
 }
 
 impl KeyVault {
@@ -37,15 +43,25 @@ impl KeyVault {
             name,
             key_url: url.as_str().trim_end_matches('/').to_owned(),
             resource: format!("https://{service}"),
+            bearer: Mutex::new(None),
         })
     }
 
     async fn call(&self, path: &str, value: &str) -> Result<Value, Failure> {
         let wire = service::client(&[])?;
-        let bearer = format!("Bearer {}", service::field(&self.request_token(&wire).await?, "/access_token")?);
+        let recent = self.bearer.lock().clone().filter(|(_, obtained)| obtained.elapsed() < TOKEN_REUSE);
+        let bearer = match recent {
+            Some((bearer, _)) => bearer,
+            None => {
+                let token = self.request_token(&wire).await?;
+                let bearer = Zeroizing::new(format!("Bearer {}", service::field(&token, "/access_token")?));
+                *self.bearer.lock() = Some((bearer.clone(), Instant::now()));
+                bearer
+            }
+        };
         let url = format!("{}/{path}?api-version={API_VERSION}", self.key_url);
-        service::post(&wire, &url, &[("authorization", &bearer)], json!({ "alg": "RSA-OAEP-256", "value": value }))
-            .await
+        let body = json!({ "alg": "RSA-OAEP-256", "value": value });
+        service::post(&wire, &url, &[("authorization", bearer.as_str())], body, &[]).await
     }
 
     /// Uses a workload identity, a client secret or a managed identity. `object_store` requests tokens only for storage.
@@ -74,7 +90,10 @@ impl KeyVault {
                 "AZURE_CLIENT_SECRET and AZURE_FEDERATED_TOKEN_FILE need AZURE_CLIENT_ID and AZURE_TENANT_ID",
             )
         })?;
-        let authority = service::endpoint("AZURE_AUTHORITY_HOST", "https://login.microsoftonline.com".to_owned())?;
+        let host = env("AZURE_AUTHORITY_HOST").unwrap_or_else(|| "login.microsoftonline.com".to_owned());
+        let host = if host.contains("://") { host } else { format!("https://{host}") };
+        let authority = service::secure_url("AZURE_AUTHORITY_HOST", &host).map_err(Failure::refused)?;
+        let authority = authority.as_str().trim_end_matches('/');
         let (url, scope) = (format!("{authority}/{tenant}/oauth2/v2.0/token"), format!("{}/.default", self.resource));
         let fields = [("grant_type", "client_credentials"), ("client_id", &client), ("scope", &scope)];
         let form = with_query(&url, fields.into_iter().chain(proof))?.query().unwrap_or_default().to_owned();

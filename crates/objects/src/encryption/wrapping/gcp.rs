@@ -1,11 +1,13 @@
 //! `gcpkms:NAME`: a symmetric key in Google Cloud KMS.
 
+use super::identity::Identity;
 use super::{Failure, InvalidKeyName, WrappingKey, context, service};
 use crate::credentials;
 use crate::encryption::{KeyId, Wrapping};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use object_store::gcp::GcpCredential;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -16,6 +18,7 @@ const SCOPE: &str = "https://www.googleapis.com/auth/cloudkms";
 pub(super) struct CloudKms {
     name: String,
     resource: String,
+    identity: Identity<GcpCredential>,
 }
 
 impl CloudKms {
@@ -23,7 +26,7 @@ impl CloudKms {
         let is_plain = resource.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-_.:".contains(&b));
         match resource.split('/').collect::<Vec<_>>()[..] {
             ["projects", _, "locations", _, "keyRings", _, "cryptoKeys", key] if is_plain && !key.is_empty() => {
-                Ok(Self { name, resource: resource.to_owned() })
+                Ok(Self { name, resource: resource.to_owned(), identity: Identity::new() })
             }
             _ => Err(InvalidKeyName::NoKey {
                 name,
@@ -35,11 +38,14 @@ impl CloudKms {
     async fn call(&self, method: &str, id: KeyId, field: &str, value: &str) -> Result<Value, Failure> {
         let endpoint = service::endpoint(ENDPOINT_VARIABLE, "https://cloudkms.googleapis.com".to_owned())?;
         let wire = service::client(&[])?;
-        let provider = credentials::with_fallback(credentials::gcp::provider(Some(&endpoint), SCOPE, &wire).await?);
-        let bearer = format!("Bearer {}", provider.get_credential().await?.bearer);
+        let build = async { credentials::gcp::provider(Some(&endpoint), SCOPE, &wire).await.map_err(Failure::from) };
+        let credential = self.identity.get(Box::pin(build)).await?;
+        let bearer = format!("Bearer {}", credential.bearer);
         let body = json!({ field: value, "additionalAuthenticatedData": BASE64_STANDARD.encode(context(id)) });
         let url = format!("{endpoint}/v1/{}:{method}", self.resource);
-        service::post(&wire, &url, &[("authorization", &bearer)], body).await
+        let response = service::post(&wire, &url, &[("authorization", &bearer)], body, &[]).await;
+        self.identity.forget_after(response.as_ref().err()).await;
+        response
     }
 }
 

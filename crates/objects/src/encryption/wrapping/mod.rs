@@ -4,6 +4,7 @@ mod aws;
 mod azure;
 mod file;
 mod gcp;
+mod identity;
 mod name_error;
 mod service;
 mod transit;

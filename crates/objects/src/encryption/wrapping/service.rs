@@ -11,12 +11,13 @@ use http_body_util::{BodyExt, Limited};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
 use reqwest::Url;
 use serde_json::Value;
+use std::collections::HashSet;
 use zeroize::Zeroizing;
 
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 const QUOTED_CHARS_MAX: usize = 300;
-/// A shorter run of base64 or token characters holds no key or token.
-const SECRET_CHARS_MIN: usize = 24;
+/// A word that repeats this many characters of the request may be part of a key or token.
+const SECRET_CHARS_MIN: usize = 16;
 /// Vault responds with 412 while a standby lags.
 const TRANSIENT_STATUSES: [u16; 4] = [408, 410, 412, 429];
 const PROXY_VARIABLES: [&str; 4] = ["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
@@ -78,13 +79,21 @@ pub(super) fn request(
     builder.body(body.into()).map_err(|error| Failure::refused(format_args!("invalid request: {error}")))
 }
 
-pub(super) async fn post(wire: &Wire, url: &str, headers: &[(&str, &str)], body: Value) -> Result<Value, Failure> {
+pub(super) async fn post(
+    wire: &Wire,
+    url: &str,
+    headers: &[(&str, &str)],
+    body: Value,
+    transient: &[StatusCode],
+) -> Result<Value, Failure> {
     let headers = [headers, &[("content-type", "application/json")]].concat();
-    send(wire, request(Method::POST, url, &headers, body.to_string())?, &[]).await
+    send(wire, request(Method::POST, url, &headers, body.to_string())?, transient).await
 }
 
 /// `transient` lists further statuses after which this service may succeed.
 pub(super) async fn send(wire: &Wire, request: HttpRequest, transient: &[StatusCode]) -> Result<Value, Failure> {
+    let mut sent = Zeroizing::new(request.body().as_bytes().map(|body| body.to_vec()).unwrap_or_default());
+    sent.extend(request.headers().values().flat_map(|value| value.as_bytes()));
     let response = wire.call(request).await.map_err(|error| Failure::unavailable(chain(&error)))?;
     let status = response.status();
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.map_err(Failure::unavailable)?;
@@ -93,20 +102,30 @@ pub(super) async fn send(wire: &Wire, request: HttpRequest, transient: &[StatusC
         return serde_json::from_slice(&body).map_err(|_| Failure::unavailable("the response is not JSON"));
     }
     let text = String::from_utf8_lossy(&body);
-    // A proxy without a backend responds with 404, but not with JSON.
-    let is_transient = !status.is_client_error()
-        || TRANSIENT_STATUSES.contains(&status.as_u16())
-        || transient.contains(&status)
-        || status == StatusCode::NOT_FOUND && !text.trim_start().starts_with('{')
-        || credentials::has_transient_code(&text);
+    let is_transient = transient.contains(&status) || is_transient(status, &text);
     let kind = if is_transient { ErrorKind::Unavailable } else { ErrorKind::Refused };
-    Err(Failure { kind, reason: format!("the service responded with {status}: {}", quoted(&text)) })
+    Err(Failure { kind, reason: format!("the service responded with {status}: {}", quoted(&text, &sent)) })
 }
 
-/// The start of an error response, without words that may repeat a secret of the request.
-fn quoted(text: &str) -> String {
+fn is_transient(status: StatusCode, text: &str) -> bool {
+    // AWS reports every failure of a custom key store with the code that it also uses for a key that is pending deletion
+    // or import.
+    let is_key_store_fault =
+        text.contains("KMSInvalidStateException") && !text.to_ascii_lowercase().contains("pending");
+    // A proxy without a backend responds with 404, but not with JSON.
+    let is_from_proxy = status == StatusCode::NOT_FOUND && !text.trim_start().starts_with('{');
+    !status.is_client_error()
+        || TRANSIENT_STATUSES.contains(&status.as_u16())
+        || is_key_store_fault
+        || is_from_proxy
+        || credentials::has_transient_code(text)
+}
+
+/// The start of an error response, without the words that repeat the headers or body that were `sent`.
+fn quoted(text: &str, sent: &[u8]) -> String {
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+/=_-".contains(c);
-    let is_secret = |word: &str| word.len() >= SECRET_CHARS_MIN && !word.ends_with("Exception");
+    let secrets: HashSet<&[u8]> = sent.windows(SECRET_CHARS_MIN).collect();
+    let is_secret = |word: &str| word.as_bytes().windows(SECRET_CHARS_MIN).any(|part| secrets.contains(part));
     let words = text.split_inclusive(is_separator);
     let words = words.map(|word| if is_secret(word.trim_end_matches(is_separator)) { "… " } else { word });
     words.flat_map(str::chars).map(|c| if c.is_control() { ' ' } else { c }).take(QUOTED_CHARS_MAX).collect()
@@ -143,12 +162,28 @@ mod tests {
 
     #[test]
     fn an_error_that_echoes_the_request_loses_its_secrets() {
-        let text = quoted("{\"errors\":[\"bad plaintext BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=\"]}\n\u{1b}[2J");
+        let (key, token) = ("BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=", "hvs.0123456789abcdefghijklmn");
+        let sent = format!("{key} {token}").into_bytes();
+        let text = quoted(&format!("bad plaintext {key}\n\u{1b}[2J"), &sent);
         assert!(text.contains("bad plaintext") && !text.contains("BwcH") && !text.contains('\u{1b}'), "{text}");
         assert_eq!(
-            quoted("UnrecognizedClientException: hvs.0123456789abcdefghijklmn"),
+            quoted(&format!("UnrecognizedClientException: {token}"), &sent),
             "UnrecognizedClientException: hvs.… "
         );
+        let cause = "assumed-role/netsy-nodes/i-0123456789 is denied: ACCESS_TOKEN_SCOPE_INSUFFICIENT";
+        assert_eq!(quoted(cause, &sent), cause);
+    }
+
+    #[test]
+    fn a_fault_of_a_custom_key_store_is_transient_and_a_dead_key_is_not() {
+        for (text, expected) in [
+            ("KMSInvalidStateException: the key store proxy timed out", true),
+            ("KMSInvalidStateException: key/1 is pending deletion.", false),
+            ("DisabledException: key/1 is disabled.", false),
+            ("ThrottlingException", true),
+        ] {
+            assert_eq!(is_transient(StatusCode::BAD_REQUEST, text), expected, "{text}");
+        }
     }
 
     #[test]

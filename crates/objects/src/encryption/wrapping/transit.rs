@@ -6,14 +6,21 @@ use crate::encryption::{KeyId, Wrapping};
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use http::StatusCode;
 use serde_json::{Value, json};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
+
+/// An agent that starts with this process gets this long to replace an expired token in its file.
+const AGENT_START_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Transit {
     name: String,
     /// The engine's URL.
     mount: String,
     key: String,
+    first_used: OnceLock<Instant>,
 }
 
 impl Transit {
@@ -21,7 +28,7 @@ impl Transit {
         let url = service::secure_url("the transit key", location)?;
         match url.as_str().trim_end_matches('/').rsplit_once("/keys/") {
             Some((mount, key)) if mount.contains("/v1/") && !key.contains('/') => {
-                Ok(Self { name, mount: mount.to_owned(), key: key.to_owned() })
+                Ok(Self { name, mount: mount.to_owned(), key: key.to_owned(), first_used: OnceLock::new() })
             }
             _ => Err(InvalidKeyName::NoKey { name, form: "transit:https://HOST:8200/v1/MOUNT/keys/NAME" }),
         }
@@ -39,7 +46,11 @@ impl Transit {
         ];
         let headers: Vec<_> = headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
         let body = json!({ field: value, "associated_data": BASE64_STANDARD.encode(context(id)) });
-        let response = service::post(&wire, &format!("{}/{operation}/{}", self.mount, self.key), &headers, body).await;
+        let is_early = self.first_used.get_or_init(Instant::now).elapsed() < AGENT_START_MAX;
+        let transient: &[StatusCode] =
+            if is_early && variable("TOKEN_FILE").is_some() { &[StatusCode::FORBIDDEN] } else { &[] };
+        let url = format!("{}/{operation}/{}", self.mount, self.key);
+        let response = service::post(&wire, &url, &headers, body, transient).await;
         response.map_err(|failure| match token {
             None => Failure {
                 reason: format!("{} (neither VAULT_TOKEN_FILE nor VAULT_TOKEN is set)", failure.reason),
