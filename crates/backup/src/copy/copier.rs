@@ -23,7 +23,7 @@ const COPIES_PARALLEL: usize = 8;
 const SMALL_COPIES_PARALLEL: usize = 64;
 const SMALL_OBJECT_BYTES: u64 = 1 << 20;
 
-/// Copies the source's data keys, also those that were rewrapped since the last run, and returns their IDs.
+/// Adds the source's data keys and their new wrappings, and returns their IDs.
 async fn copy_data_keys(source: &Timeline, target: &dyn Bucket) -> Result<HashSet<KeyId>> {
     let (bucket, mut copied) = (&**source.log.bucket(), HashSet::new());
     for id in KeyObject::list(bucket).await? {
@@ -33,7 +33,7 @@ async fn copy_data_keys(source: &Timeline, target: &dyn Bucket) -> Result<HashSe
                 source.record_damage(ReadError::Bad { key: error.key, reason: error.reason })
             }
             read => {
-                manage::copy(&read?.0, target).await?;
+                manage::merge(&read?.0, target).await?;
                 copied.insert(id);
             }
         }
@@ -140,7 +140,7 @@ impl<'a> Copier<'a> {
                 && let mut copied = data_keys.lock().await
                 && !copied.contains(&id)
             {
-                manage::copy(&KeyObject::read(&**source, id).await?.0, &**target).await?;
+                manage::merge(&KeyObject::read(&**source, id).await?.0, &**target).await?;
                 copied.insert(id);
             }
             create_settled(&**target, &key, bytes.clone(), &|found| found == bytes).await?;

@@ -14,6 +14,7 @@ use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
 use netsy_objects::Bucket;
 use netsy_objects::object_log::Source;
 use netsy_objects::read::ReadError;
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,6 +25,8 @@ use tokio::time::sleep;
 /// Also keeps the placeholder below Google Cloud Storage's limit of one write a second to an object.
 const PASS_INTERVAL: Duration = Duration::from_secs(2);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(300);
+/// The interval of upkeep while a data key of the backup cannot be unwrapped.
+const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Without new chunks, the placeholder is rewritten once it can vouch for this much more time.
 const IDLE_SAVE_INTERVAL_MS: i64 = 60_000;
 /// The retention of a backup that a follower starts.
@@ -54,7 +57,7 @@ pub enum Followed {
 /// that the backup records; a new backup gets 30 days by default.
 ///
 /// Fails only before its first run has finished, and not for a store's outage. Later, nothing that happens to the source
-/// ends it or harms the backup.
+/// ends it or harms the backup, and a backup that is emptied is filled again.
 pub async fn follow(
     source: Arc<dyn Bucket>,
     target: Arc<dyn Bucket>,
@@ -62,22 +65,22 @@ pub async fn follow(
     progress: &Progress,
     report: &dyn Fn(Followed),
 ) -> Result<Infallible> {
-    let (follower, mut has_run) = (Follower { source, target, report }, false);
+    let follower = Follower { source, target, report, lacks_key: Cell::new(false) };
+    let mut last: Option<Mutex<Head>> = None;
     loop {
-        let ended = match follower.catch_up(retention, progress).await {
+        let ended = match follower.catch_up(last.as_mut().map(Mutex::get_mut), retention, progress).await {
             Ok(head) => {
-                has_run = true;
-                let head = Mutex::new(head);
+                let head = &*last.insert(Mutex::new(head));
                 tokio::select! {
-                    ended = follower.pass_repeatedly(&head) => ended,
-                    () = follower.upkeep_repeatedly(&head) => Ok(()),
+                    ended = follower.pass_repeatedly(head) => ended,
+                    () = follower.upkeep_repeatedly(head) => Ok(()),
                 }
             }
             Err(error) => Err(error),
         };
         match ended {
             Err(Error::Read(ReadError::Store(error))) if error.is_retryable() => report(Followed::Failed(error.into())),
-            Err(error) if !has_run => return Err(error),
+            Err(error) if last.is_none() => return Err(error),
             Err(error) => report(Followed::Failed(error)),
             Ok(()) => {}
         }
@@ -89,10 +92,21 @@ struct Follower<'a> {
     source: Arc<dyn Bucket>,
     target: Arc<dyn Bucket>,
     report: &'a dyn Fn(Followed),
+    /// A data key of the backup cannot be unwrapped. Copying continues, but the backup does not count as up to date.
+    lacks_key: Cell<bool>,
 }
 
 impl Follower<'_> {
-    async fn catch_up(&self, retention: Option<Retention>, progress: &Progress) -> Result<Head> {
+    /// `last` is the head after the previous run.
+    async fn catch_up(
+        &self,
+        last: Option<&mut Head>,
+        retention: Option<Retention>,
+        progress: &Progress,
+    ) -> Result<Head> {
+        if let Some(last) = last {
+            last.reinstate().await?;
+        }
         let as_of = Instant::now();
         let source = Timeline::open(self.source.clone(), progress).await?;
         source.require_known_end()?;
@@ -104,9 +118,13 @@ impl Follower<'_> {
     }
 
     fn report_synced(&self, head: &Head, as_of: Instant) {
-        if let Some(state) = &head.state {
+        if let Some(state) = head.state.as_ref().filter(|_| !self.lacks_key.get()) {
             (self.report)(Followed::Synced { as_of, revision: state.end.revision, complete_until: state.taken_at });
         }
+    }
+
+    fn unrestorable(&self, why: &str) -> Error {
+        Error::unusable(self.target.describe(), format_args!("the backup is no longer restorable: {why}"))
     }
 
     /// Returns when a full run is needed.
@@ -125,6 +143,9 @@ impl Follower<'_> {
 
     /// Returns false if the source's log does not continue the backup's.
     async fn pass(&self, head: &mut Head) -> Result<bool> {
+        if head.is_gone().await? {
+            return Err(self.unrestorable("its cluster.json was deleted"));
+        }
         let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
         head.adopt_identity(&source)?;
         let Some(saved) = head.state.clone() else { return Ok(false) };
@@ -153,10 +174,13 @@ impl Follower<'_> {
         loop {
             match self.upkeep(head).await {
                 Ok(true) => {}
-                Ok(false) => return,
+                Ok(false) => {
+                    (self.report)(Followed::Failed(self.unrestorable("it has lost objects")));
+                    return;
+                }
                 Err(error) => (self.report)(Followed::Failed(error)),
             }
-            sleep(UPKEEP_INTERVAL).await;
+            sleep(if self.lacks_key.get() { KEY_RECHECK_INTERVAL } else { UPKEEP_INTERVAL }).await;
         }
     }
 
@@ -168,6 +192,7 @@ impl Follower<'_> {
             head.timeline(&source.progress)
         };
         let mut copier = Copier::listing(&source, backup.log.bucket().clone()).await?;
+        self.check_keys().await?;
         if !copier.has_latest_state(&backup).await? {
             return Ok(false);
         }
@@ -176,6 +201,23 @@ impl Follower<'_> {
             (self.report)(Followed::Expired(first));
         }
         Ok(true)
+    }
+
+    /// The passes read back with keys in memory, which a restore will not have.
+    async fn check_keys(&self) -> Result<()> {
+        let Some(keyring) = self.source.keyring() else { return Ok(()) };
+        match keyring.check_copies(&*self.target).await {
+            Ok(()) => {
+                self.lacks_key.set(false);
+                Ok(())
+            }
+            Err(error) if error.is_retryable() => Err(error.into()),
+            Err(error) => {
+                self.lacks_key.set(true);
+                let reason = format!("the backup is no longer restorable with these wrapping keys: {}", error.reason);
+                Err(Error::unusable(self.target.describe(), reason))
+            }
+        }
     }
 }
 

@@ -6,9 +6,11 @@ use crate::progress::Progress;
 use crate::restore::{check_empty, random};
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce};
+use netsy_objects::encryption::lacks_key;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
-use netsy_objects::{Bucket, Version};
+use netsy_objects::read::{ReadError, retried};
+use netsy_objects::{Bucket, Version, keys};
 use std::sync::Arc;
 
 pub(super) struct Head {
@@ -85,6 +87,24 @@ impl Head {
         Timeline::of(self.log.clone(), self.state.clone(), progress)
     }
 
+    /// Whether the placeholder has been deleted.
+    pub(super) async fn is_gone(&self) -> Result<bool> {
+        let target = &**self.target();
+        Ok(retried(target, || target.get(keys::CLUSTER)).await?.is_none())
+    }
+
+    /// Writes a deleted placeholder again. It names the same history, so that no other source is mixed into what is left.
+    pub(super) async fn reinstate(&mut self) -> Result<()> {
+        if !self.is_gone().await? {
+            return Ok(());
+        }
+        let backup = self.timeline(&Progress::default());
+        let is_emptied = backup.catalog().await.is_ok_and(|catalog| catalog.bases.is_empty());
+        let state = self.state.clone().filter(|_| !is_emptied);
+        self.version = None;
+        self.save(state).await
+    }
+
     /// Fails if another command has written the placeholder since this one read it.
     pub(super) async fn save(&mut self, state: Option<BackupState>) -> Result<()> {
         let holds = Contents::Backup { origin: self.origin.clone(), state: state.clone() };
@@ -105,6 +125,9 @@ pub(super) async fn first_seal(timeline: &Timeline) -> Result<Option<(ChunkSeq, 
         match timeline.log.read_chunk(seq).await {
             Ok(Some(chunk)) if chunk.meta.is_seal() => return Ok(Some((seq, chunk.checksum))),
             Ok(_) => {}
+            // A seal is never encrypted.
+            Err(ReadError::Store(error)) if lacks_key(&error) => {}
+            Err(ReadError::Store(error)) => return Err(error.into()),
             Err(error) if timeline.damage().iter().any(|known| known.key() == error.key()) => break,
             Err(error) => return timeline.note(error).map(|_| None),
         }

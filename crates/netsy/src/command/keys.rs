@@ -4,16 +4,18 @@ use super::backup::location::{BucketArgs, Location};
 use super::backup::output::{count, size};
 use super::backup::progress;
 use super::node_client::{NodeArgs, say};
+use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use netsy_api::operator::{SetDataKeyRequest, SetDataKeyResponse};
 use netsy_backup::utc;
-use netsy_objects::Bucket;
 use netsy_objects::encryption::manage::{self, Others};
 use netsy_objects::encryption::usage::{self, Usage};
 use netsy_objects::encryption::wrapping::{LocalKey, WrappingKey};
-use netsy_objects::encryption::{KeyId, KeyObject};
+use netsy_objects::encryption::{KeyId, KeyObject, KeySettings, Keyring};
 use netsy_objects::placeholder::ClusterObject;
+use netsy_objects::read::retried;
+use netsy_objects::{Bucket, StorageConfig};
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -150,7 +152,7 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
         // Leaves no unused key behind if the cluster is unreachable.
         drop(args.node.connect().await?);
         progress.begin("rotating");
-        let key = manage::create(&bucket, &location.keys, previous, args.wrap.others()).await?;
+        let key = retried(&*bucket, || manage::create(&bucket, &location.keys, previous, args.wrap.others())).await?;
         let request = SetDataKeyRequest { key_id: key.id.to_string() };
         let done = args.node.call_async::<SetDataKeyResponse>("SetDataKey", &request).await;
         Ok((key, done?))
@@ -169,20 +171,54 @@ fn rewrap(args: &WrapArgs) -> anyhow::Result<()> {
     let location = args.location()?;
     progress::run(async |_| {
         let bucket = location.open_writable().await?;
-        let ids = KeyObject::list(&*bucket).await?;
+        let ids = manage::list_with_replaced(&*bucket).await?;
         ensure!(!ids.is_empty(), "{} has no data key: check the bucket, or run `netsy keys rotate`", bucket.describe());
         // One key that cannot be opened must not keep the others from being rewrapped.
         let mut problems = vec![];
-        for id in ids {
-            match manage::rewrap(&*bucket, &location.keys, id, args.others()).await {
-                Ok(key) => {
+        for (prefix, id) in ids {
+            let place = if prefix.is_empty() { String::new() } else { format!(" in {}", prefix.escape_debug()) };
+            let attempt = || manage::rewrap_below(&*bucket, &prefix, &location.keys, id, args.others());
+            match retried(&*bucket, attempt).await {
+                Ok(done) => {
                     progress::clear();
-                    say(&format!("Data key {id} is wrapped by {}.\n", key.wrapped_by().join(" and ")))?;
+                    say(&format!("Data key {id}{place} is wrapped by {}.\n", done.object.wrapped_by().join(" and ")))?;
+                    if !done.dropped.is_empty() {
+                        let dropped = done.dropped.join(" and ");
+                        say(&format!("It no longer opens with {dropped}: no node or backup job may rely on that.\n"))?;
+                    }
+                    for refusal in done.not_renewed {
+                        logs::on_stderr(&format!("warning: kept an earlier wrapping, because of {}", refusal.reason));
+                    }
                 }
-                Err(error) => problems.push(error.to_string()),
+                Err(error) => problems.push(format!("cannot rewrap data key {id}{place}: {}", error.reason)),
             }
         }
         ensure!(problems.is_empty(), problems.join("; "));
         Ok(())
     })
+}
+
+/// Fails unless each of a node's wrapping keys works. Must not be called within a runtime.
+pub fn check(storage: &StorageConfig, settings: &KeySettings) -> anyhow::Result<()> {
+    if settings.is_empty() {
+        return Ok(());
+    }
+    progress::run(async |progress| {
+        progress.begin("checking the wrapping keys");
+        for alone in settings.each() {
+            let Err(error) = alone.check().await else { continue };
+            // A key service may let a node only unwrap, which takes a stored key to show.
+            let is_file = alone.wrapping_keys.iter().any(|key| key.name().starts_with("file:"));
+            let unwraps = !is_file && !error.is_retryable() && unwrap_current_key(storage, alone).await.is_ok();
+            ensure!(unwraps, error.reason);
+        }
+        Ok(())
+    })
+}
+
+async fn unwrap_current_key(storage: &StorageConfig, settings: KeySettings) -> anyhow::Result<()> {
+    let bucket = netsy_objects::open_read_only(storage).await?;
+    let id = current_key(&*bucket).await?.flatten().context("the cluster does not encrypt")?;
+    Keyring::new(settings, bucket).key(id).await?;
+    Ok(())
 }

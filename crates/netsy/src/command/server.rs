@@ -66,7 +66,7 @@ pub struct ServerArgs {
     /// Resume the cluster with this identity from its bucket, although its nodes trusted another CA.
     #[arg(long, env = "NETSY_RESUME_CLUSTER", value_name = "IDENTITY", value_parser = run_node::cluster_uid)]
     resume_cluster: Option<ClusterUid>,
-    /// Validate the cluster file, flags, variables and certificates, then exit without starting the node.
+    /// Validate the cluster file, flags, variables, certificates and wrapping keys, then exit without starting the node.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -195,6 +195,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let listen = listen(&args, &loaded.config.cluster_id, &node_id)?;
     let options = Options { auth: args.auth.options()?, ..Options::default() };
     if args.check {
+        super::keys::check(&loaded.config.storage, &loaded.config.encryption)?;
         return say(&format!("the configuration of node {node_id} is valid\n"));
     }
     super::config::keep_existing_location(&mut loaded)?;

@@ -8,6 +8,7 @@ use crate::read::{list_all, retried};
 use crate::settle::{Settled, swap_settled};
 use netsy_api::ids::UnixMillis;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// More than any configuration has. It bounds the requests that one object can cause.
 pub(super) const WRAPPINGS_MAX: usize = 16;
@@ -64,7 +65,12 @@ impl KeyObject {
 
     /// Reads a key that must exist.
     pub async fn read(bucket: &dyn Bucket, id: KeyId) -> Result<(Self, Version)> {
-        let key = keys::data_key(id);
+        Self::read_below(bucket, "", id).await
+    }
+
+    /// `prefix` is empty, or that of a replaced cluster.
+    pub(super) async fn read_below(bucket: &dyn Bucket, prefix: &str, id: KeyId) -> Result<(Self, Version)> {
+        let key = format!("{prefix}{}", keys::data_key(id));
         let remedy = "copy it back from a backup, because the objects that it encrypts need it";
         let Some(object) = retried(bucket, || bucket.get(&key)).await? else {
             let reason = format!("data key {id} is missing in {}: {remedy}", bucket.describe());
@@ -79,14 +85,24 @@ impl KeyObject {
 
     /// Writes it if the stored one has the version `expected`. Returns whether it did.
     pub async fn write(&self, bucket: &dyn Bucket, expected: Option<&Version>) -> Result<bool> {
-        let key = keys::data_key(self.id);
+        self.write_below(bucket, "", expected).await
+    }
+
+    pub(super) async fn write_below(
+        &self,
+        bucket: &dyn Bucket,
+        prefix: &str,
+        expected: Option<&Version>,
+    ) -> Result<bool> {
+        let key = format!("{prefix}{}", keys::data_key(self.id));
         let bytes = self.to_json().map_err(|error| StoreError::refused("swap", &key, error))?;
         let settled = swap_settled(bucket, &key, expected, bytes.clone().into(), &|found| found == bytes).await?;
         Ok(matches!(settled, Settled::Mine(_)))
     }
 
-    /// The names of its wrapping keys.
+    /// The names of its wrapping keys, each once.
     pub fn wrapped_by(&self) -> Vec<&str> {
-        self.wrappings.iter().map(|wrapping| wrapping.key.as_str()).collect()
+        let mut seen = BTreeSet::new();
+        self.wrappings.iter().map(|wrapping| wrapping.key.as_str()).filter(|name| seen.insert(*name)).collect()
     }
 }

@@ -58,6 +58,12 @@ impl KeySettings {
         }
     }
 
+    /// Each wrapping key on its own.
+    pub fn each(&self) -> Vec<Self> {
+        let alone = |key: &Arc<dyn WrappingKey>| Self { wrapping_keys: vec![key.clone()], required: self.required };
+        self.wrapping_keys.iter().map(alone).collect()
+    }
+
     /// `bucket`, with a keyring of its own.
     pub fn attach(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
         Keyring::new(self.clone(), bucket.clone()).attach(bucket)
@@ -239,6 +245,16 @@ impl Keyring {
             self.current.send_if_modified(|current| current.is_none() && current.replace(id).is_none());
             Ok(self.current())
         })
+    }
+
+    /// Fails unless a new process could unwrap the copy in `backup` of each key in memory.
+    pub async fn check_copies(&self, backup: &dyn Bucket) -> Result<()> {
+        let ids: Vec<KeyId> = self.unwrapped.lock().keys().copied().collect();
+        for id in ids {
+            let (object, _) = KeyObject::read(backup, id).await?;
+            retried(backup, || self.settings.unwrap(&object)).await?;
+        }
+        Ok(())
     }
 
     /// Writes the keys in memory that are missing or damaged in `bucket` back to it, as they were at the last call, and

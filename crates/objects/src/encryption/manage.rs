@@ -1,11 +1,15 @@
 //! Creates, rewraps and copies a bucket's data keys. Each step writes one object atomically, and can be repeated.
 
+use super::key_object::WRAPPINGS_MAX;
 use super::{KeyId, KeyObject, KeySettings, Keyring};
 use crate::bucket::{Bucket, Result, StoreError};
 use crate::keys;
-use crate::manifest::JsonObject;
-use crate::read::retried;
+use crate::manifest::{JsonObject, ManifestError};
+use crate::read::{list_all, retried};
 use std::sync::Arc;
+
+/// With this many wrappings, a backup's key takes no further ones by the same wrapping keys. The rest is for new ones.
+const RENEWED_WRAPPINGS_MAX: usize = 12;
 
 /// What becomes of wrapping keys that are not configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,27 +42,108 @@ pub async fn create(
     Ok(object)
 }
 
-/// Wraps a stored data key with the configured wrapping keys.
-pub async fn rewrap(bucket: &dyn Bucket, settings: &KeySettings, id: KeyId, others: Others) -> Result<KeyObject> {
-    let (mut object, version) = KeyObject::read(bucket, id).await?;
-    let new = settings.wrap(&settings.unwrap(&object).await?).await?;
-    object.wrappings.retain(|old| others == Others::Keep && new.iter().all(|new| new.key != old.key));
-    object.wrappings.extend(new);
-    match object.write(bucket, Some(&version)).await? {
-        true => Ok(object),
-        false => Err(changed_meanwhile(id)),
-    }
+/// What [`rewrap_below`] did.
+#[derive(Debug)]
+pub struct Rewrapped {
+    /// The key as it is stored now.
+    pub object: KeyObject,
+    /// The wrapping keys that have lost access.
+    pub dropped: Vec<String>,
+    /// The refusals of the wrapping keys that can only unwrap. They keep their earlier wrappings.
+    pub not_renewed: Vec<StoreError>,
 }
 
-/// Makes the key in `target` equal to `object`.
-pub async fn copy(object: &KeyObject, target: &dyn Bucket) -> Result<()> {
-    let name = keys::data_key(object.id);
-    let present = retried(target, || target.get(&name)).await?;
-    let is_equal = |bytes: &[u8]| KeyObject::from_json(bytes).as_ref() == Ok(object);
-    if present.as_ref().is_some_and(|present| is_equal(&present.bytes)) {
-        return Ok(());
+/// Every stored data key with its prefix: the bucket's own, then those of the clusters under `replaced/`.
+pub async fn list_with_replaced(bucket: &dyn Bucket) -> Result<Vec<(String, KeyId)>> {
+    let mut found: Vec<_> = KeyObject::list(bucket).await?.into_iter().map(|id| (String::new(), id)).collect();
+    for object in list_all(bucket, keys::REPLACED, None).await? {
+        let (prefix, name) = object.key.split_at(object.key.rfind(keys::DATA_KEYS).unwrap_or(0));
+        found.extend(keys::parse_data_key(name).map(|id| (prefix.to_owned(), id)));
     }
-    let is_written = object.write(target, present.as_ref().map(|present| &present.version)).await?;
+    Ok(found)
+}
+
+/// Wraps a stored data key with the configured wrapping keys.
+pub async fn rewrap(bucket: &dyn Bucket, settings: &KeySettings, id: KeyId, others: Others) -> Result<KeyObject> {
+    Ok(rewrap_below(bucket, "", settings, id, others).await?.object)
+}
+
+/// Like [`rewrap`], below a prefix from [`list_with_replaced`]. Each wrapping key must wrap, or else open the stored key,
+/// and at least one must wrap.
+pub async fn rewrap_below(
+    bucket: &dyn Bucket,
+    prefix: &str,
+    settings: &KeySettings,
+    id: KeyId,
+    others: Others,
+) -> Result<Rewrapped> {
+    let (stored, version) = KeyObject::read_below(bucket, prefix, id).await?;
+    let key = settings.unwrap(&stored).await?;
+    let (mut new, mut kept, mut not_renewed) = (Vec::new(), Vec::new(), Vec::new());
+    for alone in settings.each() {
+        let refusal = match alone.wrap(&key).await {
+            Ok(wrappings) => {
+                new.extend(wrappings);
+                continue;
+            }
+            Err(error) if error.is_retryable() => return Err(error),
+            Err(error) => error,
+        };
+        let known = kept.len();
+        for wrapping in &stored.wrappings {
+            let single = KeyObject { wrappings: vec![wrapping.clone()], ..stored.clone() };
+            match alone.unwrap(&single).await {
+                Ok(_) => kept.push(wrapping.clone()),
+                Err(error) if error.is_retryable() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        if kept.len() == known {
+            return Err(refusal);
+        }
+        not_renewed.push(refusal);
+    }
+    if let Some(refusal) = not_renewed.first().filter(|_| new.is_empty()) {
+        return Err(refusal.clone());
+    }
+    let mut object = stored.clone();
+    object
+        .wrappings
+        .retain(|old| (others == Others::Keep || kept.contains(old)) && new.iter().all(|new| new.key != old.key));
+    object.wrappings.extend(new);
+    if !object.write_below(bucket, prefix, Some(&version)).await? {
+        return Err(changed_meanwhile(id));
+    }
+    let has_access = |name: &str| object.wrappings.iter().any(|wrapping| wrapping.key == name);
+    let dropped = stored.wrapped_by().into_iter().filter(|name| !has_access(name)).map(str::to_owned).collect();
+    Ok(Rewrapped { object, dropped, not_renewed })
+}
+
+/// Adds the wrappings of `object` to the key in `backup`. It removes and replaces none, because nothing shows that the
+/// source's wrappings work, or that their keys still exist.
+pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
+    let name = keys::data_key(object.id);
+    let present = retried(backup, || backup.get(&name)).await?;
+    let merged = match present.as_ref().map(|present| KeyObject::from_json(&present.bytes)) {
+        Some(Ok(mut own)) if own.id == object.id => {
+            let known = own.wrappings.len();
+            for wrapping in &object.wrappings {
+                let is_renewal = own.wrappings.iter().any(|own| own.key == wrapping.key);
+                let limit = if is_renewal { RENEWED_WRAPPINGS_MAX } else { WRAPPINGS_MAX };
+                if own.wrappings.len() < limit && !own.wrappings.contains(wrapping) {
+                    own.wrappings.push(wrapping.clone());
+                }
+            }
+            if own.wrappings.len() == known {
+                return Ok(());
+            }
+            own
+        }
+        Some(Err(error @ ManifestError::Unsupported(_))) => return Err(StoreError::refused("get", &name, error)),
+        // Missing or damaged.
+        _ => object.clone(),
+    };
+    let is_written = merged.write(backup, present.as_ref().map(|present| &present.version)).await?;
     if is_written { Ok(()) } else { Err(changed_meanwhile(object.id)) }
 }
 

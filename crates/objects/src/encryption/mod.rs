@@ -35,6 +35,11 @@ pub fn key_id_of(object: &bytes::Bytes) -> Option<KeyId> {
     }
 }
 
+/// Whether a read failed for good because of one data key, so that objects under other keys may still be readable.
+pub fn lacks_key(error: &crate::StoreError) -> bool {
+    !error.is_retryable() && crate::keys::parse_data_key(&error.key).is_some()
+}
+
 /// Why a key was not generated, or bytes were not encrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum CryptoError {

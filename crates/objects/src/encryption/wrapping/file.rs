@@ -46,6 +46,14 @@ impl WrappingKey for LocalKey {
     }
 
     async fn wrap(&self, id: KeyId, secret: &[u8; 32]) -> Result<Wrapping, Failure> {
+        // It still unwraps, or its data could not be moved to another key.
+        if self.key.secret() == &[0; 32] {
+            return Err(Failure::refused(
+                "it is all zeros, so anyone can guess it: create another with `netsy keys generate`. If it already wraps \
+                 data keys, run `netsy keys rewrap` with both, configure the new one, and then run `netsy keys rewrap \
+                 --drop-others` and `netsy keys rotate` with it",
+            ));
+        }
         let mut wrapped = vec![];
         stream::encrypt(self.key.content(), context(id).as_bytes(), secret, &mut wrapped).map_err(Failure::refused)?;
         Ok(Wrapping { key: self.name.clone(), wrapped: BASE64_STANDARD.encode(wrapped) })
@@ -109,6 +117,18 @@ impl WrappingKey for KeyFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_all_zero_key_unwraps_but_does_not_wrap() {
+        let (zero, data) = (LocalKey::new([0; 32]), DataKey::new([1; 32]));
+        let refusal = zero.wrap(data.id(), data.secret()).await.expect_err("refused");
+        assert!(refusal.reason.contains("netsy keys rewrap"), "{}", refusal.reason);
+        let mut wrapped = vec![];
+        stream::encrypt(zero.key.content(), context(data.id()).as_bytes(), data.secret(), &mut wrapped)
+            .expect("wrapped");
+        let earlier = Wrapping { key: zero.name.clone(), wrapped: BASE64_STANDARD.encode(wrapped) };
+        assert_eq!(zero.unwrap(data.id(), &earlier).await.expect("unwrapped").as_slice(), data.secret());
+    }
 
     #[test]
     fn a_key_file_survives_editors_but_not_truncation() {
