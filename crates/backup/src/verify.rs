@@ -92,6 +92,7 @@ async fn gaps(timeline: &Timeline, stretches: &[(ChunkSeq, Replayed)]) -> Result
             let found = stretches.iter().find(|(start, stretch)| (*start..=stretch.log.seq).contains(&after));
             match found {
                 Some((_, stretch)) => stretch.gap.clone().filter(|_| stretch.log.seq < last),
+                None if timeline.lacks_earlier_key() => None,
                 None => Some(ReadError::Bad {
                     key: netsy_objects::keys::CLUSTER.to_owned(),
                     reason: format!("the backup should restore from chunk {after} on, and no snapshot or log does"),

@@ -11,6 +11,7 @@ mod size_limit;
 pub use size_limit::{HistorySize, SNAPSHOTS_PER_LIMIT};
 
 use crate::bucket::StoreError;
+use crate::encryption::{lacks_key, read_without_key};
 use crate::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
 use crate::keys::{self, SnapshotKey};
 use crate::manifest::SnapshotManifest;
@@ -246,7 +247,14 @@ impl GarbageCollector {
 
     async fn snapshot_info(&mut self, index: LogIndex) -> Result<&SnapshotInfo, ReadError> {
         if !self.manifests.contains_key(&index) {
-            let manifest = read_snapshot_manifest(&**self.log.bucket(), self.log.cluster_id(), index).await?;
+            let (bucket, cluster_id) = (&**self.log.bucket(), self.log.cluster_id());
+            let manifest = match read_snapshot_manifest(bucket, cluster_id, index).await {
+                // Another wrapping key may open it, so it expires like any other.
+                Err(ReadError::Store(error)) if lacks_key(&error) => {
+                    read_without_key(bucket, cluster_id, index).await?
+                }
+                read => read?,
+            };
             self.manifests.insert(index, SnapshotInfo::of(&manifest));
         }
         self.manifests.get(&index).ok_or_else(|| ReadError::Missing { key: keys::snapshot_manifest(index) })
@@ -275,6 +283,8 @@ impl GarbageCollector {
                     delete_all(&**self.log.bucket(), &keys).await?;
                     report.chunks += keys.len();
                 }
+                // Its chunks stay until a snapshot covers them.
+                Err(ReadError::Store(error)) if lacks_key(&error) => {}
                 Err(ReadError::Store(error)) => return Err(error),
                 Err(error) => self.report_error(report, error),
             }

@@ -187,10 +187,17 @@ async fn merge_listed(
 
 /// The last chunk that the oldest snapshot covers. Garbage collection deletes unmerged chunks only up to there.
 async fn oldest_snapshot_seq(log: &ObjectLog) -> Result<ChunkSeq, ReadError> {
-    let indexes = list_snapshots(&**log.bucket()).await?;
-    // Skip unreadable snapshots: garbage collection does not rely on them either.
-    let oldest = first_readable(&**log.bucket(), log.cluster_id(), indexes).await?;
-    Ok(oldest.map_or(ChunkSeq(0), |manifest| manifest.seq))
+    for index in list_snapshots(&**log.bucket()).await? {
+        match first_readable(&**log.bucket(), log.cluster_id(), [index]).await {
+            Ok(Some(manifest)) => return Ok(manifest.seq),
+            // Skip unreadable snapshots: garbage collection does not rely on them either.
+            Ok(None) => {}
+            // The chunks that follow it need the same key.
+            Err(ReadError::Store(error)) if crate::encryption::lacks_key(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(ChunkSeq(0))
 }
 
 /// Merges a run into a segment, verifies it by reading it back, and appends it to `merged`.

@@ -3,13 +3,18 @@
 use super::Timeline;
 use crate::error::Result;
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::keys;
+use netsy_objects::encryption::{key_id_of, lacks_key};
+use netsy_objects::format::CHUNK_HEADER_READ_BYTES;
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{LogListing, LogPoint, Source};
-use netsy_objects::read::ReadError;
+use netsy_objects::read::{ReadError, retried};
 use netsy_objects::snapshot::{list_snapshots, read_snapshot_manifest};
+use netsy_objects::{StoreError, keys};
 use std::collections::HashSet;
 use std::sync::Arc;
+
+/// The objects at the start of a log among which its first data key is looked for. Seals have none.
+const FIRST_HEADERS_MAX: usize = 8;
 
 /// A snapshot, or `None` for the empty state before the first chunk.
 pub(crate) type Base = Option<Arc<SnapshotManifest>>;
@@ -25,7 +30,7 @@ pub(crate) fn last_chunk(object: &Source) -> ChunkSeq {
     }
 }
 
-/// Leaves out the objects that were known to be damaged when it was made.
+/// Leaves out the objects that were known to be damaged when it was made, and the bases that need a key that is not at hand.
 pub(crate) struct Catalog {
     /// Oldest first.
     pub(crate) bases: Vec<Base>,
@@ -87,7 +92,8 @@ impl Timeline {
         let damaged = self.damaged_keys();
         snapshots.retain(|snapshot| !snapshot.parts.iter().any(|part| damaged.contains(&part.key)));
         let mut catalog = Catalog { bases: snapshots.into_iter().map(Some).collect(), end, listing, damaged };
-        if self.begins_empty(&catalog).await {
+        self.check_first_key(&catalog).await?;
+        if !self.lacks_earlier_key() && self.begins_empty(&catalog).await {
             catalog.bases.insert(0, None);
         }
         Ok(catalog)
@@ -102,9 +108,11 @@ impl Timeline {
         listing
     }
 
+    /// The snapshots after the last one that cannot be decrypted. Fails if that is the newest.
     pub(crate) async fn snapshots(&self) -> Result<Vec<Arc<SnapshotManifest>>> {
         let (bucket, damaged) = (&**self.log.bucket(), self.damaged_keys());
         let mut snapshots = vec![];
+        let mut refusal = None;
         for index in list_snapshots(bucket).await? {
             if damaged.contains(&keys::snapshot_manifest(index)) {
                 continue;
@@ -112,10 +120,51 @@ impl Timeline {
             match read_snapshot_manifest(bucket, self.log.cluster_id(), index).await {
                 Ok(manifest) => snapshots.push(Arc::new(manifest)),
                 Err(ReadError::Missing { .. }) => {} // Garbage-collected since the listing.
+                Err(ReadError::Store(error)) if lacks_key(&error) => {
+                    // The log from an earlier snapshot leads through the same key.
+                    snapshots.clear();
+                    refusal = Some(error);
+                }
                 Err(error) => drop(self.note(error)?),
             }
         }
+        match refusal {
+            Some(error) if snapshots.is_empty() => return Err(error.into()),
+            Some(error) => self.record_earlier_key(error),
+            None => {}
+        }
         Ok(snapshots)
+    }
+
+    /// Whether points were left out because their data key is not at hand.
+    pub(crate) fn lacks_earlier_key(&self) -> bool {
+        self.damage().iter().any(|known| matches!(known, ReadError::Store(_)))
+    }
+
+    fn record_earlier_key(&self, error: StoreError) {
+        if !self.lacks_earlier_key() {
+            self.record_damage(error.into());
+        }
+    }
+
+    /// The key of the log before the first snapshot may have no snapshot of its own.
+    async fn check_first_key(&self, catalog: &Catalog) -> Result<()> {
+        let bucket = &**self.log.bucket();
+        let Some(keyring) = bucket.keyring() else { return Ok(()) };
+        if keyring.settings().is_empty() || catalog.bases.is_empty() || self.lacks_earlier_key() {
+            return Ok(());
+        }
+        for object in catalog.plan(ChunkSeq(0)).objects.into_iter().take(FIRST_HEADERS_MAX) {
+            let name = object.key();
+            let header = retried(bucket, || bucket.get_range(&name, 0..CHUNK_HEADER_READ_BYTES)).await?;
+            let Some(id) = header.as_ref().and_then(key_id_of) else { continue };
+            // A read that needs the key reports any other failure.
+            if let Some(error) = keyring.key(id).await.err().filter(lacks_key) {
+                self.record_earlier_key(error);
+            }
+            break;
+        }
+        Ok(())
     }
 
     /// Garbage collection leaves the first seals behind, which alone are no beginning.

@@ -23,7 +23,7 @@ pub use key_object::{KeyObject, Wrapping};
 pub use keyring::{KeySettings, Keyring};
 pub(crate) use keyring::{key_to_read, key_to_write};
 pub use snapshot_manifest::{EncryptedSnapshotManifest, snapshot_key};
-pub(crate) use snapshot_manifest::{decode_snapshot_manifest, encode_snapshot_manifest};
+pub(crate) use snapshot_manifest::{decode_snapshot_manifest, encode_snapshot_manifest, read_without_key};
 pub use state::{EncryptionState, LEVEL};
 
 /// The ID of the data key that an object needs, if it is encrypted. Of a file, the first

@@ -106,6 +106,21 @@ pub(crate) async fn decode_snapshot_manifest(
     stored.decrypt(&key).map_err(invalid)
 }
 
+/// The readable copy of the encrypted manifest at `index`: unauthenticated, and without its CRCs.
+pub(crate) async fn read_without_key(
+    bucket: &dyn Bucket,
+    cluster_id: &str,
+    index: LogIndex,
+) -> Result<SnapshotManifest, ReadError> {
+    let name = keys::snapshot_manifest(index);
+    let bytes = get(bucket, &name).await?;
+    let stored = EncryptedSnapshotManifest::from_json(&bytes).map_err(|error| ReadError::manifest(&name, &error))?;
+    if stored.snapshot.cluster_id != cluster_id || stored.snapshot.last_index != index {
+        return Err(ReadError::bad(name, "it belongs to another cluster or snapshot"));
+    }
+    Ok(stored.snapshot)
+}
+
 /// The data key of the snapshot at `index`, if it is encrypted.
 pub async fn snapshot_key(bucket: &dyn Bucket, index: LogIndex) -> Result<Option<KeyId>, ReadError> {
     Ok(named_key(&get(bucket, &keys::snapshot_manifest(index)).await?))

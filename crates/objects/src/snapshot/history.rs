@@ -80,7 +80,7 @@ impl History {
                 Some(manifest) => manifest.clone(),
                 None => match read_snapshot_manifest(&**log.bucket(), log.cluster_id(), index).await {
                     Ok(manifest) => Arc::new(manifest),
-                    Err(ReadError::Store(_)) => return,
+                    Err(ReadError::Store(error)) if !crate::encryption::lacks_key(&error) => return,
                     // Deleted since the listing, or damaged: a restore skips it too.
                     Err(_) => continue,
                 },

@@ -34,12 +34,19 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     if let (Some(range), Some(_)) = (verified.ranges.last(), verified.keys) {
         say(&freshness::sentence(timeline.complete_until(range.last)))?;
     }
-    for damage in &verified.damage {
+    // A data key that is stored intact, but not for these wrapping keys, is no damage.
+    let is_unopened = |found: &&ReadError| matches!(found, ReadError::Store(error) if error.op == "unwrap");
+    let (unopened, damage): (Vec<&ReadError>, Vec<&ReadError>) = verified.damage.iter().partition(is_unopened);
+    for refusal in &unopened {
+        logs::on_stderr(&format!("warning: earlier points were not checked: {refusal}"));
+    }
+    for damage in &damage {
         logs::on_stderr(&format!("damaged: {damage}"));
     }
     match verified.keys {
-        Some(keys) if verified.damage.is_empty() => {
-            say(&format!("{name} is intact: cluster {cluster}, {}.\n", count(keys, "key")))
+        Some(keys) if damage.is_empty() => {
+            let state = if unopened.is_empty() { "is intact" } else { "restores only the points above" };
+            say(&format!("{name} {state}: cluster {cluster}, {}.\n", count(keys, "key")))
         }
         Some(_) => bail!("{name} is damaged, but its latest state can be restored"),
         None => bail!("{name} is damaged, and its latest state cannot be restored"),
