@@ -68,7 +68,8 @@ pub async fn follow(
     let follower = Follower { source, target, report, lacks_key: Cell::new(false) };
     let mut last: Option<Mutex<Head>> = None;
     loop {
-        let ended = match follower.catch_up(last.as_mut().map(Mutex::get_mut), retention, progress).await {
+        let caught_up = follower.catch_up(last.as_mut().map(Mutex::get_mut), retention, progress).await;
+        let ended = match caught_up {
             Ok(head) => {
                 let head = &*last.insert(Mutex::new(head));
                 tokio::select! {

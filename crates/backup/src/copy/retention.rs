@@ -102,6 +102,8 @@ async fn has_recent(backup: &Timeline, log: &[Source], horizon: UnixMillis) -> R
             }
             // A damaged object holds no point that could be kept.
             Ok(_) | Err(ReadError::Bad { .. } | ReadError::Missing { .. }) => {}
+            // Without its key, only the snapshot's time is known.
+            Err(ReadError::Store(error)) if netsy_objects::encryption::lacks_key(&error) => {}
             Err(error) => return Err(error.into()),
         }
     }

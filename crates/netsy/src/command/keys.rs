@@ -145,7 +145,7 @@ async fn current_key(bucket: &dyn Bucket) -> anyhow::Result<Option<Option<KeyId>
 fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
     let location = args.wrap.location()?;
     let (key, done) = progress::run(async |progress| {
-        let bucket = location.open_writable().await?;
+        let bucket = location.open_existing().await?;
         let Some(previous) = current_key(&*bucket).await? else {
             bail!("{} is a backup or an unfinished restore: name the running cluster's bucket", bucket.describe())
         };
@@ -170,7 +170,7 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
 fn rewrap(args: &WrapArgs) -> anyhow::Result<()> {
     let location = args.location()?;
     progress::run(async |_| {
-        let bucket = location.open_writable().await?;
+        let bucket = location.open_existing().await?;
         let ids = manage::list_with_replaced(&*bucket).await?;
         ensure!(!ids.is_empty(), "{} has no data key: check the bucket, or run `netsy keys rotate`", bucket.describe());
         // One key that cannot be opened must not keep the others from being rewrapped.

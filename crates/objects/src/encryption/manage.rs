@@ -1,7 +1,7 @@
 //! Creates, rewraps and copies a bucket's data keys. Each step writes one object atomically, and can be repeated.
 
 use super::key_object::WRAPPINGS_MAX;
-use super::{KeyId, KeyObject, KeySettings, Keyring};
+use super::{KeyId, KeyObject, KeySettings, Keyring, Wrapping};
 use crate::bucket::{Bucket, Result, StoreError};
 use crate::keys;
 use crate::manifest::{JsonObject, ManifestError};
@@ -79,7 +79,8 @@ pub async fn rewrap_below(
 ) -> Result<Rewrapped> {
     let (stored, version) = KeyObject::read_below(bucket, prefix, id).await?;
     let key = settings.unwrap(&stored).await?;
-    let (mut new, mut kept, mut not_renewed) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut new, mut kept) = (Vec::<Wrapping>::new(), Vec::<Wrapping>::new());
+    let mut not_renewed: Vec<StoreError> = vec![];
     for alone in settings.each() {
         let refusal = match alone.wrap(&key).await {
             Ok(wrappings) => {

@@ -57,6 +57,13 @@ impl Location {
         netsy_objects::probe::probe(&*bucket).await?;
         Ok(self.keys.attach(bucket))
     }
+
+    /// For a bucket that a node or a backup has probed in full, which takes seconds on some stores.
+    pub async fn open_existing(&self) -> anyhow::Result<Arc<dyn Bucket>> {
+        let bucket = netsy_objects::open(&self.storage).await?.data;
+        netsy_objects::probe::probe_conditions(&*bucket).await?;
+        Ok(self.keys.attach(bucket))
+    }
 }
 
 impl BucketArgs {

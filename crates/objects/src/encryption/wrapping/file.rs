@@ -47,7 +47,7 @@ impl WrappingKey for LocalKey {
 
     async fn wrap(&self, id: KeyId, secret: &[u8; 32]) -> Result<Wrapping, Failure> {
         // It still unwraps, or its data could not be moved to another key.
-        if self.key.secret() == &[0; 32] {
+        if *self.key.secret() == [0; 32] {
             return Err(Failure::refused(
                 "it is all zeros, so anyone can guess it: create another with `netsy keys generate`. If it already wraps \
                  data keys, run `netsy keys rewrap` with both, configure the new one, and then run `netsy keys rewrap \
