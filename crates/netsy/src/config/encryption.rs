@@ -1,4 +1,4 @@
-//! `storage.encryption_keys`, `storage.encryption_required` and `NETSY_ENCRYPTION_KEYS`.
+//! `storage.encryption_keys`, `storage.encryption_required` and their variables.
 
 use super::reader::{Reader, Source};
 use crate::input;
@@ -9,17 +9,20 @@ const KEYS: &str = "storage.encryption_keys";
 const REQUIRED: &str = "storage.encryption_required";
 /// The second is for supervisors that pass only `ETCD_*` variables.
 pub const VARIABLES: [&str; 2] = ["NETSY_ENCRYPTION_KEYS", "ETCD_NETSY_ENCRYPTION_KEYS"];
+const REQUIRED_VARIABLES: [&str; 2] = ["NETSY_ENCRYPTION_REQUIRED", "ETCD_NETSY_ENCRYPTION_REQUIRED"];
 
 /// Why the environment's wrapping keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
-    #[error("the variable {} is unknown: write {}", name.escape_debug(), VARIABLES[0])]
+    #[error("the variable {} is unknown: write {} or {}", name.escape_debug(), VARIABLES[0], REQUIRED_VARIABLES[0])]
     UnknownVariable { name: String },
+    #[error("{name}: {value:?} is not true or false")]
+    NotBoolean { name: String, value: String },
     #[error("{}: {problem}", VARIABLES[0])]
     InvalidKeys { problem: Box<dyn Error + Send + Sync> },
 }
 
-/// The variables add to the file's keys, so that an operator can supply an offline one.
+/// The variables add to the file's keys, so that an operator can supply an offline one. Either can require encryption.
 pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
     let in_file = r.list(KEYS);
     let mut settings = parse(&in_file).unwrap_or_else(|problem| {
@@ -30,37 +33,55 @@ pub(super) fn read(r: &mut Reader<'_>) -> KeySettings {
     if is_in_file {
         r.note(KEYS, names(&settings), Source::File);
     }
+    let mut is_required_by_variable = false;
     match from_environment() {
-        Ok(added) if added.is_empty() && !is_in_file => r.note(KEYS, "[]".to_owned(), Source::Default),
-        Ok(added) if added.is_empty() => {}
         Ok(added) => {
-            r.note(KEYS, names(&added), Source::Variable(VARIABLES[0]));
+            if !added.is_empty() {
+                r.note(KEYS, names(&added), Source::Variable(VARIABLES[0]));
+            } else if !is_in_file {
+                r.note(KEYS, "[]".to_owned(), Source::Default);
+            }
             settings.add(&added);
+            is_required_by_variable = added.required;
         }
         Err(problem) => r.problems.push(problem.to_string()),
     }
-    settings.required = r.optional_bool(REQUIRED).unwrap_or_else(|| {
+    let required_in_file = r.optional_bool(REQUIRED);
+    if is_required_by_variable {
+        r.note(REQUIRED, "true".to_owned(), Source::Variable(REQUIRED_VARIABLES[0]));
+    } else if required_in_file.is_none() {
         r.note(REQUIRED, "false".to_owned(), Source::Default);
-        false
-    });
+    }
+    settings.required = is_required_by_variable || required_in_file == Some(true);
     if settings.required && settings.is_empty() && in_file.is_empty() {
         r.refuse(REQUIRED, format!("needs a wrapping key: set {KEYS} or {}", VARIABLES[0]));
     }
     settings
 }
 
-/// The wrapping keys that the variables name, separated by commas.
+/// The wrapping keys that the variables name, separated by commas, and whether they require encryption.
 pub fn from_environment() -> Result<KeySettings, KeysError> {
-    let mut all = vec![];
-    for (name, value) in input::variables() {
+    from_variables(input::variables().collect())
+}
+
+fn from_variables(variables: Vec<(String, String)>) -> Result<KeySettings, KeysError> {
+    let (mut all, mut required) = (Vec::<String>::new(), false);
+    for (name, value) in variables {
         if VARIABLES.contains(&name.as_str()) {
             all.extend(value.split(',').map(|key| input::trim(key).to_owned()).filter(|key| !key.is_empty()));
+        } else if REQUIRED_VARIABLES.contains(&name.as_str()) {
+            match input::boolean(&value) {
+                Some(is_set) => required |= is_set,
+                None if input::trim(&value).is_empty() => {}
+                None => return Err(KeysError::NotBoolean { name, value }),
+            }
         } else if name.trim_start_matches("ETCD_").to_ascii_uppercase().starts_with("NETSY_ENCRYPT") {
             // Ignoring it would leave the bucket unencrypted.
             return Err(KeysError::UnknownVariable { name });
         }
     }
-    parse(&all).map_err(|problem| KeysError::InvalidKeys { problem })
+    let settings = parse(&all).map_err(|problem| KeysError::InvalidKeys { problem })?;
+    Ok(KeySettings { required, ..settings })
 }
 
 fn parse(names: &[String]) -> Result<KeySettings, Box<dyn Error + Send + Sync>> {
@@ -82,6 +103,18 @@ mod tests {
         let storage = json!({ "bucket_name": "b", "encryption_keys": keys, "encryption_required": required });
         let loaded = parse(&json!({ "cluster_id": "c", "storage": storage }).to_string());
         loaded.map(|loaded| loaded.config.encryption.wrapping_keys.len())
+    }
+
+    #[test]
+    fn a_variable_requires_encryption_and_a_mistyped_one_is_an_error() {
+        let required = |name: &str, value: &str| {
+            super::from_variables(vec![(name.to_owned(), value.to_owned())]).ok().map(|settings| settings.required)
+        };
+        for name in super::REQUIRED_VARIABLES {
+            let found = ["true", "0", "", "ture"].map(|value| required(name, value));
+            assert_eq!(found, [Some(true), Some(false), Some(false), None]);
+        }
+        assert_eq!(required("NETSY_ENCRYPTION_REQUIRE", "true"), None);
     }
 
     #[test]

@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Variables that are not flags.
-const OTHER_VARIABLES: [&str; 7] = [
+const OTHER_VARIABLES: [&str; 8] = [
     "ETCD_NETSY_CONFIG",
     "ETCD_NETSY_ENCRYPTION_KEYS",
+    "ETCD_NETSY_ENCRYPTION_REQUIRED",
     "ETCD_NETSY_STORAGE_URL",
     "ETCD_BIN",
     "ETCD_UNSUPPORTED_ARCH",

@@ -83,7 +83,10 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
             && !variables_of(command).contains(name);
         return unused.then(|| "has no effect on `netsy dev`: use its flags, or `netsy server`".to_owned());
     }
-    if is_for_tests(name) || name == "NETSY_ENCRYPTION_KEYS" || is_service_link(name, value) {
+    if is_for_tests(name)
+        || matches!(name, "NETSY_ENCRYPTION_KEYS" | "NETSY_ENCRYPTION_REQUIRED")
+        || is_service_link(name, value)
+    {
         return None;
     }
     let problem = match name {

@@ -2,6 +2,7 @@
 
 use super::Registry;
 use super::broadcast::call_everywhere;
+use super::cache::ClusterCache;
 use super::manifest_store::ManifestStore;
 use super::peers::PeerLinks;
 use crate::cluster::peer_call::PeerCall;
@@ -11,10 +12,22 @@ use netsy_objects::encryption::{EncryptionState, KeyId, Keyring, LEVEL, usage};
 use netsy_objects::manifest::ClusterManifest;
 use netsy_objects::{Bucket, StoreError};
 use netsy_peer::ForwardReply;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Keeps encryption on if the data directory records it, and the manifest that `store` has read does not.
+pub(crate) fn recall(store: &ManifestStore, data_dir: &Path) {
+    let Some(current) = store.newest().filter(|current| current.encryption().is_none()) else { return };
+    let Some(known) = ClusterCache::read(data_dir).map(|cache| cache.manifest) else { return };
+    let is_other = known.cluster_id != current.cluster_id
+        || known.cluster_uid().zip(current.cluster_uid()).is_some_and(|(known, current)| known != current);
+    if let Some(state) = known.encryption().filter(|_| !is_other) {
+        store.keep_encrypting(state);
+    }
+}
 
 /// Fails unless this node can write as the cluster does. `current` is the manifest, if the cluster exists.
 pub(crate) async fn admit(keyring: &Keyring, current: Option<&ClusterManifest>) -> Result<(), StartError> {
@@ -29,12 +42,15 @@ pub(crate) async fn admit(keyring: &Keyring, current: Option<&ClusterManifest>) 
             refuse("the cluster does not encrypt: unset it, and run `netsy keys rotate`")
         }
         None if settings.is_empty() => Ok(keyring.begin().await.map(drop)?),
-        Some(None) if settings.is_empty() => Ok(()),
         Some(None) => {
-            tracing::warn!(
-                event = "encryption_not_enabled",
-                "wrapping keys are configured, but the cluster does not encrypt yet: run `netsy keys rotate`"
-            );
+            if let Some(recalled) = keyring.current() {
+                keyring.key(recalled).await?;
+            } else if !settings.is_empty() {
+                tracing::warn!(
+                    event = "encryption_not_enabled",
+                    "wrapping keys are configured, but the cluster does not encrypt yet: run `netsy keys rotate`"
+                );
+            }
             Ok(())
         }
         None => Ok(settings.check().await?),

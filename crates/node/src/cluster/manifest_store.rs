@@ -159,10 +159,29 @@ impl ManifestStore {
             match manifest.encryption() {
                 Some(state) => self.keyring.set_current(state.key),
                 None if newest.is_none() => self.keyring.abandon(),
-                // No later manifest turns encryption off.
                 None => {}
             }
-            *newest = Some(manifest.clone());
+            let earlier = newest.replace(manifest.clone()).and_then(|earlier| earlier.encryption());
+            drop(newest);
+            if let Some(earlier) = earlier {
+                self.keep_encrypting(earlier);
+            }
+        }
+    }
+
+    /// No manifest turns encryption off: if the newest lacks it, the cluster continues with the `earlier` key, which the
+    /// next write of the manifest records again. Other nodes may have written plaintext meanwhile.
+    pub(crate) fn keep_encrypting(&self, earlier: EncryptionState) {
+        let mut newest = self.newest.lock();
+        if let Some(manifest) = newest.as_mut().filter(|manifest| manifest.encryption().is_none()) {
+            manifest.set_encryption(EncryptionState { plaintext_remains: true, ..earlier });
+            self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
+            self.keyring.set_current(earlier.key);
+            tracing::warn!(
+                event = "encryption_kept",
+                key = %earlier.key,
+                "cluster.json no longer turns encryption on; this node continues to encrypt"
+            );
         }
     }
 

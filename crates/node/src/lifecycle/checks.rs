@@ -46,6 +46,7 @@ pub(super) async fn bucket(
     if !is_late {
         feature_level::admit(store, config, current.as_ref()).await?;
         encryption::check_level(store, current.is_none())?;
+        encryption::recall(store, &config.data_dir);
         encryption::admit(&store.keyring, current.as_ref()).await?;
     }
     Ok(current)

@@ -60,11 +60,9 @@ pub async fn find_plaintext(bucket: &dyn Bucket) -> Result<Option<String>> {
     // Chunks come before segments, because a chunk is deleted only after its segment exists.
     for prefix in [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS] {
         for object in list_all(bucket, prefix, None).await? {
-            match protection(bucket, &object.key).await? {
-                Protection::Plaintext => return Ok(Some(object.key)),
-                // No Primary goes back to plaintext.
-                Protection::Encrypted(_) if prefix == keys::LOG => break,
-                Protection::Encrypted(_) | Protection::Empty => {}
+            // Plaintext can follow encrypted chunks, if a node started on a manifest from before the conversion.
+            if protection(bucket, &object.key).await? == Protection::Plaintext {
+                return Ok(Some(object.key));
             }
         }
     }
