@@ -7,12 +7,13 @@ use crate::support;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use netsy_api::ids::{ChunkSeq, LogIndex};
+use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
 use netsy_fuzz::Verdict;
+use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::encryption::manage::{self, Others};
-use netsy_objects::encryption::wrapping::{LocalKey, WrappingKey};
+use netsy_objects::encryption::wrapping::{Failure, LocalKey, WrappingKey, Zeroizing};
 use netsy_objects::encryption::{DataKey, EncryptedSnapshotManifest, KeyObject, KeySettings, Keyring};
-use netsy_objects::encryption::{key_id_of, keyless, usage};
+use netsy_objects::encryption::{KeyId, Wrapping, key_id_of, keyless, usage};
 use netsy_objects::format::chunk::decode_chunk_with;
 use netsy_objects::format::part::decode_part_with;
 use netsy_objects::format::segment::decode_segment_with;
@@ -343,4 +344,95 @@ async fn fuzz_encrypted_objects() {
         let is_json = KeyObject::from_json(input).is_ok() || EncryptedSnapshotManifest::from_json(input).is_ok();
         if decodes || is_json { Verdict::Accepted } else { Verdict::Refused }
     });
+}
+
+/// A wrapping key that may only unwrap.
+struct UnwrapOnly(LocalKey);
+
+#[async_trait::async_trait]
+impl WrappingKey for UnwrapOnly {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    async fn wrap(&self, _: KeyId, _: &[u8; 32]) -> Result<Wrapping, Failure> {
+        Err(Failure::refused("it may not wrap"))
+    }
+
+    async fn unwrap(&self, id: KeyId, wrapping: &Wrapping) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        self.0.unwrap(id, wrapping).await
+    }
+}
+
+#[tokio::test]
+async fn a_rewrap_leaves_a_key_that_only_unwraps_and_includes_replaced_clusters() {
+    let (bucket, id) = (fixture(), data_key(&fixture()).await.id());
+    let (name, prefix) = (keys::data_key(id), "replaced/20260101T000000.000Z/");
+    bucket.put(&format!("{prefix}{name}"), bucket.bytes(&name));
+    let listed = manage::list_with_replaced(&*bucket).await.unwrap();
+    assert_eq!(listed, [(String::new(), id), (prefix.to_owned(), id)]);
+    let with_old = |old: u8, others: &[u8]| {
+        let mut all = settings(others);
+        all.wrapping_keys.push(Arc::new(UnwrapOnly(LocalKey::new([old; 32]))));
+        all
+    };
+    // Nothing wraps, or a key neither wraps nor opens the data key.
+    for useless in [with_old(FIXTURE_KEY, &[]), with_old(9, &[FIXTURE_KEY])] {
+        assert!(manage::rewrap(&*bucket, &useless, id, Others::Drop).await.is_err());
+    }
+    for (prefix, id) in listed {
+        let both = with_old(FIXTURE_KEY, &[8]);
+        let done = manage::rewrap_below(&*bucket, &prefix, &both, id, Others::Drop).await.unwrap();
+        assert_eq!((done.object.wrappings.len(), done.not_renewed.len(), done.dropped.len()), (2, 1, 0));
+        let done = manage::rewrap_below(&*bucket, &prefix, &settings(&[8]), id, Others::Drop).await.unwrap();
+        assert_eq!(done.dropped, [LocalKey::new([FIXTURE_KEY; 32]).name()]);
+        assert_eq!(KeyObject::from_json(&bucket.bytes(&format!("{prefix}{name}"))).unwrap(), done.object);
+    }
+}
+
+#[tokio::test]
+async fn no_change_of_the_source_takes_a_wrapping_from_its_backup() {
+    let (source, backup, id) = (fixture(), fixture(), data_key(&fixture()).await.id());
+    let mut before = KeyObject::read(&*backup, id).await.unwrap().0.wrappings;
+    for key in FIXTURE_KEY..FIXTURE_KEY + 20 {
+        let mut object = manage::rewrap(&*source, &settings(&[key, key + 1]), id, Others::Drop).await.unwrap();
+        if key.is_multiple_of(3) {
+            object.wrappings.iter_mut().for_each(|wrapping| wrapping.wrapped.clear());
+        }
+        manage::merge(&object, &*backup).await.unwrap();
+        let after = KeyObject::read(&*backup, id).await.unwrap().0.wrappings;
+        assert!(after.starts_with(&before), "{key}");
+        before = after;
+    }
+    for key in [FIXTURE_KEY, FIXTURE_KEY + 1] {
+        assert_eq!(restored(&log_of(&backup, &settings(&[key]))).await.unwrap(), 7);
+    }
+}
+
+#[tokio::test]
+async fn garbage_collection_and_merges_continue_after_a_wrapping_key_is_lost() {
+    let mut writer = encrypted().await;
+    let lost = keyring(&writer.log).current();
+    writer.log = log_of(&writer.bucket, &settings(&[8]));
+    rotate(&writer).await;
+    let mut newest = None;
+    for _ in 0..2 {
+        writer.append(2).await;
+        let (rows, options) = (stream_of(writer.rows()), SnapshotOptions { part_bytes_target: 256, parallel: 2 });
+        newest = Some(write_snapshot(writer.log.bucket(), writer.spec(0), rows, None, options).await.unwrap());
+    }
+    merge_all(&writer.log, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }).await.unwrap();
+    let policy = GcPolicy { retention_ms: 0, now: UnixMillis(1) };
+    let report = GarbageCollector::new(writer.log.clone()).run(newest.as_ref(), &policy).await.unwrap();
+    assert_eq!((report.snapshots, report.bad.len()), (1, 0));
+    assert!(!usage::by_key(&*writer.bucket, &|_| {}).await.unwrap().contains_key(&lost));
+    assert_eq!(restored(&writer.log).await.unwrap(), 11);
+}
+
+#[tokio::test]
+async fn plaintext_after_encrypted_chunks_is_found() {
+    let mut writer = encrypted().await;
+    writer.log = log_of(&writer.bucket, &settings(&[FIXTURE_KEY]));
+    let seq = writer.append(1).await;
+    assert_eq!(usage::find_plaintext(&*writer.bucket).await.unwrap(), Some(keys::chunk(seq)));
 }

@@ -270,3 +270,63 @@ async fn plaintext_also_leaves_the_bucket_of_an_idle_cluster() {
     eventually("the plaintext to expire", || encryption(&nodes, 1)["plaintext_remains"] == false).await;
     assert_eq!(files_with_marker(&nodes.store()), [] as [PathBuf; 0]);
 }
+
+#[tokio::test]
+async fn a_node_continues_to_encrypt_under_a_manifest_from_before_the_conversion() {
+    netsy_only!();
+    let mut nodes = Nodes::new(1, "");
+    let key = generate(&nodes, "key");
+    nodes.start().await;
+    nodes.node(1).client().await.put("first", "plain").await;
+    nodes.node(1).stop().await;
+    configure(&mut nodes, 1, &key);
+    nodes.start().await;
+    nodes.node(1).client().await.put("second", "plain").await;
+    let (manifest, cache) =
+        (nodes.store().join("cluster.json"), nodes.node(1).database_dir().join("cluster-cache.json"));
+    let earlier = std::fs::read(&manifest).unwrap();
+    rotate(&nodes, &key).unwrap();
+    let encrypts = |path: &Path| std::fs::read_to_string(path).is_ok_and(|json| json.contains("plaintext_remains"));
+    eventually("the data directory to record the key", || encrypts(&cache)).await;
+    nodes.node(1).kill();
+    std::fs::write(&manifest, earlier).unwrap();
+    nodes.start().await;
+    nodes.node(1).client().await.put("third", MARKER).await;
+    nodes.node(1).stop().await;
+    assert!(encrypts(&manifest));
+    assert_eq!(files_with_marker(&nodes.store()), [] as [PathBuf; 0]);
+}
+
+#[tokio::test]
+async fn commands_start_after_the_objects_of_a_lost_key() {
+    netsy_only!();
+    let (mut nodes, key) = encrypted_node().await;
+    let path = key.trim_start_matches("file:");
+    std::fs::remove_file(path).unwrap();
+    run("", &["keys", "generate", path]).unwrap();
+    let (store, backup) = (text(nodes.store()), text(nodes.directory().join("backup")));
+    run(&key, &["keys", "rotate", "--drop-others", "--bucket", &store, "--endpoints", &nodes.endpoints()]).unwrap();
+    retry(60, async || run(&key, &["verify", &store])).await;
+    nodes.node(1).stop().await;
+    assert!(run(&key, &["verify", &store]).unwrap().contains("restores only the points above"));
+    run(&key, &["backup", "--bucket", &store, "--to", &backup]).unwrap();
+    assert!(run(&key, &["verify", &backup]).unwrap().contains("is intact: cluster e2e, 100 keys"));
+}
+
+#[tokio::test]
+async fn a_follower_fills_an_emptied_backup_again() {
+    netsy_only!();
+    let (nodes, key) = encrypted_node().await;
+    let (store, backup) = (text(nodes.store()), nodes.directory().join("backup"));
+    let mut follower = netsy_harness::Process::new("follower", nodes.directory().join("follower.log"));
+    let mut command = Command::new(Kind::Netsy.binary());
+    command.args(["backup", "--follow", "--bucket", &store, "--to", &text(&backup)]).env(VARIABLE, &key);
+    follower.start(&mut command).unwrap();
+    retry(60, async || run(&key, &["verify", &text(&backup)])).await;
+    for name in ["keys", "log", "segments", "snapshots", "cluster.json"] {
+        // The follower may be writing, and a backup may have no segment.
+        drop(std::fs::rename(backup.join(name), nodes.directory().join(format!("deleted-{name}"))));
+    }
+    eventually("a warning", || follower.log_tail().contains("no longer restorable")).await;
+    retry(60, async || run(&key, &["verify", &text(&backup)])).await;
+}
