@@ -40,9 +40,11 @@ const READS_PER_BATCH: usize = 16;
 
 impl Snapshotter {
     pub(super) async fn newest(&self) -> Result<Last, TaskError> {
-        let found = newest_snapshot(&**self.object_log.bucket(), &self.config.cluster_id)
-            .await
-            .map_err(TaskError::in_step("the newest snapshot"))?;
+        let found = match newest_snapshot(&**self.object_log.bucket(), &self.config.cluster_id).await {
+            // Only a snapshot under the current key makes the bucket restorable again.
+            Err(netsy_objects::read::ReadError::Store(error)) if netsy_objects::encryption::lacks_key(&error) => None,
+            found => found.map_err(TaskError::in_step("the newest snapshot"))?,
+        };
         let (covers, size, age_ms) = match &found {
             Some(manifest) => {
                 let age_ms = unix_millis().0.saturating_sub(manifest.created_at.0).max(0);

@@ -159,7 +159,7 @@ async fn find_base(
     }
     match check_snapshot(bucket, &spec.cluster_id, newest, known).await {
         Ok(checked) => Ok(Some(checked)),
-        Err(NotChecked::Read(ReadError::Store(error))) => Err(error.into()),
+        Err(NotChecked::Read(ReadError::Store(error))) if !crate::encryption::lacks_key(&error) => Err(error.into()),
         // A lost race is not damage, so there is no warning.
         Err(reason @ NotChecked::Overtaken { .. }) => {
             tracing::debug!(%reason, "the next snapshot is written in full");
