@@ -25,7 +25,7 @@ pub(crate) fn recall(store: &ManifestStore, data_dir: &Path) {
     let is_other = known.cluster_id != current.cluster_id
         || known.cluster_uid().zip(current.cluster_uid()).is_some_and(|(known, current)| known != current);
     if let Some(state) = known.encryption().filter(|_| !is_other) {
-        store.keep_encrypting(state);
+        store.recall_encryption(state);
     }
 }
 

@@ -161,28 +161,35 @@ impl ManifestStore {
                 None if newest.is_none() => self.keyring.abandon(),
                 None => {}
             }
-            let earlier = newest.replace(manifest.clone()).and_then(|earlier| earlier.encryption());
-            drop(newest);
-            if let Some(earlier) = earlier {
-                self.keep_encrypting(earlier);
+            let mut manifest = manifest.clone();
+            if let Some(earlier) = newest.as_ref().and_then(ClusterManifest::encryption) {
+                self.keep_encrypting(&mut manifest, earlier);
             }
+            *newest = Some(manifest);
         }
     }
 
-    /// No manifest turns encryption off: if the newest lacks it, the cluster continues with the `earlier` key, which the
-    /// next write of the manifest records again. Other nodes may have written plaintext meanwhile.
-    pub(crate) fn keep_encrypting(&self, earlier: EncryptionState) {
-        let mut newest = self.newest.lock();
-        if let Some(manifest) = newest.as_mut().filter(|manifest| manifest.encryption().is_none()) {
-            manifest.set_encryption(EncryptionState { plaintext_remains: true, ..earlier });
-            self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
-            self.keyring.set_current(earlier.key);
-            tracing::warn!(
-                event = "encryption_kept",
-                key = %earlier.key,
-                "cluster.json no longer turns encryption on; this node continues to encrypt"
-            );
+    /// Applies what an earlier process knew of the encryption to the newest manifest.
+    pub(crate) fn recall_encryption(&self, earlier: EncryptionState) {
+        if let Some(manifest) = self.newest.lock().as_mut() {
+            self.keep_encrypting(manifest, earlier);
         }
+    }
+
+    /// No manifest turns encryption off: one that lacks it gets the `earlier` key, which the next write of the manifest
+    /// records again. Other nodes may have written plaintext meanwhile.
+    fn keep_encrypting(&self, manifest: &mut ClusterManifest, earlier: EncryptionState) {
+        if manifest.encryption().is_some() {
+            return;
+        }
+        manifest.set_encryption(EncryptionState { plaintext_remains: true, ..earlier });
+        self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
+        self.keyring.set_current(earlier.key);
+        tracing::warn!(
+            event = "encryption_kept",
+            key = %earlier.key,
+            "cluster.json no longer turns encryption on; this node continues to encrypt"
+        );
     }
 
     /// The newest manifest read or written.
