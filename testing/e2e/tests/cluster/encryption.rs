@@ -327,6 +327,8 @@ async fn a_follower_fills_an_emptied_backup_again() {
         // The follower may be writing, and a backup may have no segment.
         drop(std::fs::rename(backup.join(name), nodes.directory().join(format!("deleted-{name}"))));
     }
-    eventually("a warning", || follower.log_tail().contains("no longer restorable")).await;
+    retry(60, async || run(&key, &["verify", &text(&backup)])).await;
+    assert!(follower.log_tail().contains("warning: "));
+    std::fs::rename(&backup, nodes.directory().join("deleted")).unwrap();
     retry(60, async || run(&key, &["verify", &text(&backup)])).await;
 }

@@ -38,10 +38,24 @@ pub fn run(
         }
         let follow = async {
             let source = reporter.open(async || source.open_read_only().await).await?;
-            let target = reporter.open(async || target.open_writable().await).await?;
-            let name = target.describe();
-            let report = |event| reporter.report(event, &name);
-            anyhow::Ok(netsy_backup::follow(source, target, retention, progress, &report).await?)
+            // A backup that has to be started again gets the retention that it had.
+            let retention = Cell::new(retention);
+            loop {
+                let bucket = reporter.open(async || target.open_writable().await).await?;
+                let name = bucket.describe();
+                let report = |event: Followed| {
+                    if let Followed::CaughtUp(done) = &event {
+                        retention.set(Some(done.retention));
+                    }
+                    reporter.report(event, &name);
+                };
+                let follow = netsy_backup::follow(source.clone(), bucket, retention.get(), progress, &report);
+                tokio::select! {
+                    failed = follow => return anyhow::Ok(failed?),
+                    () = removed(target) => {}
+                }
+                reporter.failed(&format!("{name}: the backup is no longer restorable: its directory was deleted"));
+            }
         };
         tokio::select! {
             failed = follow => return failed.map(|never| match never {}),
@@ -51,6 +65,12 @@ pub fn run(
         note("stopped");
         Ok(())
     })
+}
+
+async fn removed(target: &Location) {
+    while !target.is_removed() {
+        tokio::time::sleep(OPEN_RETRY_PAUSE).await;
+    }
 }
 
 fn note(text: &str) {

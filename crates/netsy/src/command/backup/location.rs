@@ -58,6 +58,12 @@ impl Location {
         Ok(self.keys.attach(bucket))
     }
 
+    /// Whether it is a directory that has lost the provider's working files since it was opened for writing. It then
+    /// takes no write until it is opened again.
+    pub fn is_removed(&self) -> bool {
+        self.storage.provider == netsy_objects::Provider::File && !self.storage.path.join(".netsy").exists()
+    }
+
     /// For a bucket that a node or a backup has probed in full, which takes seconds on some stores.
     pub async fn open_existing(&self) -> anyhow::Result<Arc<dyn Bucket>> {
         let bucket = netsy_objects::open(&self.storage).await?.data;
