@@ -159,11 +159,37 @@ impl ManifestStore {
             match manifest.encryption() {
                 Some(state) => self.keyring.set_current(state.key),
                 None if newest.is_none() => self.keyring.abandon(),
-                // No later manifest turns encryption off.
                 None => {}
             }
-            *newest = Some(manifest.clone());
+            let mut manifest = manifest.clone();
+            if let Some(earlier) = newest.as_ref().and_then(ClusterManifest::encryption) {
+                self.keep_encrypting(&mut manifest, earlier);
+            }
+            *newest = Some(manifest);
         }
+    }
+
+    /// Applies what an earlier process knew of the encryption to the newest manifest.
+    pub(crate) fn recall_encryption(&self, earlier: EncryptionState) {
+        if let Some(manifest) = self.newest.lock().as_mut() {
+            self.keep_encrypting(manifest, earlier);
+        }
+    }
+
+    /// No manifest turns encryption off: one that lacks it gets the `earlier` key, which the next write of the manifest
+    /// records again. Other nodes may have written plaintext meanwhile.
+    fn keep_encrypting(&self, manifest: &mut ClusterManifest, earlier: EncryptionState) {
+        if manifest.encryption().is_some() {
+            return;
+        }
+        manifest.set_encryption(EncryptionState { plaintext_remains: true, ..earlier });
+        self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
+        self.keyring.set_current(earlier.key);
+        tracing::warn!(
+            event = "encryption_kept",
+            key = %earlier.key,
+            "cluster.json no longer turns encryption on; this node continues to encrypt"
+        );
     }
 
     /// The newest manifest read or written.

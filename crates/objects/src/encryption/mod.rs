@@ -25,7 +25,7 @@ pub use key_object::{KeyObject, Wrapping};
 pub use keyring::{KeySettings, Keyring};
 pub(crate) use keyring::{key_to_read, key_to_write};
 pub use snapshot_manifest::{EncryptedSnapshotManifest, snapshot_key};
-pub(crate) use snapshot_manifest::{decode_snapshot_manifest, encode_snapshot_manifest};
+pub(crate) use snapshot_manifest::{decode_snapshot_manifest, encode_snapshot_manifest, read_without_key};
 pub use state::{EncryptionState, LEVEL};
 
 /// The ID of the data key that an object needs, if it is encrypted. Of a file, the first
@@ -35,6 +35,11 @@ pub fn key_id_of(object: &bytes::Bytes) -> Option<KeyId> {
         Ok(protection) => protection.key_id(),
         Err(_) => snapshot_manifest::named_key(object),
     }
+}
+
+/// Whether a read failed for good because of one data key, so that objects under other keys may still be readable.
+pub fn lacks_key(error: &crate::StoreError) -> bool {
+    !error.is_retryable() && crate::keys::parse_data_key(&error.key).is_some()
 }
 
 /// Why a key was not generated, or bytes were not encrypted.
