@@ -94,7 +94,6 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::error::Unavailable;
     use crate::test_nodes::alone;
     use std::time::Duration;
