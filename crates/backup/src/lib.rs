@@ -18,12 +18,12 @@ mod point;
 mod progress;
 mod replica;
 mod restore;
-#[doc(hidden)]
-pub mod revert;
 mod scan;
 mod source;
 mod state;
 mod timeline;
+#[doc(hidden)]
+pub mod undo;
 mod verify;
 
 pub use copy::{BackedUp, Copied, Followed, Retention, backup, backup_with_retention, follow};

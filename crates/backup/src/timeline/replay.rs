@@ -36,6 +36,16 @@ impl Stop {
     }
 }
 
+/// Stops at the first later base, since a wrong clock can give an early time to the ones after it.
+fn last_before(bases: &[Base], point: Point) -> Option<&Base> {
+    let precedes = |base: &&Base| match (base.as_ref(), point) {
+        (None, _) | (_, Point::Latest) => true,
+        (Some(snapshot), Point::Revision(revision)) => snapshot.revision <= revision,
+        (Some(snapshot), Point::Time(time)) => snapshot.created_at <= time,
+    };
+    bases.iter().take_while(precedes).last()
+}
+
 /// How far a replay came.
 pub(crate) struct Replayed {
     pub(crate) range: Range,
@@ -98,11 +108,21 @@ impl Timeline {
 
     /// Replays each unbroken stretch of the history from its oldest base. Returns the chunk after which each begins.
     pub(crate) async fn replay_all(&self, output: &Output) -> Result<Vec<(ChunkSeq, Replayed)>> {
+        self.replay_since(None, output).await
+    }
+
+    /// Like [`Self::replay_all`], but starts at the newest base before `since`, if there is one.
+    pub(crate) async fn replay_since(
+        &self,
+        since: Option<Point>,
+        output: &Output,
+    ) -> Result<Vec<(ChunkSeq, Replayed)>> {
         let mut stretches: Vec<(ChunkSeq, Replayed)> = vec![];
         while stretches.last().is_none_or(|(_, last)| last.gap.is_some()) {
             let catalog = self.catalog().await?;
             let is_next = |base: &&Base| stretches.last().is_none_or(|(_, last)| start_of(base).seq > last.log.seq);
-            let Some(base) = catalog.bases.iter().find(is_next).cloned() else { break };
+            let nearest = since.filter(|_| stretches.is_empty()).and_then(|since| last_before(&catalog.bases, since));
+            let Some(base) = nearest.or(catalog.bases.iter().find(is_next)).cloned() else { break };
             let replayed = self.replay(catalog, &base, Stop::End, output).await?;
             stretches.extend(replayed.map(|replayed| (start_of(&base).seq, replayed)));
         }

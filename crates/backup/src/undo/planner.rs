@@ -58,7 +58,7 @@ impl Planner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::revert::{Action, OtherHistory};
+    use crate::undo::{Action, OtherHistory};
     use netsy_api::ids::{LogIndex, Position, Term, UnixMillis};
     use netsy_api::log::{Mutation, Row};
 

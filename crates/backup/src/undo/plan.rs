@@ -1,4 +1,4 @@
-//! The writes of a revert. Each key gets its own revision, as Kubernetes expects.
+//! The writes of a revert or an undelete.
 
 use crate::{Moment, Result, Timeline, Values, Version};
 use bytes::Bytes;

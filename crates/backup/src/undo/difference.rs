@@ -1,0 +1,194 @@
+//! What differs between two values: by field if both decode, and otherwise by line.
+
+use super::kubernetes::{decode, is_encrypted};
+use serde_json::Value;
+
+/// Bounds the table that aligns two sequences. Longer ones are compared by position.
+const CELLS_MAX: usize = 4 << 20;
+const MANAGED_FIELDS: &str = "metadata.managedFields";
+
+/// A field or a line that differs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Difference {
+    /// Such as `pool.max` or `line 3`. Empty for a value that is a single line. It may contain any character.
+    pub place: String,
+    /// `None`: it was added.
+    pub before: Option<Part>,
+    /// `None`: it was removed.
+    pub after: Option<Part>,
+}
+
+/// The content of a field or line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part {
+    Text(Vec<u8>),
+    /// A number, a boolean, null, or an empty object or array, as in JSON.
+    Literal(String),
+    Hidden,
+}
+
+/// With `hide`, the result has no content but a Secret's metadata. Encrypted values have no differences.
+pub fn differences(before: &[u8], after: &[u8], hide: bool) -> Vec<Difference> {
+    let mut found = vec![];
+    if before == after || is_encrypted(before) || is_encrypted(after) {
+        return found;
+    }
+    if let (Some(old), Some(new)) = (decode(before), decode(after)) {
+        fields("", Some(&old), Some(&new), &mut found);
+    }
+    // They only repeat which fields changed.
+    if found.iter().any(|difference| !difference.place.starts_with(MANAGED_FIELDS)) {
+        found.retain(|difference| !difference.place.starts_with(MANAGED_FIELDS));
+    }
+    // Equal fields can differ in their formatting.
+    if found.is_empty() {
+        lines("", before, after, &mut found);
+    }
+    // An annotation of `kubectl apply` repeats the data.
+    let is_public = |place: &str| place.starts_with("metadata.") && !place.starts_with("metadata.annotations");
+    for difference in found.iter_mut().filter(|difference| hide && !is_public(&difference.place)) {
+        for part in difference.before.iter_mut().chain(difference.after.iter_mut()) {
+            *part = Part::Hidden;
+        }
+    }
+    found
+}
+
+fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, found: &mut Vec<Difference>) {
+    if before == after {
+        return;
+    }
+    let child = |name: &str| if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") };
+    match (before, after) {
+        (Some(Value::Object(old)), Some(Value::Object(new))) => {
+            for name in old.keys().chain(new.keys().filter(|name| !old.contains_key(name.as_str()))) {
+                fields(&child(name), old.get(name), new.get(name), found);
+            }
+        }
+        (Some(Value::Array(old)), Some(Value::Array(new))) => {
+            for (from, to) in align(old, new) {
+                let place = format!("{place}[{}]", to.or(from).unwrap_or_default());
+                fields(&place, from.map(|at| &old[at]), to.map(|at| &new[at]), found);
+            }
+        }
+        (Some(Value::String(old)), Some(Value::String(new))) => lines(place, old.as_bytes(), new.as_bytes(), found),
+        (Some(old), Some(new)) if has_children(old) || has_children(new) => {
+            fields(place, before, None, found);
+            fields(place, None, after, found);
+        }
+        (Some(only), None) | (None, Some(only)) if has_children(only) => {
+            let empty = if only.is_array() { Value::Array(vec![]) } else { Value::Object(serde_json::Map::new()) };
+            fields(place, before.or(Some(&empty)), after.or(Some(&empty)), found);
+        }
+        _ => found.push(Difference { place: place.to_owned(), before: before.map(part), after: after.map(part) }),
+    }
+}
+
+fn has_children(value: &Value) -> bool {
+    value.as_object().is_some_and(|map| !map.is_empty()) || value.as_array().is_some_and(|items| !items.is_empty())
+}
+
+fn part(value: &Value) -> Part {
+    value.as_str().map_or_else(|| Part::Literal(value.to_string()), |text| Part::Text(text.as_bytes().to_vec()))
+}
+
+fn lines(field: &str, before: &[u8], after: &[u8], found: &mut Vec<Difference>) {
+    let old: Vec<&[u8]> = before.split(|byte| *byte == b'\n').collect();
+    let new: Vec<&[u8]> = after.split(|byte| *byte == b'\n').collect();
+    for (from, to) in align(&old, &new) {
+        let number = to.or(from).unwrap_or_default() + 1;
+        let place = match field {
+            _ if old.len() == 1 && new.len() == 1 => field.to_owned(),
+            "" => format!("line {number}"),
+            _ => format!("{field}, line {number}"),
+        };
+        let (before, after) = (from.map(|at| Part::Text(old[at].to_vec())), to.map(|at| Part::Text(new[at].to_vec())));
+        found.push(Difference { place, before, after });
+    }
+}
+
+/// The positions of the items that were replaced, removed or added.
+fn align<T: PartialEq>(old: &[T], new: &[T]) -> Vec<(Option<usize>, Option<usize>)> {
+    let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+    let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(a, b)| a == b).count();
+    let (old, new) = (&old[start..old.len() - end], &new[start..new.len() - end]);
+    let mut kept = if old.len().saturating_mul(new.len()) <= CELLS_MAX { common(old, new) } else { vec![] };
+    kept.push((old.len(), new.len()));
+    let (mut pairs, mut next) = (vec![], (0, 0));
+    for (old_end, new_end) in kept {
+        for offset in 0..usize::max(old_end - next.0, new_end - next.1) {
+            let (from, to) = (next.0 + offset, next.1 + offset);
+            if from >= old_end || to >= new_end || old[from] != new[to] {
+                pairs.push(((from < old_end).then_some(start + from), (to < new_end).then_some(start + to)));
+            }
+        }
+        next = (old_end + 1, new_end + 1);
+    }
+    pairs
+}
+
+/// The positions of a longest common subsequence.
+fn common<T: PartialEq>(old: &[T], new: &[T]) -> Vec<(usize, usize)> {
+    let width = new.len() + 1;
+    let mut lengths = vec![0_u32; (old.len() + 1) * width];
+    for (from, a) in old.iter().enumerate().rev() {
+        for (to, b) in new.iter().enumerate().rev() {
+            let at = from * width + to;
+            lengths[at] = if a == b { lengths[at + width + 1] + 1 } else { lengths[at + width].max(lengths[at + 1]) };
+        }
+    }
+    let (mut pairs, mut from, mut to) = (vec![], 0, 0);
+    while from < old.len() && to < new.len() {
+        if old[from] == new[to] {
+            pairs.push((from, to));
+            (from, to) = (from + 1, to + 1);
+        } else if lengths[(from + 1) * width + to] >= lengths[from * width + to + 1] {
+            from += 1;
+        } else {
+            to += 1;
+        }
+    }
+    pairs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::undo::protobuf::tests::{envelope, message};
+
+    fn listed(before: &[u8], after: &[u8], hide: bool) -> Vec<String> {
+        let shown = |part: Option<Part>| match part {
+            Some(Part::Text(text)) => format!("'{}'", text.escape_ascii()),
+            Some(Part::Literal(literal)) => literal,
+            Some(Part::Hidden) => "hidden".to_owned(),
+            None => "none".to_owned(),
+        };
+        let found = differences(before, after, hide).into_iter();
+        found.map(|found| format!("{}: {} {}", found.place, shown(found.before), shown(found.after))).collect()
+    }
+
+    #[test]
+    fn documents_differ_by_field_and_text_by_line() {
+        let (before, after) =
+            (br#"{"a":{"b":1},"c":[1,2],"t":"x\ny"}"#, br#"{"t":"x\nz","a":{"b":"1"},"c":[0,1,2],"d":{"e":null}}"#);
+        assert_eq!(
+            listed(before, after, false),
+            ["a.b: 1 '1'", "c[0]: none 0", "t, line 2: 'y' 'z'", "d.e: none null"]
+        );
+        assert_eq!(listed(b"a\nb\nc\nd", b"b\nc\nx", false), ["line 1: 'a' none", "line 3: 'd' 'x'"]);
+        assert_eq!(listed(b"[1]", b"[ 1]", false), [": '[1]' '[ 1]'"]);
+    }
+
+    #[test]
+    fn a_secret_shows_only_which_entries_changed() {
+        let secret = |uid: &[u8], data: &[u8]| {
+            let metadata = message(&[(5, uid), (12, &message(&[(1, b"applied"), (2, data)]))]);
+            envelope("Secret", &metadata, &message(&[(1, b"password"), (2, data)]))
+        };
+        let (before, after) = (secret(b"u1", b"old"), secret(b"u2", b"new"));
+        let hidden =
+            ["metadata.uid: 'u1' 'u2'", "metadata.annotations.applied: hidden hidden", "2[password].2: hidden hidden"];
+        assert_eq!(listed(&before, &after, true), hidden);
+        assert_eq!(listed(&before, &after, false)[2], "2[password].2: 'old' 'new'");
+    }
+}
