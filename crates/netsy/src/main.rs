@@ -54,10 +54,14 @@ enum Command {
     Backup(command::backup::copy::BackupArgs),
     /// Verify that a bucket or backup can be restored, and print its range of restore points.
     Verify(command::backup::verify::VerifyArgs),
-    /// List the changes of one key that the bucket retains.
+    /// List the changes of a key or prefix that the bucket retains.
     History(command::backup::history::HistoryArgs),
     /// List the keys that differ between two points.
     Diff(command::backup::diff::DiffArgs),
+    /// Print the value that a key had at an earlier point.
+    Get(command::backup::get::GetArgs),
+    /// Recreate deleted keys, such as a Kubernetes namespace, and change nothing else.
+    Undelete(command::backup::undelete::UndeleteArgs),
     /// Revert keys to their state at an earlier point, as new writes to the running cluster.
     Revert(command::backup::revert::RevertArgs),
     /// Create, list, rotate and rewrap the keys that encrypt the bucket.
@@ -82,8 +86,8 @@ enum Command {
     #[command(hide = true)]
     Version,
     /// etcdctl's commands, which newcomers try here.
-    #[command(hide = true, disable_help_flag = true, aliases = ["put", "del", "watch", "txn", "lease"])]
-    Get {
+    #[command(hide = true, disable_help_flag = true, aliases = ["del", "watch", "txn", "lease"])]
+    Put {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<OsString>,
     },
@@ -125,7 +129,11 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     }
     let arguments = line.get_mut(1..).unwrap_or_default();
     // These take keys, in which every byte counts.
-    if !arguments.first().is_some_and(|command| ["history", "diff", "revert"].iter().any(|name| command == name)) {
+    let is_one_of = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
+    let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert"]);
+    let is_for_etcdctl =
+        is_one_of(&["get"]) && !arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--at"));
+    if !takes_keys {
         input::normalize_arguments(arguments, &mut warnings)?;
     }
     // SAFETY: guaranteed by the caller.
@@ -135,6 +143,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
         Ok(Command::Dev(args)) => command::dev::start_log(args)?,
         Ok(Command::Server(args)) => logs::start(&args.logs)?,
         Err(help) if !help.use_stderr() => help.exit(),
+        Err(_) if is_for_etcdctl => return Ok(Command::Put { arguments: vec![] }),
         _ => {}
     }
     // Before a usage error, which a misspelled variable may explain.
@@ -159,6 +168,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Verify(args) => command::backup::verify::run(&args),
         Command::History(args) => command::backup::history::run(&args),
         Command::Diff(args) => command::backup::diff::run(&args),
+        Command::Get(args) => command::backup::get::run(&args),
+        Command::Undelete(args) => command::backup::undelete::run(&args),
         Command::Revert(args) => command::backup::revert::run(&args),
         Command::Keys(args) => command::keys::run(&args),
         Command::Config(args) => command::config::run(args),
@@ -167,9 +178,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Inspect(args) => command::inspect::run(args),
         Command::Completions { shell } => command::completions(shell, Cli::command()),
         Command::Version => command::say(&Cli::command().render_version()),
-        Command::Get { .. } => {
+        Command::Put { .. } => {
             anyhow::bail!(
-                "netsy is the server: use etcd's client for keys, as in `etcdctl put KEY VALUE` and `etcdctl get KEY`"
+                "netsy is the server: use etcd's client for keys, as in `etcdctl put KEY VALUE` and `etcdctl get KEY`. \
+                 For an earlier value, use `netsy get KEY --at POINT`"
             )
         }
         Command::Failpoints => command::failpoints(),

@@ -21,6 +21,23 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
+    /// With `--to` in place of `--config`. It may also be a directory, which need not exist yet.
+    pub fn with_target(&self, to: &Path) -> anyhow::Result<Self> {
+        let from_variable = std::env::var_os("NETSY_CONFIG").map(PathBuf::from);
+        ensure!(
+            self.config.is_none() || self.config == from_variable,
+            "--to and --config both name the target: pass one"
+        );
+        let mut config = to.to_owned();
+        if to.is_dir() || (!to.exists() && as_url(to).is_none()) {
+            // Refuses a mistyped URL or cluster file.
+            super::backup::location::parse(&to.to_string_lossy())?;
+            let directory = std::path::absolute(to).with_context(|| format!("--to {}", to.display()))?;
+            config = format!("file://{}", directory.to_str().context("--to is not valid UTF-8: rename it")?).into();
+        }
+        Ok(Self { config: Some(config), cluster_id: self.cluster_id.clone() })
+    }
+
     /// With a URL, every other setting has its default.
     pub fn load(&self) -> anyhow::Result<Loaded> {
         let (what, url) = match &self.config {

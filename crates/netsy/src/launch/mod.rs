@@ -20,6 +20,9 @@ use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::{Endpoints, GatewayOptions, Options, Server};
 use std::path::PathBuf;
 
+/// In the data directory: the URL of the node's bucket, for `--data-dir` of `netsy history` and its like.
+pub const BUCKET_URL_FILE: &str = "bucket-url";
+
 /// What is known about a node before it starts.
 pub struct Launch {
     pub cluster: ClusterConfig,

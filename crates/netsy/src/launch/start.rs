@@ -1,10 +1,13 @@
 //! One start of a node: opens the bucket and the database, and reports to probes meanwhile.
 
-use super::{Host, Launch, Mode, Prepared};
+use super::{BUCKET_URL_FILE, Host, Launch, Mode, Prepared};
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use netsy_node::{Node, Opened, StartError};
 use netsy_server::Sockets;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -67,10 +70,24 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
             (opening.await?, starting.resume().await?)
         }
     };
-    if !opened.is_registered() {
+    if opened.is_registered() {
+        record_bucket(&launch.data_dir, &buckets.data.describe());
+    } else {
         host.opened_without_bucket();
     }
     Ok((Node::start_on(opened, peers)?, sockets))
+}
+
+/// A failure does not stop the node, which never reads the file. A command that misses it says so.
+fn record_bucket(data_dir: &Path, url: &str) {
+    let (file, line) = (data_dir.join(BUCKET_URL_FILE), format!("{url}\n"));
+    if std::fs::read_to_string(&file).is_ok_and(|recorded| recorded == line) {
+        return;
+    }
+    let opened = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&file);
+    if opened.and_then(|mut opened| opened.write_all(line.as_bytes())).is_err() {
+        let _ = std::fs::remove_file(&file);
+    }
 }
 
 /// Retries while object storage is unreachable, and reports to probes why the node is not ready.

@@ -1,10 +1,12 @@
 //! `netsy diff`.
 
-use super::location::BucketArgs;
+use super::source::{self, SourceArgs};
+use super::value_view::ViewArgs;
 use super::{freshness, output, point, progress};
 use crate::logs;
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
+use netsy_backup::undo::Scope;
 use netsy_backup::{Change, Point, Values, Version};
 use serde_json::json;
 use std::ffi::OsString;
@@ -12,7 +14,7 @@ use std::io::{self, Write};
 
 #[derive(Args)]
 pub struct DiffArgs {
-    /// A revision, a time like 2027-01-05T10:00Z, "15m ago", or latest.
+    /// A revision, a time like 08:50 or 2027-01-05T10:00Z, "15m ago", or latest.
     #[arg(value_name = "FROM", value_parser = point::parse)]
     first: Point,
     /// Another point.
@@ -22,23 +24,29 @@ pub struct DiffArgs {
     #[arg(long)]
     prefix: Option<OsString>,
     /// Print JSON Lines, with whole keys and values in base64.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "decoder")]
     json: bool,
     /// Use the bucket's last state if it is not known to be complete up to the requested time.
     #[arg(long)]
     allow_stale: bool,
     #[command(flatten)]
-    source: BucketArgs,
+    view: ViewArgs,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
-    let (prefix, location) = (args.prefix.as_deref().unwrap_or_default().as_encoded_bytes(), args.source.location()?);
+    let (prefix, source) = (args.prefix.as_deref().unwrap_or_default().as_encoded_bytes(), args.source.find()?);
     let (diff, values) = progress::run(async |progress| {
-        let mut timeline = location.open_timeline(progress).await?;
+        let mut timeline = source.open(progress).await?;
         if args.allow_stale {
             timeline.allow_stale();
         }
         let diff = netsy_backup::diff(&timeline, args.first, args.second, prefix).await?;
+        if diff.changes.is_empty() && !prefix.is_empty() {
+            let (point, scope) = (Point::Revision(diff.to.revision), Scope::Prefix(prefix.to_vec()));
+            source::warn_of_unmatched(&timeline, point, &[scope]).await?;
+        }
         let before = Values::fetch(&timeline, diff.from, diff.changes.iter().flat_map(|change| &change.before)).await?;
         let after = Values::fetch(&timeline, diff.to, diff.changes.iter().flat_map(|change| &change.after)).await?;
         progress::warn_of_damage(&timeline);
@@ -50,13 +58,13 @@ pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
         Ok((diff, [before, after]))
     })?;
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let printed = diff.changes.iter().try_for_each(|change| writeln!(out, "{}", line(change, &values, args.json)?));
+    let printed = diff.changes.iter().try_for_each(|change| writeln!(out, "{}", line(change, &values, args)?));
     output::unless_closed(printed.and_then(|()| out.flush()).map_err(Into::into))?;
     logs::on_stderr(&format!("{} changed from {} to {}", output::count(diff.changes.len(), "key"), diff.from, diff.to));
     Ok(())
 }
 
-fn line(change: &Change, [old, new]: &[Values; 2], as_json: bool) -> io::Result<String> {
+fn line(change: &Change, [old, new]: &[Values; 2], args: &DiffArgs) -> io::Result<String> {
     let load = |version: &Version, values: &Values| {
         values.get(version).map(|value| KeyValue {
             key: change.key.to_vec().into(),
@@ -74,12 +82,15 @@ fn line(change: &Change, [old, new]: &[Values; 2], as_json: bool) -> io::Result<
         (_, None) => ('-', "deleted"),
         _ => ('~', "modified"),
     };
-    if as_json {
+    if args.json {
         let [before, after] = [before, after].map(|kv| kv.as_ref().map(output::json));
         return Ok(
             json!({ "change": kind, "key": output::base64(&change.key), "before": before, "after": after }).to_string()
         );
     }
-    let values: Vec<_> = before.iter().chain(&after).map(|kv| output::value(&kv.value, kv.lease)).collect();
-    Ok(format!("{mark} {}  {}", output::text(&change.key), values.join(" -> ")))
+    let key = &change.key[..];
+    let values: Vec<_> = before.iter().chain(&after).map(|kv| args.view.summary(key, &kv.value, kv.lease)).collect();
+    let details =
+        args.view.details(key, before.as_ref().map(|kv| &kv.value[..]), after.as_ref().map(|kv| &kv.value[..]))?;
+    Ok(format!("{mark} {}  {}{details}", output::text(key), values.join(" -> ")))
 }

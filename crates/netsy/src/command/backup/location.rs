@@ -59,7 +59,18 @@ impl Location {
     }
 }
 
+pub fn has_dev_store() -> bool {
+    Path::new(DEV_STORE).join(keys::CLUSTER).exists()
+}
+
 impl BucketArgs {
+    /// By a flag or a variable.
+    pub fn is_named(&self) -> bool {
+        let has_variable =
+            ["NETSY_STORAGE_URL", "NETSY_CONFIG"].into_iter().any(|name| std::env::var_os(name).is_some());
+        self.bucket.is_some() || self.config.is_some() || has_variable
+    }
+
     pub fn location(&self) -> anyhow::Result<Location> {
         match (&self.bucket, &self.config, std::env::var("NETSY_STORAGE_URL"), std::env::var_os("NETSY_CONFIG")) {
             (Some(location), ..) => parse(location),
@@ -67,7 +78,7 @@ impl BucketArgs {
             (.., Ok(url), None) => parse(&url),
             (.., Err(_), Some(file)) => file_or_url(Path::new(&file)),
             (.., Ok(_), Some(_)) => bail!("NETSY_STORAGE_URL and NETSY_CONFIG are both set: pass --bucket or --config"),
-            (.., Err(_), None) if Path::new(DEV_STORE).join(keys::CLUSTER).exists() => {
+            (.., Err(_), None) if has_dev_store() => {
                 logs::on_stderr(&format!("no bucket is named: reading {DEV_STORE}, the store of `netsy dev`"));
                 parse(DEV_STORE)
             }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::io;
 
 /// Of a longer value, people see only the start.
-const PRINTED_BYTES_MAX: usize = 120;
+pub const PRINTED_BYTES_MAX: usize = 120;
 
 /// Escapes control characters, quotes and invalid UTF-8.
 pub fn escaped(bytes: &[u8]) -> String {
@@ -24,7 +24,12 @@ pub fn value(value: &[u8], lease: i64) -> String {
         Some(start) if start.len() < value.len() => format!("{}… ({} bytes)", text(start), value.len()),
         _ => text(value),
     };
-    if lease == 0 { shown } else { format!("{shown} with lease {lease:016x}") }
+    shown + &self::lease(lease)
+}
+
+/// Follows a value.
+pub fn lease(lease: i64) -> String {
+    if lease == 0 { String::new() } else { format!(" with lease {lease:016x}") }
 }
 
 pub fn base64(bytes: &[u8]) -> String {

@@ -3,23 +3,31 @@
 use super::time::{self, TimeError};
 use crate::config::values::{self, ValueError};
 use crate::input;
+use jiff::Timestamp;
+use jiff::civil::Time;
+use jiff::tz::TimeZone;
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_backup::{Point, now};
+use std::path::Path;
+
+const DAY_MS: i64 = 24 * 3600 * 1000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
     /// What precedes "ago" is not a duration.
     #[error(transparent)]
     Age(#[from] ValueError),
-    #[error("{0}: write a revision from 1, a time with its zone like 2027-01-05T10:00Z, \"15m ago\", or latest")]
+    #[error("{0}: write a revision from 1, a time like 08:50 or 2027-01-05T10:00Z, \"15m ago\", yesterday, or latest")]
     Time(TimeError),
+    #[error("this machine's time zone {0:?} cannot be read: correct TZ, or write the time in UTC, like 08:50Z")]
+    Zone(String),
 }
 
 pub fn parse(text: &str) -> Result<Point, PointError> {
-    parse_at(input::trim(text), now())
+    parse_at(input::trim(text), now(), local_zone)
 }
 
-fn parse_at(text: &str, now: UnixMillis) -> Result<Point, PointError> {
+fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointError>) -> Result<Point, PointError> {
     let lower = text.to_ascii_lowercase();
     if matches!(lower.as_str(), "latest" | "now") {
         return Ok(Point::Latest);
@@ -30,7 +38,46 @@ fn parse_at(text: &str, now: UnixMillis) -> Result<Point, PointError> {
     if let Ok(revision @ 1..) = text.parse() {
         return Ok(Point::Revision(Revision(revision)));
     }
-    time::parse(text).map(|time| Point::Time(UnixMillis(time.as_millisecond()))).map_err(PointError::Time)
+    if lower == "yesterday" {
+        return Ok(Point::Time(UnixMillis(now.0 - DAY_MS)));
+    }
+    let (yesterday, today) = (lower.strip_prefix("yesterday "), lower.strip_prefix("today "));
+    let clock = yesterday.or(today).unwrap_or(lower.as_str());
+    let in_utc = clock.strip_suffix('z').or(clock.strip_suffix("utc"));
+    let time = match time_of_day(in_utc.unwrap_or(clock).trim()) {
+        Some(time) => {
+            let zone = if in_utc.is_some() { TimeZone::UTC } else { zone()? };
+            recent(time, yesterday.is_some(), now, &zone).map_err(TimeError::OutOfRange)
+        }
+        None => time::parse(text),
+    };
+    time.map(|time| Point::Time(UnixMillis(time.as_millisecond()))).map_err(PointError::Time)
+}
+
+/// `8:50` or `08:50:30.5`.
+fn time_of_day(text: &str) -> Option<Time> {
+    let hour_digits =
+        text.find(':').filter(|_| text.bytes().all(|byte| byte.is_ascii_digit() || b":.".contains(&byte)))?;
+    format!("{}{text}", if hour_digits == 1 { "0" } else { "" }).parse().ok()
+}
+
+/// Fails for a time that a change of the clocks skipped or repeated.
+fn recent(time: Time, is_yesterday: bool, now: UnixMillis, zone: &TimeZone) -> Result<Timestamp, jiff::Error> {
+    let today = zone.to_datetime(Timestamp::from_millisecond(now.0)?).date();
+    let date = if is_yesterday { today.yesterday()? } else { today };
+    zone.to_ambiguous_timestamp(date.to_datetime(time)).unambiguous()
+}
+
+/// As the C library finds it: `TZ` names a zone, a file or a POSIX rule.
+fn local_zone() -> Result<TimeZone, PointError> {
+    let variable = std::env::var("TZ").ok();
+    let name = variable.as_deref().map_or("/etc/localtime", |name| name.trim_start_matches(':'));
+    let zone = match std::fs::read(Path::new("/usr/share/zoneinfo").join(name)) {
+        Ok(data) => TimeZone::tzif("Local", &data),
+        Err(_) if variable.is_none() || ["", "UTC", "Etc/UTC"].contains(&name) => Ok(TimeZone::UTC),
+        Err(_) => TimeZone::posix(name),
+    };
+    zone.map_err(|_| PointError::Zone(name.to_owned()))
 }
 
 #[cfg(test)]
@@ -39,7 +86,7 @@ mod tests {
 
     #[test]
     fn points_are_read_as_people_write_them() {
-        let parse = |text| parse_at(text, UnixMillis(1_000_000));
+        let parse = |text| parse_at(text, UnixMillis(1_000_000), local_zone);
         assert_eq!(parse("42").ok(), Some(Point::Revision(Revision(42))));
         assert_eq!(parse("Latest").ok(), Some(Point::Latest));
         for text in ["15m ago", "15 minutes AGO", "0.25h ago"] {
@@ -51,5 +98,22 @@ mod tests {
         for text in ["", "0", "-1", "15m", "ago", "2027-01-05", "2027-01-05T10:00", "99999999999999999999"] {
             assert!(parse(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_time_of_day_is_local_unless_it_says_utc() {
+        // It is the 6th already in that zone.
+        let now = UnixMillis("2027-01-05T23:30Z".parse::<Timestamp>().unwrap().as_millisecond());
+        let at = |text: &str| parse_at(text, now, || Ok(TimeZone::fixed(jiff::tz::offset(2)))).ok();
+        for (text, same) in [
+            ("1:15", "2027-01-05T23:15Z"),
+            ("Yesterday 08:50:30", "2027-01-05T06:50:30Z"),
+            ("yesterday", "2027-01-04T23:30Z"),
+            ("08:50Z", "2027-01-05T08:50Z"),
+            ("today 08:50 UTC", "2027-01-05T08:50Z"),
+        ] {
+            assert!(at(text).is_some() && at(text) == at(same), "{text}: {:?}", at(text));
+        }
+        assert_eq!([at("25:00"), at("08:50+01:00"), at("today")], [None; 3]);
     }
 }

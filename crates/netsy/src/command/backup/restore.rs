@@ -23,15 +23,17 @@ const ENDPOINT_SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
 
 #[derive(Args)]
 #[command(mut_arg("endpoints", |flag| flag.hide(true).env(None::<&str>)))]
-#[command(mut_arg("config", |flag| flag.visible_alias("to")))]
 pub struct RestoreArgs {
     /// An etcd snapshot file; the http(s):// URL of a running etcd; a netsy bucket, backup or Go Netsy bucket, by URL,
     /// directory or cluster file; or a stopped node's data directory.
     #[arg(long, value_name = "SOURCE")]
     from: String,
+    /// The empty bucket to fill, by URL, directory or cluster file, in place of --config.
+    #[arg(long, value_name = "URL")]
+    to: Option<PathBuf>,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// A revision, a time like 2027-01-05T10:00Z, or "15m ago". Needs a netsy bucket or backup.
+    /// A revision, a time like 08:50 or 2027-01-05T10:00Z, or "15m ago". Needs a netsy bucket or backup.
     #[arg(long, value_name = "POINT", value_parser = point::parse, default_value = "latest")]
     at: Point,
     /// Raise the revision by this much and compact the history, so that watchers relist. For netsy sources this adds to
@@ -65,7 +67,10 @@ enum Origin {
 }
 
 pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
-    let loaded = args.cluster.load()?;
+    let loaded = match &args.to {
+        Some(to) => args.cluster.with_target(to)?.load()?,
+        None => args.cluster.load()?,
+    };
     let (keys, config, mut origin) = (loaded.config.encryption.clone(), location::prepared(loaded)?, origin(&args)?);
     if let Origin::Bucket(source) = &mut origin {
         source.keys.add(&keys);

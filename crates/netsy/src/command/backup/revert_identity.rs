@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use netsy_api::ids::ClusterUid;
 use netsy_api::operator::{ClusterRequest, ClusterView};
 use netsy_backup::Timeline;
-use netsy_backup::revert::{IdentityMatch, OtherHistory, Plan, shares_database};
+use netsy_backup::undo::{IdentityMatch, OtherHistory, Plan, shares_database};
 use std::time::Duration;
 
 const REMEDY: &str = "correct --endpoints or the bucket. To take keys from another cluster on purpose, such as the one \
@@ -37,7 +37,7 @@ pub async fn check_identity(source: &Timeline, node: &Connected) -> anyhow::Resu
 }
 
 /// `None` from an older release, and from a port that serves only gRPC.
-async fn running_identity(node: &Connected) -> anyhow::Result<Option<ClusterUid>> {
+pub async fn running_identity(node: &Connected) -> anyhow::Result<Option<ClusterUid>> {
     let context = || format!("reading /status of {}", node.endpoint);
     let response = tokio::time::timeout(STATUS_TIMEOUT, node.get("/status")).await.with_context(context)?;
     let status: serde_json::Value = serde_json::from_slice(&response.with_context(context)?.1).unwrap_or_default();

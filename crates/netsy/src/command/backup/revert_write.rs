@@ -4,51 +4,109 @@ use super::output::text;
 use crate::command::node_connection::{CallError, Cause, Connected};
 use anyhow::Context;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use netsy_api::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
+    TxnResponse,
 };
-use netsy_backup::revert::Step;
+use netsy_backup::undo::{Step, Wave};
 use netsy_backup::{Progress, Values};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 const WRITES_PARALLEL: usize = 32;
 /// Well below what a node buffers for one connection. A larger write goes alone.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
-const CHANGED: &str = "it changed after the plan was made";
+/// See [`Wave::needs_pause`].
+const PAUSE: Duration = Duration::from_secs(2);
 
-/// Returns the steps that were not applied as planned, each with the reason. Fails only if the cluster does.
-pub async fn apply<'a>(
+/// Why a step was not applied as planned.
+pub enum Left {
+    /// The key changed after the plan was made.
+    Changed,
+    Failed(String),
+}
+
+/// Returns the indexes of the steps that were not applied as planned. Fails only if the cluster does.
+pub async fn apply(
     node: &Connected,
-    steps: &'a [Step],
+    steps: &[Step],
+    waves: &[Wave],
     values: &Values,
     progress: &Progress,
-) -> anyhow::Result<Vec<(&'a Step, String)>> {
+) -> anyhow::Result<Vec<(usize, Left)>> {
     progress.begin("writing");
-    let in_flight = Semaphore::new(IN_FLIGHT_BYTES_MAX);
-    let apply_step = async |step: &'a Step| {
-        let bytes = 2 * step.key.len() + step.wanted.map_or(0, |wanted| values.size(&wanted));
-        let _permit = in_flight.acquire_many(bytes.min(IN_FLIGHT_BYTES_MAX) as u32).await?;
-        let problem = match write(node, step, values).await {
-            Err(error) if error.downcast_ref().is_some_and(CallError::is_about_request) => {
-                Some(error.root_cause().to_string())
+    let (in_flight, mut left) = (Semaphore::new(IN_FLIGHT_BYTES_MAX), vec![]);
+    let writer = Writer { node, steps, values, progress, in_flight };
+    for wave in waves {
+        if wave.needs_pause {
+            tokio::time::sleep(PAUSE).await;
+        }
+        let writes = stream::iter(&wave.transactions).map(|indexes| writer.transaction(indexes));
+        let mut written = std::pin::pin!(writes.buffered(WRITES_PARALLEL));
+        while let Some(problems) = written.next().await {
+            left.extend(problems?);
+        }
+    }
+    Ok(left)
+}
+
+struct Writer<'a> {
+    node: &'a Connected,
+    steps: &'a [Step],
+    values: &'a Values,
+    progress: &'a Progress,
+    in_flight: Semaphore,
+}
+
+impl Writer<'_> {
+    /// Steps that fail together are written one by one, so that only the key at fault is left.
+    async fn transaction(&self, indexes: &[usize]) -> anyhow::Result<Vec<(usize, Left)>> {
+        let size = |step: &Step| 2 * step.key.len() + step.wanted.map_or(0, |wanted| self.values.size(&wanted));
+        let bytes: usize = indexes.iter().map(|index| size(&self.steps[*index])).sum();
+        let _permit = self.in_flight.acquire_many(bytes.min(IN_FLIGHT_BYTES_MAX) as u32).await?;
+        let mut left = vec![];
+        if indexes.len() == 1 || !self.write_together(indexes).await? {
+            for index in indexes {
+                let step = &self.steps[*index];
+                let problem = match write(self.node, step, self.values).await {
+                    Err(error) if is_about_request(&error) => Some(Left::Failed(error.root_cause().to_string())),
+                    written => written.with_context(|| format!("key {}", text(&step.key)))?,
+                };
+                left.extend(problem.map(|problem| (*index, problem)));
             }
-            written => written.with_context(|| format!("key {}", text(&step.key)))?,
-        };
-        progress.add(bytes);
-        anyhow::Ok(problem.map(|problem| (step, problem)))
-    };
-    let applied = stream::iter(steps).map(apply_step).buffered(WRITES_PARALLEL);
-    applied.try_filter_map(async |problem| Ok(problem)).try_collect().await
+        }
+        self.progress.add(bytes);
+        Ok(left)
+    }
+
+    /// Returns whether all were written. Otherwise none was.
+    async fn write_together(&self, indexes: &[usize]) -> anyhow::Result<bool> {
+        let mut all = TxnRequest::default();
+        for index in indexes {
+            let step = &self.steps[*index];
+            let own = step.transaction(step.put(self.values)?);
+            all.compare.extend(own.compare);
+            all.success.extend(own.success);
+        }
+        match self.node.call::<TxnResponse>("/etcdserverpb.KV/Txn", &all).await {
+            Err(error) if is_about_request(&error) => Ok(false),
+            response => Ok(response?.succeeded),
+        }
+    }
 }
 
 /// Returns why the key was left.
-async fn write(node: &Connected, step: &Step, values: &Values) -> anyhow::Result<Option<String>> {
+async fn write(node: &Connected, step: &Step, values: &Values) -> anyhow::Result<Option<Left>> {
     let put = step.put(values)?;
     match node.call::<TxnResponse>("/etcdserverpb.KV/Txn", &step.transaction(put.clone())).await {
         Err(error) if is_too_large(&error) => write_unguarded(node, step, put).await,
-        response => Ok((!response?.succeeded).then(|| CHANGED.to_owned())),
+        response => Ok((!response?.succeeded).then_some(Left::Changed)),
     }
+}
+
+fn is_about_request(error: &anyhow::Error) -> bool {
+    error.downcast_ref().is_some_and(CallError::is_about_request)
 }
 
 fn is_too_large(error: &anyhow::Error) -> bool {
@@ -57,10 +115,10 @@ fn is_too_large(error: &anyhow::Error) -> bool {
 
 /// A value near the request limit leaves no space for a guard. The key is read before the write instead, and again as of
 /// just before it, so that a write in between is at least reported.
-async fn write_unguarded(node: &Connected, step: &Step, put: Option<PutRequest>) -> anyhow::Result<Option<String>> {
+async fn write_unguarded(node: &Connected, step: &Step, put: Option<PutRequest>) -> anyhow::Result<Option<Left>> {
     let (key, planned) = (Bytes::copy_from_slice(&step.key), step.mod_revision.0);
     if mod_revision(node, &key, 0).await? != planned {
-        return Ok(Some(CHANGED.to_owned()));
+        return Ok(Some(Left::Changed));
     }
     let revision = match put {
         Some(put) => put_largest(node, put).await?,
@@ -68,13 +126,14 @@ async fn write_unguarded(node: &Connected, step: &Step, put: Option<PutRequest>)
             let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
             let response: DeleteRangeResponse = node.call("/etcdserverpb.KV/DeleteRange", &request).await?;
             if response.deleted == 0 {
-                return Ok(Some(CHANGED.to_owned()));
+                return Ok(Some(Left::Changed));
             }
             response.header.unwrap_or_default().revision
         }
     };
     let replaced = mod_revision(node, &key, revision - 1).await?;
-    Ok((replaced != planned).then(|| format!("revision {revision} overwrote a concurrent write: see `netsy history`")))
+    Ok((replaced != planned)
+        .then(|| Left::Failed(format!("revision {revision} overwrote a concurrent write: see `netsy history`"))))
 }
 
 /// Returns the revision that wrote the value. A client can attach a lease later to a value that leaves no space for one.

@@ -28,7 +28,9 @@ async fn a_url_stands_for_a_cluster_file() {
 #[tokio::test]
 async fn netsy_dev_begins_with_its_banner_and_the_history_commands_find_its_store() {
     let (directory, address, began) = (tempfile::tempdir().unwrap(), free_address(), Instant::now());
-    let history = || netsy(&["history", "key"]).current_dir(directory.path()).output().unwrap();
+    let history = || {
+        netsy(&["history", "key"]).env("ETCDCTL_ENDPOINTS", &address).current_dir(directory.path()).output().unwrap()
+    };
     assert!(String::from_utf8(history().stderr).unwrap().contains("no bucket is named: pass"));
     let mut dev = Process::new("dev", directory.path().join("output"));
     dev.start(netsy(&["dev", "--listen-client", &address]).current_dir(directory.path())).unwrap();

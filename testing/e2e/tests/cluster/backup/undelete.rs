@@ -1,0 +1,106 @@
+//! `netsy undelete` and `netsy get`, and the selections of `history` and `revert`.
+
+use super::*;
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_e2e::ops::{delete_range, put};
+use serde_json::{Value, json};
+
+/// The node names its bucket.
+fn on(nodes: &Nodes, args: &[&str]) -> Result<String, String> {
+    run(&[args, &["--endpoints", &nodes.endpoints()]].concat())
+}
+
+fn object(kind: &str, metadata: Value) -> String {
+    json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }).to_string()
+}
+
+#[tokio::test]
+async fn undelete_restores_a_namespace_and_a_definition_with_owners_first() {
+    let (nodes, client) = started(1, "").await;
+    let owned = json!({ "namespace": "shop", "ownerReferences": [{ "uid": "d", "controller": true }] });
+    let restored = [
+        (
+            "apiextensions.k8s.io/customresourcedefinitions/dbs.example.com",
+            object("CustomResourceDefinition", json!({})),
+        ),
+        ("namespaces/shop", object("Namespace", json!({}))),
+        ("example.com/dbs/other/db", object("Db", json!({ "namespace": "other" }))),
+        ("deployments/shop/web", object("Deployment", json!({ "namespace": "shop", "uid": "d" }))),
+        ("configmaps/shop/web", object("ConfigMap", owned.clone())),
+        ("secrets/shop/s", "k8s:enc:aescbc:v1:key:x".to_owned()),
+    ];
+    let absent = [
+        ("pods/shop/web", object("Pod", owned)),
+        ("events/shop/e", object("Event", json!({ "namespace": "shop" }))),
+        ("configmaps/other/shop", object("ConfigMap", json!({ "namespace": "other" }))),
+        ("example.com/shop/cluster-scoped", object("Shop", json!({}))),
+    ];
+    for (key, value) in restored.iter().chain(&absent).rev() {
+        client.put(format!("/registry/{key}"), value.as_str()).await;
+    }
+    let good = client.put("/registry/configmaps/shop/again", "old").await.to_string();
+    let terminating = object("Namespace", json!({ "deletionTimestamp": "2027-01-05T10:00:00Z" }));
+    client.put("/registry/namespaces/shop", terminating.as_str()).await;
+    let late = client.put("/registry/namespaces/shop", terminating.as_str()).await.to_string();
+    let undelete =
+        |to: &str| on(&nodes, &["undelete", "--namespace", "shop", "--crd", "dbs.example.com", "--yes", "--to", to]);
+    assert!(undelete(&good).unwrap_err().contains("is still terminating"));
+    client.delete_range(delete_range("/", "0")).await.unwrap();
+    client.put("/registry/configmaps/shop/again", "new").await;
+    let refused = undelete(&late).unwrap_err();
+    assert!(refused.contains(&format!("--to {good},")), "{refused}");
+
+    let output = undelete(&good).unwrap();
+    assert!(output.contains("Undeleted 6 keys.") && output.contains("again\" (it exists again)"), "{output}");
+    let mut revisions = vec![];
+    for (key, value) in &restored {
+        let found = client.get(format!("/registry/{key}")).await.unwrap();
+        assert_eq!(&found.value[..], value.as_bytes());
+        revisions.push(found.mod_revision);
+    }
+    let (definition, namespace, owner) = (revisions[0], revisions[1], revisions[3]);
+    assert!(definition < namespace && namespace < owner && owner == revisions[4], "{revisions:?}");
+    assert_eq!(keys_at(&client, 0).await.len(), 7);
+    assert_eq!(client.get("/registry/configmaps/shop/again").await.unwrap().value, "new");
+}
+
+#[tokio::test]
+async fn history_get_and_revert_select_keys_and_points() {
+    let (nodes, client) = started(1, "").await;
+    let document = |timeout: &str| json!({ "padding": "x".repeat(200), "timeout": timeout }).to_string();
+    for key in ["/app/kept", "/one", "/other"] {
+        client.put(key, "old").await;
+    }
+    let good = client.put("/app/config", document("short")).await.to_string();
+    for key in ["/app/kept", "/one", "/other"] {
+        client.put(key, "new").await;
+    }
+    client.put("/app/config", document("endless")).await;
+    let lease = client.grant(600, 0).await;
+    client.try_put(PutRequest { lease, ..put("/app/lock", "") }).await.unwrap();
+    client.revoke(lease).await.unwrap();
+
+    let history = on(&nodes, &["history", "--prefix", "/app/", "--since", &good]).unwrap();
+    for expected in ["4 changes of", r#"timeout: "short" -> "endless""#, "expired or was revoked"] {
+        assert!(history.contains(expected), "{history}");
+    }
+    let mistyped = on(&nodes, &["history", "--prefix", "app/"]).unwrap();
+    assert!(mistyped.contains("the nearest match is the prefix \"/app/\""), "{mistyped}");
+    assert!(on(&nodes, &["get", "/app/config", "--at", &good]).unwrap().starts_with(&document("short")));
+
+    let output = on(&nodes, &["revert", "/one", "--prefix", "/app/", "--exclude", "/app/k", "--yes", "--to", &good]);
+    assert!(output.unwrap().contains("Reverted 2 keys."));
+    for (key, value) in [("/one", "old"), ("/app/kept", "new"), ("/other", "new")] {
+        assert_eq!(client.get(key).await.unwrap().value, value);
+    }
+}
+
+#[tokio::test]
+async fn a_data_directory_names_its_bucket_and_restore_fills_a_directory() {
+    let (mut nodes, client) = started(1, "").await;
+    client.put("key", "value").await;
+    let (data_dir, copy) = (text(nodes.node(1).database_dir()), text(nodes.directory().join("copy")));
+    assert!(run(&["history", "key", "--data-dir", &data_dir]).unwrap().contains("1 change of"));
+    run(&["restore", "--from", &text(nodes.store()), "--to", &copy]).unwrap();
+    assert!(run(&["get", "key", "--at", "latest", "--bucket", &copy]).unwrap().starts_with("value"));
+}
