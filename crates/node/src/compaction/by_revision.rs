@@ -2,13 +2,9 @@
 
 use crate::apply::AppliedState;
 use crate::driver::Driver;
-use crate::error::NodeError;
 use crate::propose::Proposer;
-use crate::read::budget::Reservation;
-use crate::write::proposal::Change;
 use netsy_api::ids::{NodeId, Revision};
 use netsy_mvcc::WriteRequest;
-use netsy_mvcc::auth::Caller;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,15 +26,10 @@ impl RevisionCompactor {
             let revision = Revision(self.state.revision().0 - self.revisions_kept);
             if self.driver.role().leader().as_ref() == Some(&self.node_id)
                 && revision > self.state.compact_revision().max(Revision(0))
-                && let Err(error) = self.compact(revision).await
+                && let Err(error) = self.proposer.submit(WriteRequest::Compact { revision }).await
             {
                 tracing::debug!(%error, %revision, "automatic compaction failed; retrying at the next interval");
             }
         }
-    }
-
-    async fn compact(&self, revision: Revision) -> Result<(), NodeError> {
-        let change = Change::Write(WriteRequest::Compact { revision });
-        self.proposer.propose(Caller::Node, change, &mut Reservation::default()).await.map(drop)
     }
 }
