@@ -142,7 +142,9 @@ impl Node {
     /// Whether this node has no vote. A vote that belongs to its former database does not count (R11).
     pub fn is_learner(&self) -> bool {
         let registry = &self.0.registry;
-        is_learner(registry.manifest().as_deref(), &registry.me.node_id, registry.me.incarnation)
+        let me = Voter { node_id: registry.me.node_id.clone(), incarnation: registry.me.incarnation };
+        // Without the bucket, the manifest may be from before this node gave up its vote. The delegation comes from peers.
+        self.0.driver.delegation_omits(&me) || is_learner(registry.manifest().as_deref(), &me.node_id, me.incarnation)
     }
 
     /// The Primary's member id for clients; 0 if none is known or this node is stopping.

@@ -38,6 +38,11 @@ impl Driver {
         self.query(|engine, _| engine.delegated_voters().contains(voter))
     }
 
+    /// Whether a delegation is in force and does not name `voter`.
+    pub(crate) fn delegation_omits(&self, voter: &Voter) -> bool {
+        self.query(|engine, _| engine.delegation_in_force().is_some() && !engine.delegated_voters().contains(voter))
+    }
+
     /// Whether this node relies on the delegation, because it does not reach the bucket.
     pub(crate) fn lacks_bucket(&self) -> bool {
         self.query(|engine, _| engine.lacks_bucket())

@@ -5,7 +5,7 @@ use crate::cluster::metrics;
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Server, eventually};
+use netsy_e2e::{Server, eventually, served};
 use netsy_fakestore::real::{KEY_ID, SECRET};
 use netsy_fakestore::{Calls, Fault, FaultKind, Op};
 use netsy_harness::proxy::Mode;
@@ -115,6 +115,37 @@ async fn three_members_fail_over_and_restart_while_only_writes_fail() {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_fail_over_and_restart_while_only_reads_fail() {
     fail_over_restart_and_catch_up(|store| fail_only(store, Op::Get)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_restart_while_the_store_is_over_its_quota() {
+    let mut cluster = Cluster::start(3).await;
+    let Store::Fake { store, .. } = &cluster.store else { panic!("only the mock can refuse one kind of request") };
+    store.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(403, "QuotaExceeded")));
+    cluster.members.servers.iter_mut().for_each(Server::kill);
+    cluster.members.servers.iter_mut().for_each(Server::spawn);
+    cluster.serves(0, "after all restarted").await;
+    cluster.store.heal();
+    for server in &mut cluster.members.servers {
+        await_log(server, "registered_late").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_gave_up_its_vote_before_an_outage_is_not_ready() {
+    let mut cluster = Cluster::start(3).await;
+    let (primary, replica) = (cluster.primary(), (cluster.primary() + 1) % 3);
+    cluster.members.servers[replica].stop().await;
+    let server = &cluster.members.servers[primary];
+    let is_delegated =
+        || cached_voters(server) == Some(2) && status(server)["cluster"]["elects_without_bucket"] == true;
+    eventually("elections are delegated to the other two", is_delegated).await;
+    cluster.store.set(Mode::Refuse).unwrap();
+    cluster.members.servers[replica].spawn();
+    cluster.serves(replica, "without a vote").await;
+    served(&cluster.members.servers[replica], 30, "/readyz", "[-]non_learner").await;
+    cluster.store.heal();
+    served(&cluster.members.servers[replica], 60, "/readyz?verbose", "[+]non_learner").await;
 }
 
 fn fail_only(store: &Store, op: Op) {
