@@ -15,10 +15,10 @@ fails_with() {
   grep -aF -- "$1" <<<"$output" || ! echo "$output"
 }
 
-# start_follower USER
+# start_follower USER [QUERY]: waits for /health with that query.
 start_follower() {
   printf '%s\r\n' "$1-password" >"$dir/password" && mkdir -p "$dir/bucket" &&
-    NETSY_MIGRATE_USER="$1" NETSY_MIGRATE_PASSWORD_FILE="$dir/password" start new
+    NETSY_MIGRATE_USER="$1" NETSY_MIGRATE_PASSWORD_FILE="$dir/password" health_query="${2:-}" start new
 }
 
 # alarm ACTIVATE|DEACTIVATE [TYPE]
@@ -96,10 +96,11 @@ exchange_directories() {
 }
 
 # diverge N: etcd returns to a backup of its directory, and reaches netsy's revision with one other write and N equal ones.
+# Leaves netsy stopped.
 diverge() {
   rm -rf "$dir/other" && terminate old && cp -a "$dir"/{old,other} && start old && ctl old put last original && repeat "$1" &&
     within 30 prints original ctl new get last --print-value-only &&
-    exchange_directories && ctl old put last diverged && repeat "$1" && start_follower root
+    exchange_directories && ctl old put last diverged && repeat "$1"
 }
 
 repeat() {
@@ -107,14 +108,15 @@ repeat() {
   for ((i = 0; i < $1; i++)); do ctl old put repeated same || return; done
 }
 
+# After an abort, only the serializable health check passes.
 aborts_after_restore() {
-  diverge 1 && gauges_show aborted && migrate status | grep "was restored" &&
-    exchange_directories && start_follower root && follow
+  diverge 1 && start_follower root '?serializable=true' && gauges_show aborted && migrate status | grep "was restored" &&
+    exchange_directories && start_follower root '?serializable=true' && within 60 migrate status && follow
 }
 
 # The difference is older than the revisions that a new connection compares.
 refuses_difference() {
-  diverge 100 && fails_with "would be refused" cutover --dry-run --max-pause=5s &&
+  diverge 100 && start_follower root && fails_with "would be refused" cutover --dry-run --max-pause=5s &&
     fails_with "differ in 1 of their keys at revision $(revision old)" cutover --max-pause=5s &&
     prints '' ctl old alarm list && gauges_show following && exchange_directories && start_follower root
 }
