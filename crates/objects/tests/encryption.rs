@@ -11,6 +11,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
 use netsy_fuzz::Verdict;
 use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::encryption::manage::{self, Others};
+use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::encryption::wrapping::{Failure, LocalKey, WrappingKey, Zeroizing};
 use netsy_objects::encryption::{DataKey, EncryptedSnapshotManifest, KeyObject, KeySettings, Keyring};
 use netsy_objects::encryption::{KeyId, Wrapping, key_id_of, keyless, usage};
@@ -435,4 +436,17 @@ async fn plaintext_after_encrypted_chunks_is_found() {
     writer.log = log_of(&writer.bucket, &settings(&[FIXTURE_KEY]));
     let seq = writer.append(1).await;
     assert_eq!(usage::find_plaintext(&*writer.bucket).await.unwrap(), Some(keys::chunk(seq)));
+}
+
+#[tokio::test]
+async fn without_a_snapshot_a_restore_needs_earlier_keys_but_not_that_of_a_refused_rotation() {
+    let bucket = dynamic(&MemBucket::new());
+    let first = manage::create(&bucket, &settings(&[8]), None, Others::Drop).await.unwrap().id;
+    tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+    let second = manage::create(&bucket, &settings(&[9]), None, Others::Drop).await.unwrap().id;
+    for (current, wrapping_key, is_restorable) in [(first, 8, true), (second, 9, false)] {
+        let (mut check, keys) = (UnwrapCheck::default(), settings(&[wrapping_key]));
+        let found = check.run(&*bucket, &keys, current, Tried::Any).await.unwrap();
+        assert_eq!(found.unusable.is_none(), is_restorable, "{found:?}");
+    }
 }

@@ -72,7 +72,7 @@ impl UnwrapCheck {
         })
     }
 
-    /// The current key first. Until a snapshot has it, also the key of the newest snapshot and all later ones.
+    /// The current key first. Until a snapshot has it, also the key of the newest snapshot and those in between.
     async fn needed(&mut self, bucket: &dyn Bucket, current: KeyId) -> Result<Vec<KeyObject>> {
         let mut needed = vec![KeyObject::read(bucket, current).await?.0];
         if self.sole_key == Some(current) {
@@ -80,7 +80,8 @@ impl UnwrapCheck {
         }
         let base = newest_snapshot_key(bucket).await?;
         if base != Some(current) {
-            let mut since = None;
+            // A rotation that the nodes refused leaves a later key, which nothing uses.
+            let (mut since, until) = (None, needed[0].created_at);
             if let Some(base) = base {
                 let (object, _) = KeyObject::read(bucket, base).await?;
                 since = Some(object.created_at);
@@ -89,7 +90,7 @@ impl UnwrapCheck {
             for id in KeyObject::list(bucket).await? {
                 if id != current && Some(id) != base {
                     let (object, _) = KeyObject::read(bucket, id).await?;
-                    if Some(object.created_at) >= since {
+                    if Some(object.created_at) >= since && object.created_at <= until {
                         needed.push(object);
                     }
                 }
