@@ -166,8 +166,8 @@ impl Fixture {
         self.proxy.set(Mode::Pass);
         self.assert_serves().await;
 
-        self.proxy.set(Mode::Hang);
         self.wipe().await;
+        self.proxy.set(Mode::Hang);
         self.assert_serves().await;
         self.proxy.set(Mode::Pass);
 
