@@ -12,7 +12,7 @@ const MONTH: Duration = Duration::from_secs(30 * 86_400);
 // The prices and request counts are those of docs/capacity.md.
 const PUT_DOLLARS: f64 = 5.0 / 1e6;
 const GET_DOLLARS: f64 = 0.4 / 1e6;
-const IDLE_DOLLARS: f64 = 2.75;
+const IDLE_DOLLARS: f64 = 2.80;
 /// A chunk's PUT, and its share of a merge of 65 chunks: 68 GET, 1 PUT and 7 LIST.
 const CHUNK_DOLLARS: f64 = PUT_DOLLARS + (68.0 * GET_DOLLARS + 8.0 * PUT_DOLLARS) / 65.0;
 
@@ -116,7 +116,7 @@ mod tests {
         assert!((17.0..=19.0).contains(&dollars(Duration::from_secs(1))));
         assert!((510.0..=530.0).contains(&dollars(Duration::from_millis(30))));
         let page = include_str!("../../../../docs/capacity.md");
-        let idle = format!("| {IDLE_DOLLARS} |");
+        let idle = format!("| {IDLE_DOLLARS:.2} |");
         for figure in [idle.as_str(), "68 GET, 1 PUT, 7 LIST", "about $520"] {
             assert!(page.contains(figure), "{figure}");
         }
