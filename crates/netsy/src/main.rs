@@ -37,6 +37,10 @@ enum Command {
     },
     /// Show roles, replication lag, write rates, elections, snapshots and bucket usage.
     Status(command::status::StatusArgs),
+    /// List the prefixes and keys that take the most space.
+    Usage(command::usage::UsageArgs),
+    /// Show the last minute's requests on all nodes by method, caller and prefix.
+    Top(command::top::TopArgs),
     /// List members, transfer leadership or remove a member.
     #[command(subcommand)]
     Member(command::member::MemberCommand),
@@ -130,7 +134,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     let arguments = line.get_mut(1..).unwrap_or_default();
     // These take keys, in which every byte counts.
     let is_one_of = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
-    let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert"]);
+    let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert", "usage"]);
     let is_for_etcdctl =
         is_one_of(&["get"]) && !arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--at"));
     if !takes_keys {
@@ -159,6 +163,8 @@ fn run(command: Command) -> anyhow::Result<()> {
             etcd::run(&flags, &command::server::ServerArgs::augment_args(clap::Command::new("server")))
         }
         Command::Status(args) => command::status::run(&args),
+        Command::Usage(args) => command::usage::run(&args),
+        Command::Top(args) => command::top::run(&args),
         Command::Member(args) => command::member::run(args),
         Command::Cluster(args) => command::cluster::run(args),
         Command::Recover(args) => command::recover::run(args),

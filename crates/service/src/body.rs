@@ -38,6 +38,15 @@ impl Body {
         Self::Pieces(Box::new(LongBody { pieces: Box::new(pieces), length, reservation, slot: None }))
     }
 
+    /// The message's size, without its prefix.
+    pub(crate) fn message_bytes(&self) -> usize {
+        let framed = match self {
+            Self::Whole(bytes) => bytes.len(),
+            Self::Pieces(long) => long.length,
+        };
+        framed.saturating_sub(PREFIX_BYTES)
+    }
+
     /// Keeps the connection's `slot` until the message is sent, if it is a long one.
     pub fn with_slot(mut self, slot: Option<OwnedSemaphorePermit>) -> Self {
         if let Self::Pieces(long) = &mut self {

@@ -10,21 +10,55 @@ use crate::request::{Envelope, Request};
 use crate::rpc::{Flow, Rpc};
 use crate::status::Status;
 use crate::stream::{Requests, Responses};
+use crate::traffic::Observed;
 use crate::{Service, cluster, forward, health, kv, lease, maintenance, migration, operator, snapshot, watch};
 use futures::future::BoxFuture;
 use prost::Message;
+use std::net::SocketAddr;
 
 impl Service {
     /// Serves a request that has one response. Dropping the future abandons a read or a wait for a lock; a write may
     /// still happen.
     pub async fn call(&self, metadata: Metadata, envelope: Envelope) -> Result<Body, Status> {
-        let cx = self.admit(metadata, envelope.request.rpc()).await?;
-        self.route(&cx, envelope).await
+        self.call_from(None, metadata, envelope).await
+    }
+
+    /// Like [`call`](Self::call), for a client with an address.
+    // Not an `async fn`, whose future would store the envelope twice.
+    #[doc(hidden)]
+    pub fn call_from(
+        &self,
+        addr: Option<SocketAddr>,
+        metadata: Metadata,
+        envelope: Envelope,
+    ) -> impl Future<Output = Result<Body, Status>> {
+        let rpc = envelope.request.rpc();
+        let mut observed = Observed::begin(&self.traffic, rpc, addr, metadata.started);
+        observed.set_request(&envelope);
+        async move {
+            let cx = self.admit(metadata, rpc).await.inspect_err(|status| observed.set_code(status.code))?;
+            observed.set_caller(&cx.caller);
+            let outcome = self.route(&cx, envelope).await;
+            observed.respond(outcome)
+        }
     }
 
     /// Serves a streaming call to its end.
     pub async fn stream(
         &self,
+        metadata: Metadata,
+        rpc: Rpc,
+        requests: &mut dyn Requests,
+        responses: &mut dyn Responses,
+    ) -> Result<(), Status> {
+        self.stream_from(None, metadata, rpc, requests, responses).await
+    }
+
+    /// Like [`stream`](Self::stream), for a client with an address.
+    #[doc(hidden)]
+    pub async fn stream_from(
+        &self,
+        addr: Option<SocketAddr>,
         metadata: Metadata,
         rpc: Rpc,
         requests: &mut dyn Requests,
@@ -37,7 +71,7 @@ impl Service {
         let cx = &self.admit(metadata, rpc).await?;
         match rpc {
             Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive::keep_alive(self, cx, requests, responses)).await,
-            Rpc::RangeStream => Box::pin(kv::range_stream::range_stream(self, cx, requests, responses)).await,
+            Rpc::RangeStream => Box::pin(kv::range_stream::range_stream(self, cx, addr, requests, responses)).await,
             Rpc::Observe => Box::pin(election::observe(self, cx, requests, responses)).await,
             Rpc::HealthWatch => Box::pin(health::watch(self, requests, responses)).await,
             Rpc::Snapshot => Box::pin(snapshot::snapshot(self, cx, requests, responses)).await,
@@ -178,6 +212,8 @@ impl Service {
             Request::OperatorRemoveNode(request) => operator::remove_node(self, cx, request).await,
             Request::OperatorRecover(request) => operator::recover(self, cx, request).await,
             Request::OperatorPrefixes(_) => operator::prefixes(self, cx).await,
+            Request::OperatorUsage(request) => Box::pin(operator::usage(self, cx, request)).await,
+            Request::OperatorTop(_) => Ok(operator::top(self)),
             Request::Authenticate(request) => admin::authenticate(self, cx, request).await,
             Request::Downgrade(request) => Err(maintenance::downgrade(self, &request)),
             Request::HealthCheck(request) => health::check(self, &request),

@@ -33,6 +33,7 @@ mod snapshot;
 pub mod span;
 pub mod status;
 pub mod stream;
+mod traffic;
 pub mod versions;
 pub mod watch;
 mod write_history;

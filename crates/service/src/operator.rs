@@ -3,13 +3,16 @@
 use crate::body::Body;
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::timed_out;
+use crate::errors::{server_stopped, timed_out};
 use crate::status::{Code, Status};
 use crate::{Service, cluster as members};
 use netsy_api::ids::NodeId;
 use netsy_api::operator as wire;
 use netsy_node::Elections;
 use std::fmt::Display;
+
+/// Every row of the response repeats the prefix.
+const USAGE_PREFIX_BYTES_MAX: usize = 1_024;
 
 /// The cluster as this node sees it.
 pub(crate) async fn cluster(service: &Service, cx: &RequestContext, _: wire::ClusterRequest) -> Result<Body, Status> {
@@ -130,6 +133,36 @@ pub(crate) async fn prefixes(service: &Service, cx: &RequestContext) -> Result<B
         versions: usage.versions,
     });
     Ok(Body::of(&wire::PrefixesResponse { prefixes: prefixes.collect() }))
+}
+
+/// The prefixes with the most bytes on this node. The server's deadline applies only to the wait for an earlier scan; the
+/// client can cancel the call.
+pub(crate) async fn usage(service: &Service, cx: &RequestContext, request: wire::UsageRequest) -> Result<Body, Status> {
+    if request.prefix.len() > USAGE_PREFIX_BYTES_MAX {
+        let why = format!("netsy: the prefix has {} bytes: use at most {USAGE_PREFIX_BYTES_MAX}", request.prefix.len());
+        return Err(Status::new(Code::InvalidArgument, why));
+    }
+    let busy = || Status::new(Code::Unavailable, "netsy: another scan of the database is running: try again");
+    let _turn = until(cx.deadline, busy, service.usage_scan.acquire()).await?;
+    let scanned = tokio::select! {
+        biased;
+        () = service.draining() => return Err(server_stopped()),
+        scanned = service.node.usage(&request) => scanned,
+    };
+    let usage = scanned.map_err(|why| Status::new(Code::Unavailable, format!("netsy: {why}")))?;
+    Ok(Body::of(&usage))
+}
+
+/// The requests that this node received in the last minute.
+pub(crate) fn top(service: &Service) -> Body {
+    let (window, rows) = service.traffic.recent();
+    let identity = service.node.identity();
+    Body::of(&wire::TopResponse {
+        cluster_id: identity.cluster_name.clone(),
+        node_id: identity.node_id.as_str().to_owned(),
+        window_ms: window.as_millis() as u64,
+        rows,
+    })
 }
 
 fn node_id(name: &str) -> Result<NodeId, Status> {

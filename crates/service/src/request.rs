@@ -103,6 +103,8 @@ requests! {
     OperatorMigrate(operator::MigrateRequest),
     OperatorMigrationBarrier(operator::MigrationBarrierRequest),
     OperatorCheckCutover(operator::CheckCutoverRequest),
+    OperatorUsage(operator::UsageRequest),
+    OperatorTop(operator::TopRequest),
 }
 
 /// A request together with its encoding, so that forwarding and retries need no copy.
@@ -145,7 +147,7 @@ impl Request {
     pub(crate) fn reads_data(&self) -> bool {
         match self {
             Self::Txn(txn) => netsy_mvcc::is_read_only(txn),
-            Self::OperatorPrefixes(_) => true,
+            Self::OperatorPrefixes(_) | Self::OperatorUsage(_) => true,
             other => {
                 matches!(other.rpc(), Rpc::Range | Rpc::LeaseTimeToLive | Rpc::LeaseLeases | Rpc::Hash | Rpc::HashKv)
             }

@@ -129,6 +129,8 @@ rpcs! {
     OperatorMigrate = "netsy.operator.Operator" / "Migrate", Unary;
     OperatorMigrationBarrier = "netsy.operator.Operator" / "MigrationBarrier", Unary;
     OperatorCheckCutover = "netsy.operator.Operator" / "CheckCutover", Unary;
+    OperatorUsage = "netsy.operator.Operator" / "Usage", Unary;
+    OperatorTop = "netsy.operator.Operator" / "Top", Unary;
 }
 
 impl Rpc {

@@ -10,6 +10,7 @@ use crate::kv::encode;
 use crate::metrics::Metrics;
 use crate::migration::{self, Migrator};
 use crate::status::Status;
+use crate::traffic::Traffic;
 use crate::write_history::{self, WriteHistory};
 use netsy_node::{Node, Reservation, trace};
 use prost::Message;
@@ -61,6 +62,9 @@ pub struct Service {
     pub(crate) forwarding_bytes: Semaphore,
     /// One permit per Snapshot call in progress.
     pub(crate) snapshots: Arc<Semaphore>,
+    /// Admits one Usage call at a time.
+    pub(crate) usage_scan: Semaphore,
+    pub(crate) traffic: Arc<Traffic>,
     pub(crate) migrator: Migrator,
     drain: watch::Receiver<bool>,
     /// Turns true once the node has caught up with its cluster since it started.
@@ -82,6 +86,7 @@ impl Service {
         metrics: Metrics,
         drain: watch::Receiver<bool>,
     ) -> Arc<Self> {
+        let traffic = Arc::new(Traffic::new(node.slow_request_threshold()));
         let service = Arc::new_cyclic(|this| Self {
             node,
             metrics,
@@ -94,6 +99,8 @@ impl Service {
             authenticator: Authenticator::new(options.auth),
             forwarding_bytes: Semaphore::new(netsy_node::WAITING_BYTES_MAX),
             snapshots: Arc::new(Semaphore::new(crate::snapshot::CONCURRENT_MAX)),
+            usage_scan: Semaphore::new(1),
+            traffic,
             migrator: Migrator::default(),
             drain,
             caught_up: watch::Sender::new(false),

@@ -48,6 +48,7 @@ config:
   compaction_interval: 10m
   compaction_retention: 1h
   watch_progress_interval: 5s
+  slow_request_threshold: 1s
   drain_timeout: 1m30s
   limits:
     request_bytes_max: 2 MiB

@@ -29,6 +29,8 @@ pub mod server;
 pub mod status;
 mod systemd;
 pub mod tls;
+pub mod top;
+pub mod usage;
 
 pub use node_client::say;
 

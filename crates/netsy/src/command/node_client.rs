@@ -78,6 +78,11 @@ impl NodeArgs {
         self.endpoints.is_empty().then(|| Self { endpoints: vec![endpoints.to_owned()], ..self.clone() })
     }
 
+    /// The same certificates for another node of the cluster, without a user.
+    pub fn for_member(&self, client_urls: &[String]) -> Self {
+        Self { endpoints: client_urls.to_vec(), ..self.anonymous() }
+    }
+
     /// The same endpoints and certificates without a user.
     pub fn anonymous(&self) -> Self {
         Self { login: Login::default(), ..self.clone() }

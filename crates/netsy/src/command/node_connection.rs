@@ -90,6 +90,11 @@ impl CallError {
         Self { cause: Cause::of_status(&status), status }
     }
 
+    /// Whether `error` wraps the response of a server that does not know the method.
+    pub fn is_unimplemented(error: &anyhow::Error) -> bool {
+        error.downcast_ref::<Self>().is_some_and(|error| error.status.code() == Code::Unimplemented)
+    }
+
     /// Whether the node rejected this request for its content, so that others may succeed.
     pub fn is_about_request(&self) -> bool {
         let codes = [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied, Code::OutOfRange];

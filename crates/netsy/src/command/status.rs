@@ -3,9 +3,11 @@
 use super::backup::output::escaped;
 use super::member_names::MemberNames;
 use super::node_client::{NodeArgs, format_time, say};
+use super::node_connection::CallError;
+use super::usage;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use netsy_api::operator::{PrefixesRequest, PrefixesResponse};
+use netsy_api::operator::{PrefixesRequest, PrefixesResponse, UsageRequest, UsageResponse};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -44,9 +46,27 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<()> {
         MemberNames::of(&second).apply(&mut second);
         say(&format_status(&first, &second))?;
         // After the samples, so that the scan does not distort the latency.
-        let response =
-            tokio::time::timeout(PREFIXES_TIMEOUT, args.node.call_async("Prefixes", &PrefixesRequest {})).await;
-        say(&prefixes(response.unwrap_or_else(|_| Err(anyhow!("no response within {PREFIXES_TIMEOUT:?}")))))
+        let largest = tokio::time::timeout(PREFIXES_TIMEOUT, largest_prefixes(&args.node)).await;
+        let late = format!("  unavailable: no response within {PREFIXES_TIMEOUT:?}; `netsy usage` waits longer\n");
+        say(&format!("\nlargest prefixes\n{}", largest.unwrap_or(late)))
+    })
+}
+
+async fn largest_prefixes(node: &NodeArgs) -> String {
+    let fetch = async {
+        let node = node.connect().await?;
+        let listed = match node.call::<UsageResponse>(usage::PATH, &UsageRequest::default()).await {
+            Ok(response) => usage::prefix_table(&response),
+            Err(error) if CallError::is_unimplemented(&error) => {
+                let path = "/netsy.operator.Operator/Prefixes";
+                prefixes_by_keys(&node.call::<PrefixesResponse>(path, &PrefixesRequest {}).await?)
+            }
+            Err(error) => return Err(error),
+        };
+        anyhow::Ok(listed)
+    };
+    fetch.await.unwrap_or_else(|error| {
+        format!("  unavailable (needs the client port and permission to read every key): {error:#}\n")
     })
 }
 
@@ -189,7 +209,7 @@ fn span(value: &Value) -> String {
     value.as_f64().map_or_else(|| UNKNOWN.to_owned(), seconds)
 }
 
-fn seconds(seconds: f64) -> String {
+pub(super) fn seconds(seconds: f64) -> String {
     if seconds < 0.01 {
         format!("{:.1} ms", seconds * 1000.0)
     } else if seconds < 1.0 {
@@ -202,7 +222,7 @@ fn seconds(seconds: f64) -> String {
 }
 
 /// Aligns rows in columns, two spaces apart.
-fn aligned(rows: Vec<Vec<String>>) -> String {
+pub(super) fn aligned(rows: Vec<Vec<String>>) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column| rows.iter().filter_map(|row| row.get(column)).map(|text: &String| text.chars().count()).max();
     let widths: Vec<usize> = (0..columns).map(|column| width(column).unwrap_or(0)).collect();
@@ -279,7 +299,11 @@ fn bucket(bucket: &Value) -> String {
 }
 
 fn bytes(value: &Value) -> String {
-    let Some(bytes) = value.as_f64() else { return UNKNOWN.to_owned() };
+    value.as_f64().map_or_else(|| UNKNOWN.to_owned(), |bytes| binary_size(bytes as u64))
+}
+
+pub(super) fn binary_size(bytes: u64) -> String {
+    let bytes = bytes as f64;
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)].map(|(unit, bits)| (unit, 2_f64.powi(bits)));
     match units.into_iter().find(|(_, size)| bytes >= *size) {
         Some((unit, size)) => format!("{:.1} {unit}", bytes / size),
@@ -322,20 +346,13 @@ fn restorable(bucket: &Value) -> String {
     format!("from {from} to revision {}{checked}", number(&range["to_revision"]))
 }
 
-/// Keys are arbitrary bytes, so they are escaped for the terminal.
-fn prefixes(response: anyhow::Result<PrefixesResponse>) -> String {
-    let lines = match response {
-        Err(error) => format!("  unavailable (needs the client port and permission to read every key): {error:#}\n"),
-        Ok(response) if response.prefixes.is_empty() => "  none: no key has a prefix that ends in /\n".to_owned(),
-        Ok(response) => {
-            let rows = response
-                .prefixes
-                .iter()
-                .map(|usage| vec![format!("  {}", usage.keys), usage.versions.to_string(), escaped(&usage.prefix)]);
-            aligned(std::iter::once(["  KEYS", "VERSIONS", "PREFIX"].map(str::to_owned).into()).chain(rows).collect())
-        }
-    };
-    format!("\nlargest prefixes\n{lines}")
+/// What a node of an earlier release reports. Keys are arbitrary bytes, so they are escaped for the terminal.
+fn prefixes_by_keys(response: &PrefixesResponse) -> String {
+    let mut rows = vec![["  KEYS", "VERSIONS", "PREFIX"].map(str::to_owned).to_vec()];
+    for size in &response.prefixes {
+        rows.push(vec![format!("  {}", size.keys), size.versions.to_string(), escaped(&size.prefix)]);
+    }
+    format!("  by keys, because this node's release does not measure bytes\n{}", aligned(rows))
 }
 
 fn election(seen: &Value) -> Vec<String> {
@@ -471,13 +488,13 @@ mod tests {
     #[test]
     fn prefixes_cannot_control_the_terminal() {
         let usage = PrefixUsage { prefix: b"\x1b[2J\n\xff/"[..].into(), keys: 3, versions: 12 };
-        let shown = prefixes(Ok(PrefixesResponse { prefixes: vec![usage] }));
-        assert_eq!(shown, "\nlargest prefixes\n  KEYS  VERSIONS  PREFIX\n  3     12        \\u{1b}[2J\\n\\xff/\n");
+        let shown = prefixes_by_keys(&PrefixesResponse { prefixes: vec![usage] });
+        assert!(shown.ends_with("\n  KEYS  VERSIONS  PREFIX\n  3     12        \\u{1b}[2J\\n\\xff/\n"), "{shown}");
     }
 
     #[test]
     fn prefixes_in_utf8_stay_readable() {
         let usage = PrefixUsage { prefix: "/données/".as_bytes().into(), keys: 1, versions: 1 };
-        assert!(prefixes(Ok(PrefixesResponse { prefixes: vec![usage] })).ends_with("  /données/\n"));
+        assert!(prefixes_by_keys(&PrefixesResponse { prefixes: vec![usage] }).ends_with("  /données/\n"));
     }
 }

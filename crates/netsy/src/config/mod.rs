@@ -17,7 +17,7 @@ pub use history_limit::HistoryLimit;
 pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
 
-use netsy_node::Elections;
+use netsy_node::{Elections, NodeSettings};
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::{Provider, StorageConfig};
 use reader::Reader;
@@ -44,6 +44,7 @@ pub struct ClusterConfig {
     pub compaction_retention: Duration,
     pub watch_progress_interval: Duration,
     pub drain_timeout: Duration,
+    pub slow_request_threshold: Duration,
     pub request_bytes_max: usize,
     pub txn_ops_max: usize,
     pub db_bytes_max: u64,
@@ -169,6 +170,7 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         compaction_retention: r.duration("compaction_retention", Duration::from_secs(300)),
         watch_progress_interval: r.duration("watch_progress_interval", Duration::from_secs(600)),
         drain_timeout: r.duration("drain_timeout", Duration::from_secs(30)),
+        slow_request_threshold: r.duration("slow_request_threshold", NodeSettings::SLOW_REQUEST_THRESHOLD),
         request_bytes_max: r.bytes("limits.request_bytes_max", 1_572_864) as usize,
         txn_ops_max: r.number("limits.txn_ops_max", 128, 1, 1_000_000) as usize,
         db_bytes_max: r.bytes("limits.db_bytes_max", 8 << 30),

@@ -13,6 +13,7 @@ impl ClusterConfig {
         settings.history_bytes_max = self.history_limit.bytes(self, &settings.config.data_dir);
         settings.elections = self.elections;
         settings.keep_vote_on_stop = self.keep_vote_on_stop;
+        settings.slow_request_threshold = self.slow_request_threshold;
         settings.keys = self.encryption.clone();
         settings
     }

@@ -106,6 +106,8 @@ const LOGGING: &[Described] = &[
     ("log-level", Text, "debug, info, warn, error, panic or fatal [info]"),
     ("log-format", Text, "json or console [json]"),
     ("log-outputs", Text, "stderr, stdout or file paths [stderr]"),
+    ("warning-unary-request-duration", Duration, "Log requests that take longer [300ms]"),
+    ("warning-apply-duration", Duration, "The same; if both are set, the shorter applies"),
 ];
 
 const UNSUPPORTED: &[Described] = &[
@@ -141,7 +143,7 @@ const TUNING: &[(Kind, &str)] = &[
         "backend-batch-interval compact-hash-check-time compaction-sleep-interval corrupt-check-time \
          discovery-dial-timeout discovery-keepalive-time discovery-keepalive-timeout discovery-request-timeout \
          downgrade-check-time raft-read-timeout \
-         raft-write-timeout warning-apply-duration warning-unary-request-duration",
+         raft-write-timeout",
     ),
     (
         Text,

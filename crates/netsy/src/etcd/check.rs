@@ -96,6 +96,7 @@ fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Res
 fn after_flags(config: &ClusterConfig, key: &str) -> Option<(String, &'static [&'static str])> {
     const TIMING: &[&str] = &["--election-timeout", "--heartbeat-interval"];
     const COMPACTION: &[&str] = &["--auto-compaction-retention"];
+    const SLOW: &[&str] = &["--warning-unary-request-duration", "--warning-apply-duration"];
     let bytes = |bytes: u64| format!("{:?}", values::format_bytes(bytes));
     let duration = |duration: Duration| format!("{:?}", values::format_duration(duration));
     let found: (String, &'static [&'static str]) = match key {
@@ -103,6 +104,7 @@ fn after_flags(config: &ClusterConfig, key: &str) -> Option<(String, &'static [&
         "limits.request_bytes_max" => (bytes(config.request_bytes_max as u64), &["--max-request-bytes"]),
         "limits.txn_ops_max" => (config.txn_ops_max.to_string(), &["--max-txn-ops"]),
         "watch_progress_interval" => (duration(config.watch_progress_interval), &["--watch-progress-notify-interval"]),
+        "slow_request_threshold" => (duration(config.slow_request_threshold), SLOW),
         "compaction_interval" => (duration(config.compaction_interval), COMPACTION),
         "compaction_retention" => (duration(config.compaction_retention), COMPACTION),
         "heartbeat_interval" => (duration(config.keys.heartbeat_interval), TIMING),

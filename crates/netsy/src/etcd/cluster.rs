@@ -123,6 +123,11 @@ impl Cluster {
         {
             config.watch_progress_interval = interval.max(WATCH_PROGRESS_INTERVAL_MIN);
         }
+        // etcd logs a request that exceeds either.
+        let thresholds = ["warning-unary-request-duration", "warning-apply-duration"].map(|name| flags.duration(name));
+        if let Some(threshold) = thresholds.into_iter().flatten().filter(|threshold| !threshold.is_zero()).min() {
+            config.slow_request_threshold = threshold;
+        }
         Ok(())
     }
 

@@ -2,10 +2,12 @@
 
 use crate::api::Node;
 use crate::apply::store::Generation;
+use crate::apply::usage;
 use crate::compaction::free_pages;
 use crate::error::NodeError;
 use crate::read::KEYS_PER_STEP;
 use netsy_api::ids::{Position, Revision};
+use netsy_api::operator::{UsageRequest, UsageResponse};
 use netsy_mvcc::{HashKv, PrefixScan, PrefixUsage};
 
 /// Rows and bytes per read when computing a hash.
@@ -78,6 +80,12 @@ impl Node {
         Ok((HashKvResult { hash, compact_revision, hash_revision }, state))
     }
 
+    /// Scans all rows for the prefixes with the most bytes. The caller must check that the client may read every key.
+    #[doc(hidden)]
+    pub async fn usage(&self, request: &UsageRequest) -> Result<UsageResponse, String> {
+        usage::measure(&self.0.state, &self.0.local, request).await
+    }
+
     /// Scans the whole index, and releases its lock between steps. The caller must check that the client may read every
     /// key.
     pub async fn largest_prefixes(&self) -> Vec<PrefixUsage> {
@@ -96,7 +104,30 @@ impl Node {
 mod tests {
     use crate::error::Unavailable;
     use crate::test_nodes::alone;
+    use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
+    use netsy_api::operator::UsageRequest;
+    use netsy_mvcc::WriteRequest;
     use std::time::Duration;
+
+    #[tokio::test]
+    async fn usage_ranks_by_bytes_and_separates_live_data_from_history() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        for (key, bytes) in [("/r/a/1", 4), ("/r/a/2", 4), ("/r/a/3", 4), ("/r/b/1", 994), ("/r/b/1", 494)] {
+            let put = PutRequest { key: key.into(), value: vec![0_u8; bytes].into(), ..PutRequest::default() };
+            node.write(WriteRequest::Put(put)).await.expect("a put");
+        }
+        let delete = DeleteRangeRequest { key: "/r/a/3".into(), ..DeleteRangeRequest::default() };
+        node.write(WriteRequest::DeleteRange(delete)).await.expect("a delete");
+        let usage = node.usage(&UsageRequest::default()).await.expect("a scan");
+        let sizes: Vec<_> =
+            usage.prefixes.iter().map(|p| (p.keys, p.versions, p.live_bytes, p.history_bytes)).collect();
+        assert_eq!(sizes, [(1, 2, 500, 1_000), (2, 4, 20, 16)]);
+        assert_eq!((&usage.largest_keys[0].key[..], usage.largest_keys[0].live_bytes), (&b"/r/b/1"[..], 500));
+        let described = super::usage::describe_largest(&node.0.state, &node.0.local).await.expect("a scan");
+        assert_eq!(described, "/r/b/ (1500 bytes, 1000 of them history), /r/a/ (36 bytes, 16 of them history)");
+        node.finish().await;
+    }
 
     #[tokio::test]
     async fn a_wait_for_local_durability_fails_when_the_node_halts() {

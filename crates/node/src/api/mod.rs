@@ -79,6 +79,7 @@ pub(crate) struct Components {
     /// Held during a membership change, so that its checks stay valid.
     pub(crate) membership_change: tokio::sync::Mutex<()>,
     pub(crate) learners_max: Option<usize>,
+    pub(crate) slow_request_threshold: Duration,
 }
 
 impl Node {
@@ -166,6 +167,12 @@ impl Node {
     /// The node's configuration.
     pub fn config(&self) -> &NodeConfig {
         &self.0.config
+    }
+
+    /// A request that takes longer is logged. Zero disables that.
+    #[doc(hidden)]
+    pub fn slow_request_threshold(&self) -> Duration {
+        self.0.slow_request_threshold
     }
 
     /// The cluster's feature level, as far as this node knows.

@@ -8,6 +8,8 @@ pub(crate) mod records;
 pub(crate) mod rules;
 pub(crate) mod stall;
 pub(crate) mod store;
+pub(crate) mod usage;
+mod usage_tally;
 
 use crate::apply::compactions::CompactionHistory;
 use crate::apply::history::StoreHistory;

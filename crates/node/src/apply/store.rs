@@ -104,6 +104,10 @@ impl SharedStore {
         self.lock.read()
     }
 
+    pub(super) fn try_read_for(&self, timeout: Duration) -> Option<RwLockReadGuard<'_, LockedStore>> {
+        self.lock.try_read_for(timeout)
+    }
+
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, LockedStore> {
         self.lock.write()
     }

@@ -54,9 +54,14 @@ pub struct NodeSettings {
     pub learners_max: Option<usize>,
     /// How many revisions etcd's `--auto-compaction-mode=revision` keeps.
     pub revisions_kept: Option<i64>,
+    /// `slow_request_threshold`; with zero, no request is logged.
+    pub slow_request_threshold: Duration,
 }
 
 impl NodeSettings {
+    /// The default, which is etcd's.
+    pub const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
+
     /// `config`, and the default of every other setting.
     pub fn new(config: NodeConfig) -> Self {
         Self {
@@ -77,6 +82,7 @@ impl NodeSettings {
             member_name: None,
             learners_max: None,
             revisions_kept: None,
+            slow_request_threshold: Self::SLOW_REQUEST_THRESHOLD,
         }
     }
 

@@ -201,7 +201,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
-        forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max
+        forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
+        slow_request_threshold: settings.slow_request_threshold
     }))
 }
 

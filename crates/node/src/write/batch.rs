@@ -306,17 +306,12 @@ impl LogWorker {
         if store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace) {
             return;
         }
-        tracing::error!(
-            event = "nospace_raised",
-            used = self.metrics.usage.bytes(),
-            limit = self.db_bytes_max,
-            "database space exceeded: NOSPACE alarm raised; compact, or raise limits.db_bytes_max, then disarm the alarm"
-        );
         let member_id = self.registry.identity.member_id();
         let request = WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true };
         match store.evaluate(primary.term, unix_millis(), &request, &self.values()) {
             Ok(evaluated) => {
                 self.take(primary, batch, evaluated);
+                self.report_nospace();
             }
             Err(error) => tracing::error!(
                 event = "nospace_not_raised",

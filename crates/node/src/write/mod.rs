@@ -6,6 +6,7 @@
 
 mod batch;
 mod no_op;
+mod nospace;
 pub(crate) mod primary;
 pub(crate) mod proposal;
 pub(crate) mod publisher;

@@ -32,6 +32,7 @@ use netsy_service::stream::{Requests, Responses};
 use netsy_service::{Metadata, span};
 use splitter::Splitter;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -126,7 +127,7 @@ fn call(
         let span = span::begin(rpc, &headers);
         let execute = async {
             let metadata = metadata(&headers, started, timeout_of(&headers)?, &shared);
-            execute(&site, metadata, rpc, &mut requests, &mut responses).await
+            execute(&site, shared.peer, metadata, rpc, &mut requests, &mut responses).await
         };
         // Only calls that wait indefinitely end early, so that a client may half-close after any other request.
         let waits = rpc.flow() != Flow::Unary || matches!(rpc, Rpc::Lock | Rpc::Campaign);
@@ -161,21 +162,22 @@ fn call(
 
 async fn execute(
     site: &Site,
+    peer: SocketAddr,
     metadata: Metadata,
     rpc: Rpc,
     requests: &mut JsonRequests,
     responses: &mut JsonResponses,
 ) -> Result<(), Status> {
     if rpc.flow() == Flow::BidiStream {
-        return site.service.stream(metadata, rpc, requests, responses).await;
+        return site.service.stream_from(Some(peer), metadata, rpc, requests, responses).await;
     }
     let encoded = poll_fn(|cx| requests.poll_encoded(cx)).await?.ok_or_else(no_message)?;
     poll_fn(|cx| requests.poll_ignore_rest(cx)).await?;
     if rpc.flow() == Flow::ServerStream {
-        return site.service.stream(metadata, rpc, &mut Some(encoded), responses).await;
+        return site.service.stream_from(Some(peer), metadata, rpc, &mut Some(encoded), responses).await;
     }
     site.metrics.received(rpc);
-    let body = site.service.call(metadata, Envelope::decode(rpc, encoded)?).await?;
+    let body = site.service.call_from(Some(peer), metadata, Envelope::decode(rpc, encoded)?).await?;
     let mut framed = body.into_contiguous(&responses.budget).await.map_err(netsy_service::errors::status)?;
     site.metrics.sent(rpc);
     // Does not wait for the receiver, which drops this call once it has the response.

@@ -94,8 +94,9 @@ pub(crate) fn unary<S: CallSite>(
             handle(&site, metadata(&headers, started, timeout, &shared), bytes).await
         })
         .catch_unwind();
-        // An abandoned list or wait ends early. A write happens anyway, and a hash would keep its thread.
-        let caller = matches!(rpc, Rpc::Range | Rpc::Lock | Rpc::Campaign).then_some(&mut responder.send);
+        // An abandoned list, wait or scan ends early. A write happens anyway, and a hash would keep its thread.
+        let caller =
+            matches!(rpc, Rpc::Range | Rpc::Lock | Rpc::Campaign | Rpc::OperatorUsage).then_some(&mut responder.send);
         let outcome = UntilCancelled { work: within(span.clone(), work), caller }
             .await
             .unwrap_or_else(|_| Err(panicked(site.metrics(), rpc)));

@@ -29,15 +29,17 @@ pub(crate) fn start(site: Arc<Site>, incoming: Incoming) -> Work {
         Ok(gzip) => gzip,
         Err(status) => return refuse_encoding(incoming, &status),
     };
+    let addr = Some(incoming.shared.peer);
     let call = Call { incoming, timeout, gzip };
     if rpc.flow() != Flow::Unary {
         let serve = async move |site: &Site, _, metadata, mut requests: RequestStream<()>, sink: &mut ResponseSink| {
-            site.service.stream(metadata, rpc, &mut requests, sink).await
+            site.service.stream_from(addr, metadata, rpc, &mut requests, sink).await
         };
         return Work::Queued(streaming(site, call, rpc, serve).boxed());
     }
-    let serve =
-        async move |site: &Site, metadata, encoded| site.service.call(metadata, Envelope::decode(rpc, encoded)?).await;
+    let serve = async move |site: &Site, metadata, encoded| {
+        site.service.call_from(addr, metadata, Envelope::decode(rpc, encoded)?).await
+    };
     let work = unary(site, call, rpc, serve).boxed();
     let likely_immediate =
         matches!(rpc, Rpc::Range | Rpc::LeaseLeases | Rpc::MemberList | Rpc::Status | Rpc::HealthCheck);

@@ -19,12 +19,13 @@ pub(crate) fn log_refusal(addr: SocketAddr, reason: &dyn Display) {
     tracing::warn!(event = "request_refused", %addr, %reason, not_logged, "a client request was refused");
 }
 
-/// Logs a call that failed for want of credentials or permission.
+/// Logs a call that failed for want of credentials or permission, or because the node is overloaded.
 pub(crate) fn log_denial(addr: SocketAddr, rpc: Rpc, status: &Status) {
     let is_login = rpc == Rpc::Authenticate && status.code == Code::InvalidArgument;
     if is_login
         || matches!(status.code, Code::PermissionDenied | Code::Unauthenticated)
         || *status == refused(AuthError::UserEmpty)
+        || *status == netsy_service::errors::status(netsy_node::Unavailable::TooManyRequests.into())
     {
         log_refusal(addr, &format_args!("{}: {:?}", rpc.method(), status.message));
     }

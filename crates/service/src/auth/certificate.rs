@@ -113,6 +113,8 @@ mod tests {
                 Rpc::OperatorCluster
                     | Rpc::OperatorElections
                     | Rpc::OperatorPrefixes
+                    | Rpc::OperatorUsage
+                    | Rpc::OperatorTop
                     | Rpc::OperatorMigration
                     | Rpc::OperatorMigrationBarrier
             );

@@ -182,14 +182,16 @@ mod tests {
     use crate::Metadata;
 
     /// The size of the future that `make` returns; it is not called.
-    fn bytes_of<'a, F>(_make: impl FnOnce(&'a Service, Metadata, Envelope) -> F) -> usize {
+    fn bytes_of<'a, F>(
+        _make: impl FnOnce(&'a Service, Option<std::net::SocketAddr>, Metadata, Envelope) -> F,
+    ) -> usize {
         size_of::<F>()
     }
 
     #[test]
     fn the_future_of_a_call_is_small() {
         // Each call's future is copied to the heap, and a thousand of them should fit in a CPU cache.
-        assert!(bytes_of(Service::call) <= 4_096, "{}", bytes_of(Service::call));
+        assert!(bytes_of(Service::call_from) <= 4_096, "{}", bytes_of(Service::call_from));
     }
 
     #[test]

@@ -10,10 +10,13 @@ use crate::migration;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use crate::stream::{Requests, Responses};
+use crate::traffic::Observed;
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use netsy_mvcc::RangeResult;
 use netsy_node::{NodeError, RangePages, Reservation};
+use prost::Message;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -34,11 +37,27 @@ const KEYS_MAX: usize = netsy_node::KEYS_PER_STEP;
 pub(crate) async fn range_stream(
     service: &Service,
     cx: &RequestContext,
+    addr: Option<SocketAddr>,
     requests: &mut dyn Requests,
     sink: &mut dyn Responses,
 ) -> Result<(), Status> {
     let request: RangeRequest = requests.single().await?;
     service.metrics.received(Rpc::RangeStream);
+    let mut observed = Observed::begin(&service.traffic, Rpc::RangeStream, addr, cx.started);
+    observed.set_caller(&cx.caller);
+    observed.set_range(&request.key, &request.range_end, request.encoded_len());
+    let outcome = send_slices(service, cx, request, sink, &mut observed).await;
+    observed.set_code(outcome.as_ref().err().map_or(Code::Ok, |status| status.code));
+    outcome
+}
+
+async fn send_slices(
+    service: &Service,
+    cx: &RequestContext,
+    request: RangeRequest,
+    sink: &mut dyn Responses,
+    observed: &mut Observed<'_>,
+) -> Result<(), Status> {
     check(&request)?;
     let access = Access::read(&request.key, &request.range_end);
     if service.checks_access() {
@@ -59,7 +78,9 @@ pub(crate) async fn range_stream(
         let header = Some(service.header_at(result.header_revision, service.node.term()));
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, result));
         service.metrics.sent(Rpc::RangeStream);
-        return sink.send_body(message.into_body(reservation)?).await;
+        let body = message.into_body(reservation)?;
+        observed.add_response(&body);
+        return sink.send_body(body).await;
     }
     let pages = service.node.range_pages(request, FIRST_KEYS);
     let mut pages = until(deadline, timed_out, pages).await?.map_err(status)?;
@@ -80,6 +101,7 @@ pub(crate) async fn range_stream(
         };
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, slice));
         let body = message.into_body(std::mem::take(&mut reservation))?;
+        observed.add_response(&body);
         // The stream is finite, so a graceful stop waits for it, as for a Range.
         let mut sending = sink.send_body(body);
         loop {
