@@ -120,6 +120,14 @@ fn variables_fill_in_flags_and_must_agree_with_them() {
 }
 
 #[test]
+fn the_shorter_warning_duration_is_the_threshold_for_slow_requests() {
+    let millis = |line: &str| settings(line).unwrap().cluster.config.slow_request_threshold.as_millis();
+    assert_eq!(millis("--warning-apply-duration 0s"), 300);
+    assert_eq!(millis("--experimental-warning-apply-duration 2s"), 2_000);
+    assert_eq!(millis("--warning-apply-duration 2s --warning-unary-request-duration 50ms"), 50);
+}
+
+#[test]
 fn a_configuration_file_sets_flags() {
     let flags = config_file::parse(YAML, &mut vec![]).unwrap();
     let Settings { member, cluster, peer_tls, .. } = settings_with(&flags, &Sources::default()).unwrap();

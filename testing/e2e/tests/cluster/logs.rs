@@ -1,4 +1,4 @@
-//! Keys and values never appear in the logs.
+//! Values never appear in the logs, and keys only in the slow request log.
 
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_e2e::netsy_only;
@@ -12,7 +12,7 @@ const VALUE: &str = "what-ails-the-patient";
 async fn no_key_and_no_value_is_logged_at_any_level() {
     netsy_only!();
     let arguments = |_: &str| vec!["--insecure-loopback-only".to_owned(), "--log=trace".to_owned()];
-    let mut nodes = Nodes::with(3, "", arguments);
+    let mut nodes = Nodes::with(3, r#""slow_request_threshold": "0s","#, arguments);
     nodes.start().await;
     nodes.await_voters(1, 3).await;
     for number in 1..=3 {
@@ -48,4 +48,23 @@ async fn no_key_and_no_value_is_logged_at_any_level() {
             assert_eq!(found, None, "n{number} logs {secret}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_slow_request_is_logged_with_its_key_and_client_but_not_its_value() {
+    netsy_only!();
+    let mut nodes = Nodes::new(1, r#""slow_request_threshold": "1ms","#);
+    nodes.start().await;
+    let client = nodes.node(1).client().await;
+    let path = nodes.node(1).data_dir().with_file_name("server.log");
+    let value = VALUE.repeat(40_000);
+    for _ in 0..100 {
+        client.put(KEY, value.as_str()).await;
+        let log = String::from_utf8_lossy(&std::fs::read(&path).expect("the node's log")).into_owned();
+        assert!(!log.contains(VALUE));
+        if log.lines().any(|line| ["request_slow", "Put", KEY, "127.0.0."].iter().all(|part| line.contains(part))) {
+            return;
+        }
+    }
+    panic!("no put was logged as slow");
 }

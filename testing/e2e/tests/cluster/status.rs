@@ -261,6 +261,12 @@ async fn the_status_command_shows_the_queried_nodes_view() {
     assert!(!seen.to_string().contains("app/"), "{seen:#}");
     let output = nodes.command(plain, &["status"]).expect("a status");
     assert!(output.ends_with("  1     1         app/\\u{1b}/\n"), "{output}");
+    let output = nodes.command(plain, &["usage", "app/"]).expect("the usage");
+    assert!(output.contains("largest keys\n  14 B  app/\\u{1b}/key\n"), "{output}");
+    // Another node received the put.
+    nodes.node(primary).client().await.put("top/key", "value").await;
+    let output = nodes.command(plain, &["top"]).expect("the load");
+    assert!(output.lines().any(|line| line.contains("  Put  ") && line.ends_with("  top/")), "{output}");
     let health = nodes.node(plain).health_address().to_owned();
     let output = nodes.run_netsy(&["status", "--endpoints", &health]).expect("a status from the health port");
     assert!(output.contains("largest prefixes\n  unavailable") && !output.contains("app/"), "{output}");

@@ -135,11 +135,12 @@ async fn every_method_is_denied_unless_it_is_listed() {
 async fn prefixes_need_permission_to_read_every_key() {
     let Some(cluster) = Cluster::start("", &[]).await else { return };
     let (root, _) = cluster.enable().await;
-    let method = "netsy.operator.Operator/Prefixes";
     for (start, expected) in [("\x01", DENIED), ("\0", ALLOWED)] {
         root[0].grant(netsy_api::authpb::permission::Type::Read, start, "\0").await;
         for alice in cluster.login("alice", ALICE_PASSWORD).await {
-            assert_eq!(attempt(&alice, method).await, expected, "reading from {start:?}");
+            for method in ["Prefixes", "Usage", "Top"].map(|name| format!("netsy.operator.Operator/{name}")) {
+                assert_eq!(attempt(&alice, &method).await, expected, "{method}, reading from {start:?}");
+            }
         }
     }
 }
