@@ -108,7 +108,13 @@ impl Server {
         let service = Service::start(node, limits, options, (*metrics).clone(), draining.clone());
         let client = Client::new(service.clone());
         let limits = CallLimits { message_bytes_max: request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES) };
-        let site = Arc::new(Site { service: service.clone(), metrics: metrics.clone(), limits, gateway });
+        let site = Arc::new(Site {
+            service: service.clone(),
+            metrics: metrics.clone(),
+            limits,
+            gateway,
+            requests: Arc::default(),
+        });
         let (client_addr, health_addr) = (clients.first_addr().unwrap_or(Address::UNIX), probes.first_addr());
 
         let listening = health_port::listening(HealthPort(service), probes.handshake(), &metrics, true);

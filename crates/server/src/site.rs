@@ -6,6 +6,7 @@ use crate::grpc::router;
 use crate::metrics::Metrics;
 use crate::transport::exchange::{self, Content, Exchange};
 use crate::transport::refusals::log_refusal;
+use crate::transport::request_budget::RequestBudget;
 use crate::transport::shared::ConnShared;
 use crate::transport::{Incoming, Routes, Work};
 use crate::web;
@@ -25,6 +26,7 @@ pub(crate) struct Site {
     pub(crate) metrics: Metrics,
     pub(crate) limits: CallLimits,
     pub(crate) gateway: GatewayOptions,
+    pub(crate) requests: Arc<RequestBudget>,
 }
 
 impl Site {
@@ -48,6 +50,10 @@ impl Routes for Site {
             let service = self.service.clone();
             Work::Here(web::over_http2(incoming, move |request| web::client_port(service, request)).boxed())
         }
+    }
+
+    fn request_budget(&self) -> Arc<RequestBudget> {
+        self.requests.clone()
     }
 
     fn response_budget(&self) -> Option<Arc<ResponseBudget>> {

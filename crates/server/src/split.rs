@@ -4,6 +4,7 @@ use crate::grpc::reply::Responder;
 use crate::grpc::router;
 use crate::site::Site;
 use crate::transport::exchange::{Content, Exchange};
+use crate::transport::request_budget::RequestBudget;
 use crate::transport::{Incoming, Routes, Work};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -37,6 +38,10 @@ impl Routes for Half {
         }
         let Incoming { head, send, shared, .. } = incoming;
         Work::Here(Responder { send, shared }.finish_http(head.method, self.wrong_port()).boxed())
+    }
+
+    fn request_budget(&self) -> Arc<RequestBudget> {
+        self.site.request_budget()
     }
 
     fn response_budget(&self) -> Option<Arc<ResponseBudget>> {

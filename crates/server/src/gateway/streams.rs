@@ -76,7 +76,8 @@ impl JsonRequests {
                     false => Ok(std::mem::take(&mut self.needs_request).then(Bytes::new)),
                 });
             }
-            match ready!(self.body.poll_next_unpin(cx)) {
+            let Poll::Ready(next) = self.body.poll_next_unpin(cx) else { return self.held.poll_evicted(cx).map(Err) };
+            match next {
                 Some(data) => {
                     let data = data.map_err(|()| cancelled())?;
                     self.held.add(data.len())?;

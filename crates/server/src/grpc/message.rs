@@ -21,7 +21,7 @@ const INFLATING_MAX: Duration = Duration::from_micros(50);
 pub(crate) struct MessageReader {
     body: RecvStream,
     framing: Framing,
-    /// Charges a partially received message to the connection's budget.
+    /// Charges a partially received message to the node's budget.
     held: HeldBytes,
     /// Whether `grpc-encoding` is gzip.
     gzip: bool,
@@ -69,6 +69,13 @@ impl MessageReader {
     }
 
     pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        match self.poll_message(cx) {
+            Poll::Pending => self.held.poll_evicted(cx).map(Err),
+            ready => ready,
+        }
+    }
+
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
             if let Some(inflating) = &mut self.inflating {
                 let bytes = ready!(inflating.poll(cx, &mut self.held))?;

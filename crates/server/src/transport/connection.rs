@@ -140,7 +140,7 @@ where
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     let ping_pong = h2.ping_pong();
-    let shared = ConnShared::new(client, drain.clone(), routes.response_budget());
+    let shared = ConnShared::new(client, drain.clone(), routes.request_budget(), routes.response_budget());
     let mut drain = drain;
     let mut drained = Box::pin(async move {
         // An error means that the server is gone, which counts as draining.

@@ -10,6 +10,7 @@ mod http1;
 pub(crate) mod listener;
 mod ping_policy;
 pub(crate) mod refusals;
+pub(crate) mod request_budget;
 pub(crate) mod shared;
 pub(crate) mod stall;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Request, Response};
 use netsy_node::ResponseBudget;
+use request_budget::RequestBudget;
 use shared::ConnShared;
 use std::sync::Arc;
 
@@ -51,6 +53,11 @@ pub(crate) trait Routes: Send + Sync + Sized + 'static {
     /// The budget that responses on these routes count against, if any.
     fn response_budget(&self) -> Option<Arc<ResponseBudget>> {
         None
+    }
+
+    /// The budget for a new connection's unfinished requests. By default it is not shared.
+    fn request_budget(&self) -> Arc<RequestBudget> {
+        Arc::default()
     }
 
     /// Whether the node cannot apply, so that gRPC clients should move to another.

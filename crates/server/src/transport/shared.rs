@@ -1,15 +1,14 @@
 //! State shared by the calls of one connection.
 
-use crate::grpc::status::{Code, Status};
-use netsy_node::ResponseBudget;
+use super::request_budget::{Claim, ConnectionId, RequestBudget};
+use crate::grpc::status::Status;
+use netsy_node::{ResponseBudget, Unavailable};
 use netsy_service::{Certificate, Connection};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
 use tokio::sync::{Semaphore, watch};
-
-/// The most bytes of partially received requests that one connection may hold.
-const PARTIAL_REQUEST_BYTES_MAX: usize = 64 << 20;
 
 /// The client of a connection.
 #[derive(Clone, Debug)]
@@ -25,8 +24,9 @@ pub(crate) struct ConnShared {
     pub(crate) peer: SocketAddr,
     /// The request layer's part.
     pub(crate) connection: Arc<Connection>,
-    /// Bytes of partially received requests.
-    partial_bytes: AtomicUsize,
+    /// The memory for partially received requests.
+    requests: Arc<RequestBudget>,
+    id: ConnectionId,
     /// Unary calls in progress.
     pub(crate) unary_calls: AtomicUsize,
     /// Streaming calls in progress.
@@ -48,11 +48,17 @@ impl ConnShared {
             || self.connection.long_reads.available_permits() < Connection::LONG_READS_MAX
     }
 
-    pub(crate) fn new(client: Client, drain: watch::Receiver<bool>, budget: Option<Arc<ResponseBudget>>) -> Arc<Self> {
+    pub(crate) fn new(
+        client: Client,
+        drain: watch::Receiver<bool>,
+        requests: Arc<RequestBudget>,
+        budget: Option<Arc<ResponseBudget>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             peer: client.addr,
             connection: Connection::new(client.certificate),
-            partial_bytes: AtomicUsize::new(0),
+            id: requests.connect(),
+            requests,
             unary_calls: AtomicUsize::new(0),
             stream_calls: AtomicUsize::new(0),
             has_sent: AtomicBool::new(false),
@@ -88,45 +94,38 @@ impl Drop for Counted {
     }
 }
 
-/// A call's share of the connection's budget for partially received requests, released on drop.
+/// A call's share of the node's budget for partially received requests, released on drop.
 pub(crate) struct HeldBytes {
     shared: Arc<ConnShared>,
-    bytes: usize,
+    claim: Claim,
 }
 
 impl HeldBytes {
     pub(crate) fn new(shared: Arc<ConnShared>) -> Self {
-        Self { shared, bytes: 0 }
+        Self { shared, claim: Claim::default() }
     }
 
     pub(crate) fn shared(&self) -> &ConnShared {
         &self.shared
     }
 
-    /// Charges `bytes` more, and fails if that exceeds the connection's budget.
+    /// Charges `bytes` more. Fails if the budget has no space for them, or the request has been evicted.
     pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Status> {
-        let before = self.shared.partial_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.bytes += bytes;
-        if before + bytes > PARTIAL_REQUEST_BYTES_MAX {
-            return Err(Status::new(
-                Code::ResourceExhausted,
-                format!(
-                    "this connection holds {} bytes of unfinished requests, more than {PARTIAL_REQUEST_BYTES_MAX}: \
-                     finish some before beginning others",
-                    before + bytes
-                ),
-            ));
-        }
-        Ok(())
+        if self.shared.requests.add(self.shared.id, &mut self.claim, bytes) { Ok(()) } else { Err(too_many_requests()) }
+    }
+
+    /// Ready, with the call's error, once another connection has evicted the request. Poll it while waiting for data.
+    pub(crate) fn poll_evicted(&self, cx: &mut Context<'_>) -> Poll<Status> {
+        self.shared.requests.poll_evicted(self.shared.id, &self.claim, cx).map(|()| too_many_requests())
     }
 
     pub(crate) fn release(&mut self) {
-        // Most messages arrive complete, so avoid the atomic operation.
-        if self.bytes > 0 {
-            self.shared.partial_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-            self.bytes = 0;
-        }
+        self.shared.requests.release(self.shared.id, &mut self.claim);
     }
+}
+
+fn too_many_requests() -> Status {
+    netsy_service::errors::status(Unavailable::TooManyRequests.into())
 }
 
 impl Drop for HeldBytes {

@@ -4,6 +4,7 @@ mod drain;
 mod early;
 mod flush;
 mod stalled;
+mod unfinished;
 
 use super::connection::ConnectionLimits;
 use super::listener::{Acceptor, Listening, Plain};
