@@ -8,6 +8,10 @@
 //! - the overflow slot, which lets one response at a time grow without limit. It admits responses larger than the pool,
 //!   and prevents deadlock among responses that each hold part of the pool and need more.
 //!
+//! A read does not know its size in advance, so it starts in the shared pool. If that is exhausted, a scan continues
+//! in the reserve [provisionally](ResponseBudget::try_provisionally), and stored values are measured before they are
+//! loaded. Either way, a list does not occupy the reserve while it waits.
+//!
 //! A request that gets no memory within [`WAIT_MAX`] is refused. While one waits the budget is
 //! [contended](ResponseBudget::contended), and the server drops responses that their clients are not reading.
 
@@ -22,7 +26,7 @@ use tokio::time::Instant;
 pub(crate) const POOL_BYTES_MIN: usize = 256 << 20;
 const RESERVE_BYTES: usize = 64 << 20;
 /// Responses known to be at most this long use the reserve.
-const SHORT_BYTES_MAX: usize = 4 << 20;
+pub(crate) const SHORT_BYTES_MAX: usize = 4 << 20;
 /// Responses up to this size never wait. They are counted only if they stall.
 pub(crate) const EXEMPT_BYTES_MAX: usize = 128 << 10;
 /// Total wait of one response. Shorter than the request timeout.
@@ -68,6 +72,7 @@ struct Permits {
     pools: [Option<OwnedSemaphorePermit>; 2],
     overflow: Option<OwnedSemaphorePermit>,
     waited: Duration,
+    is_provisional: bool,
 }
 
 impl ResponseBudget {
@@ -126,7 +131,17 @@ impl ResponseBudget {
         let _ = self.waiters.subscribe().wait_for(|waiters| *waiters > 0).await;
     }
 
-    fn try_resize(&self, pool: Pool, reservation: &mut Reservation, bytes: usize) -> bool {
+    /// Resizes in the reserve, without waiting, for a read that may yet turn out to be long. Such a read must not wait
+    /// for memory afterwards: it releases the reservation and starts again.
+    pub(crate) fn try_provisionally(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        let resized = bytes <= SHORT_BYTES_MAX && self.try_resize(Pool::Reserve, reservation, bytes);
+        if resized && let Some(permits) = &mut reservation.permits {
+            permits.is_provisional = permits.overflow.is_none();
+        }
+        resized
+    }
+
+    pub(crate) fn try_resize(&self, pool: Pool, reservation: &mut Reservation, bytes: usize) -> bool {
         if bytes <= EXEMPT_BYTES_MAX {
             *reservation = Reservation { bytes, permits: None };
             return true;
@@ -213,6 +228,11 @@ impl Reservation {
     /// The reserved size.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// See [`ResponseBudget::try_provisionally`].
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.permits.as_ref().is_some_and(|permits| permits.is_provisional)
     }
 
     /// Keeps the reservation until every slice of the returned buffer is dropped.

@@ -2,6 +2,7 @@
 //! lock.
 
 pub(crate) mod budget;
+mod memory;
 pub(crate) mod pages;
 mod retry;
 #[cfg(test)]
@@ -18,7 +19,7 @@ use crate::error::{NodeError, Unavailable};
 use crate::log::LocalLog;
 use crate::read::budget::{Reservation, ResponseBudget};
 use crate::read::retry::ReadFailure;
-use budget::{EXEMPT_BYTES_MAX, Pool};
+use budget::{EXEMPT_BYTES_MAX, SHORT_BYTES_MAX};
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
 use netsy_mvcc::{RangeReader, RangeResult, ResultEstimate, Store, TxnReader, TxnResult};
@@ -69,10 +70,12 @@ fn keys_per_step() -> usize {
 
 impl Reader {
     pub(crate) async fn txn(&self, request: &TxnRequest) -> Result<((TxnResult, Revision), Reservation), NodeError> {
+        let mut may_be_short = true;
         loop {
             let mut reservation = Reservation::default();
-            match self.read_txn_once(request, &mut reservation).await {
+            match self.read_txn_once(request, may_be_short, &mut reservation).await {
                 Ok(result) => return Ok((result, reservation)),
+                Err(ReadFailure::Outgrown) => may_be_short = false,
                 Err(failure) => self.may_read_again(failure).await?,
             }
         }
@@ -81,6 +84,7 @@ impl Reader {
     async fn read_txn_once(
         &self,
         request: &TxnRequest,
+        may_be_short: bool,
         reservation: &mut Reservation,
     ) -> Result<(TxnResult, Revision), ReadFailure> {
         let (mut reader, mut done, epoch) = {
@@ -91,7 +95,7 @@ impl Reader {
             (reader, done, store.epoch())
         };
         loop {
-            self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
+            self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
             if done {
                 break;
             }
@@ -101,21 +105,28 @@ impl Reader {
         }
         let wanted = reader.wanted();
         if !wanted.is_empty() {
-            let values = self.values(wanted, &epoch, reservation).await?;
+            let values = self.values(wanted, SHORT_BYTES_MAX, &epoch, reservation).await?;
             reader.fill(values);
         }
         let (mut result, revision) = reader.finish();
         let mut stored = vec![];
         values::txn_refs(&mut result, &mut stored);
         self.fill(stored, &epoch, reservation).await?;
+        if reservation.is_provisional() {
+            let mut kvs = vec![];
+            values::txn_refs(&mut result, &mut kvs);
+            memory::check_short(kvs.iter().map(|kv| memory::response_bytes(kv)).sum())?;
+        }
         Ok((result, revision))
     }
 
     pub(crate) async fn range(&self, request: &RangeRequest) -> Result<(RangeResult, Reservation), NodeError> {
+        let mut may_be_short = true;
         loop {
             let mut reservation = Reservation::default();
-            match self.range_once(request, &mut reservation).await {
+            match self.range_once(request, may_be_short, &mut reservation).await {
                 Ok(result) => return Ok((result, reservation)),
+                Err(ReadFailure::Outgrown) => may_be_short = false,
                 Err(failure) => self.may_read_again(failure).await?,
             }
         }
@@ -124,6 +135,7 @@ impl Reader {
     async fn range_once(
         &self,
         request: &RangeRequest,
+        may_be_short: bool,
         reservation: &mut Reservation,
     ) -> Result<RangeResult, ReadFailure> {
         let (mut reader, epoch) = match self.range_begin(request)? {
@@ -136,7 +148,7 @@ impl Reader {
         };
         let mut steps = 1;
         while !self.step(&epoch, |store| reader.step(store, keys_per_step()))? {
-            self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
+            self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
             std::thread::yield_now();
             simulation::delay(Work::Preemption).await;
             steps += 1;
@@ -144,16 +156,19 @@ impl Reader {
                 tokio::task::yield_now().await;
             }
         }
-        self.budget.resize_in(Pool::Shared, reservation, reader.own_bytes()).await?;
+        self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
         let wanted = reader.wanted();
         if !wanted.is_empty() {
-            let values = self.values(wanted, &epoch, reservation).await?;
+            let values = self.values(wanted, SHORT_BYTES_MAX, &epoch, reservation).await?;
             reader.fill(values);
         }
         let has_stored = reader.has_stored();
         let mut result = reader.finish();
         if has_stored {
             self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
+        }
+        if reservation.is_provisional() {
+            memory::check_short(result.kvs.iter().map(memory::response_bytes).sum())?;
         }
         Ok(result)
     }

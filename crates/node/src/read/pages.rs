@@ -106,7 +106,10 @@ impl RangePages {
         reservation: &mut Reservation,
     ) -> Result<(), NodeError> {
         let source = &self.source;
-        source.budget.resize_in(Pool::Shared, reservation, page.kvs.iter().map(KvRef::own_bytes).sum()).await?;
+        let key_bytes: usize = page.kvs.iter().map(KvRef::own_bytes).sum();
+        if !source.budget.try_resize(Pool::Shared, reservation, key_bytes) {
+            source.budget.resize(reservation, key_bytes).await?;
+        }
         while let Err(failure) = source.fill(page.kvs.iter_mut().collect(), &epoch, reservation).await {
             source.may_read_again(failure).await?;
             // An uncompacted revision has the same rows in every state.

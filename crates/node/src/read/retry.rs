@@ -14,6 +14,8 @@ pub(crate) enum ReadFailure {
     Replaced,
     /// A row that the state refers to is unreadable. This is an error unless a snapshot has replaced the database.
     RowMissing { state: Generation, error: NodeError },
+    /// The read used the reserve for short responses, and cannot finish there.
+    Outgrown,
     /// A retry would fail too.
     Failed(NodeError),
 }
@@ -44,7 +46,7 @@ impl Reader {
     /// Waits until a failed read can be retried. Returns the error if a retry would not help.
     pub(crate) async fn may_read_again(&self, failure: ReadFailure) -> Result<(), NodeError> {
         match failure {
-            ReadFailure::Replaced => Ok(()),
+            ReadFailure::Replaced | ReadFailure::Outgrown => Ok(()),
             ReadFailure::RowMissing { state, .. } if self.state.store.is_replaced(state) => {
                 self.state.wait_installed().await
             }

@@ -1,3 +1,4 @@
+use super::budget::{Pool, Reservation, SHORT_BYTES_MAX};
 use crate::api::{Components, Node};
 use crate::apply::load::store_config;
 use crate::error::NodeError;
@@ -267,5 +268,56 @@ async fn pages_of_a_range_never_mix_states_across_a_snapshot() {
         assert_eq!(values(&whole), [(&b"a"[..], &b"old"[..]), (&b"z"[..], &b"new"[..])]);
     }
     assert!(matches!(of_before.next(1).await, Err(COMPACTED)));
+    node.finish().await;
+}
+
+/// Takes all that is left of `pool` in pieces of `bytes`, and the overflow slot if it is free.
+fn exhaust(node: &Node, pool: Pool, bytes: usize) -> Vec<Reservation> {
+    let take = || {
+        let mut reservation = Reservation::default();
+        node.response_budget().try_resize(pool, &mut reservation, bytes).then_some(reservation)
+    };
+    std::iter::from_fn(take).collect()
+}
+
+#[tokio::test]
+async fn short_reads_succeed_while_lists_hold_the_shared_pool() {
+    let (node, _directory) = started(3000).await;
+    let _lists = exhaust(&node, Pool::Shared, SHORT_BYTES_MAX);
+    for (limit, keys_only) in [(1, false), (10, false), (600, false), (3000, false), (3000, true)] {
+        let request = RangeRequest { limit, keys_only, ..all() };
+        assert_eq!(node.range(&request).await.expect("a range").kvs.len(), limit as usize);
+        let range = RequestOp { request: Some(Request::RequestRange(request)) };
+        node.read_txn(&TxnRequest { success: vec![range], ..TxnRequest::default() }).await.expect("a transaction");
+    }
+    let _short = exhaust(&node, Pool::Reserve, SHORT_BYTES_MAX);
+    let small = RangeRequest { limit: 10, ..all() };
+    assert_eq!(node.range(&small).await.expect("it needs no reservation").kvs.len(), 10);
+    let mut pages = node.range_pages(small, 10).await.expect("begins");
+    assert!(pages.next(10).await.expect("a page").is_some());
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_long_list_waits_outside_the_reserve() {
+    let (node, _directory) = started(3000).await;
+    for n in 0..5 {
+        let large = PutRequest { value: vec![0u8; 1 << 20].into(), ..put(&format!("n{n}"), "") };
+        node.write(WriteRequest::Put(large)).await.expect("a write");
+    }
+    node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
+    let lists = exhaust(&node, Pool::Shared, SHORT_BYTES_MAX);
+    let whole_reserve = exhaust(&node, Pool::Reserve, SHORT_BYTES_MAX).len();
+    let request = all();
+    {
+        let mut list = pin!(node.range(&request));
+        tokio::select! {
+            _ = &mut list => panic!("the list did not wait"),
+            () = node.response_budget().contended() => {}
+        }
+        assert_eq!(exhaust(&node, Pool::Reserve, SHORT_BYTES_MAX).len(), whole_reserve);
+        drop(lists);
+        assert_eq!(list.await.expect("read").kvs.len(), 3007);
+    }
     node.finish().await;
 }

@@ -1,6 +1,7 @@
 //! Fetches values that are not in memory from the local database.
 
-use super::budget::Pool;
+use super::budget::{EXEMPT_BYTES_MAX, Pool, SHORT_BYTES_MAX};
+use super::memory::loaded_bytes;
 use crate::apply::history::stored_at;
 use crate::apply::store::ReadEpoch;
 use crate::error::{NodeError, Unavailable};
@@ -25,6 +26,15 @@ const CACHED_BYTES_MAX: usize = 4 << 20;
 /// Allocation overhead of one value.
 const VALUE_OVERHEAD_BYTES: usize = 64;
 
+/// Whether a response may use the reserve. It is measured only when memory is scarce, as that reads values twice.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Length {
+    Unknown,
+    /// The final size of its reservation.
+    Short(usize),
+    Long,
+}
+
 impl Reader {
     /// Replaces references to stored values with the values, and caches them while the cache has space. `epoch` must
     /// be taken under the same lock as the positions.
@@ -38,7 +48,10 @@ impl Reader {
         if stored.is_empty() {
             return Ok(());
         }
-        let values = self.values(stored, epoch, reservation).await?;
+        // A list is long even if most of its values are cached, and its client may be slow to release the memory.
+        let loaded: usize = kvs.iter().map(|kv| loaded_bytes(kv)).sum();
+        let short_max = SHORT_BYTES_MAX.saturating_sub(loaded).max(EXEMPT_BYTES_MAX);
+        let values = self.values(stored, short_max, epoch, reservation).await?;
         let unresolved = kvs.into_iter().filter_map(|kv| Some((stored_at(kv)?, kv)));
         let mut cached_bytes = 0;
         let mut caching = values.first().is_some_and(|value| self.state.store.read().can_cache(value.len()));
@@ -55,9 +68,11 @@ impl Reader {
     }
 
     /// Loads the values at these positions. Each row is read once, however many ranges of a transaction return it.
+    /// The response is short if its reservation ends at `short_max` bytes or fewer.
     pub(super) async fn values(
         &self,
         at: Vec<Position>,
+        short_max: usize,
         epoch: &ReadEpoch,
         reservation: &mut Reservation,
     ) -> Result<Vec<Bytes>, ReadFailure> {
@@ -65,20 +80,22 @@ impl Reader {
         rows.sort_unstable();
         rows.dedup();
         let rows: Arc<[Position]> = rows.into();
-        let values = self.read_rows(&rows, epoch, reservation).await?;
+        let values = self.read_rows(&rows, short_max, epoch, reservation).await?;
         Ok(at.iter().map(|position| values[rows.partition_point(|row| row < position)].clone()).collect())
     }
 
     async fn read_rows(
         &self,
         at: &Arc<[Position]>,
+        short_max: usize,
         epoch: &ReadEpoch,
         reservation: &mut Reservation,
     ) -> Result<Vec<Bytes>, ReadFailure> {
         let failed = |e: String| NodeError::Storage(e);
         let inline = at.len() <= INLINE_VALUES_MAX;
         let pool = if inline { Pool::Reserve } else { Pool::Shared };
-        let mut bytes = reservation.bytes();
+        let before = reservation.bytes();
+        let (mut bytes, mut length) = (before, Length::Unknown);
         // Each lane is the range of `at` that it has yet to read, and its values so far.
         let lane_values = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, INLINE_VALUES_MAX));
         let lane = |start: usize| (start..at.len().min(start + lane_values), Vec::new());
@@ -88,7 +105,18 @@ impl Reader {
             if open.is_empty() {
                 break;
             }
-            self.budget.resize_in(pool, reservation, bytes + open.len() * READ_BYTES).await?;
+            let wanted = bytes + open.len() * READ_BYTES;
+            if length == Length::Unknown
+                && (reservation.is_provisional() || !self.budget.try_resize(pool, reservation, wanted))
+            {
+                length =
+                    if bytes > short_max { Length::Long } else { self.measure(at.clone(), before, short_max).await? };
+            }
+            match length {
+                Length::Unknown => {}
+                Length::Short(total) => self.reserve(Pool::Reserve, reservation, total).await?,
+                Length::Long => self.reserve(pool, reservation, wanted).await?,
+            }
             let reads = open.iter().map(|(unread, _)| {
                 let (readers, at, unread) = (self.local.readers.clone(), at.clone(), unread.clone());
                 move || readers.values(&at[unread], READ_BYTES)
@@ -111,8 +139,26 @@ impl Reader {
                 }
             }
         }
-        self.budget.resize_in(pool, reservation, bytes).await?;
+        let pool = if bytes <= short_max { Pool::Reserve } else { pool };
+        self.reserve(pool, reservation, bytes).await?;
         Ok(lanes.into_iter().flat_map(|(_, values)| values).collect())
+    }
+
+    /// Adds the sizes of the values to `before`, until the sum exceeds `short_max`. It keeps no values, so it needs no
+    /// reservation.
+    async fn measure(&self, at: Arc<[Position]>, before: usize, short_max: usize) -> Result<Length, NodeError> {
+        let readers = self.local.readers.clone();
+        let measure = move || -> Result<Length, NodeError> {
+            let (mut bytes, mut next) = (before, 0);
+            while next < at.len() && bytes <= short_max {
+                let values =
+                    readers.values(&at[next..], EXEMPT_BYTES_MAX).map_err(|e| NodeError::Storage(e.to_string()))?;
+                next += values.len();
+                bytes += values.iter().flatten().map(|value| value.len() + VALUE_OVERHEAD_BYTES).sum::<usize>();
+            }
+            Ok(if bytes <= short_max { Length::Short(bytes) } else { Length::Long })
+        };
+        netsy_runtime::spawn_blocking(measure).await.map_err(|e| NodeError::Storage(e.to_string()))?
     }
 
     /// Loads the stored values that a write's response returns, such as previous values.
@@ -131,7 +177,7 @@ impl Reader {
             ReadFailure::RowMissing { state, .. } if self.state.store.is_replaced(state) => {
                 Unavailable::TimedOut.into()
             }
-            ReadFailure::Replaced => Unavailable::TimedOut.into(),
+            ReadFailure::Replaced | ReadFailure::Outgrown => Unavailable::TimedOut.into(),
             ReadFailure::Failed(error) | ReadFailure::RowMissing { error, .. } => error,
         })
     }
