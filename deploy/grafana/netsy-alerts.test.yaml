@@ -380,6 +380,19 @@ tests:
           - { labels: '{alertname="NetsyBacklogFillsDisk", job="netsy"}', value: 1 }
       - { eval_time: 42m, expr: *firing, exp_samples: [] }
 
+  - name: NetsyPrefixNearlyFull
+    interval: 1m
+    input_series:
+      - { series: 'netsy_prefix_quota_used_bytes{job="netsy", instance="a", prefix="/a/"}', values: 80x9 81x9 10x9 }
+      - { series: 'netsy_prefix_quota_limit_bytes{job="netsy", instance="a", prefix="/a/"}', values: 100x29 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: *firing, exp_samples: [] }
+      - eval_time: 17m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyPrefixNearlyFull", job="netsy"}', value: 1 }
+      - { eval_time: 22m, expr: *firing, exp_samples: [] }
+
   - name: NetsyHistoryShortened
     interval: 5m
     input_series:

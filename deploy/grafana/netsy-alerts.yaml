@@ -398,7 +398,7 @@ groups:
           summary: "{{ $labels.job }}: the database is full, writes are refused"
           description: >-
             The database reached `limits.db_bytes_max`. Reads and deletes are served; writes that add data are rejected
-            until the alarm is disarmed.
+            until the alarm is disarmed or clears itself.
           action: >-
             Delete unneeded keys and compact (`etcdctl compact REVISION`), or raise `limits.db_bytes_max`. Then run
             `etcdctl alarm disarm`.
@@ -458,6 +458,18 @@ groups:
             Check whether compaction keeps up (a lagging watch delays it: NetsyWatchersBehind) and which keys are
             growing. Delete unneeded keys, or raise `limits.db_bytes_max` on all nodes.
           runbook: docs/runbooks.md#netsydatabasenearlyfull
+
+      - alert: NetsyPrefixNearlyFull
+        expr: max by (namespace, job, prefix) (netsy_prefix_quota_used_bytes / netsy_prefix_quota_limit_bytes) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the quota of {{ $labels.prefix }} is {{ $value | humanizePercentage }} full"
+          description: >-
+            At 100% of `limits.prefix_bytes_max`, new keys under the prefix are rejected, and at 125% updates too.
+          action: >-
+            Find the keys with `netsy usage`. Delete unneeded ones and compact, or raise the limit on all nodes.
+          runbook: docs/runbooks.md#netsyprefixnearlyfull
 
       - alert: NetsyDiskNearlyFull
         expr: netsy_disk_available_bytes / netsy_disk_size_bytes < 0.1

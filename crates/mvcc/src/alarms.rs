@@ -25,6 +25,11 @@ impl Alarms {
         self.0.keys().any(|(_, kind)| *kind == alarm)
     }
 
+    /// The members with this alarm, by the row that raised it.
+    pub(crate) fn rows(&self, alarm: AlarmKind) -> BTreeMap<Position, u64> {
+        self.0.iter().filter(|((_, kind), _)| *kind == alarm).map(|((member_id, _), row)| (*row, *member_id)).collect()
+    }
+
     pub(crate) fn list(&self) -> Vec<(u64, AlarmKind)> {
         self.0.keys().copied().collect()
     }

@@ -51,9 +51,10 @@ impl Store {
                 (Box::default(), floor)
             }
         };
-        let Self { index, cache, compaction, .. } = self;
+        let Self { index, cache, compaction, ledger, .. } = self;
         let next = index.compact(&from, budget, floor, |version| {
             cache.remove(version.slot, version.position);
+            ledger.remove(version.position);
             removed.push(version.position);
             compaction.versions += 1;
         });

@@ -101,6 +101,7 @@ impl<'a> Effects<'a> {
         let mut version = Version::put(position, self.main, lease);
         (version.create, version.version) = first.unwrap_or((version.create, version.version));
         let store = &mut *self.store;
+        store.ledger.add(position, &key, value.len());
         version.slot = store.cache.insert(position, cached.clone());
         if store.is_copying() {
             // Nothing reads a copy of etcd yet, so the value is needed only until its own row is stored.
@@ -155,6 +156,7 @@ impl<'a> Effects<'a> {
         let store = &mut *self.store;
         let gone = Version::delete(position, self.main);
         store.index.push(&key, gone, |_, _| {});
+        store.ledger.add(position, &key, 0);
         if let Some(before) = &before {
             store.cache.supersede(before.slot, before.position, position);
             if before.lease.0 != 0 {
@@ -271,6 +273,11 @@ impl<'a> Effects<'a> {
     fn dead_row(&mut self, position: Position) {
         // `commit` corrects the revision, once it is known whether the entry advances it.
         self.store.dead_rows.push_back(DeadRow { by: self.index, revision: self.main, position });
+    }
+
+    /// Checks that the puts so far stay within the quotas of their prefixes.
+    pub(crate) fn check_quotas(&mut self) -> Result<(), Error> {
+        self.store.check_quotas(self.first, &self.mutations)
     }
 
     /// Undoes all mutations.

@@ -38,7 +38,7 @@ impl Store {
             (effects, allowance) = (Effects::new(self, 0, bytes_max), Allowance::UNLIMITED);
             outcome = run(&mut effects, request, values, &mut allowance);
         }
-        match outcome {
+        match outcome.and_then(|outcome| effects.check_quotas().map(|()| outcome)) {
             Ok(outcome) => {
                 let done = effects.commit(term, now, None);
                 if let (Outcome::LeaseGrant { id, ttl_seconds }, WriteRequest::LeaseGrant { now_ms, .. }) =

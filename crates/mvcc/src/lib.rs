@@ -32,6 +32,7 @@ mod load;
 #[doc(hidden)]
 pub mod mirror;
 mod pins;
+mod prefix_quota;
 mod prefix_usage;
 mod range_reader;
 mod request;
@@ -56,6 +57,8 @@ pub use key_range::KeyRange;
 pub use lease_view::{LeaseInfo, Renewal};
 pub use load::{LoadEnd, RowMeta, RowMutation, RowWhat};
 pub use pins::Pin;
+#[doc(hidden)]
+pub use prefix_quota::{PrefixQuota, QuotaUsage};
 pub use prefix_usage::{PrefixScan, PrefixUsage};
 pub use range_reader::{RangeReader, RangeResult};
 pub use request::{Evaluated, OpResult, Outcome, TxnResult, WriteRequest};

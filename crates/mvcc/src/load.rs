@@ -118,6 +118,7 @@ impl Store {
         };
         self.visible = self.head;
         self.visible_records = self.head_records.clone();
+        self.ledger.loaded_compaction = end.compact_revision;
         // An earlier process, or the writer of the snapshot, may have deleted any superseded row.
         self.superseded.deleted_through = end.last_index;
         self.cache.set_written_through(Position(end.next_position.0.saturating_sub(1)));

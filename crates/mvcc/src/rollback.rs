@@ -30,6 +30,7 @@ impl Store {
                 Mutation::Put { key, .. } | Mutation::Delete { key } if mutation.is_key_change() => {
                     let Some((dropped, before)) = self.index.pop(key) else { continue };
                     self.cache.remove(dropped.slot, dropped.position);
+                    self.ledger.remove(dropped.position);
                     if dropped.lease.0 != 0 {
                         self.lessor.detach(dropped.lease, key);
                     }

@@ -6,6 +6,7 @@ use crate::compaction::Compaction;
 use crate::key_index::{KeyIndex, Version};
 use crate::lessor::{Lease, Lessor};
 use crate::pins::{Pin, Pins};
+use crate::prefix_quota::Ledger;
 use crate::superseded::Superseded;
 use crate::system_records::SystemRecords;
 use crate::types::{KvRef, ValueRef, ValueSource};
@@ -13,7 +14,7 @@ use crate::value_cache::ValueCache;
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::{AlarmKind, ENTRY_BYTES_MAX, Entry};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// Limits of a [`Store`].
@@ -98,6 +99,7 @@ pub struct Store {
     pub(crate) cache: ValueCache,
     pub(crate) lessor: Lessor,
     pub(crate) alarms: Alarms,
+    pub(crate) ledger: Ledger,
     pub(crate) head_records: Arc<SystemRecords>,
     pub(crate) visible_records: Arc<SystemRecords>,
     pub(crate) head: Mark,
@@ -131,6 +133,7 @@ impl Store {
             cache: ValueCache::new(config.value_cache_bytes_max),
             lessor: Lessor::default(),
             alarms: Alarms::default(),
+            ledger: Ledger::default(),
             head_records: Arc::default(),
             visible_records: Arc::default(),
             head: start,
@@ -183,6 +186,12 @@ impl Store {
     /// The active alarms at the head, ordered by member.
     pub fn head_alarms(&self) -> Vec<(u64, AlarmKind)> {
         self.alarms.list()
+    }
+
+    /// The members that have a NOSPACE alarm at the head, by the row that raised it.
+    #[doc(hidden)]
+    pub fn nospace_alarms(&self) -> BTreeMap<Position, u64> {
+        self.alarms.rows(AlarmKind::NoSpace)
     }
 
     /// The active alarms at the visible point, ordered by member.

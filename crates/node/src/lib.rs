@@ -91,6 +91,7 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,
+    netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,
     snapshot::verdict::{Restorability, RestoreState},
 };

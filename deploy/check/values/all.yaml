@@ -55,6 +55,8 @@ config:
     txn_ops_max: 1024
     # More than 2^31, which Helm must not write as 1.7e+10.
     db_bytes_max: 17179869184
+    clear_nospace: false
+    prefix_bytes_max: { "/registry/*/": 40%, "/registry/leases/": 0 }
     history_bytes_max: 64Gi
     cache_bytes_max: 128Mi
   heartbeat_interval: 250ms

@@ -200,6 +200,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     }
     super::config::keep_existing_location(&mut loaded)?;
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
+    loaded.config.clear_nospace = loaded.config.clear_nospace.or(Some(true));
     let launch = Launch {
         feature_level_max: FeatureLevel(args.feature_level_max),
         resume_cluster: args.resume_cluster,

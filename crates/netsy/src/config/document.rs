@@ -108,6 +108,10 @@ pub fn expand_dotted_keys(root: &Value, warnings: &mut Vec<String>) -> Value {
 
 fn expand(value: &Value, path: &str, warnings: &mut Vec<String>) -> Value {
     let Value::Object(object) = value else { return value.clone() };
+    // Its names are key prefixes, which may contain dots.
+    if path == super::quotas::PREFIXES_KEY {
+        return value.clone();
+    }
     let mut properties: Vec<_> = object.iter().collect();
     properties.sort_by_key(|(name, _)| name.contains('.'));
     let mut expanded = Value::Object(Map::new());

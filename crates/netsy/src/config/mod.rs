@@ -8,12 +8,14 @@ mod go_netsy;
 mod history_limit;
 pub mod location;
 mod node;
+mod quotas;
 mod reader;
 mod storage;
 pub mod storage_url;
 pub mod values;
 
 pub use history_limit::HistoryLimit;
+pub use quotas::PrefixLimits;
 pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
 
@@ -51,6 +53,9 @@ pub struct ClusterConfig {
     pub cache_bytes_max: usize,
     pub keys: ClusterKeys,
     pub history_limit: HistoryLimit,
+    pub prefix_limits: PrefixLimits,
+    /// `None` leaves it to the command's default.
+    pub clear_nospace: Option<bool>,
     /// `None` leaves it to the command's default.
     pub elections: Option<Elections>,
     pub keep_vote_on_stop: bool,
@@ -131,6 +136,8 @@ pub fn from_json(unexpanded: &Value) -> Result<Loaded, Vec<String>> {
     let mut reader = Reader::new(&root);
     let mut config = read(&mut reader);
     config.history_limit = HistoryLimit::read(&mut reader, config.storage.provider);
+    config.prefix_limits = PrefixLimits::read(&mut reader);
+    config.clear_nospace = quotas::read_clear_nospace(&mut reader);
     config.elections = elections::read(&mut reader);
     config.keep_vote_on_stop = elections::read_keep_vote(&mut reader);
     config.encryption = encryption::read(&mut reader);
@@ -178,6 +185,8 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         keys: read_cluster_keys(r, quorum),
         storage,
         history_limit: HistoryLimit::default(),
+        prefix_limits: PrefixLimits::default(),
+        clear_nospace: None,
         elections: None,
         keep_vote_on_stop: false,
         encryption: KeySettings::default(),

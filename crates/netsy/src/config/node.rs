@@ -11,6 +11,8 @@ impl ClusterConfig {
     pub fn node_settings(&self, node_id: NodeId, data_dir: PathBuf) -> NodeSettings {
         let mut settings = NodeSettings::new(self.node_config(node_id, data_dir));
         settings.history_bytes_max = self.history_limit.bytes(self, &settings.config.data_dir);
+        settings.prefix_quotas = self.prefix_limits.quotas(self.db_bytes_max);
+        settings.clears_nospace = self.clear_nospace.unwrap_or(false);
         settings.elections = self.elections;
         settings.keep_vote_on_stop = self.keep_vote_on_stop;
         settings.slow_request_threshold = self.slow_request_threshold;

@@ -40,7 +40,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The value at a dotted key. A `null` counts as absent.
-    fn find(&mut self, key: &str) -> Option<&'a Value> {
+    pub fn find(&mut self, key: &str) -> Option<&'a Value> {
         self.known.push(key.to_string());
         if self.ignored.iter().any(|ignored| ignored == key) {
             return None;

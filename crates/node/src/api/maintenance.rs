@@ -8,7 +8,7 @@ use crate::error::NodeError;
 use crate::read::KEYS_PER_STEP;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::operator::{UsageRequest, UsageResponse};
-use netsy_mvcc::{HashKv, PrefixScan, PrefixUsage};
+use netsy_mvcc::{HashKv, PrefixScan, PrefixUsage, QuotaUsage};
 
 /// Rows and bytes per read when computing a hash.
 const HASH_ROWS: usize = 4096;
@@ -29,6 +29,13 @@ impl Node {
     /// Waits until the rows that the compaction at `revision` released are deleted from the local database.
     pub async fn compact_wait(&self, revision: Revision) -> Result<(), NodeError> {
         self.0.row_deleter.wait(revision).await
+    }
+
+    /// The state of each quota by prefix.
+    #[doc(hidden)]
+    pub fn quota_usage(&self) -> Vec<QuotaUsage> {
+        // Without quotas, a scrape need not wait for the lock.
+        if self.0.has_prefix_quotas { self.0.state.store.read().quota_usage() } else { Vec::new() }
     }
 
     /// Frees the local database's unused space, in steps so that requests can proceed.

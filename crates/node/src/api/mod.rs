@@ -79,6 +79,7 @@ pub(crate) struct Components {
     /// Held during a membership change, so that its checks stay valid.
     pub(crate) membership_change: tokio::sync::Mutex<()>,
     pub(crate) learners_max: Option<usize>,
+    pub(crate) has_prefix_quotas: bool,
     pub(crate) slow_request_threshold: Duration,
 }
 

@@ -230,7 +230,8 @@ impl Applier {
             // The previous state's compaction must not delete rows that this one is reading.
             let _no_deletions = self.local.deletions.lock().await;
             simulation::delay(Work::Load).await;
-            load_snapshot(end, &self.local.readers, self.config)
+            let quotas = self.state.store.read().prefix_quotas();
+            load_snapshot(end, &self.local.readers, self.config, &quotas)
         };
         if rules::is_consistent_load(end.index, self.state.store.installed()) {
             self.state.replace(loaded?);

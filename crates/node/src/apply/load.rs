@@ -7,7 +7,7 @@ use crate::log::entries::before_entry;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_localdb as localdb;
 use netsy_localdb::{RowMeta, RowMutation, ScanOptions};
-use netsy_mvcc::{LoadEnd, Store, StoreConfig};
+use netsy_mvcc::{LoadEnd, PrefixQuota, Store, StoreConfig};
 use netsy_runtime::low_priority::{at_low_priority, helper_yield_point, is_starved, yield_point};
 use tokio::time::Instant;
 
@@ -21,10 +21,11 @@ pub(crate) async fn load(
     db: localdb::Writer,
     readers: localdb::Readers,
     config: &NodeConfig,
+    quotas: &[PrefixQuota],
 ) -> Result<(localdb::Writer, Store), StartError> {
-    let config = store_config(config);
+    let (config, quotas) = (store_config(config), quotas.to_vec());
     blocking(move || {
-        let store = load_rows(applied_end(&db, &readers)?, &readers, config)?;
+        let store = load_rows(applied_end(&db, &readers)?, &readers, config, &quotas)?;
         Ok((db, store))
     })
     .await?
@@ -43,8 +44,9 @@ pub(crate) fn load_snapshot(
     end: localdb::LogEnd,
     readers: &localdb::Readers,
     config: StoreConfig,
+    quotas: &[PrefixQuota],
 ) -> Result<Store, StartError> {
-    let load = || load_rows(end, readers, config);
+    let load = || load_rows(end, readers, config, quotas);
     match at_low_priority(load).map_err(StartError::Thread)? {
         // It was starved, so retry at normal priority.
         Err(StartError::LeftOut) => load(),
@@ -78,9 +80,14 @@ fn end_at(db: &localdb::Writer, readers: &localdb::Readers, visible: LogIndex) -
     })
 }
 
-fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConfig) -> Result<Store, StartError> {
+fn load_rows(
+    end: localdb::LogEnd,
+    readers: &localdb::Readers,
+    config: StoreConfig,
+    quotas: &[PrefixQuota],
+) -> Result<Store, StartError> {
     let started = Instant::now();
-    let mut store = Store::new(config);
+    let mut store = Store::new(config).with_prefix_quotas(quotas);
     let throttle = helper_yield_point();
     let options = ScanOptions {
         threads: if throttle.is_some() { 1 } else { SCAN_THREADS },
@@ -119,10 +126,14 @@ fn load_rows(end: localdb::LogEnd, readers: &localdb::Readers, config: StoreConf
 
 fn load_row(store: &mut Store, row: RowMeta<'_>) -> Result<(), StartError> {
     let what = match row.what {
-        RowMutation::Put { key, create_revision, version, lease, .. } => {
+        RowMutation::Put { key, create_revision, version, lease, value_bytes, .. } => {
+            store.charge_loaded_row(row.position, key, value_bytes as usize);
             netsy_mvcc::RowMutation::Put { key, create_revision, version, lease }
         }
-        RowMutation::Delete { key } => netsy_mvcc::RowMutation::Delete { key },
+        RowMutation::Delete { key } => {
+            store.charge_loaded_row(row.position, key, 0);
+            netsy_mvcc::RowMutation::Delete { key }
+        }
         RowMutation::Other(mutation) => netsy_mvcc::RowMutation::Other(mutation),
     };
     let meta = row.with(what);

@@ -8,6 +8,7 @@ mod first_elections;
 mod former_vote;
 mod housekeeping;
 pub(crate) mod identity;
+mod nospace;
 pub(crate) mod open;
 mod own_disk;
 pub(crate) mod peer_handler;

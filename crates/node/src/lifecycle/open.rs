@@ -136,19 +136,20 @@ async fn open_local(
 ) -> Result<(Local, Vec<Registration>), StartError> {
     let (db, readers, identity) = open_current(settings, manifest, log, wait).await?;
     let registrations = wait.limit(manifest.registrations().err_into()).await?;
-    Ok((load_local(&settings.config, db, readers, identity).await?, registrations))
+    Ok((load_local(settings, db, readers, identity).await?, registrations))
 }
 
 pub(super) async fn load_local(
-    config: &NodeConfig,
+    settings: &NodeSettings,
     mut db: localdb::Writer,
     readers: localdb::Readers,
     identity: localdb::Identity,
 ) -> Result<Local, StartError> {
+    let (config, quotas) = (&settings.config, &settings.prefix_quotas);
     let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
     let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
     let migrated = db.is_migration_unconfirmed();
-    let (db, store) = load::load(db, readers.clone(), config).await.map_err(|error| match error {
+    let (db, store) = load::load(db, readers.clone(), config, quotas).await.map_err(|error| match error {
         // A migration gives valid checksums to rows that were already damaged.
         StartError::Local(detail) if migrated => {
             localdb::Error::Damaged { path: config.data_dir.clone(), detail }.into()

@@ -2,6 +2,7 @@
 
 use crate::config::NodeConfig;
 use netsy_api::ids::ClusterUid;
+use netsy_mvcc::PrefixQuota;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_peer::net::Url;
@@ -46,6 +47,10 @@ pub struct NodeSettings {
     pub keys: KeySettings,
     /// `limits.history_bytes_max`.
     pub history_bytes_max: Option<u64>,
+    /// `limits.prefix_bytes_max`.
+    pub prefix_quotas: Vec<PrefixQuota>,
+    /// `limits.clear_nospace`.
+    pub clears_nospace: bool,
     /// A panic in the node's threads and tasks ends the node, instead of aborting the process.
     pub contains_panics: bool,
     /// etcd's `--name`.
@@ -78,6 +83,8 @@ impl NodeSettings {
             keep_vote_on_stop: false,
             keys: KeySettings::default(),
             history_bytes_max: None,
+            prefix_quotas: vec![],
+            clears_nospace: false,
             contains_panics: false,
             member_name: None,
             learners_max: None,

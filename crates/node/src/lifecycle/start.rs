@@ -1,7 +1,7 @@
 //! Connects the components of a node, and starts their threads and tasks.
 
 use super::open::Local;
-use super::{feature_level, first_elections, former_vote, housekeeping, peer_handler, resume, stall};
+use super::{feature_level, first_elections, former_vote, housekeeping, nospace, peer_handler, resume, stall};
 use crate::api::status::StatusCache;
 use crate::api::{Components, Node};
 use crate::apply::AppliedState;
@@ -72,6 +72,7 @@ impl Node {
         let resumes = resumes && opened.local.point.seq.0 == 0;
         let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.settings.config.node_id);
         let (sets_elections, revisions_kept) = (first_elections::check(&opened), opened.settings.revisions_kept);
+        let clears_nospace = opened.settings.clears_nospace;
         let node = Self(Arc::new(assemble(opened, pending.is_none())?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
@@ -89,6 +90,9 @@ impl Node {
         if !registry.store.keyring.settings().is_empty() {
             host.spawn_until_stop("plaintext check", node.clone().check_plaintext_repeatedly());
             host.spawn_until_stop("wrapping key check", node.0.bucket_checker.clone().check_keys_repeatedly());
+        }
+        if clears_nospace {
+            host.spawn_until_stop("clearing NOSPACE", nospace::clear_repeatedly(node.clone()));
         }
         if resumes {
             host.spawn_until_stop("resumption notice", resume::announce(node.clone(), is_alone));
@@ -202,7 +206,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         reader, proposer, leases, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
-        slow_request_threshold: settings.slow_request_threshold
+        slow_request_threshold: settings.slow_request_threshold, has_prefix_quotas: !settings.prefix_quotas.is_empty()
     }))
 }
 

@@ -71,7 +71,7 @@ pub(super) async fn open_unregistered(
     if let Some(uid) = binding.uid {
         manifest.bind(uid);
     }
-    let local = open::load_local(config, db, readers, identity.clone()).await?;
+    let local = open::load_local(settings, db, readers, identity.clone()).await?;
     tracing::warn!(
         event = "start_without_bucket",
         error = %cause,

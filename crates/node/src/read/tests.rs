@@ -107,7 +107,7 @@ async fn install_built(node: &Components, (_, built): (LogIndex, Restore)) {
 /// Applies the installed snapshot, as the applier thread would.
 async fn apply_installed(node: &Node) {
     let end = node.0.log_thread.with(|db| db.end()).await.expect("the log thread");
-    let store = crate::apply::load::load_snapshot(end, &node.0.local.readers, store_config(&node.0.config));
+    let store = crate::apply::load::load_snapshot(end, &node.0.local.readers, store_config(&node.0.config), &[]);
     node.0.state.replace(store.expect("loads"));
 }
 

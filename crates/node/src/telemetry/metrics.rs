@@ -1,5 +1,6 @@
 //! A node's metrics as plain counters. The `server` crate gives them their Prometheus names.
 
+use super::alarm_causes::AlarmCauses;
 use super::etcd::EtcdMetrics;
 use super::quota::Usage;
 use crate::error::{NodeError, Unavailable};
@@ -253,6 +254,7 @@ pub struct Metrics {
     round_trips: Mutex<BTreeMap<NodeId, Arc<Histogram<Calls>>>>,
     /// The database usage that is checked against the quota.
     pub(crate) usage: Usage,
+    pub(crate) alarm_causes: AlarmCauses,
     local_fault: Mutex<Option<String>>,
 }
 

@@ -1,5 +1,6 @@
 //! What a node measures and reports about itself.
 
+pub(crate) mod alarm_causes;
 pub(crate) mod elections;
 pub(crate) mod etcd;
 pub(crate) mod faults;

@@ -9,6 +9,7 @@ use crate::error::{NodeError, Unavailable};
 use crate::host::clock::{boot_millis, unix_millis};
 use crate::host::failpoint;
 use crate::log::entries::entry_cost;
+use crate::telemetry::alarm_causes::Cause;
 use crate::telemetry::quota;
 use crate::telemetry::trace::Span;
 use crate::write::primary::Primary;
@@ -171,6 +172,9 @@ impl LogWorker {
                     }
                     let evaluated = store.evaluate(primary.term, unix_millis(), &request, &self.values())?;
                     self.metrics.etcd.operations.evaluated(&request, &evaluated);
+                    if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = request {
+                        self.metrics.alarm_causes.record(store, member_id, Cause::Request);
+                    }
                     Ok(evaluated)
                 }
             },
@@ -311,6 +315,7 @@ impl LogWorker {
         match store.evaluate(primary.term, unix_millis(), &request, &self.values()) {
             Ok(evaluated) => {
                 self.take(primary, batch, evaluated);
+                self.metrics.alarm_causes.record(store, member_id, Cause::Quota(self.metrics.usage.bytes()));
                 self.report_nospace();
             }
             Err(error) => tracing::error!(

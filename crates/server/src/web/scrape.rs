@@ -27,6 +27,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     states(service, &stats, &mut page);
     storage(metrics, &mut page);
     integrity(service, &mut page);
+    prefix_quotas(service, &mut page);
     writes(metrics, &stats, &mut page);
     replication(metrics, &stats, &mut page);
     peers(&stats, &mut page);
@@ -206,6 +207,23 @@ fn storage(metrics: &Metrics, page: &mut Page) {
     page.gauge("netsy_history_limit_bytes", "Bytes past which the oldest history is deleted; 0 is no limit.", limit);
     let help = "Times that the size limit deleted history within the retention.";
     page.count("netsy_history_shortened_total", help, &metrics.history_shortenings);
+}
+
+/// Labelled by pattern, because the prefixes that match one are clients' data, and unbounded.
+fn prefix_quotas(service: &Service, page: &mut Page) {
+    let quotas = service.node().quota_usage();
+    page.head(MetricType::GAUGE, "netsy_prefix_quota_used_bytes", "Bytes of the fullest prefix of a quota.");
+    for usage in &quotas {
+        page.sample(&[("prefix", usage.quota.pattern.as_str())], usage.bytes);
+    }
+    page.head(MetricType::GAUGE, "netsy_prefix_quota_limit_bytes", "Bytes past which a prefix takes no new keys.");
+    for usage in &quotas {
+        page.sample(&[("prefix", usage.quota.pattern.as_str())], usage.quota.bytes_max);
+    }
+    page.head(MetricType::COUNTER, "netsy_prefix_quota_refusals_total", "Writes that a prefix's quota refused.");
+    for usage in &quotas {
+        page.sample(&[("prefix", usage.quota.pattern.as_str())], usage.refusals);
+    }
 }
 
 fn integrity(service: &Service, page: &mut Page) {

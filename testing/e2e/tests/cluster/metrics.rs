@@ -107,12 +107,15 @@ async fn each_node_exports_the_metrics_of_its_role() {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some(if rest.starts_with("histogram") { format!("{name}_count") } else { name.to_owned() })
     });
-    // These need something that this test lacks: a lagging watch, an HTTP store, TLS, a migration.
+    // These need something that this test lacks: a lagging watch, an HTTP store, TLS, a migration, a quota by prefix.
     let rare = [
         "netsy_watch_min_revision",
         "netsy_object_storage_requests_total",
         "netsy_certificate_ttl_seconds",
         "netsy_migration_state",
+        "netsy_prefix_quota_used_bytes",
+        "netsy_prefix_quota_limit_bytes",
+        "netsy_prefix_quota_refusals_total",
     ];
     let missing: Vec<String> =
         documented.filter(|name| !seen.contains(name) && !rare.contains(&name.as_str())).collect();

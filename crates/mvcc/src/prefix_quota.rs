@@ -1,0 +1,172 @@
+//! Quotas by key prefix.
+//!
+//! Usage is that of the versions in the key index, so it includes uncommitted entries and uncompacted history. Only
+//! evaluation enforces a quota: the log holds the effects, so nodes need not agree on the quotas.
+
+use crate::error::Error;
+use crate::store::Store;
+use netsy_api::ids::{Position, Revision};
+use netsy_api::log::Mutation;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// What a version costs in addition to its key and value.
+const ROW_BYTES: usize = 64;
+/// The most prefixes of one pattern that have a counter of their own. Clients choose them.
+const COUNTERS_MAX: usize = if cfg!(test) { 4 } else { 4096 };
+/// Prefixes that differ only after this many bytes share a counter.
+const PREFIX_BYTES_MAX: usize = 256;
+/// The name of the counter that further prefixes share. No prefix is empty.
+const OVERFLOW: &[u8] = &[];
+
+/// A limit for each prefix that matches a pattern.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PrefixQuota {
+    /// A prefix, not empty, in which `*` stands for the bytes up to the next `/`.
+    pub pattern: String,
+    /// 0 exempts the prefix.
+    pub bytes_max: u64,
+}
+
+impl PrefixQuota {
+    /// The length of the matching prefix of `key`, and how many of its bytes the pattern spells out.
+    fn matches(&self, key: &[u8]) -> Option<(usize, usize)> {
+        let (mut rest, mut literal) = (key, 0);
+        for (at, part) in self.pattern.split('*').enumerate() {
+            if at > 0 {
+                rest = &rest[rest.iter().position(|byte| *byte == b'/')?..];
+            }
+            rest = rest.strip_prefix(part.as_bytes())?;
+            literal += part.len();
+        }
+        Some((key.len() - rest.len(), literal))
+    }
+}
+
+/// The state of one quota.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotaUsage {
+    /// The quota.
+    pub quota: PrefixQuota,
+    /// The bytes of its fullest prefix.
+    pub bytes: u64,
+    /// Requests that it has refused.
+    pub refusals: u64,
+}
+
+#[derive(Debug)]
+struct Account {
+    quota: PrefixQuota,
+    /// Bytes by prefix; never 0.
+    counters: BTreeMap<Arc<[u8]>, u64>,
+    refusals: u64,
+}
+
+/// What a version was charged, and to which counter. The key index has no space for it.
+#[derive(Debug)]
+struct Charge {
+    prefix: Arc<[u8]>,
+    account: u32,
+    bytes: u32,
+}
+
+/// The quotas and their usage. Without quotas it stays empty.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    accounts: Vec<Account>,
+    charges: BTreeMap<Position, Charge>,
+    /// The compaction revision at the load. Until the index is compacted to it, usage includes rows that only wait for
+    /// their deletion.
+    pub(crate) loaded_compaction: Revision,
+}
+
+impl Ledger {
+    /// Charges a version to the longest matching prefix, and among equals to the most literal pattern.
+    pub(crate) fn add(&mut self, position: Position, key: &[u8], value_bytes: usize) {
+        let matches = self.accounts.iter().enumerate();
+        let best = matches.filter_map(|(at, account)| account.quota.matches(key).map(|rank| (rank, at))).max();
+        let Some(((length, _), at)) = best else { return };
+        let Account { quota, counters, .. } = &mut self.accounts[at];
+        if quota.bytes_max == 0 {
+            return;
+        }
+        let name = &key[..length.min(PREFIX_BYTES_MAX)];
+        // While the overflow counter has rows, any prefix without a counter may be among them, and must stay there.
+        let prefix: Arc<[u8]> = match counters.get_key_value(name).or_else(|| counters.get_key_value(OVERFLOW)) {
+            Some((known, _)) => Arc::clone(known),
+            None if counters.len() >= COUNTERS_MAX => Arc::from(OVERFLOW),
+            None => Arc::from(name),
+        };
+        let bytes = u32::try_from(ROW_BYTES + key.len() + value_bytes).unwrap_or(u32::MAX);
+        *counters.entry(Arc::clone(&prefix)).or_default() += u64::from(bytes);
+        self.charges.insert(position, Charge { prefix, account: at as u32, bytes });
+    }
+
+    /// Refunds a version that has left the index.
+    pub(crate) fn remove(&mut self, position: Position) {
+        let Some(charge) = self.charges.remove(&position) else { return };
+        let counters = &mut self.accounts[charge.account as usize].counters;
+        let Some(bytes) = counters.get_mut(&charge.prefix) else { return };
+        *bytes -= u64::from(charge.bytes);
+        if *bytes == 0 {
+            counters.remove(&charge.prefix);
+        }
+    }
+}
+
+#[doc(hidden)]
+impl Store {
+    /// Sets the quotas of a store that is still empty.
+    pub fn with_prefix_quotas(mut self, quotas: &[PrefixQuota]) -> Self {
+        let account = |quota: &PrefixQuota| Account { quota: quota.clone(), counters: BTreeMap::new(), refusals: 0 };
+        self.ledger.accounts = quotas.iter().map(account).collect();
+        self
+    }
+
+    /// The quotas, for the store that replaces this one.
+    pub fn prefix_quotas(&self) -> Vec<PrefixQuota> {
+        self.ledger.accounts.iter().map(|account| account.quota.clone()).collect()
+    }
+
+    /// Charges a put or delete that is passed to [`load_row`](Self::load_row), which does not get its size.
+    pub fn charge_loaded_row(&mut self, position: Position, key: &[u8], value_bytes: usize) {
+        self.ledger.add(position, key, value_bytes);
+    }
+
+    /// The usage at the head, without exempt prefixes.
+    pub fn quota_usage(&self) -> Vec<QuotaUsage> {
+        let usage = |account: &Account| QuotaUsage {
+            quota: account.quota.clone(),
+            bytes: account.counters.values().copied().max().unwrap_or(0),
+            refusals: account.refusals,
+        };
+        self.ledger.accounts.iter().filter(|account| account.quota.bytes_max > 0).map(usage).collect()
+    }
+
+    /// Checks the mutations of the entry being evaluated, which are already charged and begin at `first`.
+    pub(crate) fn check_quotas(&mut self, first: Position, mutations: &[Mutation]) -> Result<(), Error> {
+        // etcd has already acknowledged the writes of a migration.
+        if self.ledger.charges.is_empty()
+            || self.compacted_physically() < self.ledger.loaded_compaction
+            || self.is_migrating()
+        {
+            return Ok(());
+        }
+        for (position, mutation) in (first.0..).zip(mutations) {
+            let Mutation::Put { version, .. } = mutation else { continue };
+            let Some(charge) = self.ledger.charges.get(&Position(position)) else { continue };
+            let account = &mut self.ledger.accounts[charge.account as usize];
+            // Updates get a margin, because Kubernetes deletes many objects by first updating them.
+            let margin = if *version > 1 { account.quota.bytes_max / 4 } else { 0 };
+            let limit = account.quota.bytes_max.saturating_add(margin);
+            if account.counters.get(&charge.prefix).is_some_and(|bytes| *bytes > limit) {
+                account.refusals += 1;
+                return Err(Error::NoSpace);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;
