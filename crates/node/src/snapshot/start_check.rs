@@ -44,6 +44,10 @@ impl BucketChecker {
         let (mut check, mut interval) = (UnwrapCheck::default(), INTERVAL_MIN);
         loop {
             self.check_keys(&mut check, Tried::Each).await;
+            // The verdict should not outlast an outage of the key service by a minute.
+            if self.audit.findings.lock().keys.unusable.as_ref().is_some_and(StoreError::is_retryable) {
+                interval = INTERVAL_MIN;
+            }
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(INTERVAL_MAX);
         }

@@ -5,6 +5,10 @@ use crate::bucket::{Bucket, ErrorKind, Result, StoreError};
 use crate::keys::{self, SnapshotKey};
 use crate::read::{list_all, retried};
 use futures::future::BoxFuture;
+use std::time::Duration;
+
+/// The pauses before the retries of a transient failure, such as a throttled request.
+const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(2)];
 
 /// Which wrapping keys to try on the current data key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,18 +56,21 @@ impl UnwrapCheck {
             };
             for object in &needed {
                 let mut is_unwrapped = false;
+                // A stop has little time, and repeats the whole check.
+                let mut retries = if tried == Tried::Each { RETRY_PAUSES.len() } else { 1 };
                 if tried == Tried::Each && object.id == current {
                     for key in &settings.wrapping_keys {
                         let alone = KeySettings { wrapping_keys: vec![key.clone()], required: settings.required };
-                        match alone.unwrap(object).await {
-                            Ok(_) => is_unwrapped = true,
+                        match try_unwrap(&alone, object, retries).await {
+                            Ok(()) => is_unwrapped = true,
                             Err(error) => {
                                 findings.failing.push(format!("wrapping key {} fails: {}", key.name(), error.reason));
                             }
                         }
                     }
+                    retries = 0;
                 }
-                if !is_unwrapped && let Err(error) = settings.unwrap(object).await {
+                if !is_unwrapped && let Err(error) = try_unwrap(settings, object, retries).await {
                     findings.unusable = Some(error);
                     break;
                 }
@@ -98,6 +105,19 @@ impl UnwrapCheck {
         }
         self.sole_key = (needed.len() == 1).then_some(current);
         Ok(needed)
+    }
+}
+
+async fn try_unwrap(settings: &KeySettings, object: &KeyObject, retries: usize) -> Result<()> {
+    let mut done = 0;
+    loop {
+        let outcome = settings.unwrap(object).await.map(drop);
+        let is_transient = outcome.as_ref().is_err_and(|error| error.kind != ErrorKind::Refused);
+        if !is_transient || done == retries {
+            return outcome;
+        }
+        tokio::time::sleep(RETRY_PAUSES[done]).await;
+        done += 1;
     }
 }
 
