@@ -75,6 +75,7 @@ async fn check(args: &StatusArgs) -> anyhow::Result<()> {
     let mut status = fetch(&args.node).await?;
     while list(&status["trouble"]).is_empty()
         && status["bucket"]["verdict"]["state"] == UNKNOWN
+        && !is_primary_too_old(&status)
         && began.elapsed() < VERDICT_WAIT_MAX
     {
         tokio::time::sleep(PAUSE).await;
@@ -90,10 +91,17 @@ async fn check(args: &StatusArgs) -> anyhow::Result<()> {
     if args.json { Ok(()) } else { say(&format!("no problems; restorable {}\n", restorable(&status["bucket"]))) }
 }
 
+fn is_primary_too_old(status: &Value) -> bool {
+    status["bucket"]["verdict"]["primary_too_old"].as_bool() == Some(true)
+}
+
 /// Fails unless the status has no problem, and evidence that the bucket is restorable.
 fn judge(status: &Value) -> anyhow::Result<()> {
     match (list(&status["trouble"]).len(), status["bucket"]["verdict"]["state"].as_str()) {
         (0, Some("restorable")) => Ok(()),
+        (0, Some(_)) if is_primary_too_old(status) => {
+            bail!("the Primary is too old to report a verdict on the bucket: upgrade it, or run `netsy verify`")
+        }
         (0, Some(_)) => bail!("the bucket is not known to be restorable: see bucket_check_failed in the Primary's log"),
         (0, None) => bail!("the node reports no verdict on the bucket: upgrade it, or run `netsy verify`"),
         (1, _) => bail!("the cluster has a problem"),
@@ -478,6 +486,8 @@ mod tests {
             assert!(judge(&status).is_err(), "{status}");
         }
         assert!(restorable(&status["bucket"]).starts_with("no: "));
+        status["bucket"]["verdict"] = json!({ "state": "unknown", "primary_too_old": true });
+        assert!(judge(&status).is_err_and(|error| error.to_string().contains("the Primary is too old")));
     }
 
     #[test]

@@ -57,6 +57,8 @@ pub struct Restorability {
     pub problems: Vec<String>,
     /// The age of the oldest check that it rests on; `None` until each has had a result.
     pub age: Option<Duration>,
+    /// The Primary runs a release that reports no verdict.
+    pub is_primary_too_old: bool,
 }
 
 impl Restorability {
@@ -143,7 +145,7 @@ impl Evidence<'_> {
         if let Some(keys) = self.keys.filter(|keys| keys.unusable.is_none()) {
             problems.extend(keys.failing.iter().map(|failure| format!("on node {}, {failure}", self.node)));
         }
-        Restorability { state, problems, age: self.age }
+        Restorability { state, problems, age: self.age, is_primary_too_old: false }
     }
 }
 

@@ -198,7 +198,11 @@ fn bucket(service: &Service, place: &str, bucket: &BucketView, verdict: &Restora
         "trouble": bucket.trouble,
         "last_entry": bucket.last_index.0,
         "revision": bucket.revision.0,
-        "verdict": { "state": verdict.state.name(), "checked_seconds_ago": verdict.age.map(seconds) },
+        "verdict": {
+            "state": verdict.state.name(),
+            "checked_seconds_ago": verdict.age.map(seconds),
+            "primary_too_old": verdict.is_primary_too_old,
+        },
         "restorable": bucket.restorable.map(|range| json!({
             "from_revision": range.from.revision.0,
             "from_ms": range.from.time.map(|time| time.0),

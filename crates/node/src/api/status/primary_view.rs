@@ -92,8 +92,12 @@ impl PrimaryView {
                 state,
                 problems: fields.problems.clone(),
                 age: fields.age_ms.map(Duration::from_millis),
+                is_primary_too_old: false,
             },
-            None => Evidence { damage: self.0.bucket_damage.as_deref(), ..Evidence::default() }.judge(),
+            None => {
+                let evidence = Evidence { damage: self.0.bucket_damage.as_deref(), ..Evidence::default() };
+                Restorability { is_primary_too_old: fields.state.is_empty(), ..evidence.judge() }
+            }
         }
     }
 
@@ -141,8 +145,22 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
         bucket_damage: node.bucket_checker.status().damage,
         elections: elections.collect(),
     };
-    let Restorability { state, problems, age } = node.bucket_checker.verdict();
+    let Restorability { state, problems, age, .. } = node.bucket_checker.verdict();
     let verdict =
         VerdictFields { state: state.name().to_owned(), problems, age_ms: age.map(|age| age.as_millis() as u64) };
     ForwardReply::Answer([view.encode_to_vec(), verdict.encode_to_vec()].concat().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_primary_that_sends_no_verdict_is_too_old() {
+        for (state, is_too_old) in [("", true), ("unknown", false), ("of a later release", false)] {
+            let fields = VerdictFields { state: state.to_owned(), problems: vec![], age_ms: None };
+            let verdict = PrimaryView(Arc::new(Message::default()), Arc::new(fields)).verdict();
+            assert_eq!((verdict.state, verdict.is_primary_too_old), (RestoreState::Unknown, is_too_old));
+        }
+    }
 }
