@@ -83,7 +83,8 @@ impl BucketChecker {
     /// What an acknowledged write survives under this verdict; `None` if the manifest is not known yet.
     pub(crate) fn durability(&self, state: RestoreState) -> Option<String> {
         let manifest = self.snapshotter.registry.manifest()?;
-        Some(verdict::durability(&manifest, &self.object_log.bucket().describe(), self.config.chunk_age, state))
+        let (bucket, is_primary) = (self.object_log.bucket().describe(), self.driver.role().is_primary());
+        Some(verdict::durability(&manifest, &bucket, self.config.chunk_age, state, is_primary))
     }
 
     /// Returns the `durability` line for the caller to log. [`log_changes`](Self::log_changes) logs the later ones.

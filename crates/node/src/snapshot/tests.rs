@@ -146,3 +146,14 @@ async fn a_replica_reports_the_verdict_of_the_primary() {
     b.finish().await;
     a.finish().await;
 }
+
+#[tokio::test]
+async fn the_durability_line_says_that_the_bucket_is_unchecked() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |_| ()).await;
+    put(&node).await;
+    let line = |state| node.0.bucket_checker.durability(state).expect("a line");
+    assert!(line(RestoreState::Unknown).ends_with("the bucket has not been checked yet"));
+    assert!(!line(RestoreState::Restorable).contains("has not been checked"));
+    node.finish().await;
+}

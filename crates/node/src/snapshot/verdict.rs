@@ -150,7 +150,13 @@ impl Evidence<'_> {
 }
 
 /// One line on what an acknowledged write survives.
-pub(crate) fn durability(manifest: &Manifest, bucket: &str, chunk_age: Duration, state: RestoreState) -> String {
+pub(crate) fn durability(
+    manifest: &Manifest,
+    bucket: &str,
+    chunk_age: Duration,
+    state: RestoreState,
+    is_primary: bool,
+) -> String {
     // A cluster that was stopped has no voters, but its Primary becomes one at once.
     let voters = manifest.voters.len().max(1);
     let (acknowledged, promise) = match QuorumRule::new(voters, manifest.quorum, manifest.copies_min).commit {
@@ -171,7 +177,12 @@ pub(crate) fn durability(manifest: &Manifest, bucket: &str, chunk_age: Duration,
         let state = state.name();
         format!("a write is acknowledged once {acknowledged}, but the bucket is {state}: keep all data directories")
     } else {
-        format!("a write is acknowledged once {acknowledged}{promise}")
+        let caveat = match state {
+            RestoreState::Unknown if is_primary => "; the bucket has not been checked yet",
+            RestoreState::Unknown => "; only the Primary checks the bucket",
+            _ => "",
+        };
+        format!("a write is acknowledged once {acknowledged}{promise}{caveat}")
     }
 }
 
