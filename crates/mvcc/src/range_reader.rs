@@ -315,6 +315,11 @@ impl RangeReader {
         if self.discarded.is_some() { 0 } else { self.kvs.len() * size_of::<KvRef>() + self.key_bytes }
     }
 
+    /// What [`own_bytes`](Self::own_bytes) would be if nothing had been discarded.
+    pub(crate) fn collected_bytes(&self) -> usize {
+        self.collected * size_of::<KvRef>() + self.key_bytes
+    }
+
     /// The read revision, which is known after the first step.
     pub fn revision(&self) -> Option<Revision> {
         self.started.as_ref().map(|s| s.at)

@@ -90,7 +90,7 @@ fn read(
     reader.keep_at_most(allowance.bytes);
     let scanned = reader.step_within(store, budget.0)?;
     budget.0 = budget.0.checked_sub(scanned).ok_or(Error::TooManyOps)?;
-    allowance.spend(&reader);
+    allowance.spend(&reader)?;
     for _ in 0..reader.discarded().unwrap_or(0) {
         budget.spend_value()?;
     }

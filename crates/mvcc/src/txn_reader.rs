@@ -75,7 +75,7 @@ impl TxnReader {
             if !done {
                 return Ok(false);
             }
-            self.allowance.spend(range);
+            self.allowance.spend(range)?;
             self.next += 1;
             if left == 0 && self.next < self.ranges.len() {
                 return Ok(false);

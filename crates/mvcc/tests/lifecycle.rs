@@ -645,3 +645,28 @@ fn a_transaction_that_is_measured_first_has_the_same_result_and_effects() {
         assert_eq!(measured.range(&range("k", "l")).unwrap().count, 1);
     }
 }
+
+#[test]
+fn a_transaction_within_its_scan_limit_is_refused_before_it_outgrows_the_response_pool() {
+    let mut h = Harness::default();
+    for n in 0..100 {
+        h.put(&format!("k{n:02}{}", "x".repeat(25_000)), "");
+    }
+    h.settle();
+    // 2.5 MB each, and an eighth of the scan limit together.
+    let reads = vec![op_range("k", "l"); 128];
+    let mut reader = TxnReader::new(&txn(vec![], reads.clone(), vec![]), &h.store, &h.db).unwrap();
+    let error = loop {
+        match reader.step(&h.store, 512) {
+            Ok(done) => assert!(!done && reader.own_bytes() <= 80_000_000, "{} bytes", reader.own_bytes()),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error, Error::TooManyOps);
+    drop(reader);
+    let revision = h.store.head_revision();
+    let write = txn(vec![], [vec![op_put("a", "")], reads[1..].to_vec()].concat(), vec![]);
+    assert_eq!(h.txn(write).err(), Some(Error::TooManyOps));
+    assert_eq!(h.store.head_revision(), revision);
+    assert!(h.read_txn(&txn(vec![], reads[..3].to_vec(), vec![]), 512).is_ok());
+}
