@@ -82,7 +82,10 @@ mod tests {
     fn only_a_current_token_of_this_key_and_method_is_accepted() {
         let (private, public) = key(1);
         let token = |nbf: u64| sign(&json!({"username": "a", "revision": 2, "nbf": nbf}), &private).expect("signed");
-        assert_eq!(verify(&token(0), &public), Some(Claims { username: "a".into(), revision: 2, exp: None }));
+        assert_eq!(
+            verify(&token(0), &public),
+            Some(Claims { username: "a".into(), revision: 2, exp: None, jti: None })
+        );
         assert_eq!(verify(&token(u32::MAX.into()), &public), None);
         assert_eq!(verify(&token(0), &key(2).1), None);
 

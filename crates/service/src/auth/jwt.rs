@@ -16,6 +16,9 @@ pub(super) struct Claims {
     /// Unix seconds.
     #[serde(default, deserialize_with = "whole_seconds")]
     pub(super) exp: Option<u64>,
+    /// Makes a simple token unique, so that using one extends no other. It is never read.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub(super) jti: Option<String>,
 }
 
 /// etcd reads every number of a token as a float.
@@ -94,7 +97,7 @@ impl Jwt {
             }
         };
         let jwt = Self { keys, ttl };
-        let probe = Claims { username: String::new(), revision: 0, exp: None };
+        let probe = Claims { username: String::new(), revision: 0, exp: None, jti: None };
         if has_private && jwt.sign(&probe).and_then(|token| jwt.verify(&token)).is_none() {
             return Err(format!("pub-key= and priv-key= are not a key pair for {method}"));
         }
@@ -155,7 +158,7 @@ mod tests {
         };
         let (ec, other) = (pair("ec", &rcgen::PKCS_ECDSA_P256_SHA256), pair("other", &rcgen::PKCS_ECDSA_P256_SHA256));
         let ed = pair("ed", &rcgen::PKCS_ED25519);
-        let claims = Claims { username: "alice".into(), revision: 7, exp: Some(9) };
+        let claims = Claims { username: "alice".into(), revision: 7, exp: Some(9), jti: None };
         let load = |options: &[&str]| Jwt::load(&options.join(","));
         let signer = load(&[&ec.0, &ec.1, "sign-method=ES256", "ttl=1h30m"]).expect("valid");
         let token = signer.sign(&claims).expect("signed");

@@ -13,6 +13,7 @@ use netsy_node::{Node, TokenKey};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Verified tokens that are remembered. One that is dropped is verified again, and expires as it was issued.
@@ -46,25 +47,33 @@ pub(super) struct Tokens {
     jwt: Option<Arc<Jwt>>,
     simple_ttl: Duration,
     signer: Signer,
+    issued: AtomicU64,
     verified: Mutex<HashMap<Box<[u8]>, Verified>>,
 }
 
 impl Tokens {
     pub(super) fn new(jwt: Option<Arc<Jwt>>, simple_ttl: Duration) -> Self {
-        Self { jwt, simple_ttl, signer: Signer::default(), verified: Mutex::default() }
+        Self { jwt, simple_ttl, signer: Signer::default(), issued: AtomicU64::new(0), verified: Mutex::default() }
     }
 
     /// A token for `user`, whose password was checked against `auth`.
     pub(super) async fn issue(&self, user: String, auth: &AuthState, node: &Node) -> Result<String, Status> {
         let ttl = self.jwt.as_ref().map_or(self.simple_ttl, |jwt| jwt.ttl);
-        let claims =
-            Claims { username: user, revision: auth.revision(), exp: Some(now().saturating_add(ttl.as_secs())) };
+        let claims = self.claims(user, auth, ttl);
         let signed = match &self.jwt {
             Some(jwt) => jwt.sign(&claims),
             None if node.uses_stored_key() => self.stored_key(auth).sign(&claims),
             None => return self.signer.sign(&claims, ttl, node.token_keys()).await,
         };
         signed.ok_or_else(|| Status::new(Code::Unknown, "auth: token signing attempted with verify-only key"))
+    }
+
+    fn claims(&self, username: String, auth: &AuthState, ttl: Duration) -> Claims {
+        let time = netsy_runtime::unix_time();
+        // The count differs on one node, and the time between nodes that sign with the stored key.
+        let count = self.issued.fetch_add(1, Ordering::Relaxed);
+        let jti = self.jwt.is_none().then(|| format!("{count:x}-{:x}", time.subsec_nanos()));
+        Claims { username, revision: auth.revision(), exp: Some(time.as_secs().saturating_add(ttl.as_secs())), jti }
     }
 
     fn stored_key(&self, auth: &AuthState) -> Jwt {
@@ -160,7 +169,7 @@ mod tests {
     }
 
     fn root(auth: &AuthState) -> Claims {
-        Claims { username: "root".into(), revision: auth.revision(), exp: Some(now() + TTL.as_secs()) }
+        Claims { username: "root".into(), revision: auth.revision(), exp: Some(now() + TTL.as_secs()), jti: None }
     }
 
     #[test]
@@ -177,6 +186,18 @@ mod tests {
             assert_eq!(valid(&tokens, 400), extended);
             assert!(!valid(&tokens, 800) && !valid(&other_node, 400) && valid(&other_node, 0));
         }
+    }
+
+    #[test]
+    fn using_a_token_does_not_extend_another_of_the_same_second() {
+        let (auth, tokens) = (enabled("key"), Tokens::new(None, TTL));
+        let key = SigningKey::generate(u64::MAX).expect("a key");
+        let [used, unused] = [(); 2].map(|()| key.sign(&tokens.claims("root".into(), &auth, TTL)).expect("signed"));
+        let valid = |token: &str, after: u64| {
+            tokens.verify_at(token.as_bytes(), &auth, &(Some(key.public), false), now() + after).is_some()
+        };
+        assert!(valid(&used, 200) && valid(&used, 400));
+        assert!(!valid(&unused, 400));
     }
 
     #[test]
