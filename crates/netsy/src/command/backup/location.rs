@@ -51,10 +51,16 @@ impl Location {
         Ok(Timeline::open(self.open_read_only().await?, progress).await?)
     }
 
-    /// Also checks that the store enforces conditional writes.
+    /// For a backup. Probes the store in full unless an earlier run has written here.
     pub async fn open_writable(&self) -> anyhow::Result<Arc<dyn Bucket>> {
         let bucket = netsy_objects::open(&self.storage).await?.data;
-        netsy_objects::probe::probe(&*bucket).await?;
+        // The probe reports a store that fails this request.
+        let is_used = matches!(bucket.get(keys::CLUSTER).await, Ok(Some(_)));
+        if is_used {
+            netsy_objects::probe::probe_conditions(&*bucket).await?;
+        } else {
+            netsy_objects::probe::probe(&*bucket).await?;
+        }
         Ok(self.keys.attach(bucket))
     }
 
@@ -64,7 +70,7 @@ impl Location {
         self.storage.provider == netsy_objects::Provider::File && !self.storage.path.join(".netsy").exists()
     }
 
-    /// For a bucket that a node or a backup has probed in full, which takes seconds on some stores.
+    /// For a bucket that has been probed in full, or will be by its first node. That takes seconds on some stores.
     pub async fn open_existing(&self) -> anyhow::Result<Arc<dyn Bucket>> {
         let bucket = netsy_objects::open(&self.storage).await?.data;
         netsy_objects::probe::probe_conditions(&*bucket).await?;

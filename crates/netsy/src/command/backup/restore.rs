@@ -97,7 +97,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
             args.decrypt || !target.keys.is_empty() || !is_encrypted(&origin).await?,
             "the source is encrypted, and the target has no wrapping key: set storage.encryption_keys, or pass --decrypt"
         );
-        let (bucket, target_keys) = (target.open_writable().await?, &target.keys);
+        let (bucket, target_keys) = (target.open_existing().await?, &target.keys);
         let (name, target) = (bucket.describe(), Target::open(bucket, settings).await?);
         let source = open(origin, &args, progress).await?;
         source.check_point(args.at)?;
