@@ -29,6 +29,11 @@ pub async fn verify(timeline: &Timeline) -> Result<Verified> {
     let (stretches, keys) = load(timeline, async |output| timeline.replay_all(&output).await).await?;
     let gaps = gaps(timeline, &stretches).await?;
     let latest = stretches.last().filter(|(_, last)| last.gap.is_none());
+    if latest.is_some_and(|(_, last)| last.is_partial_copy()) {
+        let reason = "its latest state cannot be restored, because the migration from etcd has not copied all keys: use \
+                      etcd, or verify after the copy has ended";
+        return Err(Error::unusable(timeline.name(), reason));
+    }
     if let Some((start, last)) = latest
         && timeline.catalog().await?.bases.last().is_some_and(|newest| start_of(newest).seq > *start)
     {

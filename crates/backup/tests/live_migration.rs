@@ -128,6 +128,8 @@ async fn an_unfinished_copy_has_no_point() {
     let log = Log::of(&[COPY, Put, Put, Enter(State::Aborted)]).await;
     assert!(log.revisions(3).await.is_empty());
     assert!(!log.has(Point::Latest).await);
+    let refusal = netsy_backup::verify(&log.timeline).await.map(drop).unwrap_err().to_string();
+    assert!(refusal.contains("migration from etcd"), "{refusal}");
 }
 
 #[tokio::test]

@@ -63,7 +63,7 @@ impl EtcdCopy {
         Range { first, last: range.last }
     }
 
-    fn is_partial(&self) -> bool {
+    pub(super) fn is_partial(&self) -> bool {
         matches!(self.phase, Phase::Copying(whole) if whole != Some(self.revision))
     }
 

@@ -62,6 +62,13 @@ pub(crate) struct Replayed {
     pub(crate) gap: Option<ReadError>,
 }
 
+impl Replayed {
+    /// Whether it ends in a copy of etcd that lacks keys.
+    pub(crate) fn is_partial_copy(&self) -> bool {
+        self.copy.is_partial()
+    }
+}
+
 impl Timeline {
     /// Sends the rows that make the state at `point`, from the newest snapshot before it.
     pub(crate) async fn scan(&self, point: Point, output: &Output) -> Result<Moment> {
