@@ -16,6 +16,8 @@ pub(super) struct Findings {
     pub(super) is_inconclusive: bool,
     /// What is wrong with the manifest or a registration.
     pub(super) control: Option<String>,
+    /// The last node has begun its check before it stops.
+    pub(super) is_last_stop: bool,
     pub(super) keys: KeyFindings,
     /// When the check that found `keys` began.
     pub(super) keys_at: Option<Instant>,

@@ -30,6 +30,7 @@ impl BucketChecker {
 
     /// Checks the bucket until there is a verdict. The caller bounds the time.
     pub(crate) async fn verify(&self) -> Result<(), String> {
+        self.audit.findings.lock().is_last_stop = true;
         let time = self.config.drain_timeout / SCRUB_TIME_DIVISOR;
         let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time };
         let fully_read = loop {

@@ -29,8 +29,10 @@ impl BucketChecker {
         if Some(manifest.config_version) < known {
             return Ok(Some(format!("object {} was replaced by an earlier version", keys::CLUSTER)));
         }
+        // The last stop leaves no voter, and a new node then restores the cluster without any registration.
+        let is_needed = !self.audit.findings.lock().is_last_stop;
         for voter in &manifest.voters {
-            if store.registration(&voter.node_id).await?.is_none() {
+            if store.registration(&voter.node_id).await?.is_none() && is_needed {
                 return Ok(Some(format!("object {} is missing", keys::node(&voter.node_id))));
             }
         }

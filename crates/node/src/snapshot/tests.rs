@@ -5,7 +5,7 @@ use crate::api::Node;
 use crate::lifecycle::open::Opened;
 use crate::lifecycle::settings::NodeSettings;
 use crate::test_nodes::{alone, buckets, eventually, member};
-use netsy_api::etcdserverpb::PutRequest;
+use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_mvcc::WriteRequest;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
@@ -156,4 +156,26 @@ async fn the_durability_line_says_that_the_bucket_is_unchecked() {
     assert!(line(RestoreState::Unknown).ends_with("the bucket has not been checked yet"));
     assert!(!line(RestoreState::Restorable).contains("has not been checked"));
     node.finish().await;
+}
+
+#[tokio::test]
+async fn a_missing_registration_prevents_neither_the_last_stop_nor_a_restore() {
+    for is_noticed in [false, true] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        put(&node).await;
+        eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
+        fs::remove_file(directory.path().join("store/nodes/n.json")).expect("removed");
+        if is_noticed {
+            assert_eq!(check(&node).await, RestoreState::Unrestorable);
+        }
+        node.drain().await.expect("drains");
+        node.depart().await.expect("departs");
+        node.finish().await;
+
+        let node = alone(directory.path(), |config| config.data_dir = directory.path().join("new")).await;
+        let request = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+        assert_eq!(node.range(&request).await.expect("a read").kvs.len(), 1);
+        node.finish().await;
+    }
 }
