@@ -1,5 +1,6 @@
 //! `netsy config check --live`: tests the bucket and the wrapping keys, and estimates the cost of the requests.
 
+use super::keys::StoredKey;
 use super::node_client::say;
 use crate::config::ClusterConfig;
 use anyhow::{Context, ensure};
@@ -52,6 +53,17 @@ async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
         let problem = only.check().await.err().map(|error| error.reason);
         failed += usize::from(problem.is_some());
         say(&line(&format!("wrap and unwrap with {}", key.name()), began.elapsed(), problem.as_deref(), None))?;
+    }
+    if let Some(stored) = StoredKey::find(&config.storage).await {
+        let all = &config.encryption;
+        let each = if all.is_empty() { vec![all.clone()] } else { all.each() };
+        for only in each {
+            let name = only.wrapping_keys.first().map_or("no wrapping key", |key| key.name());
+            let (name, began) = (format!("unwrap the cluster's data key with {name}"), Instant::now());
+            let problem = stored.open_with(only).await.err().map(|error| error.to_string());
+            failed += usize::from(problem.is_some());
+            say(&line(&name, began.elapsed(), problem.as_deref(), None))?;
+        }
     }
     ensure!(
         failed == 0,

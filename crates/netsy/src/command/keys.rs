@@ -15,12 +15,17 @@ use netsy_objects::encryption::wrapping::{LocalKey, WrappingKey};
 use netsy_objects::encryption::{KeyId, KeyObject, KeySettings, Keyring};
 use netsy_objects::placeholder::ClusterObject;
 use netsy_objects::read::retried;
-use netsy_objects::{Bucket, StorageConfig};
+use netsy_objects::{Bucket, Provider, StorageConfig};
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A check of the settings must also work where the bucket is unreachable.
+const BUCKET_WAIT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Subcommand)]
 pub enum KeysCommand {
@@ -205,20 +210,60 @@ pub fn check(storage: &StorageConfig, settings: &KeySettings) -> anyhow::Result<
     }
     progress::run(async |progress| {
         progress.begin("checking the wrapping keys");
+        let stored = StoredKey::find(storage).await;
         for alone in settings.each() {
-            let Err(error) = alone.check().await else { continue };
-            // A key service may let a node only unwrap, which takes a stored key to show.
-            let is_file = alone.wrapping_keys.iter().any(|key| key.name().starts_with("file:"));
-            let unwraps = !is_file && !error.is_retryable() && unwrap_current_key(storage, alone).await.is_ok();
-            ensure!(unwraps, error.reason);
+            if let Err(error) = alone.check().await {
+                // A key service may let a node only unwrap, which takes a stored key to show.
+                let is_file = alone.wrapping_keys.iter().any(|key| key.name().starts_with("file:"));
+                ensure!(!is_file && !error.is_retryable() && stored.is_some(), error.reason);
+            }
+            if let Some(stored) = &stored {
+                stored.open_with(alone).await?;
+            }
         }
         Ok(())
     })
 }
 
-async fn unwrap_current_key(storage: &StorageConfig, settings: KeySettings) -> anyhow::Result<()> {
-    let bucket = netsy_objects::open_read_only(storage).await?;
-    let id = current_key(&*bucket).await?.flatten().context("the cluster does not encrypt")?;
-    Keyring::new(settings, bucket).key(id).await?;
-    Ok(())
+/// A cluster's current data key. A replaced wrapping key passes every other test.
+pub(super) struct StoredKey {
+    bucket: Arc<dyn Bucket>,
+    id: KeyId,
+}
+
+impl StoredKey {
+    /// `None` without an encrypted cluster, or with a warning if the bucket cannot be read.
+    pub(super) async fn find(storage: &StorageConfig) -> Option<Self> {
+        if storage.provider == Provider::File && !storage.path.join(&storage.key_prefix).exists() {
+            return None;
+        }
+        let problem = match tokio::time::timeout(BUCKET_WAIT_MAX, Self::read(storage)).await {
+            Ok(Ok(found)) => return found,
+            Ok(Err(error)) => format!("{error:#}"),
+            Err(_) => format!("no response within {BUCKET_WAIT_MAX:?}"),
+        };
+        progress::clear();
+        logs::on_stderr(&format!(
+            "warning: no stored data key was tested, because the bucket cannot be read: {problem}"
+        ));
+        None
+    }
+
+    async fn read(storage: &StorageConfig) -> anyhow::Result<Option<Self>> {
+        let bucket = netsy_objects::open_read_only(storage).await?;
+        let Some((ClusterObject::Manifest(manifest), _)) = ClusterObject::read(&*bucket).await? else {
+            return Ok(None);
+        };
+        Ok(manifest.encryption().map(|state| Self { bucket, id: state.key }))
+    }
+
+    pub(super) async fn open_with(&self, settings: KeySettings) -> anyhow::Result<()> {
+        let keyring = Keyring::new(settings, self.bucket.clone());
+        let Err(error) = keyring.key(self.id).await else { return Ok(()) };
+        bail!(
+            "the cluster's data key was not unwrapped: {}. Put back the original wrapping key, or run `netsy keys rewrap` \
+             for a new one",
+            error.reason
+        )
+    }
 }

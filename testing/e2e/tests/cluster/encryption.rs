@@ -332,3 +332,24 @@ async fn a_follower_fills_an_emptied_backup_again() {
     std::fs::rename(&backup, nodes.directory().join("deleted")).unwrap();
     retry(60, async || run(&key, &["verify", &text(&backup)])).await;
 }
+
+#[tokio::test]
+async fn the_checks_of_the_settings_notice_a_replaced_key_file() {
+    netsy_only!();
+    let mut nodes = Nodes::new(1, "");
+    let (key, other) = (generate(&nodes, "key"), generate(&nodes, "other"));
+    configure(&mut nodes, 1, &key);
+    nodes.start().await;
+    nodes.node(1).client().await.put("key", "value").await;
+    nodes.node(1).stop().await;
+    let file = text(nodes.directory().join("checked.json"));
+    let storage = serde_json::json!({ "provider": "file", "path": nodes.store() });
+    std::fs::write(&file, serde_json::json!({ "cluster_id": "e2e", "storage": storage }).to_string()).unwrap();
+    let server = ["server", "--check", "--config", &file, "--node-id", "n1", "--insecure-loopback-only"];
+    run(&key, &server).unwrap();
+    std::fs::copy(other.trim_start_matches("file:"), key.trim_start_matches("file:")).unwrap();
+    for command in [&server[..], &["config", "check", "--live", "--config", &file]] {
+        let refusal = run(&key, command).unwrap_err();
+        assert!(refusal.contains("the cluster's data key was not unwrapped"), "{refusal}");
+    }
+}
