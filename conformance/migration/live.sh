@@ -88,7 +88,11 @@ yields_to_another_fence() {
   alarm ACTIVATE CORRUPT && within 20 fails_with "was aborted" ctl new put last lost && alarm DEACTIVATE CORRUPT && follow
 }
 
-reports_outage() { terminate old && gauges_show following 1 && start old && gauges_show following; }
+reports_outage() {
+  terminate old && gauges_show following 1 &&
+    fails_with "[-]linearizable_read failed" curl --fail-with-body --silent "$(url new)/readyz" &&
+    start old && gauges_show following
+}
 
 # Exchanges etcd's data directory with $dir/other, and leaves netsy stopped so that it does not see the revision fall.
 exchange_directories() {

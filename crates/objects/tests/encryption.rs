@@ -29,6 +29,7 @@ use netsy_objects::snapshot::{SnapshotOptions, read_snapshot_manifest, write_sna
 use netsy_objects::{ErrorKind, keys};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use support::{CLUSTER, Collect, MemBucket, Writer, dynamic, stream_of};
 
@@ -448,5 +449,39 @@ async fn without_a_snapshot_a_restore_needs_earlier_keys_but_not_that_of_a_refus
         let (mut check, keys) = (UnwrapCheck::default(), settings(&[wrapping_key]));
         let found = check.run(&*bucket, &keys, current, Tried::Any).await.unwrap();
         assert_eq!(found.unusable.is_none(), is_restorable, "{found:?}");
+    }
+}
+
+/// A wrapping key whose service throttles this many further requests.
+struct Throttled(LocalKey, AtomicUsize);
+
+#[async_trait::async_trait]
+impl WrappingKey for Throttled {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    async fn wrap(&self, id: KeyId, secret: &[u8; 32]) -> Result<Wrapping, Failure> {
+        self.0.wrap(id, secret).await
+    }
+
+    async fn unwrap(&self, id: KeyId, wrapping: &Wrapping) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        if self.1.load(SeqCst) > 0 {
+            self.1.fetch_sub(1, SeqCst);
+            return Err(Failure::unavailable("throttled"));
+        }
+        self.0.unwrap(id, wrapping).await
+    }
+}
+
+#[tokio::test]
+async fn a_transient_failure_of_a_wrapping_key_counts_only_if_it_persists() {
+    let bucket = dynamic(&MemBucket::new());
+    let id = manage::create(&bucket, &settings(&[8]), None, Others::Drop).await.unwrap().id;
+    for (tried, failures, works) in [(Tried::Each, 2, true), (Tried::Any, 1, true), (Tried::Any, 100, false)] {
+        let key: Arc<dyn WrappingKey> = Arc::new(Throttled(LocalKey::new([8; 32]), AtomicUsize::new(failures)));
+        let (mut check, keys) = (UnwrapCheck::default(), KeySettings { wrapping_keys: vec![key], required: false });
+        let found = check.run(&*bucket, &keys, id, tried).await.unwrap();
+        assert_eq!((found.unusable.is_none(), found.failing.len()), (works, 0), "{found:?}");
     }
 }

@@ -90,6 +90,7 @@ async fn only_the_outvoted_node_rebuilds() {
     revert_to_schema_1(&directory.path().join("c"), "9000");
     let c = start("c").await;
     eventually("damage", || c.damage().is_some()).await;
+    eventually("the mismatch in its status", || c.integrity_status().mismatch.is_some()).await;
     c.close_damaged().await.expect("close");
     let c = start("c").await;
     assert_eq!(balance(&c).await, ValueRef::Here("1000".into()));

@@ -264,6 +264,19 @@ mod tests {
     }
 
     #[test]
+    fn only_a_success_of_the_same_call_is_a_recovery() {
+        let (mut faults, now) = (HashMap::new(), Instant::now());
+        let (log, lock) = (Subject::of(&StoreCall::LoadLog), Subject::of(&StoreCall::ReadLock));
+        record(&mut faults, lock, &StoreResult::Refused("denied".to_owned()), false, now);
+        for (subject, result) in
+            [(lock, StoreResult::Unknown), (lock, StoreResult::Lost), (log, StoreResult::Loaded(None))]
+        {
+            assert_eq!(record(&mut faults, subject, &result, false, now), LogAction::Nothing);
+        }
+        assert!(current(&faults, true, now).is_some());
+    }
+
+    #[test]
     fn a_full_disk_is_no_fault_of_the_bucket() {
         let faults = Faults::default();
         let log = Subject::of(&StoreCall::LoadLog);

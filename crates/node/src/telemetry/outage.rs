@@ -202,6 +202,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_response_ends_a_logged_outage() {
+        let outage = Outage::of("log");
+        outage.state.lock().logged_since = Some(Instant::now());
+        outage.call().failed("connection refused".to_owned());
+        drop(outage.call());
+        assert!(outage.state.lock().logged_since.is_some());
+        outage.call().responded();
+        assert!(outage.state.lock().logged_since.is_none());
+    }
+
+    #[test]
     fn successive_failures_are_an_outage() {
         let (mut state, begun) = (State::default(), Instant::now());
         for second in [0, 3, 6] {
