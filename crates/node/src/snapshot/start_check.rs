@@ -29,8 +29,10 @@ impl BucketChecker {
         if Some(manifest.config_version) < known {
             return Ok(Some(format!("object {} was replaced by an earlier version", keys::CLUSTER)));
         }
+        // The last stop leaves no voter, and a new node then restores the cluster without any registration.
+        let is_needed = !self.audit.findings.lock().is_last_stop;
         for voter in &manifest.voters {
-            if store.registration(&voter.node_id).await?.is_none() {
+            if store.registration(&voter.node_id).await?.is_none() && is_needed {
                 return Ok(Some(format!("object {} is missing", keys::node(&voter.node_id))));
             }
         }
@@ -44,6 +46,10 @@ impl BucketChecker {
         let (mut check, mut interval) = (UnwrapCheck::default(), INTERVAL_MIN);
         loop {
             self.check_keys(&mut check, Tried::Each).await;
+            // The verdict should not outlast an outage of the key service by a minute.
+            if self.audit.findings.lock().keys.unusable.as_ref().is_some_and(StoreError::is_retryable) {
+                interval = INTERVAL_MIN;
+            }
             tokio::time::sleep(interval).await;
             interval = (interval * 2).min(INTERVAL_MAX);
         }

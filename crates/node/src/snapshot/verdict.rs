@@ -57,6 +57,8 @@ pub struct Restorability {
     pub problems: Vec<String>,
     /// The age of the oldest check that it rests on; `None` until each has had a result.
     pub age: Option<Duration>,
+    /// The Primary runs a release that reports no verdict.
+    pub is_primary_too_old: bool,
 }
 
 impl Restorability {
@@ -143,12 +145,18 @@ impl Evidence<'_> {
         if let Some(keys) = self.keys.filter(|keys| keys.unusable.is_none()) {
             problems.extend(keys.failing.iter().map(|failure| format!("on node {}, {failure}", self.node)));
         }
-        Restorability { state, problems, age: self.age }
+        Restorability { state, problems, age: self.age, is_primary_too_old: false }
     }
 }
 
 /// One line on what an acknowledged write survives.
-pub(crate) fn durability(manifest: &Manifest, bucket: &str, chunk_age: Duration, state: RestoreState) -> String {
+pub(crate) fn durability(
+    manifest: &Manifest,
+    bucket: &str,
+    chunk_age: Duration,
+    state: RestoreState,
+    is_primary: bool,
+) -> String {
     // A cluster that was stopped has no voters, but its Primary becomes one at once.
     let voters = manifest.voters.len().max(1);
     let (acknowledged, promise) = match QuorumRule::new(voters, manifest.quorum, manifest.copies_min).commit {
@@ -169,7 +177,12 @@ pub(crate) fn durability(manifest: &Manifest, bucket: &str, chunk_age: Duration,
         let state = state.name();
         format!("a write is acknowledged once {acknowledged}, but the bucket is {state}: keep all data directories")
     } else {
-        format!("a write is acknowledged once {acknowledged}{promise}")
+        let caveat = match state {
+            RestoreState::Unknown if is_primary => "; the bucket has not been checked yet",
+            RestoreState::Unknown => "; only the Primary checks the bucket",
+            _ => "",
+        };
+        format!("a write is acknowledged once {acknowledged}{promise}{caveat}")
     }
 }
 
