@@ -87,6 +87,10 @@ impl Values {
         Ok(Self { file: file.into_inner().map_err(|error| in_temporary(error.into_error()))?, places })
     }
 
+    pub(crate) fn in_file(file: File, places: HashMap<Position, Option<(u64, usize)>>) -> Self {
+        Self { file, places }
+    }
+
     /// The size of a value in bytes; 0 for a version that was not fetched.
     pub fn size(&self, version: &Version) -> usize {
         self.places.get(&version.position).copied().flatten().map_or(0, |(_, length)| length)

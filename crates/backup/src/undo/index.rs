@@ -1,0 +1,305 @@
+//! A history that is read once and then queried many times.
+//!
+//! Memory holds each key's name. The changes and their values are in two unnamed temporary files, in log order.
+
+use super::selection::Scope;
+use crate::scan::{Batch, scan};
+use crate::{Error, Moment, Point, Range, Result, Timeline};
+use netsy_api::ids::{LeaseId, LogIndex, Revision, UnixMillis};
+use netsy_api::log::{Mutation, Row};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::FileExt;
+
+const RECORD_BYTES: usize = 9 * 8;
+const RECORDS_PER_READ: usize = 4096;
+
+/// Positions in [`Index::keys`].
+pub(super) type Span = std::ops::Range<usize>;
+
+/// A put or a delete.
+#[derive(Clone, Copy, Debug)]
+pub struct Record {
+    pub(super) key_id: usize,
+    /// The number of the key's previous record.
+    previous: Option<u64>,
+    pub revision: Revision,
+    pub time: UnixMillis,
+    pub(super) create_revision: Revision,
+    /// As in etcd. 0 for a delete.
+    pub version: i64,
+    /// For a delete, the lease whose end caused it. 0: none.
+    pub lease: LeaseId,
+    pub(super) offset: u64,
+    /// Of the value, in bytes.
+    pub length: usize,
+}
+
+impl Record {
+    pub fn is_put(&self) -> bool {
+        self.version > 0
+    }
+
+    fn encode(&self) -> [[u8; 8]; 9] {
+        let fields = [
+            self.key_id as i64,
+            self.previous.map_or(-1, |number| number as i64),
+            self.revision.0,
+            self.time.0,
+            self.create_revision.0,
+            self.version,
+            self.lease.0,
+            self.offset as i64,
+            self.length as i64,
+        ];
+        fields.map(i64::to_le_bytes)
+    }
+
+    fn decode(bytes: &[u8; RECORD_BYTES]) -> Self {
+        let fields = bytes.as_chunks::<8>().0;
+        let field = |at: usize| i64::from_le_bytes(fields[at]);
+        Self {
+            key_id: field(0) as usize,
+            previous: u64::try_from(field(1)).ok(),
+            revision: Revision(field(2)),
+            time: UnixMillis(field(3)),
+            create_revision: Revision(field(4)),
+            version: field(5),
+            lease: LeaseId(field(6)),
+            offset: field(7) as u64,
+            length: field(8) as usize,
+        }
+    }
+}
+
+pub(super) struct Key {
+    pub(super) name: Box<[u8]>,
+    /// The number of its newest record.
+    newest: u64,
+}
+
+/// The put that gives a key its value at some revision.
+#[derive(Clone, Copy)]
+pub(super) struct Live {
+    pub(super) number: u64,
+    pub(super) length: usize,
+}
+
+/// The newest unbroken range of a history.
+pub struct Index {
+    /// The source's URL.
+    pub name: String,
+    /// No change within it is missing. Some older ones come from the snapshot that begins it.
+    pub range: Range,
+    /// The ranges before a gap, which are not indexed.
+    pub omitted: Vec<Range>,
+    /// Every key that has a record, sorted.
+    pub(super) keys: Vec<Key>,
+    /// The position in `keys` of each key ID.
+    pub(super) ranks: Vec<usize>,
+    /// Those that exist at the end of the range.
+    pub(super) leases: BTreeSet<LeaseId>,
+    pub(super) values: File,
+    records: File,
+    count: u64,
+}
+
+impl Index {
+    /// Reads from the last snapshot before `since`.
+    pub async fn read(timeline: &Timeline, since: Option<Point>) -> Result<Self> {
+        timeline.progress.begin("reading history");
+        let mut builder = Builder::new().map_err(in_temporary)?;
+        let consume = async |batch: Batch| -> Result<()> { builder.add_batch(batch).map_err(in_temporary) };
+        let mut stretches =
+            scan(&timeline.progress, async |output| timeline.replay_since(since, &output).await, consume).await?;
+        let range = match stretches.pop() {
+            Some((_, last)) if last.gap.is_none() => last.range,
+            other => return Err(timeline.unavailable(Point::Latest, other.and_then(|(_, last)| last.gap)).await),
+        };
+        let omitted: Vec<Range> = stretches.iter().map(|(_, stretch)| stretch.range).collect();
+        builder.finish(timeline.name(), range, omitted).map_err(in_temporary)
+    }
+
+    /// The last key change at or before `point`, or else the start of the range.
+    pub fn moment(&self, point: Point) -> Result<Moment> {
+        let Range { first, last } = self.range;
+        let (until, latest_time) = match point {
+            Point::Latest => return Ok(last),
+            Point::Revision(revision) if (first.revision..=last.revision).contains(&revision) => {
+                (revision, UnixMillis(i64::MAX))
+            }
+            Point::Time(time) if time >= first.time => (last.revision, time),
+            _ => {
+                let (name, ranges) = (self.name.clone(), vec![self.range]);
+                return Err(Error::Unavailable { name, point, ranges, damage: vec![] });
+            }
+        };
+        let (mut moment, mut is_past) = (first, false);
+        self.each_until(until, |_, record| {
+            if record.revision > first.revision {
+                is_past |= record.time > latest_time;
+                if !is_past {
+                    moment = Moment { revision: record.revision, time: record.time };
+                }
+            }
+        })?;
+        Ok(moment)
+    }
+
+    /// At most `count` of the key's changes up to a revision, newest first.
+    pub fn versions(&self, key: &[u8], until: Revision, count: usize) -> io::Result<Vec<Record>> {
+        let mut next = self.keys[self.span(&Scope::Key(key.to_vec()))].first().map(|key| key.newest);
+        let mut found = vec![];
+        while let Some(number) = next.filter(|_| found.len() < count) {
+            let record = self.record(number)?;
+            next = record.previous;
+            if record.revision <= until {
+                found.push(record);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Empty for a delete.
+    pub fn value(&self, record: &Record) -> io::Result<Vec<u8>> {
+        let mut value = vec![0; record.length];
+        self.values.read_exact_at(&mut value, record.offset).map(|()| value)
+    }
+
+    pub(super) fn record(&self, number: u64) -> io::Result<Record> {
+        let mut bytes = [0_u8; RECORD_BYTES];
+        self.records.read_exact_at(&mut bytes, number * RECORD_BYTES as u64)?;
+        Ok(Record::decode(&bytes))
+    }
+
+    pub(super) fn span(&self, scope: &Scope) -> Span {
+        let start = self.keys.partition_point(|key| &key.name[..] < scope.bytes());
+        let count = self.keys[start..].partition_point(|key| scope.contains(&key.name));
+        start..start + count
+    }
+
+    /// Visits the records up to a revision with their numbers, oldest first.
+    pub(super) fn each_until(&self, until: Revision, mut visit: impl FnMut(u64, &Record)) -> io::Result<()> {
+        let mut buffer = vec![0_u8; RECORDS_PER_READ * RECORD_BYTES];
+        let mut number = 0_u64;
+        while number < self.count {
+            let count = (self.count - number).min(RECORDS_PER_READ as u64) as usize;
+            let block = &mut buffer[..count * RECORD_BYTES];
+            self.records.read_exact_at(block, number * RECORD_BYTES as u64)?;
+            for bytes in block.as_chunks::<RECORD_BYTES>().0 {
+                let record = Record::decode(bytes);
+                if record.revision > until {
+                    return Ok(());
+                }
+                visit(number, &record);
+                number += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// One item for each key of the span. `None`: it does not exist at that revision.
+    pub(super) fn live_at(&self, span: &Span, revision: Revision) -> io::Result<Vec<Option<Live>>> {
+        let mut live: Vec<Option<Live>> = vec![None; span.end - span.start];
+        self.each_until(revision, |number, record| {
+            let rank = self.ranks[record.key_id];
+            if span.contains(&rank) {
+                live[rank - span.start] = record.is_put().then_some(Live { number, length: record.length });
+            }
+        })?;
+        Ok(live)
+    }
+}
+
+fn in_temporary(error: io::Error) -> Error {
+    let reason = format!("{error}: set TMPDIR to a directory with free space, or read less history with --since");
+    Error::unusable(std::env::temp_dir().display(), reason)
+}
+
+/// A key's newest record so far.
+#[derive(Clone, Copy)]
+struct Head {
+    key_id: usize,
+    number: u64,
+    lease: LeaseId,
+}
+
+struct Builder {
+    heads: BTreeMap<Box<[u8]>, Head>,
+    leases: BTreeSet<LeaseId>,
+    values: BufWriter<File>,
+    value_bytes: u64,
+    records: BufWriter<File>,
+    count: u64,
+}
+
+impl Builder {
+    fn new() -> io::Result<Self> {
+        let (values, records) = (BufWriter::new(tempfile::tempfile()?), BufWriter::new(tempfile::tempfile()?));
+        Ok(Self { heads: BTreeMap::new(), leases: BTreeSet::new(), values, value_bytes: 0, records, count: 0 })
+    }
+
+    fn add_batch(&mut self, batch: Batch) -> io::Result<()> {
+        // A key that was deleted during a gap would otherwise seem to exist after it.
+        if matches!(batch, Batch::Begin(_)) {
+            *self = Self::new()?;
+        }
+        let rows = batch.into_rows();
+        let mut revoked: BTreeMap<LogIndex, LeaseId> = BTreeMap::new();
+        for row in &rows {
+            if let Mutation::LeaseGrant { id, .. } = &row.mutation {
+                self.leases.insert(*id);
+            } else if let Mutation::LeaseRevoke { id } = &row.mutation {
+                self.leases.remove(id);
+                revoked.insert(row.index, *id);
+            }
+        }
+        for row in rows.iter().filter(|row| row.mutation.is_key_change()) {
+            self.add_change(row, revoked.get(&row.index).copied())?;
+        }
+        Ok(())
+    }
+
+    fn add_change(&mut self, row: &Row, revoked: Option<LeaseId>) -> io::Result<()> {
+        let (Mutation::Put { key, .. } | Mutation::Delete { key }) = &row.mutation else {
+            return Ok(());
+        };
+        let old: Option<Head> = self.heads.get(&key[..]).copied();
+        let mut record = Record {
+            key_id: old.map_or(self.heads.len(), |old| old.key_id),
+            previous: old.map(|old| old.number),
+            revision: row.revision,
+            time: row.time,
+            create_revision: Revision(0),
+            version: 0,
+            lease: revoked.filter(|lease| old.is_none_or(|old| old.lease == *lease)).unwrap_or_default(),
+            offset: self.value_bytes,
+            length: 0,
+        };
+        if let Mutation::Put { value, create_revision, version, lease, .. } = &row.mutation {
+            record.create_revision = *create_revision;
+            record.version = *version;
+            record.lease = *lease;
+            record.length = value.len();
+            self.values.write_all(value)?;
+            self.value_bytes += value.len() as u64;
+        }
+        self.records.write_all(record.encode().as_flattened())?;
+        self.heads.insert(key[..].into(), Head { key_id: record.key_id, number: self.count, lease: record.lease });
+        self.count += 1;
+        Ok(())
+    }
+
+    fn finish(self, name: String, range: Range, omitted: Vec<Range>) -> io::Result<Index> {
+        let values = self.values.into_inner().map_err(|error| error.into_error())?;
+        let records = self.records.into_inner().map_err(|error| error.into_error())?;
+        let mut ranks = vec![0_usize; self.heads.len()];
+        let mut keys: Vec<Key> = Vec::with_capacity(self.heads.len());
+        for (key, head) in self.heads {
+            ranks[head.key_id] = keys.len();
+            keys.push(Key { name: key, newest: head.number });
+        }
+        Ok(Index { name, range, omitted, keys, ranks, leases: self.leases, values, records, count: self.count })
+    }
+}
