@@ -68,6 +68,8 @@ enum Command {
     Undelete(command::backup::undelete::UndeleteArgs),
     /// Revert keys to their state at an earlier point, as new writes to the running cluster.
     Revert(command::backup::revert::RevertArgs),
+    /// Browse keys, changes and undo plans in a local, read-only web page.
+    Ui(command::backup::ui::UiArgs),
     /// Create, list, rotate and rewrap the keys that encrypt the bucket.
     #[command(subcommand)]
     Keys(command::keys::KeysCommand),
@@ -177,6 +179,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Get(args) => command::backup::get::run(&args),
         Command::Undelete(args) => command::backup::undelete::run(&args),
         Command::Revert(args) => command::backup::revert::run(&args),
+        Command::Ui(args) => command::backup::ui::run(&args),
         Command::Keys(args) => command::keys::run(&args),
         Command::Config(args) => command::config::run(args),
         Command::Certs(args) => command::certs::run(args),

@@ -23,13 +23,17 @@ pub fn sentence(complete_until: Option<UnixMillis>) -> String {
     }
 }
 
-/// `end` is the latest state. A backup is expected to be old.
 pub fn warn_if_behind(timeline: &Timeline, end: Moment) {
+    if let Some(text) = warning(timeline, end) {
+        logs::on_stderr(&format!("warning: {text}"));
+    }
+}
+
+/// `end` is the latest state. A backup is expected to be old.
+pub fn warning(timeline: &Timeline, end: Moment) -> Option<String> {
     let complete_until =
         timeline.complete_until(end).filter(|time| timeline.age_of(*time) > STALE_AFTER && !timeline.is_backup());
-    if let Some(time) = complete_until {
-        logs::on_stderr(&format!("warning: {}", behind(timeline, time)));
-    }
+    complete_until.map(|time| behind(timeline, time))
 }
 
 pub fn behind(timeline: &Timeline, complete_until: UnixMillis) -> String {

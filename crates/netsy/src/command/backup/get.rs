@@ -63,7 +63,7 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
 }
 
 /// Decoded, in lines, and without control characters.
-fn legible(value: &[u8]) -> String {
+pub fn legible(value: &[u8]) -> String {
     let text = match undo::decode(value) {
         Some(document) => format!("{document:#}").into_bytes(),
         None => value.strip_suffix(b"\n").unwrap_or(value).to_vec(),

@@ -8,6 +8,7 @@ use clap::Args;
 use netsy_backup::{Progress, Timeline};
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::{Bucket, StorageConfig, keys};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -82,6 +83,12 @@ impl BucketArgs {
         let has_variable =
             ["NETSY_STORAGE_URL", "NETSY_CONFIG"].into_iter().any(|name| std::env::var_os(name).is_some());
         self.bucket.is_some() || self.config.is_some() || has_variable
+    }
+
+    /// The flag that names the bucket, and its value.
+    pub fn given_flag(&self) -> Option<(&'static str, &OsStr)> {
+        let bucket = self.bucket.as_deref().map(|url| ("--bucket", OsStr::new(url)));
+        bucket.or(self.config.as_deref().map(|file| ("--config", file.as_os_str())))
     }
 
     pub fn location(&self) -> anyhow::Result<Location> {

@@ -18,6 +18,7 @@ mod revert_read;
 mod revert_write;
 mod source;
 mod time;
+pub mod ui;
 pub mod undelete;
 mod value_view;
 pub mod verify;

@@ -13,6 +13,7 @@ use netsy_backup::undo::Scope;
 use netsy_backup::{Point, Progress, Timeline};
 use netsy_node::ClusterCache;
 use netsy_objects::keys;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 #[derive(Args)]
@@ -33,6 +34,11 @@ pub struct Source<'a> {
 }
 
 impl SourceArgs {
+    /// The flag that names the bucket, and its value.
+    pub fn given_flag(&self) -> Option<(&'static str, &OsStr)> {
+        self.data_dir.as_deref().map(|directory| ("--data-dir", directory.as_os_str())).or(self.bucket.given_flag())
+    }
+
     /// Must not be called within a runtime.
     pub fn find(&self) -> anyhow::Result<Source<'_>> {
         let names_node = self.node.with_endpoints("").is_none();

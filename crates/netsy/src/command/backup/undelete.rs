@@ -106,7 +106,7 @@ fn listed(mut names: Vec<String>) -> String {
     if more == 0 { names.join(", ") } else { format!("{} and {more} more", names.join(", ")) }
 }
 
-fn warnings(review: &Review) -> Vec<String> {
+pub fn warnings(review: &Review) -> Vec<String> {
     let mut warnings = vec![];
     if !review.missing.is_empty() {
         let keys = listed(review.missing.iter().map(|key| text(key)).collect());

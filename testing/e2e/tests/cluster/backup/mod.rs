@@ -10,6 +10,7 @@ mod revert;
 mod sources;
 mod stale;
 mod time_travel;
+mod ui;
 mod undelete;
 
 use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};

@@ -1,0 +1,104 @@
+//! `netsy ui`.
+
+mod query;
+mod routes;
+mod server;
+mod shell;
+
+use super::source::SourceArgs;
+use super::{freshness, point, progress};
+use crate::command::node_client::say;
+use crate::logs;
+use anyhow::{Context, anyhow, ensure};
+use clap::Args;
+use netsy_backup::undo::Index;
+use netsy_backup::{Point, Timeline};
+use routes::History;
+use server::{Phase, Site};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+
+#[derive(Args)]
+pub struct UiArgs {
+    /// The loopback address to listen on. Port 0 picks a free one.
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:0")]
+    listen: SocketAddr,
+    /// Read only from the last snapshot before this revision or time, such as 08:50 or "2h ago".
+    #[arg(long, value_name = "POINT", value_parser = point::parse)]
+    since: Option<Point>,
+    /// The --etcd-prefix of Kubernetes' API server.
+    #[arg(long, value_name = "PREFIX", default_value = shell::DEFAULT_ETCD_PREFIX)]
+    etcd_prefix: String,
+    /// Show the data of Kubernetes Secrets.
+    #[arg(long)]
+    show_secrets: bool,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+pub fn run(args: &UiArgs) -> anyhow::Result<()> {
+    ensure!(
+        args.listen.ip().is_loopback(),
+        "--listen {} is not a loopback address: use 127.0.0.1, and forward the port with `ssh -L` if you need to",
+        args.listen
+    );
+    let (source, token) = (args.source.find()?, new_token()?);
+    progress::run(async |progress| {
+        let mut opened: anyhow::Result<Timeline> = Ok(source.open(progress).await?);
+        let listener = TcpListener::bind(args.listen)
+            .await
+            .with_context(|| format!("--listen {} cannot be used: choose another port", args.listen))?;
+        let address = listener.local_addr()?;
+        let site = Arc::new(Site::new(token.clone(), progress.clone()));
+        tokio::spawn(server::serve(listener, site.clone()));
+        progress::clear();
+        // A browser sends the fragment to no server, not even in a Referer.
+        say(&format!("http://{address}/#{token}\n"))?;
+        logs::on_stderr("Open that address in a browser. Whoever has it can read every key. Ctrl-C stops netsy ui.");
+        loop {
+            let phase = match load(opened, args).await {
+                Ok(history) => Phase::Ready(Arc::new(history)),
+                Err(error) => {
+                    let message = format!("{error:#}");
+                    progress::clear();
+                    logs::on_stderr(&format!("warning: {message}"));
+                    Phase::Failed(message)
+                }
+            };
+            progress.begin(progress::FOLLOWING);
+            progress::clear();
+            site.serve_until_reload(phase).await;
+            progress.begin("opening");
+            opened = source.open(progress).await;
+        }
+    })
+}
+
+fn new_token() -> anyhow::Result<String> {
+    let mut bytes = [0_u8; 16];
+    netsy_runtime::fill_random(&mut bytes).map_err(|error| anyhow!("drawing a random token: {error}"))?;
+    Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
+}
+
+async fn load(opened: anyhow::Result<Timeline>, args: &UiArgs) -> anyhow::Result<History> {
+    let timeline = opened?;
+    let index = Index::read(&timeline, args.since).await?;
+    let mut warnings: Vec<String> = vec![];
+    for damage in timeline.damage() {
+        warnings.push(format!("{damage}; continued without it"));
+    }
+    for range in &index.omitted {
+        warnings.push(format!("the history has a gap, so this page omits {range}: read that with `netsy history`"));
+    }
+    warnings.extend(freshness::warning(&timeline, index.range.last));
+    Ok(History {
+        index,
+        cluster: timeline.cluster_id().to_owned(),
+        warnings,
+        show_secrets: args.show_secrets,
+        etcd_prefix: args.etcd_prefix.clone(),
+        source_flags: shell::source_flags(&args.source),
+        last_plan: std::sync::Mutex::new(None),
+    })
+}

@@ -1,0 +1,297 @@
+"use strict";
+
+const POLL_MS = 400;
+// `prefix` and `key` are percent-encoded, as the server sends them. `after` and `until` are the timeline's revisions.
+const START = { prefix: "", key: "", at: "", after: "", until: "", command: "undelete", treeOffset: 0, planOffset: 0, older: "" };
+
+// The token leaves the address bar, so that a bookmark or a screenshot does not have it.
+if (location.hash) {
+  sessionStorage.setItem("token", location.hash.slice(1));
+  history.replaceState(null, "", location.pathname);
+}
+const token = sessionStorage.getItem("token") ?? "";
+let view = history.state ?? START;
+// By panel: its latest request's path, and the controller that aborts it.
+const requests = new Map();
+
+const byId = id => document.getElementById(id);
+const present = children => children.flat().filter(Boolean);
+
+// Strings become text nodes. Nothing on this page is parsed as HTML.
+function element(tag, className, ...children) {
+  const made = document.createElement(tag);
+  if (className) made.className = className;
+  made.append(...present(children));
+  return made;
+}
+
+function button(className, text, action) {
+  const made = element("button", className, text);
+  made.addEventListener("click", action);
+  return made;
+}
+
+const notice = (kind, ...children) => element("p", `notice ${kind}`, ...children);
+const number = value => value.toLocaleString("en-US");
+const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+const clock = time => new Date(time).toISOString().replace("T", " ").replace(/\.\d+Z/, "Z");
+const moment = at => `revision ${at.revision} (${clock(at.time)})`;
+
+function size(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  return power ? `${(bytes / 1024 ** power).toFixed(1)} ${"KMGT"[power - 1]}iB` : `${bytes} B`;
+}
+
+async function api(path, options) {
+  const response = await fetch(`api/${path}`, { ...options, headers: { Authorization: `Bearer ${token}` } }).catch(() => {
+    throw new Error("netsy ui does not respond: start it again, and open the address that it prints");
+  });
+  const body = await response.json().catch(() => ({ error: `netsy ui responded with status ${response.status}` }));
+  if (body.error && !body.phase) throw new Error(body.error);
+  return body;
+}
+
+function progress(status, started) {
+  const bytes = status.bytes ? `${size(status.bytes)}, ` : "";
+  return notice("busy", `${status.step || "working"}: ${bytes}${Math.round((Date.now() - started) / 1000)} s`);
+}
+
+// Shows a route's response in a panel, unless the panel has it already. Without a path, `draw` gets nothing.
+async function fill(id, path, draw) {
+  if (requests.get(id)?.path === path) return;
+  requests.get(id)?.controller.abort();
+  const [panel, controller, started] = [byId(id), new AbortController(), Date.now()];
+  requests.set(id, { path, controller });
+  panel.setAttribute("aria-busy", "true");
+  // The old plan's command must not be copied for the new selection.
+  if (id === "plan") panel.querySelector("#copy")?.remove();
+  let children;
+  const timer = setInterval(async () => {
+    const status = id === "plan" ? await api("status").catch(() => ({})) : {};
+    if (children || controller.signal.aborted) return;
+    panel.querySelector(".busy")?.remove();
+    panel.prepend(progress(status, started));
+  }, 2 * POLL_MS);
+  try {
+    children = draw(path && (await api(path, { signal: controller.signal })));
+  } catch (error) {
+    children = [notice("bad", error.message)];
+  }
+  clearInterval(timer);
+  if (controller.signal.aborted) return;
+  panel.replaceChildren(...present(children));
+  panel.setAttribute("aria-busy", "false");
+}
+
+// A step that the browser's Back button undoes.
+function go(change) {
+  view = { ...view, planOffset: 0, ...change };
+  history.pushState(view, "");
+  render();
+}
+
+const openPrefix = prefix => go({ prefix, key: "", treeOffset: 0 });
+const openKey = key => go({ key, older: "" });
+const goTo = at => go({ at, treeOffset: 0 });
+
+function render() {
+  const scope = view.key ? `key=${view.key}` : `prefix=${view.prefix}`;
+  const at = `at=${encodeURIComponent(view.at)}`;
+  byId("point").value = view.at;
+  byId("command").value = view.command;
+  // The fragments are not sent. They redraw a panel whose highlight has moved.
+  fill("timeline", `timeline?${scope}&after=${view.after}&until=${view.until}#${at}`, drawTimeline);
+  fill("tree", `tree?prefix=${view.prefix}&${at}&offset=${view.treeOffset}#${view.key}`, drawTree);
+  fill("plan", view.at && `plan?${scope}&${at}&command=${view.command}&offset=${view.planOffset}`, drawPlan);
+  fill("versions", view.key && `versions?key=${view.key}&until=${view.older}`, drawVersions);
+}
+
+function pager(page, field) {
+  const offset = view[field];
+  if (!offset && page.total <= page.page_size) return null;
+  const turn = (text, to) => Object.assign(button("", text, () => go({ [field]: to })), { disabled: to < 0 || to >= page.total });
+  const range = `${number(offset + 1)} to ${number(offset + page.rows.length)} of ${number(page.total)}`;
+  return element("div", "tools", element("p", "soft", range), turn("Previous", offset - page.page_size), turn("Next", offset + page.page_size));
+}
+
+function drawTimeline({ text, start_ms, column_ms, columns }) {
+  const name = element("code", "", text || "all keys");
+  const whole = view.after && button("", "Show all", () => go({ after: "", until: "" }));
+  const used = columns.filter(column => column.puts || column.deletes);
+  if (!used.length) return [element("div", "tools", element("p", "soft", "No change of ", name, " in this range."), whole)];
+  const pointOf = column => column.before_deletes ?? column.before;
+  const timeOf = column => clock(start_ms + columns.indexOf(column) * column_ms);
+  const describe = column => `${timeOf(column)}: ${count(column.puts, "put")}, ${count(column.deletes, "delete")}`;
+  // Each kind has its own scale, or steady puts would flatten a mass deletion.
+  const peak = kind => Math.max(...used.map(column => column[kind]));
+  const sum = kind => used.reduce((total, column) => total + column[kind], 0);
+  const chosen = used.find(column => pointOf(column) === view.at);
+  const bars = columns.map(column => {
+    const made = button(column === chosen ? "chosen" : "", "", () => goTo(pointOf(column)));
+    made.title = describe(column);
+    made.disabled = !used.includes(column);
+    for (const kind of ["puts", "deletes"].filter(kind => column[kind])) {
+      made.appendChild(element("span", kind)).style.height = `${(48 * column[kind]) / peak(kind)}%`;
+    }
+    return made;
+  });
+  const largest = used.find(column => column.deletes && column.deletes === peak("deletes"));
+  const legend = (kind, side, noun) => element("span", side, `${count(sum(kind), noun)}, up to ${number(peak(kind))} a bar`);
+  return [
+    element("div", "scale", name, element("span", "", legend("puts", "up", "put"), " · ", legend("deletes", "down", "delete"))),
+    element("div", "chart", bars),
+    element("div", "scale", element("span", "", clock(start_ms)), element("span", "", clock(start_ms + columns.length * column_ms))),
+    element(
+      "div",
+      "tools",
+      element("p", "soft", chosen ? describe(chosen) : "Click a bar to go to the point before its first delete or put."),
+      chosen && button("", "Zoom in", () => go({ after: chosen.before, until: chosen.last })),
+      whole,
+      largest && Object.assign(button("", "Before the largest deletion", () => goTo(pointOf(largest))), { id: "largest" }),
+      view.at && button("", "Latest", () => goTo("")),
+    ),
+  ];
+}
+
+function drawTree(tree) {
+  const path = tree.path.map(part => button("link key", part.text, () => openPrefix(part.id)));
+  const rows = tree.rows.map(row => {
+    const name = element("td", "", button("link key", row.text, () => (row.is_key ? openKey : openPrefix)(row.id)));
+    name.style.setProperty("--share", `${(100 * row.bytes) / Math.max(tree.bytes, 1)}%`);
+    const cells = [row.keys ? size(row.bytes) : "", row.keys ? number(row.keys) : "", row.absent ? number(row.absent) : ""];
+    const className = `${row.keys ? "" : "gone"} ${row.is_key && row.id === view.key ? "chosen" : ""}`;
+    return element("tr", className, name, cells.map(text => element("td", "", text)));
+  });
+  const head = element("tr", "", ["Name", "Size", "Keys", "Absent"].map(text => element("th", "", text)));
+  head.lastChild.title = "Keys that exist only at other points";
+  return [
+    element("p", "", button("link", "All keys", () => openPrefix("")), path.length && " › ", path),
+    element("p", "soft", `${count(tree.keys, "key")}, ${size(tree.bytes)} at ${moment(tree.at)}`),
+    tree.total
+      ? element("table", "", element("thead", "", head), element("tbody", "", rows))
+      : element("p", "", "No key in the history starts with this."),
+    pager(tree, "treeOffset"),
+  ];
+}
+
+function drawPlan(plan) {
+  if (!plan) return [element("p", "soft", "Choose a point before the mistake, and the prefix or key to bring back.")];
+  const counts = ["create", "update", "delete"].filter(action => plan[action]).map(action => `${action} ${count(plan[action], "key")}`);
+  const reasons = { skip: " its lease has ended", leave: " it exists again" };
+  const rows = plan.rows.map(row => {
+    const key = element("td", "", button("link key", row.text, () => openKey(row.id)), element("span", "soft", reasons[row.action]));
+    return element("tr", "", element("td", row.action, row.action), key);
+  });
+  const command = plan.command && element("pre", "", plan.command);
+  const copy = button("", "Copy", async () => {
+    getSelection().selectAllChildren(command);
+    copy.textContent = await navigator.clipboard.writeText(plan.command).then(() => "Copied", () => "Selected: copy it now");
+  });
+  copy.id = "copy";
+  return [
+    element("p", "", `To ${moment(plan.at)}: `, element("strong", "", counts.join(", ") || "nothing to write"), "."),
+    plan.transient && element("p", "soft", `It skips ${count(plan.transient, "key")}: Events, and Pods that a controller replaces.`),
+    plan.refusal && notice("bad", plan.refusal, " ", plan.earlier && button("link", `Go to revision ${plan.earlier}`, () => goTo(plan.earlier))),
+    plan.warnings.map(warning => notice("", warning)),
+    command,
+    command && element("div", "tools", element("p", "soft", "It plans again on the running cluster, and asks before it writes."), copy),
+    rows.length && element("div", "scroll", element("table", "", element("tbody", "", rows))),
+    pager(plan, "planOffset"),
+  ];
+}
+
+function drawDifference({ place, before, after }) {
+  const side = (className, mark, text) => text !== null && element("code", className, `${mark} ${text}`);
+  return element("div", "difference", place && element("code", "soft", place), side("removed", "-", before), side("added", "+", after));
+}
+
+function drawVersion(row) {
+  const value = element("pre");
+  value.hidden = true;
+  const path = `value?key=${view.key}&until=${row.revision}`;
+  const toggle = async () => {
+    value.textContent = await api(path).then(
+      ({ text, is_cut }) => (is_cut ? `${text}\n… for the whole value, use netsy get` : text),
+      error => error.message,
+    );
+    value.hidden = !value.hidden;
+  };
+  const facts = row.version
+    ? [row.kind, row.manager && `manager ${row.manager}`, row.is_encrypted && "encrypted by Kubernetes", size(row.bytes), row.lease && `lease ${row.lease}`]
+    : [row.lease && `lease ${row.lease} expired or was revoked`];
+  const action = ["delete", "create"][row.version] ?? "update";
+  return element(
+    "div",
+    "version",
+    element(
+      "div",
+      "tools",
+      element("strong", action, action),
+      element("p", "", moment(row)),
+      row.version && !row.is_hidden && button("link", "Value", toggle),
+      row.version && button("link", "Go to this point", () => goTo(row.revision)),
+    ),
+    element("div", "soft", present([facts, row.is_hidden && row.version && "hidden without --show-secrets"]).join(", ")),
+    row.differences.map(drawDifference),
+    row.more_differences && element("p", "soft", `and ${number(row.more_differences)} more`),
+    value,
+  );
+}
+
+function drawVersions(versions) {
+  if (!versions) return [element("p", "soft", "Choose a key to see its versions and what changed in each.")];
+  return [
+    element("p", "", element("code", "", versions.text)),
+    versions.rows.map(drawVersion),
+    element(
+      "div",
+      "tools",
+      view.older && button("", "Newest", () => go({ older: "" })),
+      versions.next && button("", "Older", () => go({ older: versions.next })),
+    ),
+  ];
+}
+
+// Waits until the bucket has been read.
+async function load(again) {
+  const [notices, started] = [byId("notices"), Date.now()];
+  byId("main").hidden = byId("reload").hidden = true;
+  requests.forEach(request => request.controller.abort());
+  requests.clear();
+  try {
+    if (again) await api("reload", { method: "POST" });
+    let status;
+    while ((status = await api("status")).phase === "loading") {
+      notices.replaceChildren(progress(status, started));
+      await new Promise(resolve => setTimeout(resolve, POLL_MS));
+    }
+    byId("reload").hidden = false;
+    if (status.error) throw new Error(status.error);
+    byId("cluster").textContent = status.cluster;
+    byId("source").textContent = `${status.bucket}, ${moment(status.first)} to ${moment(status.last)}`;
+    notices.replaceChildren(...status.warnings.map(warning => notice("", warning)));
+    byId("main").hidden = false;
+    render();
+  } catch (error) {
+    notices.replaceChildren(notice("bad", error.message));
+  }
+}
+
+function onSubmit(id, action) {
+  byId(`${id}-form`).addEventListener("submit", event => {
+    event.preventDefault();
+    action(byId(id).value);
+  });
+}
+
+onSubmit("point", text => goTo(text.trim()));
+onSubmit("prefix", text => openPrefix(encodeURIComponent(text)));
+byId("command").addEventListener("change", event => go({ command: event.target.value }));
+byId("reload").addEventListener("click", () => load(true));
+addEventListener("popstate", event => {
+  // Opening a new address of the same port changes only the fragment.
+  if (location.hash) return location.reload();
+  view = event.state ?? START;
+  render();
+});
+load(false);

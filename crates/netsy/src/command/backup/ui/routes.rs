@@ -1,0 +1,267 @@
+//! The JSON that the page shows. Lists are paged, and texts are escaped and cut.
+//!
+//! Revisions are strings, because JavaScript rounds large numbers. An `id` is a key or prefix as a parameter's value.
+
+use super::query::{self, Query};
+use super::shell;
+use crate::command::backup::output::escaped;
+use crate::command::backup::{get, undelete};
+use anyhow::{Context, bail};
+use netsy_api::ids::Revision;
+use netsy_backup::undo::{self, Action, Difference, Index, Layout, Object, Part, Preview, Record, Scope, Undelete};
+use netsy_backup::{Moment, Progress, utc};
+use serde_json::{Value, json};
+use std::io;
+use std::sync::{Mutex, PoisonError};
+
+const ROWS_PER_PAGE: usize = 100;
+const VERSIONS_PER_PAGE: usize = 20;
+/// For one pair of values.
+const DIFFERENCES_MAX: usize = 100;
+/// The links to the shorter prefixes of a prefix.
+const PATH_PARTS_MAX: usize = 16;
+/// Of a key, a field or a line.
+const TEXT_BYTES_MAX: usize = 400;
+/// Of a long field or line, this much is shown before the first byte that differs.
+const CONTEXT_BYTES: usize = 80;
+const VALUE_BYTES_MAX: usize = 256 << 10;
+
+/// The selection, the revision to return to, and whether it is a revert.
+type PlanRequest = (Scope, Revision, bool);
+
+/// A bucket's history as it was read, and how to show it.
+pub struct History {
+    pub index: Index,
+    pub cluster: String,
+    pub warnings: Vec<String>,
+    pub show_secrets: bool,
+    pub etcd_prefix: String,
+    pub source_flags: String,
+    /// Kept for its further pages.
+    pub last_plan: Mutex<Option<(PlanRequest, Preview)>>,
+}
+
+impl History {
+    pub fn status(&self) -> Value {
+        json!({
+            "phase": "ready",
+            "cluster": self.cluster,
+            "bucket": self.index.name,
+            "first": moment(self.index.range.first),
+            "last": moment(self.index.range.last),
+            "warnings": self.warnings,
+        })
+    }
+
+    pub fn tree(&self, query: &Query) -> anyhow::Result<Value> {
+        let (prefix, offset) = (query.bytes("prefix"), query.offset()?);
+        let at = self.index.moment(query.point()?)?;
+        let branches = self.index.branches(prefix, at.revision)?;
+        let parent_length = prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
+        let mut rows: Vec<Value> = vec![];
+        for branch in branches.iter().skip(offset).take(ROWS_PER_PAGE) {
+            let label = if branch.name.len() > parent_length { &branch.name[parent_length..] } else { branch.name };
+            rows.push(json!({
+                "id": query::encode(branch.name),
+                "text": shown(label),
+                "is_key": branch.is_key,
+                "bytes": branch.bytes,
+                "keys": branch.keys,
+                "absent": branch.absent,
+            }));
+        }
+        let mut path: Vec<Value> = vec![];
+        let mut end = 0_usize;
+        for part in prefix.split_inclusive(|byte| *byte == b'/').take(PATH_PARTS_MAX) {
+            end += part.len();
+            path.push(json!({ "id": query::encode(&prefix[..end]), "text": shown(part) }));
+        }
+        let bytes: usize = branches.iter().map(|branch| branch.bytes).sum();
+        let keys: usize = branches.iter().map(|branch| branch.keys).sum();
+        Ok(json!({
+            "at": moment(at),
+            "path": path,
+            "bytes": bytes,
+            "keys": keys,
+            "rows": rows,
+            "total": branches.len(),
+            "page_size": ROWS_PER_PAGE,
+        }))
+    }
+
+    pub fn timeline(&self, query: &Query) -> anyhow::Result<Value> {
+        let after = Revision(query.number("after")?.unwrap_or_default());
+        let scope = query.scope();
+        let activity = self.index.activity(&scope, after, until(query)?)?;
+        let mut columns: Vec<Value> = vec![];
+        for column in &activity.columns {
+            columns.push(json!({
+                "puts": column.puts,
+                "deletes": column.deletes,
+                "before": column.before.to_string(),
+                "before_deletes": column.before_deletes.map(|revision| revision.to_string()),
+                "last": column.last.to_string(),
+            }));
+        }
+        Ok(json!({
+            "text": shown(scope.bytes()),
+            "start_ms": activity.start.0,
+            "column_ms": activity.column_ms,
+            "columns": columns,
+        }))
+    }
+
+    pub fn versions(&self, query: &Query) -> anyhow::Result<Value> {
+        let key = query.bytes("key");
+        // One more gives the last row its differences, and begins the next page.
+        let records = self.index.versions(key, until(query)?, VERSIONS_PER_PAGE + 1)?;
+        let mut rows: Vec<Value> = vec![];
+        for (at, record) in records.iter().enumerate().take(VERSIONS_PER_PAGE) {
+            rows.push(self.version(key, record, records.get(at + 1))?);
+        }
+        let next = records.get(VERSIONS_PER_PAGE).map(|record| record.revision.to_string());
+        Ok(json!({ "text": shown(key), "rows": rows, "next": next }))
+    }
+
+    fn version(&self, key: &[u8], record: &Record, previous: Option<&Record>) -> io::Result<Value> {
+        let value = self.index.value(record)?;
+        let object = Object::of(&value);
+        let mut found: Vec<Difference> = vec![];
+        if let Some(previous) = previous.filter(|previous| previous.is_put() && record.is_put()) {
+            let before = self.index.value(previous)?;
+            found = undo::differences(&before, &value, self.hides(key, &before) || self.hides(key, &value));
+        }
+        let differences: Vec<Value> = found.iter().take(DIFFERENCES_MAX).map(difference).collect();
+        let kind = object.as_ref().map(|object| shown(object.kind.as_bytes()));
+        let manager = object.and_then(|object| object.manager).map(|manager| shown(manager.as_bytes()));
+        let lease = (record.lease.0 != 0).then(|| format!("{:016x}", record.lease.0));
+        Ok(json!({
+            "revision": record.revision.to_string(),
+            "time": utc(record.time),
+            "version": record.version,
+            "bytes": record.length,
+            "lease": lease,
+            "kind": kind,
+            "manager": manager,
+            "is_encrypted": undo::is_encrypted(&value),
+            "is_hidden": self.hides(key, &value),
+            "differences": differences,
+            "more_differences": found.len().saturating_sub(DIFFERENCES_MAX),
+        }))
+    }
+
+    pub fn value(&self, query: &Query) -> anyhow::Result<Value> {
+        let key = query.bytes("key");
+        let record = self.index.versions(key, until(query)?, 1)?.pop().filter(Record::is_put);
+        let value = self.index.value(&record.context("the key has no value at that revision")?)?;
+        if self.hides(key, &value) {
+            bail!("this is a Kubernetes Secret: start netsy ui with --show-secrets to see it");
+        }
+        let text = get::legible(&value);
+        let end = (0..=text.len().min(VALUE_BYTES_MAX)).rfind(|end| text.is_char_boundary(*end)).unwrap_or_default();
+        let (start, rest) = text.split_at(end);
+        Ok(json!({ "text": start, "is_cut": !rest.is_empty() }))
+    }
+
+    fn hides(&self, key: &[u8], value: &[u8]) -> bool {
+        !self.show_secrets && undo::is_secret(key, value)
+    }
+
+    pub fn plan(&self, query: &Query, progress: &Progress) -> anyhow::Result<Value> {
+        let verb = String::from_utf8_lossy(query.bytes("command"));
+        let is_revert = verb == "revert";
+        if !is_revert && verb != "undelete" {
+            bail!("command is {verb:?}: pass undelete or revert");
+        }
+        let (scope, offset) = (query.scope(), query.offset()?);
+        let at = self.index.moment(query.point()?)?;
+        let undelete = (!is_revert).then(|| Undelete::of_scope(&scope, Layout::new(&self.etcd_prefix)));
+        let request: PlanRequest = (scope.clone(), at.revision, is_revert);
+        let mut last_plan = self.last_plan.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = last_plan.take().filter(|last| last.0 == request);
+        let preview = match (kept, &undelete) {
+            (Some((_, preview)), _) => preview,
+            (None, Some(undelete)) => self.index.preview_undelete(undelete, at, progress)?,
+            (None, None) => self.index.preview_revert(&scope, at, progress)?,
+        };
+        let command = shell::command(&scope, undelete.as_ref(), at.revision, &self.etcd_prefix, &self.source_flags);
+        let page = plan_page(&preview, command, offset);
+        *last_plan = Some((request, preview));
+        Ok(page)
+    }
+}
+
+fn plan_page(preview: &Preview, command: Option<String>, offset: usize) -> Value {
+    let Preview { plan, review, before_deletions } = preview;
+    let steps = plan.steps.iter().map(|step| (verb_of(step.action()), &step.key));
+    let skipped = plan.skipped.iter().map(|step| ("skip", &step.key));
+    let existing = review.existing.iter().map(|key| ("leave", key));
+    let mut rows: Vec<Value> = vec![];
+    for (action, key) in steps.chain(skipped).chain(existing).skip(offset).take(ROWS_PER_PAGE) {
+        rows.push(json!({ "action": action, "id": query::encode(key), "text": shown(key) }));
+    }
+    let refusal: Option<String> = if let Some(key) = review.being_deleted.keys().next() {
+        Some(format!("Kubernetes was already deleting {}, and would do so again: choose an earlier point", shown(key)))
+    } else if let Some(key) = review.terminating.first() {
+        Some(format!("{} is still terminating: wait until it is gone, then read the bucket again", shown(key)))
+    } else if command.is_none() {
+        Some("no command line can hold a zero byte: select a prefix that ends before it".to_owned())
+    } else {
+        None
+    };
+    let command = command.filter(|_| refusal.is_none() && !plan.steps.is_empty());
+    let count = |action: Action| plan.steps.iter().filter(|step| step.action() == action).count();
+    let total = plan.steps.len() + plan.skipped.len() + review.existing.len();
+    json!({
+        "at": moment(plan.at),
+        "create": count(Action::Create),
+        "update": count(Action::Update),
+        "delete": count(Action::Delete),
+        "transient": review.transient,
+        "warnings": undelete::warnings(review),
+        "refusal": refusal,
+        "earlier": before_deletions.map(|revision| revision.to_string()),
+        "command": command,
+        "rows": rows,
+        "total": total,
+        "page_size": ROWS_PER_PAGE,
+    })
+}
+
+fn verb_of(action: Action) -> &'static str {
+    match action {
+        Action::Create => "create",
+        Action::Update => "update",
+        Action::Delete => "delete",
+    }
+}
+
+fn until(query: &Query) -> anyhow::Result<Revision> {
+    Ok(Revision(query.number("until")?.unwrap_or(i64::MAX)))
+}
+
+fn moment(moment: Moment) -> Value {
+    json!({ "revision": moment.revision.to_string(), "time": utc(moment.time) })
+}
+
+/// Control characters and invalid UTF-8 become escapes, so that no key can look like another by hiding a part.
+fn shown(bytes: &[u8]) -> String {
+    if bytes.len() > TEXT_BYTES_MAX { format!("{}…", escaped(&bytes[..TEXT_BYTES_MAX])) } else { escaped(bytes) }
+}
+
+fn difference(found: &Difference) -> Value {
+    let skipped = match (&found.before, &found.after) {
+        (Some(Part::Text(old)), Some(Part::Text(new))) if old.len().max(new.len()) > TEXT_BYTES_MAX => {
+            old.iter().zip(new).take_while(|(a, b)| a == b).count().saturating_sub(CONTEXT_BYTES)
+        }
+        _ => 0,
+    };
+    let text = |part: &Part| match part {
+        Part::Text(text) if skipped > 0 => format!("\"…{}\"", shown(&text[skipped..])),
+        Part::Text(text) => format!("\"{}\"", shown(text)),
+        Part::Literal(literal) => shown(literal.as_bytes()),
+        Part::Hidden => "(hidden)".to_owned(),
+    };
+    let (before, after) = (found.before.as_ref().map(text), found.after.as_ref().map(text));
+    json!({ "place": shown(found.place.as_bytes()), "before": before, "after": after })
+}

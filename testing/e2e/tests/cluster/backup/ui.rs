@@ -1,0 +1,259 @@
+//! `netsy ui`: its routes, its guards, and its page in a real browser.
+
+use super::*;
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_e2e::browser::Browser;
+use netsy_e2e::ops::{delete_range, put};
+use netsy_harness::Process;
+use serde_json::{Value, json};
+use std::io::{Read, Write};
+
+/// A running `netsy ui`. Dropping it kills the process.
+struct Ui {
+    _process: Process,
+    address: String,
+    token: String,
+}
+
+impl Ui {
+    /// Returns once it has read the bucket.
+    async fn start(nodes: &Nodes, flags: &[&str]) -> Self {
+        let mut process = Process::new("ui", nodes.directory().join("ui.log"));
+        let mut command = netsy(&["ui", "--bucket", &text(nodes.store()), "--endpoints", &nodes.endpoints()]);
+        process.start(command.args(flags)).unwrap();
+        let mut printed = String::new();
+        netsy_e2e::eventually("the address", || {
+            printed = process.log_since_start();
+            assert!(process.is_running(), "{printed}");
+            printed.contains("Ctrl-C")
+        })
+        .await;
+        let url = printed.lines().find_map(|line| line.strip_prefix("http://")).unwrap();
+        let (address, token) = url.split_once("/#").unwrap();
+        let ui = Self { _process: process, address: address.to_owned(), token: token.to_owned() };
+        ui.await_ready().await;
+        ui
+    }
+
+    async fn await_ready(&self) {
+        netsy_e2e::eventually("the history", || self.get("status")["phase"] != "loading").await;
+        let status = self.get("status");
+        assert_eq!(status["phase"], "ready", "{status}");
+    }
+
+    /// The whole response. `request` is a method and a path.
+    fn send(&self, request: &str, host: &str, token: &str) -> String {
+        let mut socket = std::net::TcpStream::connect(self.address.as_str()).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let head = format!("{request} HTTP/1.1\r\nHost: {host}\r\nAuthorization: Bearer {token}\r\n\r\n");
+        socket.write_all(head.as_bytes()).unwrap();
+        let mut response = String::new();
+        socket.read_to_string(&mut response).unwrap();
+        response
+    }
+
+    fn get(&self, route: &str) -> Value {
+        let response = self.send(&format!("GET /api/{route}"), &self.address, &self.token);
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+}
+
+/// One field of each item of a list.
+fn each(list: &Value, field: &str) -> Value {
+    Value::Array(list.as_array().unwrap().iter().map(|item| item[field].clone()).collect())
+}
+
+/// Runs a plan's command in a shell, and confirms it.
+fn paste(command: &Value) -> String {
+    let script = format!("netsy() {{ \"$0\" \"$@\"; }}; echo y | {}", command.as_str().expect("a command"));
+    let output = Command::new("bash").arg("-c").arg(script).arg(Kind::Netsy.binary()).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+fn object(kind: &str, manager: &str, data: Value) -> String {
+    let metadata = json!({ "namespace": "shop", "managedFields": [{ "manager": manager }] });
+    json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata, "data": data }).to_string()
+}
+
+/// In one revision.
+async fn put_all(client: &Client, pairs: Vec<(String, String)>) -> i64 {
+    let puts = pairs.into_iter().map(|(key, value)| netsy_e2e::ops::op(put(key, value))).collect();
+    client.txn(netsy_e2e::ops::txn(vec![], puts, vec![])).await.unwrap();
+    client.revision().await
+}
+
+#[tokio::test]
+async fn the_ui_needs_its_token_and_a_loopback_host_and_hides_secrets() {
+    let (nodes, client) = started(1, "").await;
+    let key = "/registry/secrets/shop/s";
+    for password in ["first-password", "second-password"] {
+        client.put(key, object("Secret", "kubectl", json!({ "p": password }))).await;
+    }
+    let refused = run(&["ui", "--bucket", &text(nodes.store()), "--listen", "0.0.0.0:0"]).unwrap_err();
+    assert!(refused.contains("is not a loopback address"), "{refused}");
+
+    let ui = Ui::start(&nodes, &[]).await;
+    let (host, token) = (ui.address.as_str(), ui.token.as_str());
+    for (request, host, token, status) in [
+        ("GET /", host, "none", 200),
+        ("GET /api/tree", host, token, 200),
+        ("GET /api/tree", host, &token[1..], 401),
+        ("GET /api/status", host, "00000000000000000000000000000000", 401),
+        ("POST /api/reload", host, "none", 401),
+        ("GET /", "example.test", token, 403),
+        ("GET /api/tree", "example.test", token, 403),
+        ("DELETE /api/tree", host, token, 405),
+        ("GET /api/other", host, token, 404),
+        ("GET /api/tree?prefix=%z", host, token, 400),
+        ("GET /api/tree?at=999", host, token, 400),
+        ("GET /api/plan?command=erase", host, token, 400),
+    ] {
+        let response = ui.send(request, host, token);
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{request}: {response}");
+        assert!(response.contains("content-security-policy: default-src 'none';"), "{response}");
+        assert!(response.contains("referrer-policy: no-referrer") && !response.contains(&ui.token), "{response}");
+    }
+
+    let routes = [format!("versions?key={key}"), format!("value?key={key}")];
+    for route in &routes {
+        let response = ui.get(route).to_string();
+        assert!(!response.contains("-password"), "{response}");
+    }
+    let hidden = json!([{ "place": "data.p", "before": "(hidden)", "after": "(hidden)" }]);
+    assert_eq!(ui.get(&routes[0])["rows"][0]["differences"], hidden);
+    let showing = Ui::start(&nodes, &["--show-secrets"]).await;
+    assert_ne!(showing.token, ui.token);
+    for route in &routes {
+        let response = showing.get(route).to_string();
+        assert!(response.contains("second-password"), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn the_ui_explains_a_deletion_and_its_command_undoes_it() {
+    let (nodes, client) = started(1, "").await;
+    let odd: &[u8] = b"-it's $HOME\n\xff";
+    put_all(&client, (0..120).map(|number| (format!("/app/many/{number:03}"), "v".to_owned())).collect()).await;
+    client.put("/app/large", "x".repeat(5000)).await;
+    client.put(odd, "old").await;
+    let lease = client.grant(600, 0).await;
+    let good = client.try_put(PutRequest { lease, ..put("/app/lock", "") }).await.unwrap().header.unwrap().revision;
+    client.delete_range(delete_range("/app/many/", "/app/many0")).await.unwrap();
+    client.revoke(lease).await.unwrap();
+    for number in 0..20 {
+        client.put(odd, number.to_string()).await;
+    }
+    let ui = Ui::start(&nodes, &[]).await;
+
+    let tree = ui.get(&format!("tree?prefix=/app/&at={good}"));
+    assert_eq!(each(&tree["rows"], "text"), json!(["large", "many/", "lock"]));
+    assert_eq!(each(&tree["rows"], "bytes"), json!([5010, 120 * 14, 9]));
+    assert_eq!(each(&ui.get("tree?prefix=/app/")["rows"], "absent"), json!([0, 1, 120]));
+    let page = ui.get("tree?prefix=/app/many/&offset=100");
+    assert_eq!(page["rows"].as_array().unwrap().len(), 20);
+    assert_eq!(page["rows"][0]["text"], "100");
+
+    let timeline = ui.get("timeline?prefix=/app/many/");
+    let deletion = timeline["columns"].as_array().unwrap().iter().find(|column| column["deletes"] == 120).unwrap();
+    assert_eq!(deletion["before_deletes"], json!(good.to_string()));
+    assert_eq!(ui.get("versions?key=/app/lock")["rows"][0]["lease"], json!(format!("{lease:016x}")));
+
+    let root = ui.get("tree");
+    assert_eq!(each(&root["rows"], "text"), json!(["/app/", r"-it\'s $HOME\n\xff"]));
+    let id = root["rows"][1]["id"].as_str().unwrap();
+    let newest = ui.get(&format!("versions?key={id}"));
+    assert_eq!(newest["rows"][19]["differences"], json!([{ "place": "", "before": "\"old\"", "after": "\"0\"" }]));
+    let oldest = ui.get(&format!("versions?key={id}&until={}", newest["next"].as_str().unwrap()));
+    assert_eq!(each(&oldest["rows"], "version"), json!([1]));
+
+    let undelete = format!("plan?command=undelete&prefix=/app/&at={good}");
+    let plan = ui.get(&format!("{undelete}&offset=119"));
+    assert_eq!(each(&plan["rows"], "action"), json!(["create", "skip"]));
+    let output = paste(&plan["command"]);
+    assert!(output.contains("Undeleted 120 keys."), "{output}");
+    let output = paste(&ui.get(&format!("plan?command=revert&key={id}&at={good}"))["command"]);
+    assert!(output.contains("Reverted 1 key."), "{output}");
+    assert_eq!(client.get(odd).await.unwrap().value, "old");
+
+    assert_eq!(ui.get(&undelete)["create"], 120);
+    ui.send("POST /api/reload", &ui.address, &ui.token);
+    ui.await_ready().await;
+    let plan = ui.get(&undelete);
+    assert!(plan["create"] == 0 && plan["command"].is_null(), "{plan}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
+    let Some(mut browser) = Browser::start() else {
+        eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
+        return;
+    };
+    let (nodes, client) = started(1, "").await;
+    let markup = "<img src=x onerror=alert(1)>";
+    client.put(markup, markup).await;
+    client.put("/registry/namespaces/shop", object("Namespace", "kubectl-create", json!({}))).await;
+    let config = |number: usize| {
+        let data = json!({ "settings": "x".repeat(4000 / (number + 2)) });
+        (format!("/registry/configmaps/shop/app-{number}"), object("ConfigMap", "helm", data))
+    };
+    put_all(&client, (0..12).map(config).collect()).await;
+    let (web, mut good) = ("/registry/configmaps/shop/web", 0);
+    for round in 0..60_usize {
+        let leases = (0..=round % 3).map(|node| (format!("/registry/leases/node-{node}"), round.to_string()));
+        let revision = put_all(&client, leases.collect()).await;
+        if round == 10 || round == 30 {
+            let data = json!({ "image": format!("nginx:1.{round}"), "settings": "x".repeat(3000) });
+            client.put(web, object("ConfigMap", "kubectl-edit", data)).await;
+        } else if round == 45 {
+            good = revision;
+            client.delete_range(delete_range("/registry/configmaps/", "/registry/configmaps0")).await.unwrap();
+        }
+    }
+    let ui = Ui::start(&nodes, &[]).await;
+    let origin = format!("http://{}/", ui.address);
+    browser.emulate_screen(1280, 800, "light");
+    browser.open(&format!("{origin}#{}", ui.token));
+
+    click(&mut browser, "tree", markup).await;
+    click(&mut browser, "versions", "Value").await;
+    await_text(&mut browser, "#versions pre", markup).await;
+    assert_eq!(browser.evaluate("document.images.length"), 0);
+    assert_eq!(browser.evaluate("location.href"), json!(origin));
+
+    click(&mut browser, "tree", "/registry/").await;
+    click(&mut browser, "timeline", "Before the largest deletion").await;
+    await_text(&mut browser, "#plan", "create 13 keys").await;
+    await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
+    await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
+    click(&mut browser, "tree", "configmaps/shop/").await;
+    click(&mut browser, "tree", "web").await;
+    await_text(&mut browser, "#versions", "ConfigMap, manager kubectl-edit").await;
+    await_text(&mut browser, "#versions .added", "nginx:1.30").await;
+    await_text(&mut browser, "#plan pre", &format!(" -- {web}")).await;
+    browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
+    if let Some(path) = std::env::var_os("NETSY_SCREENSHOT") {
+        std::fs::write(Path::new(&path).with_file_name("ui.png"), browser.screenshot()).unwrap();
+    }
+
+    browser.emulate_screen(360, 740, "dark");
+    assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);
+    let requested = browser.requested();
+    assert!(requested.iter().all(|url| url.starts_with(&origin) || url.starts_with("data:")), "{requested:?}");
+    let errors = browser.console_errors();
+    assert!(errors.is_empty(), "{errors:#?}");
+}
+
+/// Waits until the panel has loaded and has a button with this text, and clicks it.
+async fn click(browser: &mut Browser, panel: &str, label: &str) {
+    let buttons = format!("[...document.querySelectorAll('#{panel}[aria-busy=false] button')]");
+    let script = format!(
+        "{buttons}.filter(one => one.textContent === {}).slice(0, 1).map(one => one.click()).length",
+        json!(label)
+    );
+    browser.wait_for(&script, |clicked| *clicked == 1).await;
+}
+
+async fn await_text(browser: &mut Browser, selector: &str, expected: &str) {
+    let script = format!("document.querySelector('{selector}')?.textContent");
+    browser.wait_for(&script, |found| found.as_str().is_some_and(|found| found.contains(expected))).await;
+}
