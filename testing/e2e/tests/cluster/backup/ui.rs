@@ -225,8 +225,8 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     await_text(&mut browser, "#plan", "create 13 keys").await;
     await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
     await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
-    click(&mut browser, "tree", "configmaps/shop/").await;
-    click(&mut browser, "tree", "web").await;
+    await_text(&mut browser, "#tree", "configmaps/shop/").await;
+    click(&mut browser, "plan", web).await;
     await_text(&mut browser, "#versions", "ConfigMap, manager kubectl-edit").await;
     await_text(&mut browser, "#versions .added", "nginx:1.30").await;
     await_text(&mut browser, "#plan pre", &format!(" -- {web}")).await;

@@ -100,7 +100,7 @@ function render() {
   byId("point").value = view.at;
   byId("command").value = view.command;
   // The fragments are not sent. They redraw a panel whose highlight has moved.
-  fill("timeline", `timeline?${scope}&after=${view.after}&until=${view.until}#${at}`, drawTimeline);
+  fill("timeline", `timeline?prefix=${view.prefix}&after=${view.after}&until=${view.until}#${at}`, drawTimeline);
   fill("tree", `tree?prefix=${view.prefix}&${at}&offset=${view.treeOffset}#${view.key}`, drawTree);
   fill("plan", view.at && `plan?${scope}&${at}&command=${view.command}&offset=${view.planOffset}`, drawPlan);
   fill("versions", view.key && `versions?key=${view.key}&until=${view.older}`, drawVersions);
