@@ -48,6 +48,10 @@ fn item(input: &mut &[u8], depth: usize) -> Option<Value> {
             let mut flat = items(input, length.map(|pairs| pairs.saturating_mul(2)), depth)?.into_iter();
             let mut map = Map::new();
             while let Some(name) = flat.next() {
+                // Each level of nested names would double the length of the escaped text.
+                if name.is_object() || name.is_array() {
+                    return None;
+                }
                 map.insert(name.as_str().map_or_else(|| name.to_string(), str::to_owned), flat.next()?);
             }
             Value::Object(map)
@@ -102,6 +106,7 @@ mod tests {
         assert_eq!(decode(value), Some(json!({ "a": [1000, -1, 1.5], "b": [true, null], "1": "xy" })));
         assert!((0..value.len()).all(|length| decode(&value[..length]).is_none()));
         assert_eq!(decode(&[0xa1; 10_000]), None);
+        assert_eq!(decode(&[&[0xa1; 40][..], &[0; 41]].concat()), None);
         assert_eq!(decode(b"\xbb\xff\xff\xff\xff\xff\xff\xff\xff"), None);
     }
 }

@@ -5,6 +5,8 @@ use serde_json::Value;
 
 /// Bounds the table that aligns two sequences. Longer ones are compared by position.
 const CELLS_MAX: usize = 4 << 20;
+/// Every difference below a field repeats its place, so a longer one is cut.
+const PLACE_BYTES_MAX: usize = 512;
 const MANAGED_FIELDS: &str = "metadata.managedFields";
 
 /// A field or a line that differs.
@@ -58,7 +60,14 @@ fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, found: &mu
     if before == after {
         return;
     }
-    let child = |name: &str| if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") };
+    let child = |name: &str| {
+        let mut child = if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") };
+        if child.len() > PLACE_BYTES_MAX {
+            child.truncate(child.floor_char_boundary(PLACE_BYTES_MAX));
+            child.push('…');
+        }
+        child
+    };
     match (before, after) {
         (Some(Value::Object(old)), Some(Value::Object(new))) => {
             for name in old.keys().chain(new.keys().filter(|name| !old.contains_key(name.as_str()))) {
@@ -165,6 +174,13 @@ mod tests {
         };
         let found = differences(before, after, hide).into_iter();
         found.map(|found| format!("{}: {} {}", found.place, shown(found.before), shown(found.after))).collect()
+    }
+
+    #[test]
+    fn a_long_name_is_not_repeated_in_full() {
+        let after = format!(r#"{{"{}":[1,2,3]}}"#, "é".repeat(100_000));
+        let found = differences(b"{}", after.as_bytes(), false);
+        assert!(found.len() == 3 && found.iter().all(|found| found.place.len() < 2 * PLACE_BYTES_MAX));
     }
 
     #[test]
