@@ -28,7 +28,8 @@ pub async fn changes(
     since: Option<Point>,
     mut visit: impl FnMut(&KeyChange<'_>) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
-    let mut latest = Latest { file: tempfile::tempfile()?, end: 0, slots: HashMap::new() };
+    let file = matches!(scope, Scope::Prefix(_)).then(tempfile::tempfile).transpose().map_err(name_directory)?;
+    let mut latest = Latest { file, only: vec![], end: 0, slots: HashMap::new() };
     let on_change = |key: &[u8], row: &Row, revoked: Option<LeaseId>| -> io::Result<()> {
         if !scope.contains(key) {
             return Ok(());
@@ -53,7 +54,9 @@ pub async fn changes(
 
 /// Each key's newest value, in an unnamed temporary file, since a prefix may hold more than fits in memory.
 struct Latest {
-    file: File,
+    /// `None` for a single key, whose value is in `only`.
+    file: Option<File>,
+    only: Vec<u8>,
     end: u64,
     slots: HashMap<Box<[u8]>, Slot>,
 }
@@ -68,8 +71,9 @@ struct Slot {
 
 impl Latest {
     fn read(&self, slot: Slot) -> io::Result<Vec<u8>> {
+        let Some(file) = &self.file else { return Ok(self.only.clone()) };
         let mut value = vec![0; slot.length];
-        self.file.read_exact_at(&mut value, slot.offset).map(|()| value)
+        file.read_exact_at(&mut value, slot.offset).map(|()| value)
     }
 
     fn apply(&mut self, key: &[u8], mutation: &Mutation) -> io::Result<()> {
@@ -81,9 +85,15 @@ impl Latest {
         };
         self.end = self.end.max(offset + capacity as u64);
         self.slots.insert(key.into(), Slot { offset, capacity, length: value.len(), lease: *lease });
-        self.file.write_all_at(value, offset).map_err(|error| {
-            let directory = std::env::temp_dir();
-            io::Error::other(format!("{}: {error}: set TMPDIR to a directory with free space", directory.display()))
-        })
+        let Some(file) = &self.file else {
+            self.only = value.to_vec();
+            return Ok(());
+        };
+        file.write_all_at(value, offset).map_err(name_directory)
     }
+}
+
+fn name_directory(error: io::Error) -> io::Error {
+    let directory = std::env::temp_dir();
+    io::Error::other(format!("{}: {error}: set TMPDIR to a writable directory with free space", directory.display()))
 }
