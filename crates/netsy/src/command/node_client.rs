@@ -95,6 +95,11 @@ impl NodeArgs {
         input::items(&self.endpoints)
     }
 
+    /// Whether TLS is configured.
+    pub fn has_tls(&self) -> bool {
+        self.tls_files().is_ok_and(|files| files.is_some())
+    }
+
     fn tls_files(&self) -> anyhow::Result<Option<TlsFiles>> {
         self.tls_files_with(|name| std::env::var_os(name))
     }

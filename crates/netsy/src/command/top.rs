@@ -1,6 +1,7 @@
 //! `netsy top`: what loads the cluster. Each node counts the requests that it receives, and this command merges the tables.
 
 use super::backup::output::{base64, escaped};
+use super::backup::revert_identity::running_identity;
 use super::node_client::{NodeArgs, say};
 use super::node_connection::Connected;
 use super::status::{aligned, binary_size, seconds};
@@ -71,8 +72,14 @@ async fn fetch_member(
 ) -> anyhow::Result<TopResponse> {
     ensure!(!member.client_urls.is_empty(), "it advertises no client URL");
     let mut node = args.for_member(&member.client_urls).connect().await?;
-    // Every node accepts the token, so one login is enough.
-    node.token.clone_from(&first.token);
+    // Every node accepts the token, so one login is enough. The user did not name this URL, so check it first.
+    if first.token.is_some() {
+        let url = &node.endpoint;
+        ensure!(!(args.has_tls() && url.starts_with("http://")), "its client URL {url} would expose the login token");
+        let is_member = running_identity(&node).await? == running_identity(first).await?;
+        ensure!(is_member, "its client URL {url} does not lead to this cluster");
+        node.token.clone_from(&first.token);
+    }
     let table = fetch(&node).await?;
     // The URL may be that of a load balancer, or a loopback address.
     ensure!(

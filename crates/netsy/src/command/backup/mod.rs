@@ -13,7 +13,7 @@ mod point;
 pub(super) mod progress;
 pub mod restore;
 pub mod revert;
-mod revert_identity;
+pub(super) mod revert_identity;
 mod revert_read;
 mod revert_write;
 mod source;
