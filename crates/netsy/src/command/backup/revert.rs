@@ -67,9 +67,18 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
             unused.retain(|prefix| !current.key.starts_with(prefix));
         };
         let plan = args.undo.plan(&timeline, &selection, earlier, &mut observe, progress).await?;
-        // A mistyped exclusion would revert the keys that it was meant to protect.
-        empty.extend(unused.into_iter().map(Scope::Prefix));
-        source::warn_of_unmatched(&timeline, Point::Revision(plan.at.revision), &empty).await?;
+        // A mistyped exclusion would revert the keys that it was meant to protect, and an unknown key may be the rest of an
+        // unquoted --to.
+        let (mut fatal, empty): (Vec<_>, Vec<_>) = empty.into_iter().partition(|scope| matches!(scope, Scope::Key(_)));
+        fatal.extend(unused.into_iter().map(Scope::Prefix));
+        let point = Point::Revision(plan.at.revision);
+        let mistakes = source::unmatched(&timeline, point, &fatal).await?;
+        ensure!(
+            mistakes.is_empty(),
+            "{}. Correct the keys and exclusions, and quote a --to with spaces",
+            mistakes.join("; ")
+        );
+        source::warn_of_unmatched(&timeline, point, &empty).await?;
         let values = plan.values(&timeline).await?;
         let waves = undo::order(&plan.steps, &values, &args.undo.layout())?;
         progress::warn_of_damage(&timeline);
@@ -99,6 +108,13 @@ impl UndoArgs {
             "--exclude is empty, and would exclude every key"
         );
         let bytes = |word: &OsString| word.as_encoded_bytes().to_vec();
+        for key in keys.iter().map(bytes) {
+            ensure!(
+                !prefixes.iter().any(|prefix| key.starts_with(&bytes(prefix))),
+                "--prefix already selects the key {}: leave it out, or give it an --exclude of its own to protect it",
+                text(&key)
+            );
+        }
         let scopes = keys.iter().map(bytes).map(Scope::Key).chain(prefixes.iter().map(bytes).map(Scope::Prefix));
         Ok(Selection { scopes: scopes.collect(), excluded: self.exclude.iter().map(bytes).collect() })
     }

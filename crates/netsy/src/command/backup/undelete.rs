@@ -41,6 +41,8 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
     let (plan, values, waves, review) = progress::run(async |progress| {
         let (timeline, mut earlier) = args.undo.earlier(&source, &request.state_prefix(), progress).await?;
         let mut empty: Vec<Scope> = request.named_scopes();
+        // A mistyped exclusion would recreate the keys that it was meant to leave.
+        empty.extend(request.selection.excluded.iter().cloned().map(Scope::Prefix));
         empty.retain(|scope| !earlier.keys.keys().any(|key| scope.contains(key)));
         let mistakes = source::unmatched(&timeline, Point::Revision(earlier.at.revision), &empty).await?;
         ensure!(

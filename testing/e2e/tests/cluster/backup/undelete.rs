@@ -88,6 +88,14 @@ async fn history_get_and_revert_select_keys_and_points() {
     assert!(mistyped.contains("the nearest match is the prefix \"/app/\""), "{mistyped}");
     assert!(on(&nodes, &["get", "/app/config", "--at", &good]).unwrap().starts_with(&document("short")));
 
+    for (mistake, error) in [
+        (&["min", "ago"][..], "quote a --to with spaces"),
+        (&["--exclude", "app/k"], "the nearest match is the prefix \"/app/"),
+        (&["--exclude", "/app/k", "/app/config"], "give it an --exclude of its own"),
+    ] {
+        let refused = on(&nodes, &[&["revert", "--prefix", "/app/", "--yes", "--to", &good], mistake].concat());
+        assert!(refused.as_ref().is_err_and(|text| text.contains(error)), "{mistake:?}: {refused:?}");
+    }
     let output = on(&nodes, &["revert", "/one", "--prefix", "/app/", "--exclude", "/app/k", "--yes", "--to", &good]);
     assert!(output.unwrap().contains("Reverted 2 keys."));
     for (key, value) in [("/one", "old"), ("/app/kept", "new"), ("/other", "new")] {
