@@ -98,7 +98,7 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     let url = |number: u16| format!("http://127.0.0.1:{}", port + 2 * (number - 1));
     let mut dev = Dev::start(directory.path(), &first);
     let pids: Vec<i32> = (1..=3).map(|number| pid_in(&dev.await_line(&format!("dev-{number}  127.0.0.1:")))).collect();
-    let primary = dev.await_line("Primary ");
+    let primary = dev.await_line("  Primary  ");
     let primary: u16 = primary.rsplit("dev-").next().expect("a node").trim().parse().expect("a node's number");
     dev.await_line("kill -9");
     dev.await_line("Ctrl-C stops all");
