@@ -134,7 +134,7 @@ impl Fixture {
     }
 
     /// The routine for every kind of service. The node may use the keys `{prefix}netsy` and `{prefix}other`, but not with
-    /// the variable `rejected`. `rotate` gives the first a new version. Leaves the node stopped, with `rejected` set.
+    /// the variable `rejected`. `rotate` gives the first a new version. Leaves the node stopped and wiped, with `rejected` set.
     async fn exercise(&mut self, prefix: &str, rejected: (&str, &str), rotate: impl Fn()) {
         let (key, other) = (format!("{prefix}netsy"), format!("{prefix}other"));
         self.set(&[(KEYS, &key)]);
@@ -171,7 +171,8 @@ impl Fixture {
         self.assert_serves().await;
         self.proxy.set(Mode::Pass);
 
-        self.nodes.node(1).stop().await;
+        // With its disk, it would start anyway while a token file may still be renewed.
+        self.wipe().await;
         for (configured, variables) in [(&other, &[][..]), (&key, &[rejected])] {
             self.set(&[&[(KEYS, configured.as_str())], variables].concat());
             let texts: [&str; 2] =
@@ -205,7 +206,6 @@ async fn real_vault_with_the_least_privileges() {
 
     // After the rewrap, nothing needs the first version. An agent writes the token late.
     vault.run_vault(&["write", "transit/keys/netsy/config", "min_decryption_version=2"]);
-    test.nodes.node(1).wipe_local_database();
     test.set(&[("VAULT_TOKEN_FILE", &test.file("token", ""))]);
     test.assert_waits("is empty").await;
     test.file("token", &token);
