@@ -1,15 +1,13 @@
 //! Points in the log of a cluster that copied a running etcd.
 
-use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
+use crate::log_fixture::append;
+use netsy_api::ids::{LeaseId, LogIndex, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Record};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_backup::{Point, Progress, Timeline, history, now};
 use netsy_objects::StorageConfig;
-use netsy_objects::format::ChunkMeta;
-use netsy_objects::object_log::{NewChunk, ObjectLog};
 use prost::Message;
-use std::sync::Arc;
 use tempfile::TempDir;
 
 #[derive(Clone, Copy)]
@@ -53,20 +51,7 @@ impl Log {
             };
             let (index, time) = (LogIndex(number), UnixMillis(start + number as i64 * 60_000));
             let entry = Entry { index, term: Term(1), time, revision, mutations: vec![mutation] };
-            let meta = ChunkMeta {
-                cluster_id: "live".into(),
-                node_id: NodeId::new("n1").unwrap(),
-                session: Session(1),
-                seq: ChunkSeq(number),
-                term: Term(1),
-                first_index: index,
-                last_index: index,
-                first_position: Position(number),
-                last_position: Position(number),
-                created_at: time,
-            };
-            let chunk = NewChunk::encode(meta, &[Arc::new(entry)]).unwrap();
-            ObjectLog::new(bucket.clone(), "live").create(&chunk).await.unwrap();
+            append(&bucket, "live", entry).await;
         }
         Self { timeline: Timeline::open(bucket, &Progress::default()).await.unwrap(), start, _directory: directory }
     }

@@ -2,4 +2,5 @@
 
 mod go_netsy;
 mod live_migration;
+mod log_fixture;
 mod wrong_clocks;

@@ -1,12 +1,10 @@
 //! Points by time in a log that has entries from a wrong clock.
 
-use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
+use crate::log_fixture::append;
+use netsy_api::ids::{LeaseId, LogIndex, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_backup::{Error, Point, Progress, Timeline, now};
 use netsy_objects::StorageConfig;
-use netsy_objects::format::ChunkMeta;
-use netsy_objects::object_log::{NewChunk, ObjectLog};
-use std::sync::Arc;
 
 /// The revision at `minute` of a log that began an hour ago, and has one put at each of `minutes`.
 async fn revision_at(minutes: &[i64], minute: i64) -> Result<i64, Error> {
@@ -18,20 +16,7 @@ async fn revision_at(minutes: &[i64], minute: i64) -> Result<i64, Error> {
         let (key, value) = (number.to_string().into(), "".into());
         let put = Mutation::Put { key, value, create_revision: revision, version: 1, lease: LeaseId(0) };
         let entry = Entry { index, term: Term(1), time, revision, mutations: vec![put] };
-        let meta = ChunkMeta {
-            cluster_id: "clocks".into(),
-            node_id: NodeId::new("n1").unwrap(),
-            session: Session(1),
-            seq: ChunkSeq(number),
-            term: Term(1),
-            first_index: index,
-            last_index: index,
-            first_position: Position(number),
-            last_position: Position(number),
-            created_at: time,
-        };
-        let chunk = NewChunk::encode(meta, &[Arc::new(entry)]).unwrap();
-        ObjectLog::new(bucket.clone(), "clocks").create(&chunk).await.unwrap();
+        append(&bucket, "clocks", entry).await;
     }
     let timeline = Timeline::open(bucket, &Progress::default()).await?;
     let state = timeline.state(Point::Time(time(minute)), b"").await?;
