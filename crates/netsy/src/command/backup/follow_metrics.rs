@@ -1,5 +1,6 @@
 //! The metrics of `netsy backup --follow`, which docs/backup.md describes.
 
+use super::accept::serve_each;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode};
@@ -13,12 +14,8 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
-const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Accepting fails while the process has no file descriptor left.
-const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 pub struct Status {
@@ -71,20 +68,13 @@ impl Status {
 }
 
 pub async fn serve(listener: TcpListener, status: watch::Receiver<Status>) {
-    let mut connections = JoinSet::new();
-    loop {
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
-            continue;
-        };
+    serve_each(listener, move |stream| {
         let status = status.clone();
         let respond = service_fn(move |request: Request<Incoming>| {
             std::future::ready(Ok::<_, Infallible>(status.borrow().response(request.uri().path())))
         });
         let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), respond);
-        connections.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, connection));
-    }
+        tokio::time::timeout(CONNECTION_TIMEOUT, connection)
+    })
+    .await;
 }

@@ -1,5 +1,6 @@
 //! The commands that read a bucket's history, one file each, and what they share.
 
+mod accept;
 pub mod copy;
 pub mod diff;
 mod follow;

@@ -2,6 +2,7 @@
 
 use super::query::Query;
 use super::routes::History;
+use crate::command::backup::accept::serve_each;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use http::request::Parts;
@@ -16,16 +17,11 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::JoinSet;
 
-const CONNECTIONS_MAX: usize = 64;
 /// A query takes memory in proportion to the number of keys.
 const QUERIES_MAX: usize = 2;
-/// Accepting fails while the process has no file descriptor left.
-const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// With trusted types, the browser refuses to parse any string as HTML.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
@@ -110,24 +106,13 @@ impl Site {
 }
 
 pub async fn serve(listener: TcpListener, site: Arc<Site>) {
-    let mut connections = JoinSet::new();
-    loop {
-        if connections.len() >= CONNECTIONS_MAX {
-            connections.join_next().await;
-        }
-        let Ok((stream, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
-            continue;
-        };
+    serve_each(listener, move |stream| {
         let site = site.clone();
         let service = service_fn(move |request: Request<Incoming>| respond(site.clone(), request.into_parts().0));
         // The timer enables hyper's timeout for a client that sends no request.
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), service);
-        connections.spawn(connection);
-    }
+        http1::Builder::new().timer(TokioTimer::new()).keep_alive(false).serve_connection(TokioIo::new(stream), service)
+    })
+    .await;
 }
 
 async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
