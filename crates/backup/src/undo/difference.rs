@@ -20,6 +20,18 @@ pub struct Difference {
     pub after: Option<Part>,
 }
 
+impl Difference {
+    /// If either text is longer than `shown_max`, the bytes to skip so that `context` precede the first that differs.
+    pub fn skipped_bytes(&self, shown_max: usize, context: usize) -> usize {
+        match (&self.before, &self.after) {
+            (Some(Part::Text(old)), Some(Part::Text(new))) if old.len().max(new.len()) > shown_max => {
+                old.iter().zip(new).take_while(|(a, b)| a == b).count().saturating_sub(context)
+            }
+            _ => 0,
+        }
+    }
+}
+
 /// The content of a field or line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {

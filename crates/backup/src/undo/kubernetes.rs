@@ -101,6 +101,9 @@ pub(super) struct KeyPath<'a> {
 }
 
 impl Layout {
+    /// The default of the API server's `--etcd-prefix`.
+    pub const DEFAULT_PREFIX: &str = "/registry";
+
     /// From the API server's `--etcd-prefix`, to which it adds a missing first slash.
     pub fn new(etcd_prefix: &str) -> Self {
         let prefix = etcd_prefix.trim_matches('/');

@@ -48,6 +48,17 @@ pub enum Action {
     Delete,
 }
 
+impl Action {
+    /// As a plan lists it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Update => "update",
+            Self::Delete => "delete",
+        }
+    }
+}
+
 impl Step {
     pub fn action(&self) -> Action {
         match (self.wanted, self.mod_revision) {

@@ -9,7 +9,7 @@ use crate::logs;
 use anyhow::{Context, ensure};
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{self, Action, Layout, Plan, Scope, Selection, Step, Wave};
+use netsy_backup::undo::{self, Layout, Plan, Scope, Selection, Step, Wave};
 use netsy_backup::{Point, Progress, State, Timeline, Values};
 use std::ffi::OsString;
 use std::io::Write;
@@ -35,7 +35,7 @@ pub struct UndoArgs {
     #[arg(long, value_name = "POINT", value_parser = point::parse)]
     to: Point,
     /// The --etcd-prefix of Kubernetes' API server.
-    #[arg(long, value_name = "PREFIX", default_value = "/registry")]
+    #[arg(long, value_name = "PREFIX", default_value = Layout::DEFAULT_PREFIX)]
     etcd_prefix: String,
     /// Apply the plan without asking.
     #[arg(long, short)]
@@ -185,11 +185,7 @@ impl UndoArgs {
 pub fn describe(plan: &Plan) -> String {
     let mut lines = String::new();
     for step in &plan.steps {
-        let action = match step.action() {
-            Action::Delete => "delete",
-            Action::Create => "create",
-            Action::Update => "update",
-        };
+        let action = step.action().name();
         lines += &format!("  {action}  {}\n", text(&step.key));
     }
     for step in &plan.skipped {

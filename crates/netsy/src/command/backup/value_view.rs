@@ -92,12 +92,7 @@ impl ViewArgs {
 }
 
 fn line(difference: &Difference) -> String {
-    let skipped = match (&difference.before, &difference.after) {
-        (Some(Part::Text(old)), Some(Part::Text(new))) if old.len().max(new.len()) > output::PRINTED_BYTES_MAX => {
-            old.iter().zip(new).take_while(|(a, b)| a == b).count().saturating_sub(CONTEXT_BYTES)
-        }
-        _ => 0,
-    };
+    let skipped = difference.skipped_bytes(output::PRINTED_BYTES_MAX, CONTEXT_BYTES);
     let shown = |part: &Part| match part {
         Part::Text(text) if skipped > 0 => format!("…{}", output::value(&text[skipped..], 0)),
         Part::Text(text) => output::value(text, 0),

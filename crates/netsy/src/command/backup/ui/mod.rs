@@ -11,7 +11,7 @@ use crate::command::node_client::say;
 use crate::logs;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use netsy_backup::undo::Index;
+use netsy_backup::undo::{Index, Layout};
 use netsy_backup::{Point, Timeline};
 use routes::History;
 use server::{Phase, Site};
@@ -28,7 +28,7 @@ pub struct UiArgs {
     #[arg(long, value_name = "POINT", value_parser = point::parse)]
     since: Option<Point>,
     /// The --etcd-prefix of Kubernetes' API server.
-    #[arg(long, value_name = "PREFIX", default_value = shell::DEFAULT_ETCD_PREFIX)]
+    #[arg(long, value_name = "PREFIX", default_value = Layout::DEFAULT_PREFIX)]
     etcd_prefix: String,
     /// Show the data of Kubernetes Secrets.
     #[arg(long)]

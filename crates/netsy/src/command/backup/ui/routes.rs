@@ -158,8 +158,7 @@ impl History {
             bail!("this is a Kubernetes Secret: start netsy ui with --show-secrets to see it");
         }
         let text = get::legible(&value);
-        let end = (0..=text.len().min(VALUE_BYTES_MAX)).rfind(|end| text.is_char_boundary(*end)).unwrap_or_default();
-        let (start, rest) = text.split_at(end);
+        let (start, rest) = text.split_at(text.floor_char_boundary(VALUE_BYTES_MAX));
         Ok(json!({ "text": start, "is_cut": !rest.is_empty() }))
     }
 
@@ -193,7 +192,7 @@ impl History {
 
 fn plan_page(preview: &Preview, command: Option<String>, offset: usize) -> Value {
     let Preview { plan, review, before_deletions } = preview;
-    let steps = plan.steps.iter().map(|step| (verb_of(step.action()), &step.key));
+    let steps = plan.steps.iter().map(|step| (step.action().name(), &step.key));
     let skipped = plan.skipped.iter().map(|step| ("skip", &step.key));
     let existing = review.existing.iter().map(|key| ("leave", key));
     let mut rows: Vec<Value> = vec![];
@@ -228,14 +227,6 @@ fn plan_page(preview: &Preview, command: Option<String>, offset: usize) -> Value
     })
 }
 
-fn verb_of(action: Action) -> &'static str {
-    match action {
-        Action::Create => "create",
-        Action::Update => "update",
-        Action::Delete => "delete",
-    }
-}
-
 fn until(query: &Query) -> anyhow::Result<Revision> {
     Ok(Revision(query.number("until")?.unwrap_or(i64::MAX)))
 }
@@ -250,12 +241,7 @@ fn shown(bytes: &[u8]) -> String {
 }
 
 fn difference(found: &Difference) -> Value {
-    let skipped = match (&found.before, &found.after) {
-        (Some(Part::Text(old)), Some(Part::Text(new))) if old.len().max(new.len()) > TEXT_BYTES_MAX => {
-            old.iter().zip(new).take_while(|(a, b)| a == b).count().saturating_sub(CONTEXT_BYTES)
-        }
-        _ => 0,
-    };
+    let skipped = found.skipped_bytes(TEXT_BYTES_MAX, CONTEXT_BYTES);
     let text = |part: &Part| match part {
         Part::Text(text) if skipped > 0 => format!("\"…{}\"", shown(&text[skipped..])),
         Part::Text(text) => format!("\"{}\"", shown(text)),

@@ -2,9 +2,7 @@
 
 use crate::command::backup::source::SourceArgs;
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{Scope, Undelete};
-
-pub const DEFAULT_ETCD_PREFIX: &str = "/registry";
+use netsy_backup::undo::{Layout, Scope, Undelete};
 
 /// One word for a shell. Bytes other than printable ASCII need `$'…'`, which bash, zsh and ksh read.
 fn quoted(word: &[u8]) -> String {
@@ -54,7 +52,7 @@ pub fn command(
     }
     let verb = if undelete.is_some() { "undelete" } else { "revert" };
     let mut words: Vec<String> = vec![format!("netsy {verb} --to={to}"), source_flags.to_owned()];
-    if etcd_prefix != DEFAULT_ETCD_PREFIX {
+    if etcd_prefix != Layout::DEFAULT_PREFIX {
         words.push(flag("--etcd-prefix", etcd_prefix.as_bytes()));
     }
     match (undelete, scope) {
