@@ -45,6 +45,7 @@ impl Store {
                     (&outcome, request)
                 {
                     self.lessor.extend(*id, *ttl_seconds, *now_ms);
+                    self.lessor.open_timer(*id, self.head.index);
                 }
                 Ok(Evaluated {
                     entry: done.entry,
@@ -121,13 +122,13 @@ fn run(
             Outcome::LeaseRevoke
         }
         WriteRequest::LeaseExpire { id, now_ms } => {
-            let lease = effects.store.lessor.get(*id);
-            let over = lease.and_then(|l| l.deadline_ms).is_some_and(|deadline| deadline <= *now_ms);
+            let over = effects.store.lessor.close_if_expired(*id, *now_ms);
             let revoked = over && !effects.store.alarms.is_active(AlarmKind::Corrupt) && expire(effects, *id)?;
             Outcome::LeaseExpire { revoked }
         }
         WriteRequest::LeaseCheckpoint { ids, now_ms } => {
             for id in ids {
+                effects.store.lessor.close_timer(*id);
                 if let Some(remaining_seconds) = effects.store.lessor.get(*id).and_then(|l| l.remaining_at(*now_ms)) {
                     effects.checkpoint(*id, remaining_seconds);
                 }

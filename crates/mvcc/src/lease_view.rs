@@ -1,5 +1,6 @@
 //! Lease queries for clients, and the Primary's lease timers.
 
+use crate::lease_timers::LeaseTimers;
 use crate::store::Store;
 use bytes::Bytes;
 use netsy_api::ids::LeaseId;
@@ -35,13 +36,21 @@ pub struct LeaseInfo {
 impl Store {
     /// Renews a lease to its full TTL. For the Primary only.
     pub fn lease_renew(&mut self, id: LeaseId, now_ms: u64) -> Renewal {
+        self.lessor.read_timer(id);
         let Some(lease) = self.lessor.get(id) else { return Renewal::NotFound };
         if lease.deadline_ms.is_some_and(|deadline| deadline <= now_ms) && !self.lessor.is_new(id) {
             return Renewal::Expiring;
         }
         let (ttl_seconds, reset_checkpoint) = (lease.ttl_seconds, lease.remaining_seconds > 0);
         self.lessor.extend(id, ttl_seconds, now_ms);
+        self.lessor.open_timer(id, self.head.index);
         Renewal::Renewed { ttl_seconds, reset_checkpoint }
+    }
+
+    /// The handle through which most renewals bypass the store.
+    #[doc(hidden)]
+    pub fn lease_timers(&self) -> LeaseTimers {
+        self.lessor.timers.clone()
     }
 
     /// Up to `max` expired leases, to revoke with [`LeaseExpire`](crate::WriteRequest::LeaseExpire).
@@ -59,7 +68,7 @@ impl Store {
     /// Starts every lease's timer with its checkpointed remaining TTL, or else its full TTL. Call it on becoming
     /// Primary.
     pub fn lease_extend_all(&mut self, now_ms: u64) {
-        self.lessor.extend_all(now_ms);
+        self.lessor.extend_all(now_ms, self.head.index);
     }
 
     /// Clears all lease deadlines. Call it on stepping down as Primary.
@@ -70,7 +79,7 @@ impl Store {
     /// The times of a visible lease. A node without deadlines reports the TTL that a new Primary would give it.
     pub fn lease(&self, id: LeaseId, now_ms: u64) -> Option<LeaseInfo> {
         let lease = self.lessor.visible(id, self.visible.index)?;
-        let remaining_seconds = match lease.deadline_ms {
+        let remaining_seconds = match self.lessor.deadline_ms(id, lease) {
             Some(deadline) => i64::try_from(deadline.saturating_sub(now_ms) / 1_000).unwrap_or(i64::MAX),
             None if lease.remaining_seconds > 0 => lease.remaining_seconds,
             None => lease.ttl_seconds,
@@ -81,7 +90,8 @@ impl Store {
     /// The visible leases, earliest deadline first.
     pub fn leases(&self) -> Vec<LeaseId> {
         let visible = self.lessor.visible_all(self.visible.index);
-        let mut all: Vec<(u64, LeaseId)> = visible.map(|(id, l)| (l.deadline_ms.unwrap_or(u64::MAX), id)).collect();
+        let mut all: Vec<(u64, LeaseId)> =
+            visible.map(|(id, l)| (self.lessor.deadline_ms(id, l).unwrap_or(u64::MAX), id)).collect();
         all.sort_unstable();
         all.into_iter().map(|(_, id)| id).collect()
     }

@@ -2,6 +2,7 @@
 //!
 //! Deadlines are monotonic milliseconds that the caller passes in.
 
+use crate::lease_timers::{LeaseTimers, millis};
 use netsy_api::ids::{LeaseId, LogIndex, Position};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ pub(crate) struct Lease {
     pub(crate) checkpoint: Option<Position>,
     /// The keys attached to the lease at the head.
     pub(crate) keys: BTreeSet<Box<[u8]>>,
-    /// When the lease expires.
+    /// When the lease expires, unless its timer has a later deadline.
     pub(crate) deadline_ms: Option<u64>,
     /// The lease's key in `due`: its deadline, or when to report its expiry again.
     due_ms: Option<u64>,
@@ -39,14 +40,11 @@ impl Lease {
     }
 }
 
-fn millis(seconds: i64) -> u64 {
-    u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000)
-}
-
 /// All leases, with queues for their expiry and checkpoints.
 #[derive(Debug, Default)]
 pub(crate) struct Lessor {
     leases: BTreeMap<LeaseId, Lease>,
+    pub(crate) timers: LeaseTimers,
     due: BTreeSet<(u64, LeaseId)>,
     checkpoint_due: BTreeSet<(u64, LeaseId)>,
     /// Leases revoked by entries that are not yet visible.
@@ -98,12 +96,14 @@ impl Lessor {
         ttl_seconds: i64,
         row: Option<Position>,
     ) -> Option<(i64, Option<Position>)> {
+        self.close_timer(id);
         let lease = self.leases.get_mut(&id)?;
         Some((std::mem::replace(&mut lease.ttl_seconds, ttl_seconds), std::mem::replace(&mut lease.regranted, row)))
     }
 
     /// Removes a lease. It keeps its deadlines, in case a rollback restores it.
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Lease> {
+        self.close_timer(id);
         let lease = self.leases.remove(&id)?;
         if let Some(due) = lease.due_ms {
             self.due.remove(&(due, id));
@@ -154,6 +154,7 @@ impl Lessor {
         remaining_seconds: i64,
         row: Option<Position>,
     ) -> Option<(i64, Option<Position>)> {
+        self.close_timer(id);
         let lease = self.leases.get_mut(&id)?;
         let before = (lease.remaining_seconds, lease.checkpoint);
         lease.remaining_seconds = remaining_seconds;
@@ -201,14 +202,61 @@ impl Lessor {
         );
     }
 
+    /// Lets renewals bypass the store, unless they have to reset a checkpoint. `head` is the newest entry.
+    pub(crate) fn open_timer(&self, id: LeaseId, head: LogIndex) {
+        if let Some(lease) = self.leases.get(&id).filter(|lease| lease.remaining_seconds == 0)
+            && let Some(deadline_ms) = lease.deadline_ms
+        {
+            self.timers.open(id, lease.ttl_seconds, deadline_ms, head);
+        }
+    }
+
+    /// Makes the lease's deadline final until the store is unlocked.
+    pub(crate) fn close_timer(&mut self, id: LeaseId) {
+        let deadline_ms = self.timers.close(id);
+        self.adopt(id, deadline_ms);
+    }
+
+    /// Adopts the renewals that bypassed the store. Returns whether there were any.
+    pub(crate) fn read_timer(&mut self, id: LeaseId) -> bool {
+        let deadline_ms = self.timers.deadline_ms(id);
+        self.adopt(id, deadline_ms)
+    }
+
+    fn adopt(&mut self, id: LeaseId, deadline_ms: Option<u64>) -> bool {
+        let Some(lease) = self.leases.get(&id) else { return false };
+        let Some(later) = deadline_ms.filter(|at| Some(*at) > lease.deadline_ms) else { return false };
+        let seconds = lease.ttl_seconds;
+        self.extend(id, seconds, later.saturating_sub(millis(seconds)));
+        true
+    }
+
+    /// The deadline of a live or revoked lease, with every renewal.
+    pub(crate) fn deadline_ms(&self, id: LeaseId, lease: &Lease) -> Option<u64> {
+        let is_live = self.leases.get(&id).is_some_and(|live| live.granted == lease.granted);
+        if is_live { lease.deadline_ms.max(self.timers.deadline_ms(id)) } else { lease.deadline_ms }
+    }
+
+    /// Whether the lease had expired at `now_ms`. If so, no renewal can bypass the store any more.
+    pub(crate) fn close_if_expired(&mut self, id: LeaseId, now_ms: u64) -> bool {
+        let is_over = |deadline_ms: Option<u64>| deadline_ms.is_some_and(|at| at <= now_ms);
+        if !is_over(self.get(id).and_then(|lease| self.deadline_ms(id, lease))) {
+            return false;
+        }
+        self.close_timer(id);
+        // A renewal may have come in between.
+        is_over(self.get(id).and_then(|lease| lease.deadline_ms))
+    }
+
     /// Restarts every lease's timer with its checkpointed remaining TTL, or else its full TTL.
-    pub(crate) fn extend_all(&mut self, now_ms: u64) {
+    pub(crate) fn extend_all(&mut self, now_ms: u64, head: LogIndex) {
         let all: Vec<(LeaseId, i64)> = self
             .iter()
             .map(|(id, l)| (id, if l.remaining_seconds > 0 { l.remaining_seconds } else { l.ttl_seconds }))
             .collect();
         for (id, seconds) in all {
             self.extend(id, seconds, now_ms);
+            self.open_timer(id, head);
         }
     }
 
@@ -222,6 +270,7 @@ impl Lessor {
     /// Clears all deadlines, because this node is no longer Primary.
     pub(crate) fn forget_deadlines(&mut self) {
         (self.visible_at_last_check, self.check) = (None, None);
+        self.timers.close_all();
         self.due.clear();
         self.checkpoint_due.clear();
         for lease in self.leases.values_mut().chain(self.revoked.values_mut()) {
@@ -246,6 +295,9 @@ impl Lessor {
                 break;
             };
             last = self.due.pop_first();
+            if self.read_timer(id) {
+                continue;
+            }
             let is_new = self.is_new(id);
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             if is_new {
@@ -262,12 +314,17 @@ impl Lessor {
 
     /// Up to `max` leases that are due for a checkpoint.
     pub(crate) fn due_checkpoints(&mut self, now_ms: u64, max: usize) -> Vec<LeaseId> {
-        let ids: Vec<(u64, LeaseId)> =
-            self.checkpoint_due.iter().take_while(|(due, _)| *due <= now_ms).take(max).copied().collect();
         let again = now_ms.saturating_add(CHECKPOINT_INTERVAL_MS);
-        let mut due = Vec::with_capacity(ids.len());
-        for (at, id) in ids {
-            self.checkpoint_due.remove(&(at, id));
+        let (mut due, mut last) = (Vec::new(), None);
+        // A lease is due again at once if the clock has saturated.
+        while due.len() < max
+            && let Some((_, id)) =
+                self.checkpoint_due.first().copied().filter(|next| next.0 <= now_ms && Some(*next) > last)
+        {
+            last = self.checkpoint_due.pop_first();
+            if self.read_timer(id) {
+                continue;
+            }
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             if lease.remaining_at(now_ms).is_none() {
                 lease.checkpoint_due_ms = None;

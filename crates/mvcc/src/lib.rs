@@ -26,6 +26,7 @@ mod hash_kv;
 mod intervals;
 mod key_index;
 mod key_range;
+mod lease_timers;
 mod lease_view;
 mod lessor;
 mod load;
@@ -54,6 +55,8 @@ pub use compaction::CompactStep;
 pub use error::{ApplyError, Error, ErrorKind};
 pub use hash_kv::HashKv;
 pub use key_range::KeyRange;
+#[doc(hidden)]
+pub use lease_timers::LeaseTimers;
 pub use lease_view::{LeaseInfo, Renewal};
 pub use load::{LoadEnd, RowMeta, RowMutation, RowWhat};
 pub use pins::Pin;

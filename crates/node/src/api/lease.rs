@@ -5,7 +5,7 @@ use crate::error::NodeError;
 use crate::lease::LeaseInfo;
 use crate::write::proposal::Written;
 use bytes::Bytes;
-use netsy_api::ids::LeaseId;
+use netsy_api::ids::{LeaseId, Revision};
 use netsy_mvcc::auth::{AuthError, Caller};
 
 impl Node {
@@ -43,6 +43,12 @@ impl Node {
     /// Renews a lease. Returns its TTL in seconds, or `None` if it does not exist.
     pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<i64>, NodeError> {
         self.0.leases.keep_alive(id).await
+    }
+
+    /// The applied revision for a renewal's response. Unlike [`Self::revision`], it does not wait for a large write.
+    #[doc(hidden)]
+    pub fn revision_now(&self) -> Revision {
+        self.0.state.store.revision()
     }
 
     /// A lease's remaining time, and its keys if requested.

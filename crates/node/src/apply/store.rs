@@ -1,12 +1,12 @@
 //! The state machine, shared between readers and the writer.
 
 use crate::apply::records::AppliedRecords;
-use netsy_api::ids::LogIndex;
+use netsy_api::ids::{LogIndex, Revision};
 use netsy_mvcc::Store;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The state machine behind its lock. The lock is never held across an await or an unbounded disk access.
@@ -16,12 +16,15 @@ pub(crate) struct SharedStore {
     records: Arc<AppliedRecords>,
     /// The last index of the newest snapshot that replaces the local database; 0 if there was none.
     installed: Arc<AtomicU64>,
+    /// A copy of the visible revision.
+    revision: Arc<AtomicI64>,
 }
 
 pub(crate) struct LockedStore {
     store: Store,
     epoch: ReadEpoch,
     records: Arc<AppliedRecords>,
+    revision: Arc<AtomicI64>,
 }
 
 /// Held by a reader that still has to fetch values by position. Rows found in the index before it was taken are not
@@ -57,6 +60,7 @@ impl LockedStore {
     pub(crate) fn replace(&mut self, store: Store) -> Store {
         self.epoch.state.0 += 1;
         self.records.publish(store.records());
+        self.revision.store(store.visible_revision().0, Ordering::Release);
         std::mem::replace(&mut self.store, store)
     }
 
@@ -65,6 +69,7 @@ impl LockedStore {
     pub(crate) fn set_visible(&mut self, index: LogIndex) {
         let before = Arc::clone(self.store.records());
         self.store.set_visible(index);
+        self.revision.store(self.store.visible_revision().0, Ordering::Release);
         if !Arc::ptr_eq(&before, self.store.records()) {
             self.records.publish(self.store.records());
         }
@@ -89,8 +94,15 @@ impl SharedStore {
         let records = Arc::new(AppliedRecords::default());
         records.publish(store.records());
         let epoch = ReadEpoch { readers: Arc::new(()), state: Generation(0) };
+        let revision = Arc::new(AtomicI64::new(store.visible_revision().0));
         Self {
-            lock: Arc::new(RwLock::new(LockedStore { store, epoch, records: records.clone() })),
+            lock: Arc::new(RwLock::new(LockedStore {
+                store,
+                epoch,
+                records: records.clone(),
+                revision: revision.clone(),
+            })),
+            revision,
             records,
             installed: Arc::default(),
         }
@@ -98,6 +110,11 @@ impl SharedStore {
 
     pub(crate) fn records(&self) -> &AppliedRecords {
         &self.records
+    }
+
+    /// The visible revision, without waiting for the lock.
+    pub(crate) fn revision(&self) -> Revision {
+        Revision(self.revision.load(Ordering::Acquire))
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, LockedStore> {
@@ -135,6 +152,14 @@ impl SharedStore {
     /// Whether a reader or writer currently holds the lock.
     pub(crate) fn is_locked(&self) -> bool {
         self.lock.is_locked()
+    }
+
+    /// Waits until no writer holds the lock. A periodic task calls this first: if it blocked its worker thread behind a
+    /// large write, that could stall the I/O of requests that need no lock, such as lease renewals.
+    pub(crate) async fn writer_passed(&self) {
+        while self.lock.is_locked_exclusive() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
 
     /// Waits for all readers that may hold positions taken from the index before this call.

@@ -45,6 +45,7 @@ impl AutoCompactor {
         let (mut compacted, mut compacted_at) = (self.state.compact_revision(), Instant::now());
         loop {
             tokio::time::sleep(pause.min(TICK_MAX)).await;
+            self.state.store.writer_passed().await;
             if samples.back().is_none_or(|(at, _)| at.elapsed() >= pause) {
                 samples.push_back((Instant::now(), self.state.revision()));
             }

@@ -23,6 +23,7 @@ impl RevisionCompactor {
     pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
+            self.state.store.writer_passed().await;
             let revision = Revision(self.state.revision().0 - self.revisions_kept);
             if self.driver.role().leader().as_ref() == Some(&self.node_id)
                 && revision > self.state.compact_revision().max(Revision(0))

@@ -25,9 +25,13 @@ pub(crate) struct ReadPermit(Option<ReadTicket>);
 
 impl Driver {
     /// Waits for a Primary and a read index, and until that index is applied.
-    pub(crate) async fn begin_read(&self) -> Result<ReadPermit, NodeError> {
+    pub(crate) fn begin_read(&self) -> impl Future<Output = Result<ReadPermit, NodeError>> {
+        self.begin(Until::Applied)
+    }
+
+    async fn begin(&self, until: Until) -> Result<ReadPermit, NodeError> {
         let _span = trace::child_span("confirm read");
-        let permit = self.confirm_read().await?;
+        let permit = self.confirm_read(until).await?;
         // The role follows the engine with a delay. A script that takes a read as readiness expects Status to name a leader.
         if !self.role.has_had_leader() {
             let _ = tokio::time::timeout(FIRST_LEADER_WAIT_MAX, self.role.wait_leader(Option::is_some)).await;
@@ -35,7 +39,7 @@ impl Driver {
         Ok(permit)
     }
 
-    async fn confirm_read(&self) -> Result<ReadPermit, NodeError> {
+    async fn confirm_read(&self, until: Until) -> Result<ReadPermit, NodeError> {
         let Context { host, state, metrics, .. } = &self.context;
         let mut leader = self.role.watch_leader();
         let mut wait = None;
@@ -59,7 +63,7 @@ impl Driver {
             match start {
                 Start::Leased(ticket, committed) => {
                     drop(wait);
-                    if leased_read_waits_for_apply() {
+                    if until == Until::Applied && leased_read_waits_for_apply() {
                         state.wait_applied(committed).await?;
                     }
                     return Ok(ReadPermit(Some(ticket)));
@@ -72,7 +76,7 @@ impl Driver {
                     }
                     if let ReadOutcome::Ready(index) = outcome {
                         drop(wait);
-                        if confirmed_read_waits_for_apply() {
+                        if until == Until::Applied && confirmed_read_waits_for_apply() {
                             state.wait_readable(index).await?;
                         }
                         return Ok(ReadPermit(None));
@@ -107,13 +111,22 @@ impl Driver {
     /// Confirms that `primary` still leads. A request that it evaluated without creating an entry is a read and needs this.
     /// `NotPrimary` means that the request had no effect and can be forwarded.
     pub(crate) async fn confirm_leadership(&self, primary: &Primary) -> Result<(), NodeError> {
+        self.confirm(primary, Until::Applied).await
+    }
+
+    /// Like [`Self::confirm_leadership`], for a request that reads nothing from the applied state.
+    pub(crate) async fn confirm_term(&self, primary: &Primary) -> Result<(), NodeError> {
+        self.confirm(primary, Until::Confirmed).await
+    }
+
+    async fn confirm(&self, primary: &Primary, until: Until) -> Result<(), NodeError> {
         for _ in 0..READ_ATTEMPTS_MAX {
             if !self.role.is_current(primary) {
                 return Err(Unavailable::NotPrimary.into());
             }
             let permit = tokio::select! {
                 biased;
-                permit = self.begin_read() => permit?,
+                permit = self.begin(until) => permit?,
                 // Otherwise it would wait, like a read on a replica, for the next Primary.
                 why = self.term_ended(primary) => return Err(why.into()),
             };
@@ -150,6 +163,13 @@ fn leased_read_waits_for_apply() -> bool {
 /// R9: a read is served only once its read index is applied.
 fn confirmed_read_waits_for_apply() -> bool {
     !is_mutant("ReadsBeforeShown")
+}
+
+/// How long to wait for a read index.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Until {
+    Confirmed,
+    Applied,
 }
 
 enum Start {

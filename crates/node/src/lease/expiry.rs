@@ -18,6 +18,7 @@ impl Leases {
     /// Revokes expired leases and checkpoints the remaining time of long ones, while this node is Primary.
     pub(crate) async fn run(&self, primary: &Primary) {
         loop {
+            self.state.store.writer_passed().await;
             if !self.state.store.records().is_migrating() {
                 self.checkpoint_due(primary, boot_millis()).await;
                 self.revoke_expired(primary, boot_millis()).await;

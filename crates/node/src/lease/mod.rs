@@ -1,11 +1,14 @@
 //! Leases. Only the Primary keeps their deadlines.
+//!
+//! A successful renewal waits for no other write, because it depends on only three things:
+//!
+//! - The lease's grant and last checkpoint are committed, and so is an entry of this term.
+//! - The lease has been neither revoked nor expired at the head. [`netsy_mvcc::LeaseTimers`] orders that with the renewal.
+//! - This node still leads after the renewal. Any later Primary then starts the TTL again, at a later time.
+//!
+//! A missing lease is reported only once the head is committed, because its revocation may yet be rolled back (R8).
 
 mod expiry;
-/// R9: without an entry in this term, a former Primary that has since expired the lease could be elected again.
-fn renewal_needs_entry(term: Term, last_entry: Term) -> bool {
-    last_entry != term && !is_mutant("RenewalLeavesNoEntry")
-}
-
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +23,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Written};
 use bytes::Bytes;
-use netsy_api::ids::{LeaseId, LogIndex, Term};
+use netsy_api::ids::{LeaseId, LogIndex};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{Outcome, Renewal, WriteRequest};
 use netsy_runtime::simulation::is_mutant;
@@ -31,6 +34,11 @@ use std::sync::atomic::Ordering;
 const LEASE_CANDIDATES: usize = 4;
 /// A response that reports a lease's TTL counts as late after this long.
 const LATE_RESPONSE_MS: u64 = 100;
+
+/// R9: without an entry in this term, a former Primary that has since expired the lease could be elected again.
+fn renewal_needs_entry(term_has_entry: bool) -> bool {
+    !term_has_entry && !is_mutant("RenewalLeavesNoEntry")
+}
 
 /// A lease, as LeaseTimeToLive reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +119,7 @@ impl Leases {
         () = primary.ended() => return Err(Unavailable::NotPrimary.into()),
         }
         // Confirm after renewing: a renewal by a deposed Primary has no effect.
-        self.driver.confirm_leadership(primary).await?;
+        self.driver.confirm_term(primary).await?;
         Ok(renewed)
     }
 
@@ -121,12 +129,28 @@ impl Leases {
         if boot_millis().saturating_sub(began_ms) < LATE_RESPONSE_MS {
             return true;
         }
+        if self.driver.role().primary().is_some_and(|primary| self.renew_timer(&primary, id).is_some()) {
+            return true;
+        }
         let mut store = self.state.store.write();
         matches!(store.lease_renew(id, boot_millis()), Renewal::Renewed { .. })
     }
 
+    /// Renews a lease without the store's lock, if that needs no entry. Returns its TTL and the index that it depends on.
+    fn renew_timer(&self, primary: &Primary, id: LeaseId) -> Option<(i64, LogIndex)> {
+        let (timers, own_entry) = primary.lease_timers.get()?;
+        if renewal_needs_entry(self.state.applied_index() >= *own_entry) {
+            return None;
+        }
+        timers.renew(id, boot_millis)
+    }
+
     /// Renews a lease locally. Also returns the last log index on which the result depends.
     async fn renew(&self, primary: &Primary, id: LeaseId) -> Result<(Option<i64>, LogIndex), NodeError> {
+        if let Some((ttl_seconds, depends_on)) = self.renew_timer(primary, id) {
+            self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);
+            return Ok((Some(ttl_seconds), depends_on));
+        }
         let (now, renewal, last_index, last_term) = {
             let mut store = self.state.store.write();
             // Read the clock under the lock, or a renewal with an older timestamp could undo a newer one.
@@ -142,7 +166,7 @@ impl Leases {
             }
             Renewal::Renewed { ttl_seconds, reset_checkpoint } => {
                 self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);
-                if reset_checkpoint || renewal_needs_entry(primary.term, last_term) {
+                if reset_checkpoint || renewal_needs_entry(last_term == primary.term) {
                     self.proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![id], now_ms: now }).await?;
                 }
                 Ok((Some(ttl_seconds), last_index))

@@ -1,7 +1,7 @@
 use super::LATE_RESPONSE_MS;
 use crate::error::Unavailable;
 use crate::host::clock::boot_millis;
-use crate::test_nodes::{alone, eventually};
+use crate::test_nodes::{HungDisk, alone, eventually};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::LeaseId;
 use netsy_mvcc::WriteRequest;
@@ -143,5 +143,34 @@ async fn one_check_revokes_every_expired_lease() {
     node.0.leases.revoke_expired(&primary, boot_millis()).await;
     node.0.leases.revoke_expired(&primary, boot_millis() + 61_000).await;
     assert_eq!(node.0.metrics.leases_expired.load(Ordering::Relaxed), 1_700);
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_renewal_waits_for_the_revocation_of_its_lease_and_for_no_other_write() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
+    let (kept, revoked) = (LeaseId(7), LeaseId(8));
+    for id in [kept, revoked] {
+        node.lease_grant(id, 600).await.expect("granted");
+    }
+    // The revocation is at the head, and nothing will commit it.
+    let disk = HungDisk::of(&node).await;
+    let before = node.0.state.applied_index();
+    let readers = crate::apply::history::StoredValues(&node.0.local.readers);
+    let (revoke, time) = (WriteRequest::LeaseRevoke { id: revoked }, netsy_api::ids::UnixMillis(0));
+    node.0.state.store.write().evaluate(node.term(), time, &revoke, &readers).expect("evaluated");
+    let primary = node.0.driver.role().primary().expect("it leads");
+    {
+        let _locked = node.0.state.store.write();
+        assert_eq!(node.0.leases.renew_timer(&primary, kept).map(|(ttl, _)| ttl), Some(600));
+        assert_eq!(node.0.leases.renew_timer(&primary, revoked), None);
+    }
+    assert_eq!(tokio::time::timeout(12 * HANGS, node.lease_keep_alive(kept)).await, Ok(Ok(Some(600))));
+    let waited = tokio::time::timeout(Duration::from_millis(50), node.lease_keep_alive(revoked)).await;
+    assert!(waited.is_err(), "{waited:?}");
+    node.0.state.store.write().rollback(before).expect("rolled back");
+    disk.resume().await;
+    assert_eq!(node.lease_keep_alive(revoked).await, Ok(Some(600)));
     node.finish().await;
 }

@@ -11,6 +11,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn clear_repeatedly(node: Node) {
     loop {
         tokio::time::sleep(INTERVAL).await;
+        node.0.state.store.writer_passed().await;
         for member_id in clearable(&node) {
             let request = WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: false };
             if let Err(error) = node.0.proposer.submit(request).await {

@@ -9,9 +9,10 @@ use crate::write::upload_buffer::UploadBuffer;
 use crate::write::window::Window;
 use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::Entry;
+use netsy_mvcc::LeaseTimers;
 use netsy_runtime::simulation::observe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
 
 /// Created with the term's seal, or with its no-op if the voters elected it. It leads once its whole log is committed.
@@ -22,6 +23,8 @@ pub(crate) struct Primary {
     pub(crate) window: Window,
     /// Raised while the engine needs an entry of this term (R15).
     pub(crate) needs_entry: Notify,
+    /// Set when it starts to lead, with the index by which the term has an entry.
+    pub(crate) lease_timers: OnceLock<(LeaseTimers, LogIndex)>,
     leads: AtomicBool,
     /// The term's first entry must be a revision bump.
     needs_bump: AtomicBool,
@@ -36,6 +39,7 @@ impl Primary {
             uploads,
             window: Window::default(),
             needs_entry: Notify::new(),
+            lease_timers: OnceLock::new(),
             leads: AtomicBool::new(false),
             needs_bump: AtomicBool::new(false),
             retired: watch::Sender::new(false),

@@ -297,6 +297,8 @@ impl LogWorker {
         let at = {
             let mut store = self.state.store.write();
             store.lease_extend_all(boot_millis());
+            let own_entry = if store.last_term() == primary.term { end } else { end.next() };
+            primary.lease_timers.get_or_init(|| (store.lease_timers(), own_entry));
             (store.visible_index(), store.last_index())
         };
         if at != (end, end) {

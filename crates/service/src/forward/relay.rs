@@ -170,7 +170,7 @@ async fn adopt_response(
         _ if is_operator_rpc(rpc) => (begin, None),
         // The TTL is already running, so do not delay the client until this node has caught up.
         Rpc::LeaseKeepAlive => {
-            (with_own_header(begin, service.node.identity().member_id(), service.node.revision())?.0, None)
+            (with_own_header(begin, service.node.identity().member_id(), service.node.revision_now())?.0, None)
         }
         _ => with_own_header(begin, service.node.identity().member_id(), Revision(i64::MAX))?,
     };

@@ -90,7 +90,7 @@ pub(crate) async fn renew(
     request: LeaseKeepAliveRequest,
 ) -> Result<Body, Status> {
     // As in etcd, the header is taken before the renewal.
-    let header = service.header();
+    let header = service.header_at(service.node.revision_now(), service.node.term());
     let renewed = service.node.lease_keep_alive(LeaseId(request.id));
     let ttl = until(cx.deadline, timed_out, renewed).await?.map_err(status)?;
     // A TTL of 0 means that the lease no longer exists.
