@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `config` | Settings |
 //! | `error` | Errors |
+//! | `admission` | Fair turns for writes |
 //! | `host` | Tasks, clocks, randomness and shutdown signals |
 //! | `telemetry` | Metrics, traces and the bucket's health |
 //! | `watch` | The watch hub |
@@ -30,6 +31,8 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+#[doc(hidden)]
+pub mod admission;
 mod api;
 mod apply;
 mod archive;
@@ -93,6 +96,7 @@ pub use {
     host::observation::Observation,
     netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,
+    read::budget::SHORT_BYTES_MAX,
     snapshot::verdict::{Restorability, RestoreState},
 };
 

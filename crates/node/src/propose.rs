@@ -1,19 +1,19 @@
 //! Admits a write, passes it to the log thread and waits for its commit.
 
+use crate::admission::{Admission, Flow, Gate, Permit, Ticket};
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
 use crate::read::Reader;
-use crate::read::budget::Reservation;
+use crate::read::budget::{Reservation, SHORT_BYTES_MAX};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::quota;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Change, MemoryPermit, Proposal, Response, Written};
+use crate::write::proposal::{Change, Proposal, Response, Written};
 use crate::write::rules::confirmation_rule;
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// Responses that may wait for a commit. Further writes are refused.
@@ -28,8 +28,7 @@ pub(crate) struct Proposer {
     reader: Arc<Reader>,
     metrics: Arc<Metrics>,
     txn_ops_max: usize,
-    /// One permit for each byte of [`WAITING_BYTES_MAX`].
-    permits: Arc<Semaphore>,
+    gate: Arc<Gate>,
 }
 
 impl Proposer {
@@ -40,7 +39,7 @@ impl Proposer {
         metrics: Arc<Metrics>,
         txn_ops_max: usize,
     ) -> Self {
-        Self { driver, log_thread, reader, metrics, txn_ops_max, permits: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+        Self { driver, log_thread, reader, metrics, txn_ops_max, gate: Gate::new(WAITING_BYTES_MAX) }
     }
 
     /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
@@ -55,15 +54,18 @@ impl Proposer {
         if primary.publisher.waiting() > WAITING_RESPONSES_MAX {
             return Err(Unavailable::TooManyRequests.into());
         }
-        // Capped so that even the largest write is admitted when nothing else waits.
-        let bytes = change.bytes(quota::waiting_bytes).min(WAITING_BYTES_MAX as u64) as u32;
-        let permit = self.permits.clone().try_acquire_many_owned(bytes);
-        let permit = permit.map_err(|_| Unavailable::TooManyRequests)?;
+        let mut permit = match self.enter(&caller, &change)? {
+            Admission::Now(permit) => permit,
+            Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
+        };
         // The log thread builds the result and cannot wait for memory. Here the write can still be refused.
         if let Change::Write(request) = &change
             && let Some(estimate) = ResultEstimate::new(request, self.txn_ops_max)
         {
             let bytes = self.reader.estimate_result(estimate).await;
+            if bytes > SHORT_BYTES_MAX {
+                permit.leave_window();
+            }
             self.reader.budget.resize(reservation, bytes).await?;
         }
         let proposal = self.metrics.proposal();
@@ -72,11 +74,33 @@ impl Proposer {
         result
     }
 
+    /// Only writes of keys take turns.
+    fn enter(&self, caller: &Caller, change: &Change) -> Result<Admission, Unavailable> {
+        let bytes = change.bytes(quota::waiting_bytes);
+        match change {
+            Change::Write(WriteRequest::Put(put)) => self.gate.enter(bytes, || Flow::of(caller, &put.key)),
+            Change::Write(WriteRequest::DeleteRange(delete)) => {
+                self.gate.enter(bytes, || Flow::of(caller, &delete.key))
+            }
+            Change::Write(WriteRequest::Txn(txn)) => self.gate.enter(bytes, || Flow::of_txn(caller, txn)),
+            _ => self.gate.bypass(bytes).map(Admission::Now),
+        }
+    }
+
+    async fn wait_for_turn(&self, primary: &Primary, ticket: Ticket) -> Result<Permit, Unavailable> {
+        tokio::select! {
+            biased;
+            // The write was not evaluated, so it can be forwarded.
+            why = self.driver.term_ended(primary) => Err(why),
+            turn = ticket => turn,
+        }
+    }
+
     async fn send_and_confirm(
         &self,
         primary: &Arc<Primary>,
         request: Proposal,
-        permit: MemoryPermit,
+        permit: Permit,
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
         let time = WriteTimer::begin(&self.metrics, primary);
@@ -109,7 +133,7 @@ impl Proposer {
         &self,
         primary: &Primary,
         request: Proposal,
-        permit: Option<MemoryPermit>,
+        permit: Option<Permit>,
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
         let Response { mut written, epoch } =
@@ -180,7 +204,7 @@ mod tests {
         let put = |bytes| {
             WriteRequest::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })
         };
-        let permits = node.0.proposer.permits.clone();
+        let gate = node.0.proposer.gate.clone();
         // Committed writes are now neither applied nor acknowledged.
         let guard = node.0.driver.pause_commands().await;
         let (writer, large, before) = (node.clone(), put(1 << 20), node.0.state.applied_index());
@@ -190,16 +214,34 @@ mod tests {
         }
         written.abort();
         assert!(written.await.is_err(), "the client gave up");
-        let left = permits.available_permits();
-        assert!(left <= WAITING_BYTES_MAX - (1 << 20), "its write is there all the same");
-        let others = permits.clone().try_acquire_many_owned(left as u32 - 1_000).expect("what was left");
+        let left = gate.free_bytes();
+        assert!(left <= WAITING_BYTES_MAX as u64 - (1 << 20), "its write is there all the same");
+        let others = gate.bypass(left - 1_000).expect("what was left");
         assert_eq!(node.write(put(1_000)).await, Err(Unavailable::TooManyRequests.into()));
         let delete = DeleteRangeRequest { key: vec![b'k'; 1_000].into(), ..DeleteRangeRequest::default() };
         let refused = node.write(WriteRequest::DeleteRange(delete)).now_or_never();
         assert_eq!(refused, Some(Err(Unavailable::TooManyRequests.into())), "a delete, too");
         drop((guard, others));
         node.write(put(1_000)).await.expect("the queue has space again");
-        assert_eq!(permits.available_permits(), WAITING_BYTES_MAX);
+        assert_eq!(gate.free_bytes(), WAITING_BYTES_MAX as u64);
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_queued_write_lets_leases_pass_and_is_forwarded_when_the_term_ends() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        let enter = |_| node.0.proposer.gate.enter(1 << 20, || Flow::of(&Caller::Node, b"/flood/k")).expect("memory");
+        let flood: Vec<Admission> = (0..20).map(enter).collect();
+        let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
+        let mut written = Box::pin(node.write(put()));
+        assert!(futures::poll!(&mut written).is_pending());
+        node.lease_grant(netsy_api::ids::LeaseId(7), 60).await.expect("it needs no turn");
+        node.0.driver.depose(node.term());
+        assert_eq!(written.await, Err(Unavailable::NotPrimary.into()));
+        drop(flood);
+        assert_eq!(node.0.proposer.gate.free_bytes(), WAITING_BYTES_MAX as u64);
+        node.serving().await.expect("serves again");
         node.finish().await;
     }
 }

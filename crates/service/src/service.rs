@@ -12,6 +12,7 @@ use crate::migration::{self, Migrator};
 use crate::status::Status;
 use crate::traffic::Traffic;
 use crate::write_history::{self, WriteHistory};
+use netsy_node::admission::Gate;
 use netsy_node::{Node, Reservation, trace};
 use prost::Message;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,8 +59,8 @@ pub struct Service {
     pub(crate) plain_clients_operate: bool,
     pub(crate) strict_reconfig_check: bool,
     pub(crate) authenticator: Authenticator,
-    /// Bytes of writes that wait here while the Primary executes them.
-    pub(crate) forwarding_bytes: Semaphore,
+    /// Admits the writes that wait here while another server executes them.
+    pub(crate) forwarding: Arc<Gate>,
     /// One permit per Snapshot call in progress.
     pub(crate) snapshots: Arc<Semaphore>,
     /// Admits one Usage call at a time.
@@ -97,7 +98,7 @@ impl Service {
             plain_clients_operate: options.plain_clients_operate,
             strict_reconfig_check: options.strict_reconfig_check,
             authenticator: Authenticator::new(options.auth),
-            forwarding_bytes: Semaphore::new(netsy_node::WAITING_BYTES_MAX),
+            forwarding: Gate::new(netsy_node::WAITING_BYTES_MAX),
             snapshots: Arc::new(Semaphore::new(crate::snapshot::CONCURRENT_MAX)),
             usage_scan: Semaphore::new(1),
             traffic,

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 pub(crate) const POOL_BYTES_MIN: usize = 256 << 20;
 const RESERVE_BYTES: usize = 64 << 20;
 /// Responses known to be at most this long use the reserve.
-pub(crate) const SHORT_BYTES_MAX: usize = 4 << 20;
+pub const SHORT_BYTES_MAX: usize = 4 << 20;
 /// Responses up to this size never wait. They are counted only if they stall.
 pub(crate) const EXEMPT_BYTES_MAX: usize = 128 << 10;
 /// Total wait of one response. Shorter than the request timeout.

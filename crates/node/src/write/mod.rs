@@ -17,11 +17,12 @@ pub(crate) mod upload_buffer;
 pub(crate) mod window;
 pub(crate) mod worker;
 
+use crate::admission::Permit;
 use crate::error::{LogStopped, NodeError, Unavailable};
 use crate::host::Host;
 use crate::telemetry::trace;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Claim, MemoryPermit, Proposal, Responder, Response};
+use crate::write::proposal::{Claim, Proposal, Responder, Response};
 use crate::write::queue::OpQueue;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_localdb as localdb;
@@ -99,7 +100,7 @@ impl LogThread {
     pub(crate) async fn write<F: Future<Output = Unavailable>>(
         &self,
         request: Proposal,
-        permit: Option<MemoryPermit>,
+        permit: Option<Permit>,
         cancelled: impl FnOnce() -> F,
     ) -> Result<Response, NodeError> {
         let (to, mut response) = oneshot::channel();

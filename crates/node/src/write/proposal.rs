@@ -1,5 +1,6 @@
 //! A write on its way to the log thread, and its response on the way back.
 
+use crate::admission::Permit;
 use crate::apply::store::ReadEpoch;
 use crate::error::NodeError;
 use crate::telemetry::trace::Span;
@@ -9,7 +10,7 @@ use netsy_mvcc::mirror::Step;
 use netsy_mvcc::{Outcome, WriteRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 /// The result of a committed write.
 #[derive(Clone, Debug, PartialEq)]
@@ -65,9 +66,6 @@ pub(crate) struct Response {
     pub(crate) epoch: Option<ReadEpoch>,
 }
 
-/// A client write's share of the bytes that may wait for a commit.
-pub(crate) type MemoryPermit = OwnedSemaphorePermit;
-
 /// Decides the race between the log thread, which evaluates a write, and the caller, which cancels it. The first to
 /// take the claim wins.
 #[derive(Clone, Default)]
@@ -85,7 +83,7 @@ pub(crate) struct Responder {
     pub(crate) to: oneshot::Sender<Result<Response, NodeError>>,
     pub(crate) claim: Claim,
     /// Released with the response, even if the client disconnected earlier. Internal writes have none.
-    pub(crate) permit: Option<MemoryPermit>,
+    pub(crate) permit: Option<Permit>,
     /// Set if the write is traced.
     pub(crate) span: Option<Span>,
 }

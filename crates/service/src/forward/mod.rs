@@ -17,12 +17,14 @@ use crate::request::{Envelope, Request};
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use netsy_api::ids::NodeId;
+use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
+use netsy_node::admission::{Admission, Flow, Gate, Permit};
 use netsy_node::metrics::Proposal;
-use netsy_node::{Unavailable, WAITING_BYTES_MAX};
+use netsy_node::{SHORT_BYTES_MAX, Unavailable};
 use relay::{ForwardOutcome, forward_to_primary, is_transient};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 /// The pause before retrying an unreachable Primary. A change of Primary ends it early.
@@ -30,27 +32,42 @@ const RETRY_PAUSE: Duration = Duration::from_millis(5);
 /// How often a draining node without a Primary checks again.
 const DRAIN_PAUSE: Duration = Duration::from_millis(50);
 
-/// Charges a key write to the budget for forwarded bytes. The Primary accounts for its own writes in its queue.
-pub(crate) fn charge<'a>(
-    waiting: &'a Semaphore,
-    rpc: Rpc,
-    bytes: usize,
-) -> Result<Option<SemaphorePermit<'a>>, Status> {
+/// Charges a key write that etcd executes during a migration. It takes no turn, because it does not share a stream.
+pub(crate) fn charge(gate: &Arc<Gate>, rpc: Rpc, bytes: usize) -> Result<Option<Permit>, Status> {
     if !matches!(rpc, Rpc::Put | Rpc::DeleteRange | Rpc::Txn) {
         return Ok(None);
     }
-    // Cap the charge, so that even the largest write fits when nothing else is waiting.
-    let permit = waiting.try_acquire_many(bytes.min(WAITING_BYTES_MAX) as u32);
-    permit.map(Some).map_err(|_| status(Unavailable::TooManyRequests.into()))
+    gate.bypass(bytes as u64).map(Some).map_err(unavailable)
+}
+
+/// Admits or queues a key write. Forwarded calls share one ordered stream, so the Primary's own gate would be too late.
+fn enter(gate: &Arc<Gate>, caller: &Caller, request: &Request, bytes: usize) -> Result<Option<Admission>, Status> {
+    let admission = match request {
+        Request::Put(put) => gate.enter(bytes as u64, || Flow::of(caller, &put.key)),
+        Request::DeleteRange(delete) => gate.enter(bytes as u64, || Flow::of(caller, &delete.key)),
+        Request::Txn(txn) => gate.enter(bytes as u64, || Flow::of_txn(caller, txn)),
+        _ => return Ok(None),
+    };
+    admission.map(Some).map_err(unavailable)
+}
+
+fn unavailable(why: Unavailable) -> Status {
+    status(why.into())
 }
 
 /// Runs a valid request on whichever node is or becomes the Primary.
 pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope: Envelope) -> Result<Body, Status> {
     let Envelope { request, encoded: body } = envelope;
     let rpc = request.rpc();
-    let (mut decoded, mut result_bytes, mut _charge) = (Some(request), 0, None);
+    let (mut decoded, mut result_bytes, mut permit) = (Some(request), 0, None);
     if !service.node.is_primary() {
-        _charge = charge(&service.forwarding_bytes, rpc, body.len())?;
+        let entered = decoded.as_ref().map(|request| enter(&service.forwarding, &cx.caller, request, body.len()));
+        let admission = entered.transpose()?.flatten();
+        permit = match admission {
+            Some(Admission::Now(permit)) => Some(permit),
+            Some(Admission::Queued(ticket)) => Some(until(cx.deadline, timed_out, ticket).await?.map_err(unavailable)?),
+            None => None,
+        };
         let estimate = match decoded.take() {
             Some(Request::Txn(txn)) => ResultEstimate::new(&WriteRequest::Txn(txn), service.node.config().txn_ops_max),
             _ => None,
@@ -58,6 +75,9 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
         if let Some(estimate) = estimate {
             result_bytes = until(cx.deadline, timed_out, service.node.estimate_result(estimate)).await?;
         }
+    }
+    if let Some(permit) = permit.as_mut().filter(|_| result_bytes > SHORT_BYTES_MAX) {
+        permit.leave_window();
     }
     let mut forwarded: Option<ForwardedWrite<'_>> = None;
     loop {
@@ -196,11 +216,12 @@ mod tests {
 
     #[test]
     fn writes_that_wait_for_another_node_are_bounded_in_bytes() {
-        let waiting = Semaphore::new(1_000);
-        let first = charge(&waiting, Rpc::Put, 600).expect("room");
-        assert_eq!(charge(&waiting, Rpc::Txn, 600).expect_err("none").message, "etcdserver: too many requests");
-        assert!(charge(&waiting, Rpc::LeaseKeepAlive, 600).expect("renewals are not held up").is_none());
+        let (gate, put) = (Gate::new(10_000), Request::Put(Default::default()));
+        let refusal = |request: &Request| enter(&gate, &Caller::Anonymous, request, 6_000).err();
+        let first = charge(&gate, Rpc::Put, 6_000).expect("space");
+        assert_eq!(refusal(&put).expect("refused").message, "etcdserver: too many requests");
+        assert!(refusal(&Request::LeaseKeepAlive(Default::default())).is_none(), "renewals are not held up");
         drop(first);
-        assert!(charge(&waiting, Rpc::Txn, 600).expect("room again").is_some());
+        assert!(refusal(&put).is_none());
     }
 }

@@ -198,7 +198,7 @@ impl Proxy<'_> {
         write: WriteRequest,
     ) -> Result<Option<Body>, Status> {
         let service = self.service;
-        let _charge = charge(&service.forwarding_bytes, self.rpc, request.encoded_len())?;
+        let _charge = charge(&service.forwarding, self.rpc, request.encoded_len())?;
         let mut reservation = Reservation::default();
         if let Some(estimate) = ResultEstimate::new(&write, service.node.config().txn_ops_max) {
             let bytes = service.node.estimate_result(estimate).await;

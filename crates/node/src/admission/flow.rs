@@ -1,0 +1,43 @@
+//! The unit of fairness.
+
+use netsy_api::etcdserverpb::TxnRequest;
+use netsy_api::etcdserverpb::request_op::Request;
+use netsy_mvcc::auth::Caller;
+use std::hash::{DefaultHasher, Hasher};
+
+/// A caller and a key prefix. Kubernetes has one certificate for everything, so only the prefix separates its Leases
+/// from its ConfigMaps. Clients choose both, so they are hashed to a fixed size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Flow {
+    pub(super) caller: u64,
+    pub(super) prefix: u64,
+}
+
+impl Flow {
+    /// The prefix ends at the second `/` after the key's first byte, or else at the first, as in `netsy status`.
+    pub fn of(caller: &Caller, key: &[u8]) -> Self {
+        let end = (1..key.len()).filter(|&at| key[at] == b'/').take(2).last().unwrap_or(0);
+        Self { caller: hash(caller.name().unwrap_or_default().as_bytes()), prefix: hash(&key[..end]) }
+    }
+
+    /// A transaction belongs to the flow of its first write.
+    pub fn of_txn(caller: &Caller, txn: &TxnRequest) -> Self {
+        Self::of(caller, first_written(txn).unwrap_or_default())
+    }
+}
+
+fn first_written(txn: &TxnRequest) -> Option<&[u8]> {
+    txn.success.iter().chain(&txn.failure).find_map(|op| match op.request.as_ref()? {
+        Request::RequestPut(put) => Some(&put.key[..]),
+        Request::RequestDeleteRange(delete) => Some(&delete.key[..]),
+        Request::RequestTxn(nested) => first_written(nested),
+        Request::RequestRange(_) => None,
+    })
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    // Its keys are fixed, so a simulation repeats.
+    let mut hasher = DefaultHasher::new();
+    hasher.write(bytes);
+    hasher.finish()
+}
