@@ -206,6 +206,11 @@ impl<'a> Versions<'a> {
         1 + self.histories.lists.get(self.newest.history as usize).map_or(0, VecDeque::len)
     }
 
+    /// All of them, oldest first.
+    pub(crate) fn all(self) -> impl Iterator<Item = &'a Version> {
+        self.histories.lists.get(self.newest.history as usize).into_iter().flatten().chain([self.newest])
+    }
+
     /// The version that a read at `revision` returns, if the key is live then.
     pub(crate) fn at(&self, revision: Revision) -> Option<&'a Version> {
         let version = if self.newest.main <= revision {

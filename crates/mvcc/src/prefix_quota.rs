@@ -4,10 +4,13 @@
 //! evaluation enforces a quota: the log holds the effects, so nodes need not agree on the quotas.
 
 use crate::error::Error;
+use crate::key_range::KeyRange;
 use crate::store::Store;
+use crate::types::ValueSource;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::Mutation;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// What a version costs in addition to its key and value.
@@ -141,6 +144,25 @@ impl Store {
             refusals: account.refusals,
         };
         self.ledger.accounts.iter().filter(|account| account.quota.bytes_max > 0).map(usage).collect()
+    }
+
+    /// For the simulator: the total bytes of each quota by its counters, and by a recount of the index and the values.
+    pub fn recount_quotas(&self, values: &dyn ValueSource) -> Result<[Vec<u64>; 2], Error> {
+        let mut recount = Store::new(self.config).with_prefix_quotas(&self.prefix_quotas()).ledger;
+        let failed = self.index.for_each(&KeyRange::new(&[], &[0]), None, |key, versions| {
+            let key = key.to_vec();
+            for version in versions.all() {
+                match version.is_live().then(|| self.value(version, values)).transpose() {
+                    Ok(value) => recount.add(version.position, &key, value.map_or(0, |value| value.len())),
+                    Err(error) => return ControlFlow::Break(error),
+                }
+            }
+            ControlFlow::Continue(())
+        });
+        let totals = |ledger: &Ledger| -> Vec<u64> {
+            ledger.accounts.iter().map(|account| account.counters.values().sum::<u64>()).collect()
+        };
+        failed.map_or_else(|| Ok([totals(&self.ledger), totals(&recount)]), Err)
     }
 
     /// Checks the mutations of the entry being evaluated, which are already charged and begin at `first`.

@@ -109,6 +109,9 @@ pub(crate) fn settings(process: &Process) -> NodeSettings {
     let world = &process.world;
     let mut settings = NodeSettings::new(config(world, process.machine, world.journal.counted("start") + 1));
     (settings.peer_tls, settings.contains_panics) = (Some(None), true);
+    // They are never reached, but their usage is checked at the end.
+    let quota = |pattern: &str| netsy_node::PrefixQuota { pattern: pattern.to_owned(), bytes_max: 1 << 40 };
+    settings.prefix_quotas = vec![quota("k"), quota("k1")];
     settings
 }
 

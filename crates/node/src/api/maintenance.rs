@@ -1,6 +1,7 @@
 //! Defragmentation, hashes and the size of key prefixes.
 
 use crate::api::Node;
+use crate::apply::history::StoredValues;
 use crate::apply::store::Generation;
 use crate::apply::usage;
 use crate::compaction::free_pages;
@@ -29,6 +30,12 @@ impl Node {
     /// Waits until the rows that the compaction at `revision` released are deleted from the local database.
     pub async fn compact_wait(&self, revision: Revision) -> Result<(), NodeError> {
         self.0.row_deleter.wait(revision).await
+    }
+
+    /// For the simulator: see [`netsy_mvcc::Store::recount_quotas`].
+    #[doc(hidden)]
+    pub fn recount_quotas(&self) -> Result<[Vec<u64>; 2], netsy_mvcc::Error> {
+        self.0.state.store.read().recount_quotas(&StoredValues(&self.0.local.readers))
     }
 
     /// The state of each quota by prefix.

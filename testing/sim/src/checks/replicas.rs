@@ -17,7 +17,7 @@ use netsy_objects::restore::{RestoreSink, SinkError, restore};
 use netsy_service::request::Request as Call;
 use std::sync::Arc;
 
-/// Reads all keys from each node into the history, and returns each node's leases and hash.
+/// Reads all keys from each node into the history, and returns each node's leases and hash. Also recounts its quotas.
 pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
     let mut states = vec![];
     for process in world.started() {
@@ -28,11 +28,19 @@ pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
         let state = async move {
             let hash: pb::HashKvResponse = client.call(Call::HashKv(Default::default())).await?;
             let leases: pb::LeaseLeasesResponse = client.call(Call::LeaseLeases(Default::default())).await?;
-            Ok::<_, netsy_service::status::Status>((hash, leases, running.node.status().applied_index))
+            Ok::<_, netsy_service::status::Status>((
+                hash,
+                leases,
+                running.node.status().applied_index,
+                running.node.recount_quotas(),
+            ))
         };
         let name = node_id(process.machine).to_string();
         match process.run(state).await {
-            Some(Ok((hash, leases, index))) => {
+            Some(Ok((hash, leases, index, usage))) => {
+                if !usage.as_ref().is_ok_and(|[counted, recounted]| counted == recounted) {
+                    world.journal.violation(format!("{name}'s usage by prefix differs from a recount: {usage:?}"));
+                }
                 let mut leases: Vec<_> = leases.leases.iter().map(|lease| lease.id).collect();
                 leases.sort_unstable();
                 let at =
