@@ -125,14 +125,19 @@ func (c *cluster) awaitVoters() error {
 func (c *cluster) connect() (*clientv3.Client, error) { return c.connectTo(c.urls...) }
 
 // useOnlyLeader makes later clients connect to the leader alone.
-func (c *cluster) useOnlyLeader() error {
+func (c *cluster) useOnlyLeader() error { return c.useOnly(true) }
+
+// useOnlyFollower makes later clients connect to one follower alone.
+func (c *cluster) useOnlyFollower() error { return c.useOnly(false) }
+
+func (c *cluster) useOnly(leader bool) error {
 	client, err := c.connect()
 	if err != nil {
 		return err
 	}
 	return retry(context.Background(), func(ctx context.Context) error {
 		for _, url := range c.urls {
-			if status, err := client.Status(ctx, url); err == nil && status.Leader == status.Header.MemberId {
+			if status, err := client.Status(ctx, url); err == nil && status.Leader != 0 && (status.Leader == status.Header.MemberId) == leader {
 				c.urls = []string{url}
 				return nil
 			}

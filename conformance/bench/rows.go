@@ -29,13 +29,16 @@ var (
 	storeP99   = measure{"etcd requests, p99 ms", false, p99.of}
 	storeMean  = measure{"etcd requests, mean ms", false, func(s sample) float64 { return s.MeanMs }}
 
+	neighbourRate = measure{"neighbour's requests/s", true, func(s sample) float64 { return s.NeighbourPerSecond }}
+
 	loadPeak    = measure{"peak while loading, MiB", false, func(s sample) float64 { return s.LoadPeakMiB }}
 	restartPeak = measure{"peak after a restart, MiB", false, func(s sample) float64 { return s.RestartPeakMiB }}
 	anonymous   = measure{"without mapped files, MiB", false, func(s sample) float64 { return s.AnonymousMiB }}
 	restartTime = measure{"restart, s", false, func(s sample) float64 { return s.RestartSeconds }}
 
-	threeNodes = topology{nodes: 3, tls: true}
-	oneNode    = topology{nodes: 1}
+	threeNodes      = topology{nodes: 3, tls: true}
+	threePlainNodes = topology{nodes: 3}
+	oneNode         = topology{nodes: 1}
 )
 
 var rows = []row{
@@ -57,6 +60,16 @@ var rows = []row{
 		prepare: fanOut(3), targets: []target{{cpu, 0}, {p99, 0}}},
 	{name: "lease", title: "lease keep-alive, 100 clients", topology: threeNodes,
 		prepare: keepAlives, targets: []target{{cpu, 0}, {throughput, 0}}},
+	{name: "node-leases", title: "50,000 node Leases, three watchers", topology: threeNodes,
+		prepare: nodeLeases, targets: []target{{cpu, 0}, {p99, 0}}},
+	{name: "beside-lists", title: "compare-and-put beside 32 lists of 40 MB", topology: threePlainNodes,
+		prepare: besideNeighbour(32, objectBytes, listAll), targets: []target{{p99, 0}}},
+	{name: "beside-watches", title: "compare-and-put beside 2,000 watches catching up", topology: threePlainNodes,
+		prepare: besideNeighbour(2000, smallValueBytes, watchHistory), targets: []target{{p99, 0}}},
+	{name: "beside-puts", title: "compare-and-put beside 4,000 puts of 700 B", topology: threePlainNodes,
+		prepare: besideNeighbour(4000, 0, floodPuts(700)), targets: []target{{p99, 0.08}, {neighbourRate, 0}}},
+	{name: "beside-large-puts", title: "compare-and-put beside 64 puts of 1 MB", topology: threePlainNodes,
+		prepare: besideNeighbour(64, 0, floodPuts(1_000_000)), targets: []target{{p99, 0.08}, {neighbourRate, 0}}},
 	{name: "idle", title: "no requests", topology: threeNodes,
 		prepare: idle, targets: []target{{storeCPU, 1}}},
 	{name: "memory", title: "memory with 256 B values, one node", topology: oneNode,

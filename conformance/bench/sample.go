@@ -45,6 +45,8 @@ type sample struct {
 	SleepsPerRequest float64
 	// The share of the machine that neither the servers nor the load generator used, and that was not idle.
 	OtherPercent float64
+	// Successful requests of the neighbour, in the rows that have one.
+	NeighbourPerSecond float64 `json:",omitempty"`
 	// The memory row sets these, and no others.
 	RestartSeconds, LoadPeakMiB, RestartPeakMiB, AnonymousMiB float64 `json:",omitempty"`
 }

@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
 )
 
 const watchers = 1000
@@ -68,6 +70,24 @@ func createWatchers(stream etcdserverpb.Watch_WatchClient, count int) error {
 		}
 	}
 	return nil
+}
+
+// watchRange opens a stream with one watch.
+func watchRange(ctx context.Context, connection *grpc.ClientConn, create *etcdserverpb.WatchCreateRequest) (etcdserverpb.Watch_WatchClient, error) {
+	stream, err := etcdserverpb.NewWatchClient(connection).Watch(ctx, grpc.MaxCallRecvMsgSize(1<<30))
+	if err != nil {
+		return nil, err
+	}
+	// After io.EOF, Recv returns the stream's error.
+	err = stream.Send(&etcdserverpb.WatchRequest{RequestUnion: &etcdserverpb.WatchRequest_CreateRequest{CreateRequest: create}})
+	if err != nil && err != io.EOF {
+		return nil, err
+	}
+	response, err := stream.Recv()
+	if err == nil && (!response.Created || response.Canceled) {
+		err = fmt.Errorf("the server created no watch: %v", response)
+	}
+	return stream, err
 }
 
 // forwardEvents sends one delivery per put, until the stream fails or ctx ends.
