@@ -1,11 +1,10 @@
 //! Reads CBOR (RFC 8949) as JSON, for display.
 
-use serde_json::{Map, Value};
+use ciborium::Value as Cbor;
+use serde_json::{Map, Number, Value};
 
 /// The tag "self-described CBOR", with which Kubernetes starts its values.
 const MAGIC: &[u8] = &[0xd9, 0xd9, 0xf7];
-const BREAK: u8 = 0xff;
-const INDEFINITE: u8 = 31;
 const DEPTH_MAX: usize = 100;
 
 /// `None` unless the whole value is one map or one self-described item. Much else is valid CBOR by chance.
@@ -13,86 +12,41 @@ pub(super) fn decode(mut value: &[u8]) -> Option<Value> {
     if !value.starts_with(MAGIC) && *value.first()? >> 5 != 5 {
         return None;
     }
-    let decoded = item(&mut value, DEPTH_MAX)?;
-    value.is_empty().then_some(decoded)
+    let item: Cbor = ciborium::de::from_reader_with_recursion_limit(&mut value, DEPTH_MAX).ok()?;
+    if value.is_empty() { to_json(item) } else { None }
 }
 
-pub(super) fn take<'a>(input: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
-    let whole: &'a [u8] = input;
-    let (taken, rest) = whole.split_at_checked(usize::try_from(length).ok()?)?;
-    *input = rest;
-    Some(taken)
-}
-
-fn item(input: &mut &[u8], depth: usize) -> Option<Value> {
-    let (depth, head) = (depth.checked_sub(1)?, take(input, 1)?[0]);
-    let (major, info) = (head >> 5, head & 31);
-    let argument: u64 = match info {
-        0..24 => u64::from(info),
-        24..28 => take(input, 1_u64 << (info - 24))?.iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte)),
-        INDEFINITE if (2..=5).contains(&major) => 0,
-        _ => return None,
-    };
-    let length = (info != INDEFINITE).then_some(argument);
-    Some(match (major, info) {
-        (0, _) => Value::from(argument),
-        (1, _) => Value::from(-1 - i64::try_from(argument).ok()?),
-        (2 | 3, INDEFINITE) => {
-            let chunks = items(input, None, depth)?;
-            Value::from(chunks.iter().map(Value::as_str).collect::<Option<String>>()?)
-        }
+fn to_json(item: Cbor) -> Option<Value> {
+    Some(match item {
+        Cbor::Integer(number) => Value::Number(Number::from_i128(i128::from(number))?),
+        Cbor::Float(number) => Value::from(number),
+        Cbor::Bool(flag) => Value::Bool(flag),
+        Cbor::Null => Value::Null,
+        Cbor::Text(text) => Value::String(text),
         // Kubernetes writes its strings as byte strings.
-        (2 | 3, _) => string(take(input, argument)?),
-        (4, _) => Value::Array(items(input, length, depth)?),
-        (5, _) => {
-            let mut flat = items(input, length.map(|pairs| pairs.saturating_mul(2)), depth)?.into_iter();
+        Cbor::Bytes(bytes) => string(&bytes),
+        Cbor::Tag(_, tagged) => to_json(*tagged)?,
+        Cbor::Array(items) => Value::Array(items.into_iter().map(to_json).collect::<Option<Vec<Value>>>()?),
+        Cbor::Map(pairs) => {
             let mut map = Map::new();
-            while let Some(name) = flat.next() {
-                // Each level of nested names would double the length of the escaped text.
-                if name.is_object() || name.is_array() {
-                    return None;
-                }
-                map.insert(name.as_str().map_or_else(|| name.to_string(), str::to_owned), flat.next()?);
+            for (name, value) in pairs {
+                let name = match to_json(name)? {
+                    Value::String(name) => name,
+                    // Each level of nested names would double the length of the escaped text.
+                    Value::Object(_) | Value::Array(_) => return None,
+                    scalar => scalar.to_string(),
+                };
+                map.insert(name, to_json(value)?);
             }
             Value::Object(map)
         }
-        (6, _) => item(input, depth)?,
-        (_, 20 | 21) => Value::Bool(info == 21),
-        (_, 22 | 23) => Value::Null,
-        (_, 25) => Value::from(half(argument)),
-        (_, 26) => Value::from(f32::from_bits(argument as u32)),
-        (_, 27) => Value::from(f64::from_bits(argument)),
         _ => return None,
     })
-}
-
-/// Without a length, the items end at a break.
-fn items(input: &mut &[u8], length: Option<u64>, depth: usize) -> Option<Vec<Value>> {
-    let mut items = vec![];
-    while length != Some(items.len() as u64) {
-        if length.is_none() && input.first() == Some(&BREAK) {
-            take(input, 1)?;
-            break;
-        }
-        items.push(item(input, depth)?);
-    }
-    Some(items)
 }
 
 /// Bytes that are not UTF-8 are escaped.
 pub(super) fn string(bytes: &[u8]) -> Value {
     Value::String(std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned))
-}
-
-/// An IEEE 754 number of 16 bits.
-fn half(bits: u64) -> f64 {
-    let (exponent, fraction) = (((bits >> 10) & 31) as i32, (bits & 1023) as f64);
-    let magnitude = match exponent {
-        0 => fraction * 2_f64.powi(-24),
-        31 => f64::NAN,
-        _ => (fraction + 1024.0) * 2_f64.powi(exponent - 25),
-    };
-    if bits >> 15 == 0 { magnitude } else { -magnitude }
 }
 
 #[cfg(test)]
@@ -108,5 +62,8 @@ mod tests {
         assert_eq!(decode(&[0xa1; 10_000]), None);
         assert_eq!(decode(&[&[0xa1; 40][..], &[0; 41]].concat()), None);
         assert_eq!(decode(b"\xbb\xff\xff\xff\xff\xff\xff\xff\xff"), None);
+        assert_eq!(decode(b"\xa1\x00\x5b\x7f\xff\xff\xff\xff\xff\xff\xff"), None);
+        assert_eq!(decode(&MAGIC.repeat(10_000)), None);
+        assert_eq!(decode(b"\xa0\x00"), None);
     }
 }

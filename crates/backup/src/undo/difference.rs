@@ -2,8 +2,10 @@
 
 use super::kubernetes::{decode, is_encrypted};
 use serde_json::Value;
+use similar::{Algorithm, DiffTag};
+use std::hash::Hash;
 
-/// Bounds the table that aligns two sequences. Longer ones are compared by position.
+/// Bounds the time to align two sequences, as the product of their lengths. Longer ones are compared by position.
 const CELLS_MAX: usize = 4 << 20;
 /// Every difference below a field repeats its place, so a longer one is cut.
 const PLACE_BYTES_MAX: usize = 512;
@@ -129,44 +131,31 @@ fn lines(field: &str, before: &[u8], after: &[u8], found: &mut Vec<Difference>) 
 }
 
 /// The positions of the items that were replaced, removed or added.
-fn align<T: PartialEq>(old: &[T], new: &[T]) -> Vec<(Option<usize>, Option<usize>)> {
+fn align<T: Eq + Hash>(old: &[T], new: &[T]) -> Vec<(Option<usize>, Option<usize>)> {
     let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
     let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(a, b)| a == b).count();
     let (old, new) = (&old[start..old.len() - end], &new[start..new.len() - end]);
-    let mut kept = if old.len().saturating_mul(new.len()) <= CELLS_MAX { common(old, new) } else { vec![] };
-    kept.push((old.len(), new.len()));
-    let (mut pairs, mut next) = (vec![], (0, 0));
-    for (old_end, new_end) in kept {
-        for offset in 0..usize::max(old_end - next.0, new_end - next.1) {
-            let (from, to) = (next.0 + offset, next.1 + offset);
-            if from >= old_end || to >= new_end || old[from] != new[to] {
-                pairs.push(((from < old_end).then_some(start + from), (to < new_end).then_some(start + to)));
+    let mut changed = vec![(0..old.len(), 0..new.len())];
+    if old.len().min(new.len()) > 0 && old.len().saturating_mul(new.len()) <= CELLS_MAX {
+        changed.clear();
+        // Each changed stretch lies between two equal ones.
+        let mut next = (0, 0);
+        for operation in similar::capture_diff_slices(Algorithm::Myers, old, new) {
+            if let (DiffTag::Equal, from, to) = operation.as_tag_tuple() {
+                changed.push((next.0..from.start, next.1..to.start));
+                next = (from.end, to.end);
             }
         }
-        next = (old_end + 1, new_end + 1);
+        changed.push((next.0..old.len(), next.1..new.len()));
     }
-    pairs
-}
-
-/// The positions of a longest common subsequence.
-fn common<T: PartialEq>(old: &[T], new: &[T]) -> Vec<(usize, usize)> {
-    let width = new.len() + 1;
-    let mut lengths = vec![0_u32; (old.len() + 1) * width];
-    for (from, a) in old.iter().enumerate().rev() {
-        for (to, b) in new.iter().enumerate().rev() {
-            let at = from * width + to;
-            lengths[at] = if a == b { lengths[at + width + 1] + 1 } else { lengths[at + width].max(lengths[at + 1]) };
-        }
-    }
-    let (mut pairs, mut from, mut to) = (vec![], 0, 0);
-    while from < old.len() && to < new.len() {
-        if old[from] == new[to] {
-            pairs.push((from, to));
-            (from, to) = (from + 1, to + 1);
-        } else if lengths[(from + 1) * width + to] >= lengths[from * width + to + 1] {
-            from += 1;
-        } else {
-            to += 1;
+    let mut pairs = vec![];
+    for (mut removed, mut added) in changed {
+        loop {
+            match (removed.next(), added.next()) {
+                (None, None) => break,
+                (Some(from), Some(to)) if old[from] == new[to] => {}
+                (from, to) => pairs.push((from.map(|at| start + at), to.map(|at| start + at))),
+            }
         }
     }
     pairs
@@ -186,6 +175,17 @@ mod tests {
         };
         let found = differences(before, after, hide).into_iter();
         found.map(|found| format!("{}: {} {}", found.place, shown(found.before), shown(found.after))).collect()
+    }
+
+    #[test]
+    fn what_an_alignment_leaves_out_is_equal() {
+        let sequence = |bits: u32| -> Vec<u32> { (0..bits.ilog2()).map(|at| (bits >> at) & 1).collect() };
+        for (old, new) in (1..64).flat_map(|old| (1..64).map(move |new| (sequence(old), sequence(new)))) {
+            let pairs = align(&old, &new);
+            let kept_old = (0..old.len()).filter(|at| pairs.iter().all(|pair| pair.0 != Some(*at))).map(|at| old[at]);
+            let kept_new = (0..new.len()).filter(|at| pairs.iter().all(|pair| pair.1 != Some(*at))).map(|at| new[at]);
+            assert!(kept_old.eq(kept_new), "{old:?} {new:?} {pairs:?}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!
 //! The envelope and `metadata` are the same for every kind, so their fields have names. The others keep their numbers.
 
-use super::cbor::{string, take};
+use super::cbor::string;
 use serde_json::{Map, Value};
 
 const MAGIC: &[u8] = b"k8s\0";
@@ -102,6 +102,13 @@ fn fields(mut input: &[u8]) -> Option<Vec<(u64, Field<'_>)>> {
         fields.push((tag >> 3, field));
     }
     Some(fields)
+}
+
+fn take<'a>(input: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
+    let whole: &'a [u8] = input;
+    let (taken, rest) = whole.split_at_checked(usize::try_from(length).ok()?)?;
+    *input = rest;
+    Some(taken)
 }
 
 fn bytes_of<'a>(fields: &[(u64, Field<'a>)], wanted: u64) -> Option<&'a [u8]> {
