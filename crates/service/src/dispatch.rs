@@ -66,7 +66,7 @@ impl Service {
     ) -> Result<(), Status> {
         // A watch reports a bad token in the response to each create request, as etcd does.
         if rpc == Rpc::Watch {
-            return watch::watch(self, metadata, requests, responses).await;
+            return watch::watch(self, addr, metadata, requests, responses).await;
         }
         let cx = &self.admit(metadata, rpc).await?;
         match rpc {

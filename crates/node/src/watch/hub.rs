@@ -6,7 +6,7 @@ use super::item::{StreamEnd, WatchItem};
 use super::options::WatchOptions;
 use super::resolve::Resolver;
 use super::state::State;
-use super::stream::{NewWatch, StreamQueue, WatchStream, header_revision};
+use super::stream::{NewWatch, OnReplayEnd, StreamQueue, WatchStream, header_revision};
 use crate::host::Host;
 use crate::host::fail_stop::guarded;
 use netsy_api::ids::Revision;
@@ -206,7 +206,7 @@ impl WatchHub {
 }
 
 impl Shared {
-    pub(super) fn create(&self, slot: u32, new: NewWatch) {
+    pub(super) fn create(&self, slot: u32, new: NewWatch, on_end: Option<OnReplayEnd>) {
         // Read these before taking the lock. No event is missed or duplicated, because a watch from "now" starts above
         // both the published and the visible revision.
         let visible = self.history.visible_revision();
@@ -214,7 +214,7 @@ impl Shared {
         let now = Instant::now();
         let mut state = self.state.lock();
         let compacted = compacted.max(state.floor);
-        let replay = state.create(slot, &new, visible, compacted, now);
+        let replay = state.create(slot, &new, on_end, visible, compacted, now);
         let waker = state.stream(slot).and_then(|s| s.queue.append().waker());
         drop(state);
         if replay || new.progress_notify {

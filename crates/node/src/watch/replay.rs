@@ -361,6 +361,7 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     let revision = state.published;
     let Some(watcher) = state.watchers[at as usize].as_mut() else { return true };
     watcher.idle = false;
+    let reported_bytes = watcher.first_replay.as_ref().map_or(0, |_| selected_bytes(&parts, watcher.prev_kv));
     let replayed =
         Replayed { watch_id: watcher.id, prev_kv: watcher.prev_kv, fragment: watcher.fragment, revision, parts };
     let slot = watcher.stream;
@@ -377,7 +378,23 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     }
     queue.push(item, event_bytes);
     wakers.extend(queue.waker());
+    drop(queue);
+    if let Some(Watcher { first_replay: Some((_, bytes)), .. }) = &mut state.watchers[at as usize] {
+        *bytes += reported_bytes;
+    }
     true
+}
+
+fn selected_bytes(parts: &[(Arc<RevisionEvents>, Selection)], with_prev: bool) -> usize {
+    let mut bytes = 0;
+    for (events, selection) in parts {
+        for place in selection.indexes() {
+            let event = &events.events()[place as usize];
+            let previous = event.prev.as_ref().filter(|_| with_prev);
+            bytes += super::events::memory_bytes(&event.kv) + previous.map_or(0, super::events::memory_bytes);
+        }
+    }
+    bytes
 }
 
 /// Advances targets from the end of a round's batch to the published revision, within a work budget.

@@ -5,7 +5,7 @@ use super::item::{CreateError, Deliveries, StreamEnd, WatchItem};
 use super::options::WatchOptions;
 use super::range::watched;
 use super::recent::Recent;
-use super::stream::{NewWatch, StreamQueue, header_revision};
+use super::stream::{NewWatch, OnReplayEnd, ReplayEnd, StreamQueue, header_revision};
 use super::ticks::Ticks;
 use netsy_api::ids::Revision;
 use netsy_mvcc::watch_match::{MatchId, Matcher};
@@ -80,6 +80,8 @@ pub(super) struct Watcher {
     /// No progress notification is sent below this revision.
     pub(super) progress_from: Revision,
     pub(super) phase: Phase,
+    /// Set until its first replay ends, with the bytes so far.
+    pub(super) first_replay: Option<(OnReplayEnd, usize)>,
     /// Set while the watcher is synced.
     match_id: Option<MatchId>,
     /// The last publish that matched this watcher, and the index of its delivery.
@@ -231,6 +233,7 @@ impl State {
         &mut self,
         slot: u32,
         new: &NewWatch,
+        on_end: Option<OnReplayEnd>,
         visible: Revision,
         compacted: Revision,
         now: Instant,
@@ -256,6 +259,9 @@ impl State {
         }
         let next = start.max(FIRST_CHANGE);
         if start.0 > 0 && next <= self.published {
+            if let Some(watcher) = self.watchers[at as usize].as_mut() {
+                watcher.first_replay = on_end.map(|on_end| (on_end, 0));
+            }
             self.wait(at, next, None);
             return true;
         }
@@ -302,6 +308,7 @@ impl State {
             first,
             progress_from,
             phase: Phase::Dead,
+            first_replay: None,
             match_id: None,
             mark: 0,
             mark_at: 0,
@@ -358,6 +365,11 @@ impl State {
                 self.waiting_by_next.insert((next, at));
             }
             Phase::Reading { .. } | Phase::Parked { .. } | Phase::Dead => {}
+        }
+        if new.next().is_none()
+            && let Some((on_end, bytes)) = watcher.first_replay.take()
+        {
+            on_end(ReplayEnd { caught_up: new == Phase::Synced, bytes });
         }
         self.unsynced_count += usize::from(new.next().is_some());
         self.unsynced_count -= usize::from(old.next().is_some());

@@ -34,6 +34,20 @@ pub struct NewWatch {
     pub progress_notify: bool,
 }
 
+/// Reports the end of the replay with which a watcher starts. It runs under the hub's lock, so it must not call the hub.
+#[doc(hidden)]
+pub type OnReplayEnd = Box<dyn FnOnce(ReplayEnd) + Send>;
+
+/// How a watcher's first replay went.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct ReplayEnd {
+    /// False if the watcher was canceled first.
+    pub caught_up: bool,
+    /// Of the keys and values that were queued, without values that are read only when they are sent.
+    pub bytes: usize,
+}
+
 struct Queued {
     item: WatchItem,
     bytes: usize,
@@ -170,7 +184,13 @@ impl WatchStream {
 
     /// Creates a watcher. The stream then yields [`WatchItem::Created`] or [`WatchItem::CreateFailed`].
     pub fn create(&self, new: NewWatch) {
-        self.shared.create(self.slot, new);
+        self.shared.create(self.slot, new, None);
+    }
+
+    /// Like [`create`](Self::create). `on_end` is not called unless the watcher starts in the past.
+    #[doc(hidden)]
+    pub fn create_reporting(&self, new: NewWatch, on_end: Option<OnReplayEnd>) {
+        self.shared.create(self.slot, new, on_end);
     }
 
     /// Removes a watcher; an unknown id is ignored.

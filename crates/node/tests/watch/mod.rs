@@ -4,5 +4,6 @@
 mod floor;
 mod model;
 mod observer;
+mod replay_end;
 mod threads;
 mod world;

@@ -3,7 +3,7 @@
 mod observed;
 mod table;
 
-pub(crate) use observed::Observed;
+pub(crate) use observed::{Observed, observe_replay};
 
 use crate::rpc::Rpc;
 use crate::status::{Code, code_name};

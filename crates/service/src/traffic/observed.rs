@@ -6,9 +6,11 @@ use crate::request::{Envelope, Request};
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use bytes::Bytes;
-use netsy_api::etcdserverpb::TxnRequest;
 use netsy_api::etcdserverpb::request_op::Request as Operation;
+use netsy_api::etcdserverpb::{TxnRequest, WatchCreateRequest};
 use netsy_mvcc::auth::Caller;
+use netsy_node::watch::{OnReplayEnd, ReplayEnd};
+use prost::Message;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -46,9 +48,7 @@ impl<'a> Observed<'a> {
     }
 
     pub(crate) fn set_caller(&mut self, caller: &Caller) {
-        if let Caller::Certified(user) | Caller::Token { user, .. } = caller {
-            self.sample.user = Some(user.clone());
-        }
+        self.sample.user = user_of(caller);
     }
 
     pub(crate) fn set_code(&mut self, code: Code) {
@@ -81,6 +81,31 @@ impl Drop for Observed<'_> {
             traffic.record(&self.sample);
         }
     }
+}
+
+/// A watch that starts in the past counts as one request, which lasts until it has caught up.
+pub(crate) fn observe_replay(
+    traffic: &Arc<Traffic>,
+    addr: Option<SocketAddr>,
+    caller: &Caller,
+    create: &WatchCreateRequest,
+) -> OnReplayEnd {
+    let traffic = Arc::clone(traffic);
+    let sample = Sample {
+        user: user_of(caller),
+        key: create.key.clone(),
+        range_end: create.range_end.clone(),
+        request_bytes: create.encoded_len(),
+        ..Sample::new(Rpc::Watch, addr, Instant::now())
+    };
+    Box::new(move |end: ReplayEnd| {
+        let code = if end.caught_up { Code::Ok } else { Code::Cancelled };
+        traffic.record(&Sample { code, response_bytes: end.bytes, ..sample });
+    })
+}
+
+fn user_of(caller: &Caller) -> Option<Arc<str>> {
+    if let Caller::Certified(user) | Caller::Token { user, .. } = caller { Some(user.clone()) } else { None }
 }
 
 /// The key and range end of the first operation that has them, or else of the first compare.

@@ -5,18 +5,22 @@ use crate::auth::access::Access;
 use crate::context::RequestContext;
 use crate::migration::{check_serves, copies};
 use crate::status::{Code, Status};
+use crate::traffic::observe_replay;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use netsy_api::etcdserverpb::WatchCreateRequest;
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::system_records::SystemRecords;
+use netsy_node::watch::OnReplayEnd;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 pub(super) struct Guard<'a> {
     service: &'a Service,
     cx: RequestContext,
+    addr: Option<SocketAddr>,
     /// Until it has been verified. A stream then outlives its token, but not a change of the password.
     token: Option<Bytes>,
     checking: Option<BoxFuture<'a, Result<Caller, Status>>>,
@@ -25,9 +29,19 @@ pub(super) struct Guard<'a> {
 }
 
 impl<'a> Guard<'a> {
-    pub(super) fn new(service: &'a Service, cx: RequestContext, token: Option<Bytes>) -> Self {
+    pub(super) fn new(
+        service: &'a Service,
+        cx: RequestContext,
+        addr: Option<SocketAddr>,
+        token: Option<Bytes>,
+    ) -> Self {
         let permitted_by = (service.node.auth_generation(), service.node.system_records());
-        Self { service, cx, token, checking: None, permitted_by }
+        Self { service, cx, addr, token, checking: None, permitted_by }
+    }
+
+    /// Accounts for the replay that an authorized create request may cause.
+    pub(super) fn observe_replay(&self, create: &WatchCreateRequest) -> Option<OnReplayEnd> {
+        (create.start_revision > 0).then(|| observe_replay(&self.service.traffic, self.addr, &self.cx.caller, create))
     }
 
     /// Decides on a create request; poll with the same one until it is ready. The inner error refuses only this watch,

@@ -24,6 +24,7 @@ use netsy_api::ids::Term;
 use netsy_node::watch::WatchStream;
 use session::Session;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::task::Poll;
 
@@ -44,6 +45,7 @@ pub struct Origin {
 /// Watch.
 pub(crate) async fn watch(
     service: &Service,
+    addr: Option<SocketAddr>,
     mut metadata: Metadata,
     requests: &mut dyn Requests,
     responses: &mut dyn Responses,
@@ -61,7 +63,7 @@ pub(crate) async fn watch(
         request_bytes_max: service.request_bytes_max,
     };
     let stream = service.node.watch_hub().open(cx.require_leader);
-    let session = Session::new(stream, requests, origin.encoder(), Some(Guard::new(service, cx, token)));
+    let session = Session::new(stream, requests, origin.encoder(), Some(Guard::new(service, cx, addr, token)));
     let stopped = async {
         tokio::select! {
             biased;

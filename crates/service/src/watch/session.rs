@@ -157,7 +157,10 @@ impl<'a> Session<'a> {
 
     fn request(&self, request: WatchRequest) {
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.stream.create(new_watch(create)),
+            Some(RequestUnion::CreateRequest(create)) => {
+                let on_end = self.guard.as_ref().and_then(|guard| guard.observe_replay(&create));
+                self.stream.create_reporting(new_watch(create), on_end);
+            }
             Some(RequestUnion::CancelRequest(cancel)) => self.stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
             // As in etcd, an empty request is ignored.

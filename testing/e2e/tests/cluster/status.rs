@@ -265,8 +265,14 @@ async fn the_status_command_shows_the_queried_nodes_view() {
     assert!(output.contains("largest keys\n  14 B  app/\\u{1b}/key\n"), "{output}");
     // Another node received the put.
     nodes.node(primary).client().await.put("top/key", "value").await;
+    let mut watch = client.watch().await;
+    let key = "app/\x1b/key".into();
+    watch.add(netsy_api::etcdserverpb::WatchCreateRequest { key, start_revision: 1, ..Default::default() }).await;
+    watch.events(1).await;
+    watch.progress().await;
     let output = nodes.command(plain, &["top"]).expect("the load");
     assert!(output.lines().any(|line| line.contains("  Put  ") && line.ends_with("  top/")), "{output}");
+    assert!(output.lines().any(|line| line.contains("  Watch  ") && line.contains("  app/")), "{output}");
     let health = nodes.node(plain).health_address().to_owned();
     let output = nodes.run_netsy(&["status", "--endpoints", &health]).expect("a status from the health port");
     assert!(output.contains("largest prefixes\n  unavailable") && !output.contains("app/"), "{output}");
