@@ -11,6 +11,7 @@ mod migration;
 #[doc(hidden)]
 pub mod printable;
 pub mod revision_bump;
+mod statistics;
 
 /// Generated from `proto/`. The wire contract fixes the names.
 #[allow(clippy::all, missing_docs)]

@@ -30,19 +30,10 @@ pub(crate) async fn scan_changes(
     let mut visited = Position(0);
     let consume = async |batch: Batch| {
         let rows = batch.into_rows();
-        let mut revoked: BTreeMap<LogIndex, LeaseId> = BTreeMap::new();
-        for row in &rows {
-            if let Mutation::LeaseRevoke { id } = &row.mutation {
-                revoked.insert(row.index, *id);
-            }
-        }
-        for row in rows.iter().filter(|row| row.mutation.is_key_change()) {
-            let (Mutation::Put { key, .. } | Mutation::Delete { key }) = &row.mutation else {
-                continue;
-            };
+        for (key, row, revoked) in key_changes(&rows) {
             if row.position > visited {
                 visited = row.position;
-                visit(&key[..], row, revoked.get(&row.index).copied())?;
+                visit(key, row, revoked)?;
             }
         }
         Ok(())
@@ -53,4 +44,18 @@ pub(crate) async fn scan_changes(
         Some(None) => Ok(stretches.iter().map(|(_, stretch)| stretch.range).collect()),
         gap => Err(timeline.unavailable(Point::Latest, gap.cloned().flatten()).await),
     }
+}
+
+/// The puts and deletes among `rows`, each with its key and the lease that its entry revoked.
+pub(crate) fn key_changes(rows: &[Row]) -> impl Iterator<Item = (&[u8], &Row, Option<LeaseId>)> {
+    let mut revoked: BTreeMap<LogIndex, LeaseId> = BTreeMap::new();
+    for row in rows {
+        if let Mutation::LeaseRevoke { id } = &row.mutation {
+            revoked.insert(row.index, *id);
+        }
+    }
+    rows.iter().filter(|row| row.mutation.is_key_change()).filter_map(move |row| {
+        let (Mutation::Put { key, .. } | Mutation::Delete { key }) = &row.mutation else { return None };
+        Some((&key[..], row, revoked.get(&row.index).copied()))
+    })
 }

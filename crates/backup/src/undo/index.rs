@@ -3,9 +3,10 @@
 //! Memory holds each key's name. The changes and their values are in two unnamed temporary files, in log order.
 
 use super::selection::Scope;
+use crate::history::key_changes;
 use crate::scan::{Batch, scan};
 use crate::{Error, Moment, Point, Range, Result, Timeline};
-use netsy_api::ids::{LeaseId, LogIndex, Revision, UnixMillis};
+use netsy_api::ids::{LeaseId, Revision, UnixMillis};
 use netsy_api::log::{Mutation, Row};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -246,26 +247,21 @@ impl Builder {
             *self = Self::new()?;
         }
         let rows = batch.into_rows();
-        let mut revoked: BTreeMap<LogIndex, LeaseId> = BTreeMap::new();
         for row in &rows {
             if let Mutation::LeaseGrant { id, .. } = &row.mutation {
                 self.leases.insert(*id);
             } else if let Mutation::LeaseRevoke { id } = &row.mutation {
                 self.leases.remove(id);
-                revoked.insert(row.index, *id);
             }
         }
-        for row in rows.iter().filter(|row| row.mutation.is_key_change()) {
-            self.add_change(row, revoked.get(&row.index).copied())?;
+        for (key, row, revoked) in key_changes(&rows) {
+            self.add_change(key, row, revoked)?;
         }
         Ok(())
     }
 
-    fn add_change(&mut self, row: &Row, revoked: Option<LeaseId>) -> io::Result<()> {
-        let (Mutation::Put { key, .. } | Mutation::Delete { key }) = &row.mutation else {
-            return Ok(());
-        };
-        let old: Option<Head> = self.heads.get(&key[..]).copied();
+    fn add_change(&mut self, key: &[u8], row: &Row, revoked: Option<LeaseId>) -> io::Result<()> {
+        let old: Option<Head> = self.heads.get(key).copied();
         let mut record = Record {
             key_id: old.map_or(self.heads.len(), |old| old.key_id),
             previous: old.map(|old| old.number),
@@ -286,7 +282,7 @@ impl Builder {
             self.value_bytes += value.len() as u64;
         }
         self.records.write_all(record.encode().as_flattened())?;
-        self.heads.insert(key[..].into(), Head { key_id: record.key_id, number: self.count, lease: record.lease });
+        self.heads.insert(key.into(), Head { key_id: record.key_id, number: self.count, lease: record.lease });
         self.count += 1;
         Ok(())
     }

@@ -4,7 +4,7 @@ use super::keys::StoredKey;
 use super::node_client::say;
 use crate::config::ClusterConfig;
 use anyhow::{Context, ensure};
-use netsy_objects::encryption::KeySettings;
+use netsy_api::printable;
 use netsy_objects::probe::live::{self, Step};
 use netsy_objects::{Provider, StorageConfig};
 use std::time::{Duration, Instant};
@@ -47,9 +47,8 @@ async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
     };
     live::check(&*buckets.data, &mut on_step).await;
 
-    for key in &config.encryption.wrapping_keys {
-        let (only, began) =
-            (KeySettings { wrapping_keys: vec![key.clone()], ..KeySettings::default() }, Instant::now());
+    for (key, only) in config.encryption.wrapping_keys.iter().zip(config.encryption.each()) {
+        let began = Instant::now();
         let problem = only.check().await.err().map(|error| error.reason);
         failed += usize::from(problem.is_some());
         say(&line(&format!("wrap and unwrap with {}", key.name()), began.elapsed(), problem.as_deref(), None))?;
@@ -92,7 +91,7 @@ fn line(name: &str, took: Duration, problem: Option<&str>, missing: Option<&str>
     }
     if let Some(problem) = problem {
         // It quotes the store's response.
-        text.push_str(&format!("          {}\n", problem.replace(char::is_control, " ")));
+        text.push_str(&format!("          {}\n", printable::line(problem)));
     }
     text
 }

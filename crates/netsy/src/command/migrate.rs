@@ -7,6 +7,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
 use netsy_api::operator::migrate_request::{Abort, Action, Cutover, Follow};
 use netsy_api::operator::{CheckCutoverRequest, CutoverCheck, MigrateRequest, MigrationRequest, MigrationView};
+use netsy_api::printable;
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_net::Url;
@@ -85,7 +86,11 @@ fn follow(node: &NodeArgs, endpoints: Vec<String>) -> anyhow::Result<()> {
         Some(State::Following) => view.etcd_revision == 0 || lag(view) > LAG_REVISIONS_MAX || !view.problem.is_empty(),
         other => other == Some(State::Copying),
     })?;
-    ensure!(state(&view) != Some(State::Aborted), "the migration was aborted: {}", printable(&record(&view)?.reason));
+    ensure!(
+        state(&view) != Some(State::Aborted),
+        "the migration was aborted: {}",
+        printable::line(&record(&view)?.reason)
+    );
     say(&describe(&view))
 }
 
@@ -117,7 +122,7 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
         "" => "the Primary or the migration changed meanwhile: see `netsy migrate status`, and try again",
         why => why,
     };
-    ensure!(state(&view) == Some(State::Done), "netsy has not taken over: {}", printable(why));
+    ensure!(state(&view) == Some(State::Done), "netsy has not taken over: {}", printable::line(why));
     say(&describe(&view))
 }
 
@@ -132,7 +137,7 @@ fn warn(node: &NodeArgs) {
         Err(error) => vec![format!("cannot check that netsy has a bucket and etcd's automatic compaction: {error:#}")],
     };
     for warning in warnings {
-        logs::on_stderr(&format!("warning: {}", printable(&warning)));
+        logs::on_stderr(&format!("warning: {}", printable::line(&warning)));
     }
 }
 
@@ -140,7 +145,7 @@ fn dry_run(node: &NodeArgs, options: Cutover) -> anyhow::Result<()> {
     check(node, Some(options), false)?;
     wait_while(node, |_| check(node, None, false).is_ok_and(|checked| checked.running))?;
     let checked = check(node, None, false)?;
-    ensure!(checked.failure.is_empty(), "the cutover would be refused: {}", printable(&checked.failure));
+    ensure!(checked.failure.is_empty(), "the cutover would be refused: {}", printable::line(&checked.failure));
     ensure!(checked.passed, "the dry run was interrupted: see `netsy migrate status`, and try again");
     say("Dry run: the checks before step 3 pass. etcd was not fenced, so the pause was not measured.\n")
 }
@@ -190,8 +195,8 @@ fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> a
                 well_at = Instant::now();
                 (view.step.clone(), step(&view))
             }
-            Ok(view) => (view.problem.clone(), printable(&view.problem)),
-            Err(error) => (error.to_string(), printable(&format!("{error:#}"))),
+            Ok(view) => (view.problem.clone(), printable::line(&view.problem).into_owned()),
+            Err(error) => (error.to_string(), printable::line(&format!("{error:#}")).into_owned()),
         };
         ensure!(
             well_at.elapsed() < TROUBLE_TIME_MAX,
@@ -218,7 +223,7 @@ fn describe(view: &MigrationView) -> String {
         details
             .iter()
             .filter(|(_, text)| !text.is_empty())
-            .map(|(name, text)| format!("{name}: {}\n", printable(text))),
+            .map(|(name, text)| format!("{name}: {}\n", printable::line(text))),
     );
     if view.fence_may_remain {
         out += &format!("{FENCE_MAY_REMAIN}\n");
@@ -251,7 +256,7 @@ fn sides(view: &MigrationView, migration: &Migration) -> String {
     format!(
         "etcd:  cluster {:x} at {}{etcd_revision}\nnetsy: revision {}, {keys}, {leases}, {users}\n",
         migration.etcd_cluster_id,
-        printable(&migration.endpoints.join(",")),
+        printable::line(&migration.endpoints.join(",")),
         view.revision
     )
 }
@@ -268,13 +273,6 @@ fn step(view: &MigrationView) -> String {
 
 fn lag(view: &MigrationView) -> i64 {
     view.etcd_revision - view.revision
-}
-
-/// etcd's errors and member names pass through here.
-fn printable(text: &str) -> String {
-    let is_bidirectional =
-        |c: char| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    text.replace(|c: char| c.is_control() || is_bidirectional(c), " ")
 }
 
 fn record(view: &MigrationView) -> anyhow::Result<&Migration> {
@@ -329,6 +327,6 @@ mod tests {
         assert!(described(State::Done, 7, "").ends_with("do not disarm its alarm.\n"));
         assert!(described(State::Done, 0, "").contains("cannot query etcd"));
         let lifted = described(State::Done, 9, "was\u{202e}lifted");
-        assert!(lifted.contains("PROBLEM: was lifted") && !lifted.contains("fenced at"), "{lifted}");
+        assert!(lifted.contains("PROBLEM: was\\u202elifted") && !lifted.contains("fenced at"), "{lifted}");
     }
 }

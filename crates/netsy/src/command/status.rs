@@ -8,6 +8,7 @@ use super::usage;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use netsy_api::operator::{PrefixesRequest, PrefixesResponse, UsageRequest, UsageResponse};
+use netsy_api::printable;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -113,14 +114,7 @@ fn judge(status: &Value) -> anyhow::Result<()> {
 fn problems(status: &Value) -> String {
     let mut out = String::new();
     for problem in list(&status["trouble"]) {
-        out.push_str("PROBLEM: ");
-        for character in text(problem).chars() {
-            match character {
-                '\'' | '"' | '\\' => out.push(character),
-                _ => out.extend(character.escape_debug()),
-            }
-        }
-        out.push('\n');
+        out.push_str(&format!("PROBLEM: {}\n", printable::line(text(problem))));
     }
     out
 }

@@ -98,10 +98,10 @@ fn merge(tables: &[TopResponse], sort: &str, limit: usize) -> Vec<RequestLoad> {
     let mut rest = RequestLoad::default();
     for row in tables.iter().flat_map(|table| &table.rows) {
         if row.method.is_empty() {
-            add_load(&mut rest, row);
+            rest.add_load(row);
         } else {
             let key = (row.method.clone(), row.caller.clone(), row.prefix.to_vec());
-            merged.entry(key).and_modify(|sum| add_load(sum, row)).or_insert_with(|| row.clone());
+            merged.entry(key).and_modify(|sum| sum.add_load(row)).or_insert_with(|| row.clone());
         }
     }
     let mut rows: Vec<RequestLoad> = merged.into_values().collect();
@@ -113,21 +113,13 @@ fn merge(tables: &[TopResponse], sort: &str, limit: usize) -> Vec<RequestLoad> {
         })
     });
     for row in rows.iter().skip(limit) {
-        add_load(&mut rest, row);
+        rest.add_load(row);
     }
     rows.truncate(limit);
     if rest.requests > 0 {
         rows.push(rest);
     }
     rows
-}
-
-fn add_load(sum: &mut RequestLoad, load: &RequestLoad) {
-    sum.requests += load.requests;
-    sum.failures += load.failures;
-    sum.request_bytes += load.request_bytes;
-    sum.response_bytes += load.response_bytes;
-    sum.micros += load.micros;
 }
 
 fn format_top(collected: &Collected, rows: &[RequestLoad]) -> String {

@@ -67,7 +67,7 @@ pub(super) fn prefix_table(usage: &UsageResponse) -> String {
     let mut rows = vec![["  BYTES", "LIVE", "HISTORY", "KEYS", "VERSIONS", "PREFIX"].map(str::to_owned).to_vec()];
     for size in &usage.prefixes {
         rows.push(vec![
-            format!("  {}", binary_size(all_bytes(size))),
+            format!("  {}", binary_size(size.all_bytes())),
             binary_size(size.live_bytes),
             binary_size(size.history_bytes),
             size.keys.to_string(),
@@ -76,8 +76,8 @@ pub(super) fn prefix_table(usage: &UsageResponse) -> String {
         ]);
     }
     let mut out = aligned(rows);
-    let listed: u64 = usage.prefixes.iter().map(all_bytes).sum();
-    let rest = usage.total.as_ref().map_or(0, all_bytes).saturating_sub(listed);
+    let listed: u64 = usage.prefixes.iter().map(PrefixSize::all_bytes).sum();
+    let rest = usage.total.as_ref().map_or(0, PrefixSize::all_bytes).saturating_sub(listed);
     if rest > 0 {
         out.push_str(&format!("  and {} under other prefixes\n", binary_size(rest)));
     }
@@ -85,10 +85,6 @@ pub(super) fn prefix_table(usage: &UsageResponse) -> String {
         out.push_str("  these are lower bounds, because there are too many prefixes: use `netsy usage --depth 1`\n");
     }
     out
-}
-
-fn all_bytes(size: &PrefixSize) -> u64 {
-    size.live_bytes + size.history_bytes
 }
 
 fn format_usage(usage: &UsageResponse) -> String {

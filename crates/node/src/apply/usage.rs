@@ -2,7 +2,7 @@
 
 use crate::apply::AppliedState;
 use crate::apply::store::SharedStore;
-use crate::apply::usage_tally::{UsageTally, all_bytes};
+use crate::apply::usage_tally::UsageTally;
 use crate::host::blocking;
 use crate::log::LocalLog;
 use netsy_api::ids::{LogIndex, Position, Revision};
@@ -60,7 +60,7 @@ pub(crate) async fn describe_largest(state: &AppliedState, local: &LocalLog) -> 
     let describe = |size: &PrefixSize| {
         let prefix = size.prefix.escape_ascii().to_string();
         let prefix = if prefix.is_empty() { "no prefix" } else { prefix.as_str() };
-        format!("{prefix} ({} bytes, {} of them history)", all_bytes(size), size.history_bytes)
+        format!("{prefix} ({} bytes, {} of them history)", size.all_bytes(), size.history_bytes)
     };
     Ok(usage.prefixes.iter().map(describe).collect::<Vec<_>>().join(", "))
 }

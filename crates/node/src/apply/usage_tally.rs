@@ -65,17 +65,17 @@ impl UsageTally {
     }
 
     fn drop_smaller_half(&mut self) {
-        let mut sizes: Vec<u64> = self.prefixes.values().map(all_bytes).collect();
+        let mut sizes: Vec<u64> = self.prefixes.values().map(PrefixSize::all_bytes).collect();
         sizes.sort_unstable();
         let median = sizes[sizes.len() / 2];
-        self.prefixes.retain(|_, size| all_bytes(size) > median);
+        self.prefixes.retain(|_, size| size.all_bytes() > median);
         self.approximate = true;
     }
 
     pub(super) fn finish(self, revision: i64) -> UsageResponse {
         let Self { limit, total, prefixes, largest_keys, approximate, .. } = self;
         let mut ranked: Vec<(Vec<u8>, PrefixSize)> = prefixes.into_iter().collect();
-        ranked.sort_by_key(|(_, size)| Reverse(all_bytes(size)));
+        ranked.sort_by_key(|(_, size)| Reverse(size.all_bytes()));
         let mut prefixes = Vec::new();
         for (suffix, mut size) in ranked.into_iter().take(limit) {
             size.prefix = Bytes::from([&total.prefix[..], &suffix[..]].concat());
@@ -93,10 +93,6 @@ fn add_version(size: &mut PrefixSize, bytes: u64, is_live: bool) {
     } else {
         size.history_bytes += bytes;
     }
-}
-
-pub(super) fn all_bytes(size: &PrefixSize) -> u64 {
-    size.live_bytes + size.history_bytes
 }
 
 #[cfg(test)]

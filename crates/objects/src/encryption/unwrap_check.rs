@@ -59,8 +59,7 @@ impl UnwrapCheck {
                 // A stop has little time, and repeats the whole check.
                 let mut retries = if tried == Tried::Each { RETRY_PAUSES.len() } else { 1 };
                 if tried == Tried::Each && object.id == current {
-                    for key in &settings.wrapping_keys {
-                        let alone = KeySettings { wrapping_keys: vec![key.clone()], required: settings.required };
+                    for (key, alone) in settings.wrapping_keys.iter().zip(settings.each()) {
                         match try_unwrap(&alone, object, retries).await {
                             Ok(()) => is_unwrapped = true,
                             Err(error) => {

@@ -75,14 +75,14 @@ impl Table {
         }
         write_row_key(row_key, sample, prefix);
         if let Some(row) = period.rows.get_mut(row_key.as_slice()) {
-            add_load(row, &load);
+            row.add_load(&load);
         } else if period.rows.len() < ROWS_MAX {
             let method = sample.rpc.method().to_owned();
             let caller = sample.caller().chars().take(CALLER_BYTES_MAX).collect();
             let row = RequestLoad { method, caller, prefix: Bytes::copy_from_slice(prefix), ..load };
             period.rows.insert(row_key.clone(), row);
         } else {
-            add_load(period.rows.entry(Vec::new()).or_default(), &load);
+            period.rows.entry(Vec::new()).or_default().add_load(&load);
         }
     }
 
@@ -95,7 +95,7 @@ impl Table {
             let shard = shard.lock();
             for period in shard.periods.iter().filter(|period| period.number >= oldest) {
                 for (key, row) in &period.rows {
-                    merged.entry(key.clone()).and_modify(|sum| add_load(sum, row)).or_insert_with(|| row.clone());
+                    merged.entry(key.clone()).and_modify(|sum| sum.add_load(row)).or_insert_with(|| row.clone());
                 }
             }
         }
@@ -120,14 +120,6 @@ fn write_row_key(out: &mut Vec<u8>, sample: &Sample, prefix: &[u8]) {
         (None, Some(IpAddr::V6(ip))) => out.extend_from_slice(&ip.octets()),
         (None, None) => {}
     }
-}
-
-fn add_load(sum: &mut RequestLoad, load: &RequestLoad) {
-    sum.requests += load.requests;
-    sum.failures += load.failures;
-    sum.request_bytes += load.request_bytes;
-    sum.response_bytes += load.response_bytes;
-    sum.micros += load.micros;
 }
 
 #[cfg(test)]

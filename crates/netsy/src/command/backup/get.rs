@@ -7,6 +7,7 @@ use super::{freshness, point, progress};
 use crate::logs;
 use anyhow::{bail, ensure};
 use clap::Args;
+use netsy_api::printable;
 use netsy_backup::undo::{self, Scope};
 use netsy_backup::{Point, Values};
 use std::ffi::OsString;
@@ -70,12 +71,8 @@ pub fn legible(value: &[u8]) -> String {
     };
     let mut shown = String::new();
     for chunk in text.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\n' | '\t' | '"' | '\'' | '\\' => shown.push(c),
-                _ => shown.extend(c.escape_debug()),
-            }
-        }
+        let between_tabs: Vec<_> = chunk.valid().split('\t').map(printable::lines).collect();
+        shown += &between_tabs.join("\t");
         shown += &escaped(chunk.invalid());
     }
     shown + "\n"
