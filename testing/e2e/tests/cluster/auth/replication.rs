@@ -238,3 +238,21 @@ async fn a_node_with_an_empty_database_lets_only_root_recover() {
     assert!(plan(&[]).contains("user name is empty"));
     assert!(plan(&[&format!("--user=alice:{ALICE_PASSWORD}")]).contains("permission denied"));
 }
+
+#[tokio::test]
+async fn top_reads_every_node_with_one_login() {
+    let Some(cluster) = Cluster::start("", &[]).await else { return };
+    let (_, alice) = cluster.enable().await;
+    for (at, user) in alice.iter().enumerate() {
+        assert_eq!(user.put(&format!("rw/{at}/k")).await, ALLOWED);
+    }
+    let top = |name: &str, password: &str| {
+        cluster.nodes.command(1, &["top", "--limit=100", "--user", name, "--password", password])
+    };
+    let output = top("root", ROOT_PASSWORD).expect("the load");
+    for prefix in ["rw/0/", "rw/1/", "rw/2/"] {
+        assert!(output.lines().any(|line| line.contains("  alice  ") && line.ends_with(prefix)), "{output}");
+    }
+    let refused = top("alice", ALICE_PASSWORD).expect_err("alice may not read every key");
+    assert!(refused.contains("permission"), "{refused}");
+}

@@ -84,6 +84,15 @@ async fn history_get_and_revert_select_keys_and_points() {
     for expected in ["4 changes of", r#"timeout: "short" -> "endless""#, "expired or was revoked"] {
         assert!(history.contains(expected), "{history}");
     }
+    // Only a prefix needs a temporary file.
+    let missing = nodes.store().join("missing");
+    let without_tmpdir = |selection: &str| {
+        let args = ["history", selection, "--endpoints", &nodes.endpoints()];
+        netsy(&args).env("TMPDIR", &missing).output().unwrap()
+    };
+    assert!(without_tmpdir("/app/config").status.success());
+    let refused = String::from_utf8(without_tmpdir("--prefix=/app/").stderr).unwrap();
+    assert!(refused.contains("set TMPDIR"), "{refused}");
     let mistyped = on(&nodes, &["history", "--prefix", "app/"]).unwrap();
     assert!(mistyped.contains("the nearest match is the prefix \"/app/\""), "{mistyped}");
     assert!(on(&nodes, &["get", "/app/config", "--at", &good]).unwrap().starts_with(&document("short")));
