@@ -1,7 +1,10 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # `run` sets the variables.
-# Replaces the store under two running API servers. Sourced by conformance/migration/run.
+# Replaces the store under two running API servers. Sourced by conformance/migration/run, and for its API server
+# by conformance/kubernetes/undelete.sh.
 
+# shellcheck disable=SC2034 # Those scripts install this version.
+kubernetes=1.34.3
 # `cached` has the default watch cache, which would hide a store's faults from most requests. `uncached` has none.
 declare -A apiserver_ports=([cached]=6443 [uncached]=6444)
 kubernetes_store=http://127.0.0.1:2379
