@@ -50,6 +50,14 @@ pub fn encode(message: &DelegationMessage) -> Bytes {
         DelegationMessage::Trusted { term, session } => {
             Kind::Trusted(wire::Trusted { term: term.0, session: session_to_wire(*session) })
         }
+        DelegationMessage::Rest(process) => {
+            let leave = Some(wire::Leave { process: Some(process_to_wire(process)) });
+            return wire::Resting { leave, left: None, keeps_vote: true }.encode_to_vec().into();
+        }
+        DelegationMessage::Rests(process) => {
+            let left = Some(wire::Left { process: Some(process_to_wire(process)) });
+            return wire::Resting { leave: None, left, keeps_vote: true }.encode_to_vec().into();
+        }
     };
     wire::Delegating { kind: Some(kind) }.encode_to_vec().into()
 }
@@ -93,6 +101,15 @@ pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
             DelegationMessage::Trusted { term: term_from_wire(m.term)?, session: session_from_wire(&m.session)? }
         }
     })
+}
+
+/// `None` if `bytes` are an ordinary `Leave` or `Left`, or invalid.
+pub(crate) fn decode_resting(bytes: Bytes) -> Option<DelegationMessage> {
+    let message = wire::Resting::decode(bytes).ok().filter(|message| message.keeps_vote)?;
+    match (message.leave, message.left) {
+        (Some(leave), _) => process_from_wire(leave.process).ok().map(DelegationMessage::Rest),
+        (None, left) => process_from_wire(left?.process).ok().map(DelegationMessage::Rests),
+    }
 }
 
 /// Encodes a record for the local database.

@@ -22,6 +22,7 @@ pub fn decode(bytes: Bytes) -> Result<PeerMessage, InvalidMessage> {
     match prost::encoding::decode_key(&mut &bytes[..]) {
         Ok((64..80, _)) => witness_wire::decode(bytes).map(PeerMessage::Witness),
         Ok((80..96, _)) => delegation_wire::decode(bytes).map(PeerMessage::Delegation),
+        Ok((19 | 20, _)) if let Some(message) = delegation_wire::decode_resting(bytes.clone()) => Ok(message.into()),
         _ => engine_wire::decode(bytes).map(PeerMessage::Core),
     }
 }
@@ -48,6 +49,20 @@ mod tests {
             DelegationMessage::Store(DelegationRecord::default()).into(),
             DelegationMessage::Trusted { term: Term(7), session }.into(),
         ] {
+            assert_eq!(decode(encode(&message)), Ok(message));
+        }
+    }
+
+    #[test]
+    fn an_older_release_takes_a_stop_with_a_vote_for_one_without() {
+        let node_id = NodeId::new("n1").expect("valid");
+        let process = ProcessId { node_id, incarnation: Incarnation(7), session: Session(8) };
+        for (message, older) in [
+            (DelegationMessage::Rest(process.clone()), Message::Leave { process: process.clone() }),
+            (DelegationMessage::Rests(process.clone()), Message::Left { process: process.clone() }),
+        ] {
+            let message = PeerMessage::from(message);
+            assert_eq!(engine_wire::decode(encode(&message)), Ok(older));
             assert_eq!(decode(encode(&message)), Ok(message));
         }
     }

@@ -40,7 +40,7 @@ impl ReleasedOutputs {
                 Command::Store { call, what: StoreCall::SwapManifest { expected, manifest } }
             }
             // The released inputs cannot start elections by the voters.
-            Output::Send(_, PeerMessage::Delegation(_)) | Output::NoOp(_) => return,
+            Output::Send(_, PeerMessage::Delegation(_)) | Output::NoOp(_) | Output::TestBucket(_) => return,
         });
     }
 }

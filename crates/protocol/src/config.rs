@@ -109,6 +109,10 @@ pub(crate) struct Config {
     pub(crate) initial_elections: Elections,
     /// This node never leaves the voters when it stops.
     pub(crate) keeps_vote: bool,
+    /// This node stays a voter when it stops, if the others form a quorum.
+    pub(crate) may_rest: bool,
+    /// A revocation waits for the driver's test of the bucket.
+    pub(crate) tests_bucket: bool,
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 

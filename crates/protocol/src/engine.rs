@@ -89,7 +89,17 @@ fn has_waited_out_leases(primary: &Primary, now: Millis, mutant: Option<Mutant>)
 impl Engine {
     /// Creates an engine from the stored state. The first outputs are available immediately.
     pub fn boot(now: Millis, boot: Boot) -> Self {
-        let Boot { start, stamps, delegation, initial_elections, keeps_vote, unregistered, mutant } = boot;
+        let Boot {
+            start,
+            stamps,
+            delegation,
+            initial_elections,
+            keeps_vote,
+            may_rest,
+            tests_bucket,
+            unregistered,
+            mutant,
+        } = boot;
         let Start { cluster_id, me, address, settings, stored, seed, nodes } = start;
         let mut random = Random::new(seed);
         let reads = ReplicaReads::new(random.next() >> 1);
@@ -113,7 +123,17 @@ impl Engine {
             delegations: Delegations::new(delegation),
             watermarks: Watermarks::default(),
             released: ReleasedOutputs::default(),
-            config: Config { me, cluster_id, address, settings, initial_elections, keeps_vote, mutant },
+            config: Config {
+                me,
+                cluster_id,
+                address,
+                settings,
+                initial_elections,
+                keeps_vote,
+                may_rest,
+                tests_bucket,
+                mutant,
+            },
         };
         if engine.nodes.has_peers() {
             engine.nodes.publish(&mut engine.outbox);
@@ -159,6 +179,9 @@ impl Engine {
             Input::RewriteManifest => self.primary.iter_mut().for_each(|primary| primary.wanted.rewrite = true),
             Input::StopWithBucketCheck => self.on_stop_with_bucket_check(),
             Input::BucketChecked(term) => self.on_bucket_checked(term),
+            Input::BucketTested { term, passed } => self.on_bucket_tested(term, passed),
+            Input::BucketAhead(term) => self.on_bucket_ahead(term),
+            Input::Resume { delegation, promised } => self.on_resume(delegation, promised),
         }
         self.end_step();
     }
@@ -177,6 +200,7 @@ impl Engine {
             Event::PeerUp(node) => {
                 self.steadiness.disturb(self.now);
                 self.failover.peers.up(&node);
+                self.nodes.resting.remove(&node);
                 self.nodes.look_up(self.now, &node);
             }
             Event::PeerDown(node) => self.on_peer_down(node),

@@ -102,7 +102,11 @@ impl ManifestView {
         outbox: &mut Outbox,
     ) -> bool {
         let ClusterState { manifest, elections } = state;
-        if self.latest.as_ref().is_some_and(|known| known.config_version > manifest.config_version) {
+        if self
+            .latest
+            .as_ref()
+            .is_some_and(|known| (known.term, known.config_version) > (manifest.term, manifest.config_version))
+        {
             return false;
         }
         self.confirmed_at = now;

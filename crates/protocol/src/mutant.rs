@@ -175,6 +175,13 @@ mutants! {
     FormWithoutMajority "R13: a new cluster forms without a majority of its listed members";
     DefaultPeerUrlWins "R13: a member that restarts without its initial flags advertises the default peer URL";
     IgnoreReach "R14: a Primary-elect seals an object log that ends before its known reach";
+    RevokesUntested "R16: a Primary revokes although the bucket takes no writes";
+    OldBucketTrusted "R19: a node acts on a bucket that lacks the manifest that it knows";
+    RefillsUnconfirmed "R19: a Primary refills the bucket without confirming that it still leads";
+    ContinuesShortLog "R19: a Primary that the voters elected gives up on an object log that has lost its end";
+    StartsUnasked "R20: a process starts without asking the members";
+    ResumesAfterLaterTerm "R21: a cluster resumes from its disks although a member has served since it stopped";
+    RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";
 }

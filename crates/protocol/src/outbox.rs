@@ -99,6 +99,10 @@ impl Outbox {
         self.outputs.push_back(Output::NoOp(no_op));
     }
 
+    pub(crate) fn test_bucket(&mut self, term: Term) {
+        self.outputs.push_back(Output::TestBucket(term));
+    }
+
     /// Starts an object storage call. It is in flight until it is completed or abandoned.
     pub(crate) fn store(&mut self, purpose: Purpose, what: StoreCall) -> CallId {
         let call = self.begin_call(purpose);

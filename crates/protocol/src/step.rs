@@ -4,7 +4,7 @@
 
 use crate::command::Command;
 use crate::config::{Millis, Start};
-use crate::delegation::{DelegationMessage, DelegationRecord, Elections, NoOp};
+use crate::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::event::{CallId, Event, LocalSeq, StreamId};
 use crate::manifest::Manifest;
 use crate::message::Message;
@@ -24,6 +24,10 @@ pub struct Boot {
     pub initial_elections: Elections,
     /// A graceful stop keeps this node's vote while elections are delegated, even if the bucket is reachable.
     pub keeps_vote: bool,
+    /// A graceful stop keeps this node's vote if the other voters form a quorum.
+    pub may_rest: bool,
+    /// The driver responds to [`Output::TestBucket`], which then precedes every revocation.
+    pub tests_bucket: bool,
     /// The boot counter of a process that has not registered (R11). Every store call must then fail until
     /// [`Input::Registered`].
     pub unregistered: Option<u64>,
@@ -39,6 +43,8 @@ impl From<Start> for Boot {
             delegation: DelegationRecord::default(),
             initial_elections: Elections::Bucket,
             keeps_vote: false,
+            may_rest: false,
+            tests_bucket: false,
             unregistered: None,
             mutant: None,
         }
@@ -125,6 +131,12 @@ pub enum Input {
     StopWithBucketCheck,
     /// The check requested in this term found that the bucket can be restored from.
     BucketChecked(Term),
+    /// The result of [`Output::TestBucket`].
+    BucketTested { term: Term, passed: bool },
+    /// The bucket has entries or a term that the Primary of this term lacks (R19).
+    BucketAhead(Term),
+    /// The last Primary of a stopped cluster is to lead these voters, in a term after `promised` (R21).
+    Resume { delegation: Delegation, promised: Term },
 }
 
 impl From<Event> for Input {
@@ -154,6 +166,9 @@ pub enum Output {
     /// A local operation that stores the first entry of a term. From here on, this node acts as the Primary of that
     /// term, and streams to replicas.
     NoOp(NoOp),
+    /// Tests whether the bucket takes writes and has the end of the log, for the Primary of this term. Ends with
+    /// [`Input::BucketTested`].
+    TestBucket(Term),
     /// Compare-and-swaps `cluster.json`, and ends with `Event::StoreDone`.
     SwapManifest {
         call: CallId,

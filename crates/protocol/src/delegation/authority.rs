@@ -12,7 +12,7 @@ use crate::quorum::Voter;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary, Seal};
 use crate::store_health::StoreHealth;
-use netsy_api::ids::{LogIndex, NodeId, Session};
+use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The retry interval of a revocation's requests.
@@ -21,6 +21,8 @@ const REVOKE_RETRY: Millis = 200;
 const REVOKE_TIMEOUT: Millis = 2_000;
 /// A revocation starts only this soon after a response from the bucket. Without the bucket it would stop elections.
 const BUCKET_AGE_MAX: Millis = 100;
+/// How long the result of a test of the bucket stands.
+const TEST_AGE_MAX: Millis = 500;
 /// How long a Primary without a quorum waits for a voter that is loading a snapshot. A new term would not help it.
 const LOAD_WAIT: Millis = 60_000;
 
@@ -45,6 +47,18 @@ impl Authority {
     }
 }
 
+/// The driver's latest test of the bucket, which a revocation waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum BucketTest {
+    #[default]
+    None,
+    Running,
+    Ended {
+        passed: bool,
+        at: Millis,
+    },
+}
+
 /// A Primary's state for R15 and R16.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delegating {
@@ -58,6 +72,7 @@ pub(crate) struct Delegating {
     /// The nodes that have stored this Primary's newest record.
     stored: BTreeSet<Voter>,
     next_request: Millis,
+    bucket_test: BucketTest,
     /// Since when fewer than `Qc` voters have been connected.
     no_quorum_since: Option<Millis>,
     /// The voter that was last directed to load the object log and has not reconnected, and when.
@@ -217,6 +232,7 @@ impl AuthorityHandler<'_> {
             || self.store.is_failing()
             || self.lifecycle.transfer.is_some()
             || self.primary.connected_voters(self.now, self.config) < needed
+            || !self.has_passed_bucket_test()
         {
             return;
         }
@@ -225,6 +241,20 @@ impl AuthorityHandler<'_> {
         }
         self.primary.delegating.wants_revocation = true;
         self.manifest.refresh(self.now, self.outbox);
+    }
+
+    /// Starts a test unless there is a recent result. A store can serve reads while it refuses every write.
+    fn has_passed_bucket_test(&mut self) -> bool {
+        match self.primary.delegating.bucket_test {
+            _ if !rules::needs_bucket_test(self.config.tests_bucket, self.config.mutant) => true,
+            BucketTest::Ended { passed, at } if self.now <= at + TEST_AGE_MAX => passed,
+            BucketTest::Running => false,
+            BucketTest::None | BucketTest::Ended { .. } => {
+                self.primary.delegating.bucket_test = BucketTest::Running;
+                self.outbox.test_bucket(self.primary.term);
+                false
+            }
+        }
     }
 
     /// R16: returns true if the revocation has just become complete.
@@ -275,6 +305,23 @@ impl Engine {
     pub(crate) fn revoke_if_wanted(&mut self) {
         if let Some(mut handler) = self.authority_handler().filter(|h| h.primary.delegating.wants_revocation) {
             handler.request_revocation();
+        }
+    }
+
+    pub(crate) fn on_bucket_tested(&mut self, term: Term, passed: bool) {
+        let Some(primary) = self.primary.as_mut().filter(|primary| primary.term == term) else { return };
+        primary.delegating.bucket_test = BucketTest::Ended { passed, at: self.now };
+        if passed {
+            // Whatever needed the revocation requests it again.
+            primary.next_plan = self.now;
+            self.store.record_success(self.now);
+            self.tick();
+        }
+    }
+
+    pub(crate) fn on_bucket_ahead(&mut self, term: Term) {
+        if self.primary.as_ref().is_some_and(|primary| primary.term == term) {
+            self.abandon_delegation();
         }
     }
 

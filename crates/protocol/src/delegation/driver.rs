@@ -1,8 +1,10 @@
 //! What a driver queries for elections by the voters.
 
+use super::Elections;
 use super::authority::Authority;
 use crate::config::Millis;
 use crate::engine::Engine;
+use crate::manifest::Manifest;
 use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
 use crate::replication::primary::Primary;
@@ -49,8 +51,38 @@ impl Engine {
     /// The node from which a replica's `LoadLog` should read a snapshot, because the bucket is unreachable. Such a load
     /// ends with `StoreResult::Unknown`, as it shows nothing about the bucket.
     pub fn snapshot_source(&self) -> Option<NodeId> {
-        let (_, primary) = self.follower.target.as_ref().filter(|_| self.primary.is_none() && self.lacks_bucket())?;
+        self.followed().filter(|_| self.lacks_bucket() || self.witness.unregistered)
+    }
+
+    /// The Primary that this replica follows, or tries to.
+    pub fn followed(&self) -> Option<NodeId> {
+        let (_, primary) = self.follower.target.as_ref().filter(|_| self.primary.is_none())?;
         Some(primary.node_id.clone())
+    }
+
+    /// The term of this Primary if its log is final, so that the object log can add nothing to it (R18).
+    pub fn leads_from_disks(&self) -> Option<Term> {
+        self.primary.as_ref().filter(|primary| primary.replicates()).map(|primary| primary.term)
+    }
+
+    /// This Primary's manifest, or what stands in for it until its term is announced. `None` unless it serves in `term`, and
+    /// an election needs the voters' promises (R19).
+    pub fn manifest_for_refill(&self, term: Term) -> Option<&Manifest> {
+        let primary = self.primary.as_ref().filter(|primary| primary.term == term && primary.serves())?;
+        let rests_on_disks = primary.delegating.elections == Elections::Voters && primary.manifest.rule().election > 0;
+        (rests_on_disks && !self.promised_later_term()).then_some(&primary.manifest)
+    }
+
+    /// The term of the delegation in force, and the version of the manifest that it was made from.
+    pub fn delegated_version(&self) -> Option<(Term, u64)> {
+        self.delegation().map(|delegation| (self.delegations.record.term, delegation.config_version))
+    }
+
+    /// The latest term in which this node knows that clients may have been served (R21). A promise of an odd term alone shows
+    /// no more than a resumption that did not complete.
+    pub fn last_served_term(&self) -> Term {
+        let promised = self.log.promised();
+        self.delegations.record.term.max(if promised.0.is_multiple_of(2) { promised } else { Term(0) })
     }
 
     /// Whether this node is stopping without having left the voters.

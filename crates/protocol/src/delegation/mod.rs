@@ -2,12 +2,14 @@
 //!
 //! A Primary *delegates* elections to the voters, and *revokes* that before it relies on the bucket alone. Each node
 //! stores the newest [`DelegationRecord`] that it has seen. `authority` has the Primary's side, `poll` the voters'
-//! failure detection, and `term` the start of a term that the voters elected. `electorate` decides who may elect now.
+//! failure detection, and `term` the start of a term that the voters elected. `electorate` decides who may elect now,
+//! and `rest` whether a voter that stops keeps its vote.
 
 pub(crate) mod authority;
 mod driver;
 mod electorate;
 pub(crate) mod poll;
+mod rest;
 pub(crate) mod rules;
 mod term;
 
@@ -187,6 +189,10 @@ pub enum DelegationMessage {
         /// The unregistered process.
         session: Session,
     },
+    /// This process is stopping, and keeps its vote if the Primary can do without it. Otherwise it means `Leave`.
+    Rest(ProcessId),
+    /// The Primary lets this process stop with its vote. Every voter gets it.
+    Rests(ProcessId),
 }
 
 /// The first entry of a term that the voters elected. It changes no state, and commits the entries before it (R5).
@@ -312,6 +318,10 @@ impl Engine {
                 self.witness.trusted_in = self.witness.trusted_in.max(term);
                 self.log_handler().send_receipt();
             }
+            DelegationMessage::Rest(process) if process.node_id == from => self.on_rest(process),
+            DelegationMessage::Rests(process) => self.on_rests(process),
+            // A node speaks only for itself.
+            DelegationMessage::Rest(_) => {}
             // For an earlier process of this node.
             DelegationMessage::Won { .. } | DelegationMessage::Trusted { .. } => {}
         }

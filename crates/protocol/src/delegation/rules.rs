@@ -55,6 +55,16 @@ pub(super) fn supersedes(record: &DelegationRecord, stored: &DelegationRecord, m
     record.place() > stored.place()
 }
 
+/// R16: a Primary revokes only once the bucket has passed a test, because elections then depend on it.
+pub(super) fn needs_bucket_test(is_offered: bool, mutant: Option<Mutant>) -> bool {
+    is_offered && !is_mutant!(mutant, RevokesUntested)
+}
+
+/// Section 4: a voter stops with its vote only if the other running voters can commit and elect.
+pub(super) fn others_suffice(running: usize, needed: usize, mutant: Option<Mutant>) -> bool {
+    running >= needed || is_mutant!(mutant, RestsWithoutQuorum)
+}
+
 /// R17: an election counts only where this node's own delegation names the same voters as the election's.
 pub(super) fn upholds(own: Option<&Delegation>, record: &DelegationRecord, mutant: Option<Mutant>) -> bool {
     own.zip(record.delegation.as_ref()).is_some_and(|(own, theirs)| own.matches(theirs))

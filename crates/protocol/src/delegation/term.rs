@@ -1,4 +1,5 @@
 //! A term that the voters elect: its promises and its start (R17), and its announcement in the manifest (R18).
+//! The first term after a resumption from the disks (R21) starts in the same way.
 
 use super::authority::Delegating;
 use super::rules::{follows_record, may_promise, same_epoch, upholds, voter_term, voters_can_pass};
@@ -74,7 +75,26 @@ impl Engine {
         if self.log.promised() != term || self.lifecycle.last_led >= term || !self.upholds(&record) {
             return;
         }
-        let Some(delegation) = record.delegation else { return };
+        if let Some(delegation) = record.delegation {
+            self.begin_term(term, &delegation);
+        }
+    }
+
+    /// R21: leads without an election, because this node's log is the only one that is known to be complete. The voters get
+    /// the delegation once the no-op has committed, so no election can pass over that log.
+    pub(crate) fn on_resume(&mut self, delegation: Delegation, promised: Term) {
+        if !self.witness.unregistered || self.primary.is_some() || self.lifecycle.is_stopping() {
+            return;
+        }
+        let term = voter_term(promised.max(self.log.promised()));
+        self.promise_handler().raise(term);
+        for voter in &delegation.voters {
+            self.nodes.mark_running(&voter.node_id, &mut self.outbox);
+        }
+        self.begin_term(term, &delegation);
+    }
+
+    fn begin_term(&mut self, term: Term, delegation: &Delegation) {
         self.step_down();
         self.follower.stop(&mut self.outbox);
         let inherited = self.log.end().last_index;
@@ -111,7 +131,9 @@ impl Engine {
             primary.seal = Seal::Announcing { failed_at: Some(self.now) };
             return self.manifest.refresh(self.now, &mut self.outbox);
         }
-        let has_same_voters = Delegation::of(known).matches(&Delegation::of(&primary.manifest));
+        // R21: the voters of a resumed cluster are in no manifest yet.
+        let is_resumed = known.voters.is_empty() && known.config_version == primary.manifest.config_version;
+        let has_same_voters = is_resumed || Delegation::of(known).matches(&Delegation::of(&primary.manifest));
         if known.term >= primary.term || !has_same_voters || self.manifest.elections() == Elections::Bucket {
             return self.abandon_delegation();
         }
@@ -120,6 +142,7 @@ impl Engine {
             primary: self.config.me.clone(),
             previous: Some(known.primary.clone()),
             released: None,
+            voters: if is_resumed { &primary.manifest.voters } else { &known.voters }.clone(),
             config_version: known.config_version + 1,
             nonce: self.random.nonce(),
             ..known.clone()

@@ -170,14 +170,16 @@ impl Engine {
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
         let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
         let rank = |end: Run| (end.term, end.last_index);
-        let own = rank(self.log.end());
+        let (own, is_delegated) = (rank(self.log.end()), self.delegation().is_some());
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && p.seal == Seal::Loading) else {
             return;
         };
         let StoreResult::Loaded(end) = result else {
             // A node with a longer log may not need the damaged object, and can then repair the bucket.
             let overtaken = primary.waiting_hellos.values().any(|hello| rank(hello.runs.end()) > own);
-            if overtaken && matches!(result, StoreResult::Refused(_)) {
+            // A Primary that the voters elect does not need it either (R19).
+            let yields_to_voters = is_delegated && !primary.replicates();
+            if (overtaken || yields_to_voters) && matches!(result, StoreResult::Refused(_)) {
                 return self.step_down();
             }
             primary.seal = Seal::Retry { at: self.now + RETRY, seal: false };

@@ -2,7 +2,7 @@
 
 use crate::command::{Command, NO_ELECTOR, NOT_CAUGHT_UP, Report, StoreCall};
 use crate::config::{Config, Millis};
-use crate::delegation::Elections;
+use crate::delegation::{DelegationMessage, Elections};
 use crate::election::failover::Failover;
 use crate::election::lock::Lock;
 use crate::election::steady::Steadiness;
@@ -81,6 +81,8 @@ pub(crate) struct Stop {
     pub(crate) finishing: bool,
     /// It has not left the voters, and exits without marking its registration.
     pub(crate) keeps_vote: bool,
+    /// The Primary has agreed to that.
+    rests: bool,
     flushed: Option<LogIndex>,
     repeat_at: Millis,
     /// No transfer is attempted before this time.
@@ -208,6 +210,14 @@ impl Lifecycle {
 
     pub(crate) fn on_left(&mut self, process: ProcessId, config: &Config, outbox: &mut Outbox) {
         if process == config.me && self.is_stopping() {
+            self.leave_done(outbox);
+        }
+    }
+
+    /// Lets this process stop with its vote.
+    pub(crate) fn rest(&mut self, outbox: &mut Outbox) {
+        if let Some(stop) = self.stop.as_mut().filter(|stop| !stop.left) {
+            (stop.keeps_vote, stop.rests) = (true, true);
             self.leave_done(outbox);
         }
     }
@@ -392,6 +402,7 @@ impl Engine {
             left: false,
             finishing: false,
             keeps_vote: false,
+            rests: false,
             flushed: None,
             repeat_at: self.now,
             next_try: self.now,
@@ -436,7 +447,8 @@ impl Engine {
         }
         let (left, keeps_vote) = (stop.left, stop.keeps_vote);
         if keeps_vote {
-            return self.stopped(if self.config.keeps_vote { String::new() } else { KEEPS_VOTE.to_owned() });
+            let is_intended = stop.rests || self.config.keeps_vote;
+            return self.stopped(if is_intended { String::new() } else { KEEPS_VOTE.to_owned() });
         }
         if left && self.lacks_bucket() {
             return self.stopped(NOT_MARKED.to_owned());
@@ -471,8 +483,12 @@ impl Engine {
             return self.lifecycle.leave_done(&mut self.outbox);
         }
         self.manifest.refresh(self.now, &mut self.outbox);
-        if let Some((_, primary)) = self.follower.target.clone() {
-            self.outbox.send(&primary.node_id, Message::Leave { process: self.config.me.clone() });
+        let Some((_, primary)) = &self.follower.target else { return };
+        let process = self.config.me.clone();
+        if self.config.may_rest {
+            self.outbox.send(&primary.node_id, DelegationMessage::Rest(process));
+        } else {
+            self.outbox.send(&primary.node_id, Message::Leave { process });
         }
     }
 

@@ -25,6 +25,9 @@ pub(crate) struct Registry {
     held_learners: BTreeSet<NodeId>,
     /// The voters of the delegation in force. They are dialed even if an outdated registration marks them as stopped.
     delegated: BTreeSet<NodeId>,
+    /// The voters that stopped with their vote and have not connected since. Any node may be the Primary that needs them
+    /// removed.
+    pub(crate) resting: BTreeSet<NodeId>,
     next_refresh: Millis,
     /// The next refresh is due on time even if the cluster is steady.
     urgent: bool,
@@ -42,6 +45,7 @@ impl Registry {
             nodes,
             held_learners: BTreeSet::new(),
             delegated: BTreeSet::new(),
+            resting: BTreeSet::new(),
             next_refresh: now,
             urgent: true,
             version: 0,

@@ -272,15 +272,32 @@ impl ChangeHandler<'_> {
                 .outbox
                 .report(Report::Declined(format!("node {node} is running: stop it, it leaves by itself")));
         }
+        self.plan_removal(node);
+        self.primary.next_plan = now;
+        self.plan_voters();
+    }
+
+    /// The next change removes `node`.
+    fn plan_removal(&mut self, node: NodeId) {
         if !self.primary.removing.contains(&node) {
             self.primary.removing.push(node.clone());
         }
-        self.primary.next_plan = now;
         if let Some(known) = self.nodes.get(&node) {
             let incarnation = known.incarnation;
             self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id: node, incarnation });
         }
-        self.plan_voters();
+    }
+
+    /// The next change removes the voters that stopped with their vote.
+    pub(crate) fn remove_resting_voters(&mut self) {
+        let Primary { manifest, streams, removing, .. } = &*self.primary;
+        let runs = |node: &NodeId| streams.values().any(|r| r.process.node_id == *node && !r.stopping);
+        let resting = manifest.voters.iter().map(|voter| &voter.node_id);
+        let resting =
+            resting.filter(|node| self.nodes.resting.contains(*node) && !runs(node) && !removing.contains(node));
+        for node in resting.cloned().collect::<Vec<_>>() {
+            self.plan_removal(node);
+        }
     }
 
     fn leave(&mut self, process: &ProcessId) {

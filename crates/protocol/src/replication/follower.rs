@@ -325,7 +325,7 @@ impl Engine {
     /// Handles a piece of the object log that a replica or a Primary-elect has read.
     pub(crate) fn on_log_piece(&mut self, call: CallId, piece: LogPiece) {
         // Without the bucket, the piece is from a peer.
-        if !self.lacks_bucket() {
+        if !self.lacks_bucket() && !self.witness.unregistered {
             self.store.record_success(self.now);
         }
         let taking_over = match self.outbox.purpose(call) {

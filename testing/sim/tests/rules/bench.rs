@@ -188,6 +188,7 @@ impl Bench {
                 self.notes.push(note);
                 return Some(Command::Local { seq, op: LocalOp::Promise(promised) });
             }
+            Output::TestBucket(_) => unreachable!("the bench offers no test of the bucket"),
             Output::NoOp(no_op) => {
                 self.no_op = Some(no_op);
                 let op = LocalOp::Store { from: no_op.index, through: no_op.index };

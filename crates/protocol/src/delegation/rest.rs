@@ -1,0 +1,77 @@
+//! A restart is no change of the voters: a member that stops keeps its vote while the others form a quorum (section 4).
+//!
+//! The Primary decides, so that members that stop together do not each count on the others. Only liveness depends on it.
+
+use super::DelegationMessage;
+use super::rules::{others_suffice, votes_needed};
+use crate::engine::Engine;
+use crate::manifest::ProcessId;
+use crate::quorum::Voter;
+use crate::replication::primary::{Phase, Primary};
+
+/// The Primary's response to a voter that asks to stop with its vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    Grant,
+    /// The term is so new that the other voters may not have connected yet. The voter repeats its request.
+    Wait,
+    /// The voter must leave, and so must those that stopped before it.
+    Deny,
+}
+
+impl Engine {
+    pub(super) fn on_rest(&mut self, process: ProcessId) {
+        let Some(primary) = self.primary.as_deref().filter(|primary| primary.phase == Phase::Ready) else { return };
+        let decision = self.decide_rest(primary, &process.voter());
+        let Some(primary) = self.primary.as_mut().filter(|_| decision != Decision::Wait) else { return };
+        if decision == Decision::Grant {
+            primary.streams.values_mut().filter(|r| r.process == process).for_each(|r| r.stopping = true);
+            for voter in &primary.manifest.voters {
+                self.outbox.send(&voter.node_id, DelegationMessage::Rests(process.clone()));
+            }
+            return;
+        }
+        if primary.manifest.is_voter(&process.voter())
+            && let Some(mut handler) = self.change_handler()
+        {
+            handler.remove_resting_voters();
+        }
+        self.on_leave(process.node_id.clone(), process);
+    }
+
+    fn decide_rest(&self, primary: &Primary, voter: &Voter) -> Decision {
+        let is_going = primary.leaving.contains(voter)
+            || primary.removing.contains(&voter.node_id)
+            || self.nodes.is_held_learner(&voter.node_id);
+        let is_settled = self.has_delegated() && primary.change.is_none() && !self.lifecycle.is_stopping();
+        if is_going || !is_settled || !primary.manifest.is_voter(voter) {
+            return Decision::Deny;
+        }
+        let (timeout, me) = (self.config.heartbeat_timeout(), self.config.me.voter());
+        let stream = |other: &Voter| primary.streams.values().find(|r| r.process.voter() == *other);
+        let follows = |other: &Voter| {
+            *other == me || stream(other).is_some_and(|r| !r.stopping && self.now <= r.last_heard + timeout)
+        };
+        let may_connect = |other: &Voter| {
+            let is_away = self.failover.peers.is_down(&other.node_id) || self.nodes.resting.contains(&other.node_id);
+            stream(other).is_none() && !is_away && self.now < primary.since + timeout
+        };
+        let others = || primary.manifest.voters.iter().filter(|other| *other != voter);
+        let needed = votes_needed(primary.manifest.rule(), None);
+        if others_suffice(others().filter(|other| follows(other)).count(), needed, self.config.mutant) {
+            Decision::Grant
+        } else if others().filter(|other| follows(other) || may_connect(other)).count() >= needed {
+            Decision::Wait
+        } else {
+            Decision::Deny
+        }
+    }
+
+    pub(super) fn on_rests(&mut self, process: ProcessId) {
+        if process == self.config.me {
+            self.lifecycle.rest(&mut self.outbox);
+        } else if process.node_id != self.config.me.node_id {
+            self.nodes.resting.insert(process.node_id);
+        }
+    }
+}
