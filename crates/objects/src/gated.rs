@@ -1,13 +1,23 @@
-//! A bucket that is unavailable until a gate opens.
+//! A bucket that is unavailable while a gate is closed.
 
 use crate::bucket::{Bucket, Result, StoreError};
 use crate::wrapper::{Wrapper, forward_requests};
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Keeps a node that started during an outage away from its bucket until it has checked that bucket and registered.
-#[derive(Debug, Default)]
-pub struct Gate(AtomicBool);
+/// Keeps a node away from its bucket until it has checked that bucket and registered, and while the bucket is not as the node
+/// left it.
+#[derive(Debug)]
+pub struct Gate {
+    /// Why it is closed.
+    closed: Mutex<Option<String>>,
+}
+
+impl Default for Gate {
+    fn default() -> Self {
+        Self { closed: Mutex::new(Some(Self::UNCHECKED.to_owned())) }
+    }
+}
 
 impl Gate {
     /// Returns a bucket whose requests fail until [`open`](Self::open).
@@ -17,7 +27,18 @@ impl Gate {
 
     /// Lets all later requests through.
     pub fn open(&self) {
-        self.0.store(true, Ordering::Release);
+        *self.closed.lock() = None;
+    }
+}
+
+#[doc(hidden)]
+impl Gate {
+    /// Why a new gate is closed.
+    pub const UNCHECKED: &str = "this node has not reached the bucket since it started";
+
+    /// Makes later requests fail with `reason`.
+    pub fn close(&self, reason: String) {
+        *self.closed.lock() = Some(reason);
     }
 }
 
@@ -33,10 +54,7 @@ impl Wrapper for GatedBucket {
     }
 
     async fn before(&self, op: &'static str, key: &str) -> Result<()> {
-        if self.gate.0.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        Err(StoreError::unavailable(op, key, "this node has not reached the bucket since it started"))
+        self.gate.closed.lock().as_ref().map_or(Ok(()), |reason| Err(StoreError::unavailable(op, key, reason)))
     }
 }
 

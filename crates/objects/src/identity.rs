@@ -44,4 +44,16 @@ impl ClusterManifest {
     pub fn set_cluster_uid(&mut self, uid: ClusterUid) {
         extras::CLUSTER_UID.set(&mut self.extra, &uid);
     }
+
+    /// Whether a restore or an import created the cluster. Older releases recorded only imports.
+    #[doc(hidden)]
+    pub fn is_restored(&self) -> bool {
+        extras::RESTORED.get(&self.extra) == Some(true) || extras::ETCD_IMPORT.get(&self.extra).is_some()
+    }
+
+    /// See [`Self::is_restored`].
+    #[doc(hidden)]
+    pub fn set_restored(&mut self) {
+        extras::RESTORED.set(&mut self.extra, &true);
+    }
 }

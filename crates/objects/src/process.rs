@@ -57,6 +57,11 @@ impl Registration {
         extras::PROBED_STORE.get(&self.extra).is_some_and(|probed| probed == store)
     }
 
+    /// The URL of the store that the node last registered in.
+    pub fn probed(&self) -> Option<String> {
+        extras::PROBED_STORE.get(&self.extra)
+    }
+
     /// See [`Self::has_probed`].
     pub fn set_probed(&mut self, store: &str) {
         extras::PROBED_STORE.set(&mut self.extra, &store.to_owned());

@@ -264,8 +264,9 @@ impl Target {
             extra: Default::default(),
         };
         manifest.raise_feature_level(LEVEL);
-        if let Some(import) = &self.import {
-            import.record(&mut manifest);
+        match &self.import {
+            Some(import) => import.record(&mut manifest),
+            None => manifest.set_restored(),
         }
         Ok(manifest)
     }

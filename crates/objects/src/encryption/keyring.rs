@@ -137,6 +137,8 @@ pub struct Keyring {
     settings: KeySettings,
     bucket: Arc<dyn Bucket>,
     unwrapped: Mutex<BTreeMap<KeyId, (Arc<DataKey>, KeyObject)>>,
+    /// A copy from the data directory, for when the bucket lacks it.
+    recalled: Mutex<Option<KeyObject>>,
     /// The last failure, which those who waited for that attempt share. Held during an attempt.
     loading: tokio::sync::Mutex<Option<(KeyId, Instant, StoreError)>>,
     current: watch::Sender<Option<KeyId>>,
@@ -145,8 +147,8 @@ pub struct Keyring {
 impl Keyring {
     /// For the data keys in `bucket`.
     pub fn new(settings: KeySettings, bucket: Arc<dyn Bucket>) -> Arc<Self> {
-        let (unwrapped, loading, current) = Default::default();
-        Arc::new(Self { settings, bucket, unwrapped, loading, current })
+        let (unwrapped, recalled, loading, current) = Default::default();
+        Arc::new(Self { settings, bucket, unwrapped, recalled, loading, current })
     }
 
     /// Makes the readers and writers of `bucket` use this keyring.
@@ -193,10 +195,31 @@ impl Keyring {
             (None, _) => {}
         }
         let load = async {
-            let (object, _) = KeyObject::read(&*self.bucket, id).await?;
+            let object = match KeyObject::read(&*self.bucket, id).await {
+                Ok((object, _)) => object,
+                Err(error) => self.recalled(id).ok_or(error)?,
+            };
             Ok(self.remember(self.settings.unwrap(&object).await?, object))
         };
         load.await.inspect_err(|error: &StoreError| *failure = Some((id, Instant::now(), error.clone())))
+    }
+
+    /// Makes `object` stand in for the bucket's if that cannot be read.
+    #[doc(hidden)]
+    pub fn recall(&self, object: KeyObject) {
+        *self.recalled.lock() = Some(object);
+    }
+
+    fn recalled(&self, id: KeyId) -> Option<KeyObject> {
+        self.recalled.lock().clone().filter(|object| object.id == id)
+    }
+
+    /// The current key in its wrapped form, if this process has that.
+    #[doc(hidden)]
+    pub fn current_object(&self) -> Option<KeyObject> {
+        let id = self.current()?;
+        let unwrapped = self.unwrapped.lock().get(&id).map(|(_, object)| object.clone());
+        unwrapped.or_else(|| self.recalled(id))
     }
 
     fn remember(&self, key: DataKey, object: KeyObject) -> Arc<DataKey> {

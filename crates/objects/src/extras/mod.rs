@@ -25,6 +25,7 @@ pub(crate) const CLUSTER_UID: Field<ClusterUid> = Field::new("cluster_uid");
 pub(crate) const ELECTIONS: Field<String> = Field::new("elections");
 pub(crate) const ENCRYPTION: Field<EncryptionState> = Field::new("encryption");
 pub(crate) const ETCD_IMPORT: Field<ImportRecord> = Field::new("etcd_import");
+pub(crate) const RESTORED: Field<bool> = Field::new("restored");
 
 // Of `elector.json`.
 pub(crate) const LOG_COMPLETE_UNTIL: Field<UnixMillis> = Field::new("log_complete_until");
