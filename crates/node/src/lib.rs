@@ -94,6 +94,7 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,
+    lifecycle::newcomer::Newcomer,
     netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,
     read::budget::SHORT_BYTES_MAX,

@@ -9,9 +9,9 @@ use anyhow::ensure;
 use async_trait::async_trait;
 use netsy::launch::{Launch, Mode, Prepared, StartStatus};
 use netsy_net::Url;
-use netsy_net::tls::{EtcdTls, RELOAD_INTERVAL};
+use netsy_net::tls::{EtcdTls, PeerTls, RELOAD_INTERVAL};
 use netsy_node::membership::{self, Join, Joined};
-use netsy_node::{ClusterCache, Elections, Node, NodeSettings, StartError};
+use netsy_node::{ClusterCache, Elections, Newcomer, Node, NodeSettings, StartError};
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_objects::{Buckets, keys};
 use std::sync::Arc;
@@ -96,6 +96,7 @@ impl EtcdMode {
         settings.default_elections = Elections::Voters;
         settings.trusted_cas = client_tls.iter().chain(peer_tls).flat_map(|tls| tls.ca_fingerprints()).collect();
         settings.trusted_cas.dedup();
+        settings.has_asked_members = true;
         settings.member_name = Some(member.name.clone());
         settings.learners_max = member.learners_max;
         settings.revisions_kept = cluster.revisions_kept;
@@ -133,9 +134,23 @@ impl Mode for EtcdMode {
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
+        if imported.is_none() {
+            let (_, tls) = PeerTls::by_url(vec![], self.peer_tls.clone())?;
+            let listed = member.other_peers().map(Url::to_string).collect();
+            let (data_dir, peer_urls) = (&member.data_dir, &texts(&member.advertise_peer));
+            Newcomer { data_dir, peer_urls, listed, tls: Some(&tls), is_listening: false }.ask_members(buckets).await?;
+        }
+        let cache = ClusterCache::read(&member.data_dir).filter(|_| has_data);
+        let cached = cache.as_ref().and_then(|cache| self.settings_from_cache(launch, cache));
+        let keeps_vote = cached.as_ref().is_some_and(|cached| cached.keep_vote_on_stop);
+        let own_disk = cache.as_ref().filter(|cache| cache.can_do_without(&buckets.control.describe(), keeps_vote));
+        let (disk_first, own_disk) = (own_disk.is_some(), own_disk.filter(|_| cached.is_some()));
         let listen = || endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption);
         let mut peers = None;
         let from_bucket = async {
+            if let Some(cache) = own_disk {
+                cache.check_bucket(buckets).await?;
+            }
             let cluster_id = self.cluster_id(buckets, member, has_data || imported.is_some()).await?;
             // Before it joins, so that a port that is taken leaves no trace in the bucket.
             peers = Some(listen()?);
@@ -151,13 +166,10 @@ impl Mode for EtcdMode {
                 existing: member.existing,
                 has_data,
             };
-            let joined = join.resolve_with(buckets, member.sets_advertise_peer).await?;
+            let joined = join.resolve_with(buckets, member.sets_advertise_peer, cache.as_ref()).await?;
             let manifest = if cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
             anyhow::Ok(self.settings(launch, cluster_id, joined, manifest.as_ref()))
         };
-        let cache = ClusterCache::read(&member.data_dir).filter(|_| has_data);
-        let disk_first = cache.as_ref().is_some_and(|cache| cache.can_do_without(&buckets.control.describe()));
-        let cached = cache.and_then(|cache| self.settings_from_cache(launch, &cache));
         // Only the member list can tell whether other peer URLs in the flags count, so a member that has them waits for it.
         let has_moved = |cached: &NodeSettings| {
             member.sets_advertise_peer && cached.config.advertise_peer != texts(&member.advertise_peer)

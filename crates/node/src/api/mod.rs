@@ -18,6 +18,7 @@ use crate::api::forward::Forwarded;
 use crate::api::status::StatusCache;
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
+use crate::cluster::cache::CacheWriter;
 use crate::cluster::identity::Identity;
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::token_keys::TokenKeys;
@@ -61,6 +62,7 @@ pub(crate) struct Components {
     pub(crate) local: Arc<LocalLog>,
     pub(crate) object_log: ObjectLog,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) cache: Arc<CacheWriter>,
     pub(crate) peers: Arc<PeerLinks>,
     pub(crate) token_keys: TokenKeys,
     pub(crate) state: Arc<AppliedState>,
@@ -80,6 +82,7 @@ pub(crate) struct Components {
     pub(crate) membership_change: tokio::sync::Mutex<()>,
     pub(crate) learners_max: Option<usize>,
     pub(crate) has_prefix_quotas: bool,
+    pub(crate) keeps_vote: bool,
     pub(crate) slow_request_threshold: Duration,
 }
 

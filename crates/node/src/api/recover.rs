@@ -3,6 +3,7 @@
 use crate::api::operator::{ClusterView, LogEnd, end_at};
 use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
+use crate::cluster::description::responding_voters;
 use crate::cluster::identity::fnv1a;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
@@ -52,6 +53,7 @@ impl Node {
         let node = &self.0;
         let manifest = node.read_manifest().await?;
         check(node, &manifest, lost)?;
+        check_silent(node, &manifest, lost).await?;
         let (object_log, term) =
             end_of(&node.object_log).await.map_err(|e| format!("the object log cannot be read: {e}"))?;
         let confirm = confirmation_token(&node.config.cluster_id, manifest.term, &lost_databases(&manifest, lost));
@@ -74,6 +76,7 @@ impl Node {
             ));
         }
         check(node, &manifest, &lost)?;
+        check_silent(node, &manifest, &lost).await?;
         let databases = lost_databases(&manifest, &lost);
         if confirm != confirmation_token(cluster, term, &databases) {
             // The same format as in the printed plan.
@@ -194,6 +197,17 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
         )),
         None => Ok(()),
     }
+}
+
+/// R20: a voter that responds is not lost, even if it is not connected. It may be serving from another copy of the bucket.
+async fn check_silent(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), String> {
+    let voters: Vec<_> = lost_databases(manifest, lost).into_iter().collect();
+    let Some(running) = responding_voters(&node.registry, &node.peers, &voters).await.pop() else { return Ok(()) };
+    Err(format!(
+        "node {} responds with its voting database and uses {:?}, so it is not lost, and a recovery would split the cluster: \
+         give all nodes the same bucket and prefix. For a separate cluster, make a copy with `netsy restore`",
+        running.node_id, running.store
+    ))
 }
 
 /// The end of the longer of the object log and this node's log.

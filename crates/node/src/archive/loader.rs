@@ -2,6 +2,7 @@
 //!
 //! Each part is offered to the engine, which decides what is stored and what is truncated.
 
+use super::gap;
 use super::last_chunk;
 use super::peer_snapshot::Transfers;
 use super::restore_sink::{Covers, EngineSink};
@@ -51,6 +52,14 @@ pub(crate) trait LoadEvents: Sync {
     fn term_at(&self, index: LogIndex) -> Option<Term>;
     /// The peer to read a snapshot from, while the bucket is unreachable.
     fn snapshot_source(&self) -> Option<NodeId>;
+    /// The Primary, if this node is a replica.
+    fn followed(&self) -> Option<NodeId>;
+    /// This node's term, if the voters elected it.
+    fn leads_from_disks(&self) -> Option<Term>;
+    /// Whether this node is the Primary and has applied the entries of earlier terms.
+    fn serves(&self) -> bool;
+    /// Ends `term`, because the bucket has what this node lacks.
+    fn bucket_is_ahead(&self, term: Term, found: &str);
     /// Offers a part of the log. Returns the last local operation that results from it.
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq>;
     fn halt(&self, why: String);
@@ -135,7 +144,7 @@ impl Loader {
             .with(move |db| {
                 let recorded = known_point(db, &readers)?;
                 let tail = (tail.seq.0 > 0 && contains(db, &tail)).then_some(tail);
-                Ok(recorded.into_iter().chain(tail).max_by_key(|point| point.seq))
+                Ok(recorded.into_iter().chain(tail).max_by_key(|point| (point.term, point.seq)))
             })
             .await?
     }
@@ -202,7 +211,11 @@ impl Loader {
             peer = outage => peer,
             result = self.load_from_bucket(driver, call) => return result,
         };
-        let Err(error) = self.load_from_peer(&peer, driver, call, &mut self.health.log.call()).await else {
+        self.load_from_primary(&peer, driver, call).await
+    }
+
+    async fn load_from_primary(&self, peer: &NodeId, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
+        let Err(error) = self.load_from_peer(peer, driver, call, &mut self.health.log.call()).await else {
             self.progress.disk_full.store(false, Ordering::Relaxed);
             return StoreResult::Unknown;
         };
@@ -219,7 +232,30 @@ impl Loader {
         let _awaited = driver.is_elected().then(Urgent::begin);
         let mut waiting = self.health.log.call();
         let began = Instant::now();
-        let loaded = self.load_whole(driver, call, &mut waiting).await;
+        let reach = self.registry.store.reach();
+        let has_lost = |loaded: &_| self.registry.store.known().is_some() && gap::has_lost_objects(loaded, reach);
+        let mut loaded = self.load_whole(driver, call, &mut waiting).await;
+        if loaded.is_ok() && has_lost(&loaded) {
+            // The first attempt may have used a prefetched listing.
+            loaded = self.load_whole(driver, call, &mut waiting).await;
+        }
+        // R19: the voters' disks hold the log, whatever the bucket has lost.
+        if has_lost(&loaded) {
+            if let Some(term) = driver.leads_from_disks().filter(|_| rules::continues_after_gap()) {
+                waiting.responded();
+                return self.continue_after_gap(term, driver).await.unwrap_or_else(failed_call);
+            }
+            if let Some(primary) = driver.followed() {
+                waiting.responded();
+                drop(waiting);
+                return self.load_from_primary(&primary, driver, call).await;
+            }
+            // The Elector chose this node. It stays, because the voters may still elect.
+            loaded = loaded.map_err(|error| match error {
+                StartError::Diverged(why) => StartError::Config(why),
+                other => other,
+            });
+        }
         self.metrics.log_reads.ended(began, &loaded);
         settle(&mut waiting, loaded.as_ref().err());
         let state = &self.progress;

@@ -2,6 +2,7 @@
 
 mod batching;
 pub(crate) mod chunk;
+pub(crate) mod gap;
 pub(crate) mod last_chunk;
 pub(crate) mod loader;
 pub(crate) mod peer_snapshot;

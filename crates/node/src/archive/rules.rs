@@ -1,4 +1,4 @@
-//! What must hold before a Primary-elect seals the object log (R12, R14).
+//! What must hold before a Primary-elect seals the object log (R12, R14, R19).
 
 use netsy_runtime::simulation::is_mutant;
 
@@ -10,4 +10,9 @@ pub(super) fn must_check_reach(is_elected: bool) -> bool {
 /// R12: entries that the takeover discards must leave the database before anything is uploaded.
 pub(super) fn seal_awaits_truncation() -> bool {
     !is_mutant("SealBeforeTruncate")
+}
+
+/// R19: a Primary that the voters elected does not need the chunks that the bucket has lost.
+pub(super) fn continues_after_gap() -> bool {
+    !is_mutant("ContinuesShortLog")
 }

@@ -1,11 +1,17 @@
 //! A copy of the manifest and the registrations in the data directory, from which a node starts during a bucket outage.
 
 use crate::cluster::Registry;
+use crate::cluster::guard::{Known, rests_on_disks};
+use crate::cluster::manifest_store::ManifestStore;
+use crate::error::StartError;
 use crate::host::blocking;
 use netsy_api::ids::NodeId;
 use netsy_localdb::LocalDb;
+use netsy_objects::encryption::KeyObject;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
+use netsy_objects::{Buckets, StoreError, keys};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -15,7 +21,7 @@ use std::time::Duration;
 const FILE_NAME: &str = "cluster-cache.json";
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a node last knew about its cluster. It may be stale, so no safety rule depends on it.
+/// What a node last knew about its cluster. It may be stale, so it only ever shows how far the bucket had come.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterCache {
     /// The node that wrote the file.
@@ -41,28 +47,37 @@ impl ClusterCache {
     }
 
     /// Whether the voters elected without the bucket, and that bucket was the one at `location`. A failed request is then no
-    /// sign of wrong settings.
+    /// sign of wrong settings. With `keeps_vote`, a cluster that was stopped can do without it too (R21).
     #[doc(hidden)]
-    pub fn can_do_without(&self, location: &str) -> bool {
-        let manifest = &self.manifest;
-        let has_quorum = manifest.quorum != 0 && manifest.voters.len() >= manifest.copies_min as usize;
-        manifest.voters_elect() && has_quorum && self.own().is_some_and(|own| own.has_probed(location))
+    pub fn can_do_without(&self, location: &str, keeps_vote: bool) -> bool {
+        let is_stopped = self.manifest.voters_elect() && self.manifest.voters.is_empty();
+        (rests_on_disks(&self.manifest) || keeps_vote && is_stopped)
+            && self.own().is_some_and(|own| own.has_probed(location))
+    }
+
+    /// Fails as in an outage if the bucket has lost the manifest or this node's registration, or holds another cluster (R19).
+    #[doc(hidden)]
+    pub async fn check_bucket(&self, buckets: &Buckets) -> Result<(), StartError> {
+        let store =
+            ManifestStore::new(buckets.control.clone()).guarded(Arc::default(), Known::of(&self.manifest, None));
+        let (_, own) = futures::try_join!(store.read(), store.registration(&self.node_id))?;
+        // A member that was removed long ago has no registration either, and is refused when it registers.
+        own.map(drop).ok_or_else(|| StoreError::unavailable("get", keys::node(&self.node_id), "it is missing").into())
+    }
+
+    /// The wrapped data key that the file has beside these fields.
+    pub(crate) fn read_data_key(data_dir: &Path) -> Option<KeyObject> {
+        #[derive(Deserialize)]
+        struct Key {
+            data_key: KeyObject,
+        }
+        Some(serde_json::from_slice::<Key>(&std::fs::read(data_dir.join(FILE_NAME)).ok()?).ok()?.data_key)
     }
 
     /// Removes the file of an earlier database, which may have been another cluster's.
     pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
         let removed = std::fs::remove_file(data_dir.join(FILE_NAME));
         removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-    }
-
-    fn write(&self, data_dir: &Path) -> io::Result<()> {
-        Self::require_database(data_dir)?;
-        let temporary = data_dir.join(format!("{FILE_NAME}.new"));
-        let mut file = std::fs::File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec_pretty(self)?)?;
-        file.sync_all()?;
-        std::fs::rename(temporary, data_dir.join(FILE_NAME))?;
-        Self::require_database(data_dir)
     }
 
     /// Leaves no file in a directory without a database. `kubeadm reset` empties it while the node is still leaving,
@@ -76,25 +91,74 @@ impl ClusterCache {
     }
 }
 
-/// Rewrites the file whenever the manifest or a registration has changed.
-pub(crate) async fn save_changes(registry: Arc<Registry>, data_dir: PathBuf) {
-    let (mut saved, mut warned) = (None, false);
-    loop {
-        let (node_id, registrations) = (registry.me.node_id.clone(), registry.registrations().to_vec());
-        let current = registry.store.newest().map(|manifest| ClusterCache { node_id, manifest, registrations });
-        if let Some(cache) = current.filter(|current| saved.as_ref() != Some(current)) {
-            let data_dir = data_dir.clone();
-            let Ok(written) = blocking(move || cache.write(&data_dir).map(|()| cache)).await else { return };
-            match written {
-                Ok(cache) => (saved, warned) = (Some(cache), false),
-                Err(error) if !std::mem::replace(&mut warned, true) => tracing::warn!(
+/// The file's contents.
+#[derive(PartialEq, Serialize)]
+struct Stored {
+    #[serde(flatten)]
+    cache: ClusterCache,
+    /// So that a cluster can go on encrypting if the bucket loses it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data_key: Option<KeyObject>,
+}
+
+impl Stored {
+    fn write(&self, data_dir: &Path) -> io::Result<()> {
+        ClusterCache::require_database(data_dir)?;
+        let temporary = data_dir.join(format!("{FILE_NAME}.new"));
+        let mut file = std::fs::File::create(&temporary)?;
+        file.write_all(&serde_json::to_vec_pretty(self)?)?;
+        file.sync_all()?;
+        std::fs::rename(temporary, data_dir.join(FILE_NAME))?;
+        ClusterCache::require_database(data_dir)
+    }
+}
+
+/// Keeps the file current.
+pub(crate) struct CacheWriter {
+    registry: Arc<Registry>,
+    data_dir: PathBuf,
+    /// What the file holds. Locked while it is written.
+    saved: Mutex<Option<Stored>>,
+}
+
+impl CacheWriter {
+    pub(crate) fn new(registry: Arc<Registry>, data_dir: PathBuf) -> Arc<Self> {
+        Arc::new(Self { registry, data_dir, saved: Mutex::default() })
+    }
+
+    fn current(&self) -> Option<Stored> {
+        let Registry { me, store, .. } = &*self.registry;
+        let registrations = self.registry.registrations().to_vec();
+        let cache = ClusterCache { node_id: me.node_id.clone(), manifest: store.newest()?, registrations };
+        Some(Stored { cache, data_key: store.keyring.current_object() })
+    }
+
+    /// Rewrites the file if the manifest or a registration has changed.
+    pub(crate) async fn save(self: &Arc<Self>) -> io::Result<()> {
+        if self.saved.try_lock().is_some_and(|saved| *saved == self.current()) {
+            return Ok(());
+        }
+        let writer = self.clone();
+        let write = move || {
+            let (mut saved, current) = (writer.saved.lock(), writer.current());
+            current.as_ref().map_or(Ok(()), |current| current.write(&writer.data_dir)).map(|()| *saved = current)
+        };
+        blocking(write).await.map_err(io::Error::other)?
+    }
+
+    pub(crate) async fn save_changes(self: Arc<Self>) {
+        let mut warned = false;
+        loop {
+            let saved = self.save().await;
+            if let Some(error) = saved.as_ref().err().filter(|_| !warned) {
+                tracing::warn!(
                     event = "cluster_cache_not_saved",
                     %error,
                     "could not write cluster-cache.json; this node may be unable to start during a bucket outage"
-                ),
-                Err(_) => {}
+                );
             }
+            warned = saved.is_err();
+            tokio::time::sleep(SAVE_INTERVAL).await;
         }
-        tokio::time::sleep(SAVE_INTERVAL).await;
     }
 }

@@ -11,11 +11,13 @@ use crate::error::StartError;
 use crate::host::random::nonce;
 use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, settle};
+use futures::TryFutureExt;
 use netsy_api::ids::{Incarnation, NodeId, Nonce};
 use netsy_objects::bootstrap::LogStart;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
+use netsy_objects::restore::listed_after;
 use netsy_objects::{Version, bootstrap, keys, manifest as stored};
 use netsy_protocol::command::StoreCall;
 use netsy_protocol::delegation::Elections;
@@ -122,6 +124,29 @@ impl ControlCalls {
         };
         settle(&mut waiting, result.as_ref().err());
         Response::Other(result.unwrap_or_else(crate::cluster::convert::failed_call))
+    }
+
+    /// R16: whether the bucket takes writes, and has what a Primary that the Elector chooses will need.
+    pub(crate) async fn test_bucket(&self) -> Result<bool, StartError> {
+        let (store, me, tail) = (&self.registry.store, &self.registry.me, self.local.uploaded().seq);
+        let has_tail = async {
+            let has_tail = self.object_log.list_chunks(listed_after(tail)).await?.end() >= tail;
+            if !has_tail {
+                store.guard.damaged.notify_one();
+            }
+            Ok::<_, StartError>(has_tail)
+        };
+        let takes_writes = async {
+            let own = store.registration(&me.node_id).await?.filter(|(own, _)| own.incarnation == me.incarnation);
+            let Some((own, version)) = own else {
+                store.guard.suspected.notify_one();
+                return Ok(false);
+            };
+            let swapped = store.swap_registration(Some(&version), &Registration { nonce: nonce()?, ..own }).await?;
+            Ok(matches!(swapped, Swapped::Won(_)))
+        };
+        let (manifest, has_tail, takes_writes) = futures::try_join!(store.read().err_into(), has_tail, takes_writes)?;
+        Ok(manifest.is_some() && has_tail && takes_writes)
     }
 
     /// R13: holds back an election that no voter takes part in.
@@ -346,7 +371,7 @@ fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Regist
         false => "with another database",
     };
     Some(format!(
-        "another process has since started as node {name}, {how} (its addresses: {}): give it another --node-id, or \
+        "another process has since started as node {name}, {how} (its addresses: {}): give it another name, or \
          stop one of the two permanently",
         other.peer_urls.iter().chain(&other.client_urls).cloned().collect::<Vec<_>>().join(", ")
     ))

@@ -62,7 +62,7 @@ pub(crate) fn from_stored(m: &stored::ClusterManifest) -> Manifest {
     }
 }
 
-pub(super) fn to_stored(m: &Manifest, extra: stored::Extra) -> stored::ClusterManifest {
+pub(crate) fn to_stored(m: &Manifest, extra: stored::Extra) -> stored::ClusterManifest {
     stored::ClusterManifest {
         schema_version: stored::SCHEMA_VERSION,
         cluster_id: m.cluster_id.clone(),

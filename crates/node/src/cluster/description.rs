@@ -3,9 +3,10 @@
 use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;
 use crate::cluster::peers::PeerLinks;
-use netsy_api::ids::{ClusterUid, Incarnation, NodeId, Session};
+use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_objects::manifest::Registration;
 use netsy_peer::tls::PeerTls;
+use netsy_protocol::quorum::Voter;
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,10 +28,33 @@ pub(crate) struct Description {
     /// It started without its bucket, and has not registered since.
     #[serde(default)]
     pub(crate) unregistered: bool,
+    /// The peer URLs of its cluster's members.
+    #[serde(default)]
+    pub(crate) member_urls: Vec<String>,
+    /// What is wrong with its bucket (R19).
+    #[serde(default)]
+    pub(crate) mismatch: Option<String>,
+    /// See [`Registry::leads_under`].
+    #[serde(default)]
+    pub(crate) leads_under: Option<u64>,
+    /// Set if it is unregistered and has `keep_vote_on_stop`, so that it agrees to a start from the disks (R21).
+    #[serde(default)]
+    pub(crate) disk: Option<DiskState>,
+}
+
+/// What a node's database shows about the terms since its cluster stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskState {
+    /// The latest term in which clients may have been served.
+    pub(crate) served: Term,
+    pub(crate) promised: Term,
+    /// Its last entry.
+    pub(crate) end: (Term, LogIndex),
 }
 
 impl Description {
-    pub(crate) fn of(registry: &Registry, peers: &PeerLinks) -> Self {
+    pub(crate) fn of(registry: &Registry, peers: &PeerLinks, disk: Option<DiskState>) -> Self {
+        let (registrations, unregistered) = (registry.registrations(), !registry.is_registered.load(Ordering::Relaxed));
         Self {
             cluster_uid: registry.store.cluster_uid(),
             node_id: registry.me.node_id.clone(),
@@ -39,7 +63,11 @@ impl Description {
             store: registry.store.describe(),
             formed: has_formed(registry.store.newest().as_ref()),
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),
-            unregistered: !registry.is_registered.load(Ordering::Relaxed),
+            unregistered,
+            member_urls: registrations.iter().filter(|r| !r.is_removed()).flat_map(|r| r.peer_urls.clone()).collect(),
+            mismatch: registry.store.guard.problem(),
+            leads_under: registry.leads_under(),
+            disk: disk.filter(|_| unregistered),
         }
     }
 }
@@ -58,8 +86,29 @@ pub(crate) async fn survey<'a>(tls: Option<&PeerTls>, nodes: Vec<&'a Registratio
 }
 
 async fn request<'a>(tls: Option<&PeerTls>, registration: &'a Registration) -> Option<Response<'a>> {
-    let response = netsy_peer::describe(tls, registration.peer_urls.first()?, TIMEOUT).await;
+    Some(Response { registration, description: request_at(tls, registration.peer_urls.first()?).await? })
+}
+
+/// `Some(None)` from an older release.
+async fn request_at(tls: Option<&PeerTls>, url: &str) -> Option<Option<Description>> {
+    let response = netsy_peer::describe(tls, url, TIMEOUT).await;
     let body = response.inspect_err(|error| tracing::debug!(%error, "a node did not describe itself")).ok()?;
-    let description = body.map(|body| serde_json::from_slice(&body)).transpose().ok()?;
-    Some(Response { registration, description })
+    body.map(|body| serde_json::from_slice(&body)).transpose().ok()
+}
+
+/// The descriptions that arrive in time from these peer URLs.
+pub(crate) async fn describe_all(tls: Option<&PeerTls>, urls: &[String]) -> Vec<Description> {
+    let requests: Vec<_> = urls.iter().map(|url| request_at(tls, url)).collect();
+    futures::future::join_all(requests).await.into_iter().flatten().flatten().collect()
+}
+
+/// Those of `voters` that respond at their registered address with the database that holds their vote.
+pub(crate) async fn responding_voters(registry: &Registry, peers: &PeerLinks, voters: &[&Voter]) -> Vec<Description> {
+    let registrations = registry.registrations();
+    let is_asked =
+        |r: &&Registration| r.node_id != registry.me.node_id && voters.iter().any(|v| v.node_id == r.node_id);
+    let urls: Vec<_> = registrations.iter().filter(is_asked).filter_map(|r| r.peer_urls.first().cloned()).collect();
+    let mut found = describe_all(peers.get().and_then(|peers| peers.tls()), &urls).await;
+    found.retain(|other| voters.iter().any(|voter| voter.incarnation == other.incarnation));
+    found
 }

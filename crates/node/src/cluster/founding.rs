@@ -62,20 +62,33 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks) -> Result
     let nodes: Vec<_> = registrations.iter().filter(|r| !r.is_removed() && r.incarnation != UNSTARTED).collect();
     let is_here =
         |r: &Registration| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id);
-    let others = nodes.iter().copied().filter(|r| !is_here(r)).collect();
-    let mut on_a_copy = vec![];
+    let voters_elect = registry.store.newest().is_some_and(|manifest| manifest.voters_elect());
+    let is_asked = |r: &&Registration| r.node_id != registry.me.node_id && (voters_elect || !is_here(r));
+    let others = nodes.iter().copied().filter(is_asked).collect();
+    let (mut on_a_copy, mut leads_under) = (vec![], registry.leads_under());
     for response in survey(peers.get().and_then(|peers| peers.tls()), others).await {
         let is_own = |other: &Description| other.cluster_uid == registry.store.cluster_uid();
         let Some(other) = response.description.filter(is_own) else { continue };
+        if is_here(response.registration) {
+            leads_under = leads_under.max(other.leads_under);
+            continue;
+        }
         // A node registers before it responds, so only a read from now on can tell.
         match registry.store.registration(&other.node_id).await {
-            Ok(Some((found, _))) if found.names_process(other.incarnation, other.session) => {}
+            Ok(Some((found, _))) if found.names_process(other.incarnation, other.session) => {
+                leads_under = leads_under.max(other.leads_under);
+            }
             Ok(_) => on_a_copy.push(other),
             Err(_) => return Ok(false),
         }
     }
     if on_a_copy.is_empty() {
-        return Ok(true);
+        // R21: the cluster may have resumed from its disks already.
+        let is_stopped = leads_under < registry.store.newest().map(|manifest| manifest.config_version);
+        if !is_stopped {
+            tokio::time::sleep(ATTEMPT).await;
+        }
+        return Ok(is_stopped);
     }
     let store = registry.store.describe();
     let elsewhere = on_a_copy

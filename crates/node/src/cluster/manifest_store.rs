@@ -1,5 +1,6 @@
 //! Reads and compare-and-swaps of `cluster.json` and the registrations (R1, R11).
 
+use super::guard::{Guard, Known, position};
 use crate::error::{ManifestStoreError, StartError};
 use crate::host::random::nonce;
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use netsy_objects::identity::ClusterIdentity;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration};
 use netsy_objects::reach::LogReach;
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
-use netsy_objects::{Bucket, Version, keys};
+use netsy_objects::{Bucket, StoreError, Version, keys};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -30,6 +31,15 @@ pub(crate) enum Swapped {
     Lost,
 }
 
+/// What a read of the manifest is compared with (R19).
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Expected {
+    /// What an earlier process knew, if anything.
+    Fixed(Option<Known>),
+    /// What this process has learned.
+    Newest,
+}
+
 /// The small control objects, which are written only by compare-and-swap.
 pub(crate) struct ManifestStore {
     bucket: Arc<dyn Bucket>,
@@ -44,6 +54,11 @@ pub(crate) struct ManifestStore {
     /// The process that registers through this store.
     pub(crate) session: Session,
     newest: Mutex<Option<ClusterManifest>>,
+    pub(crate) expected: Expected,
+    /// Learns of every read that is not as `expected`.
+    pub(crate) guard: Arc<Guard>,
+    /// The last listing of the registrations that came from the expected bucket.
+    listed: Mutex<Vec<Registration>>,
     /// Once set, every manifest written carries it, and a manifest with another one is an error.
     cluster_uid: OnceLock<ClusterUid>,
     /// The furthest reach in any manifest, lock or registration read.
@@ -79,6 +94,9 @@ impl ManifestStore {
             initial_feature_level: FeatureLevel::MIN,
             session: Session(0),
             newest: Mutex::default(),
+            expected: Expected::Fixed(None),
+            guard: Arc::default(),
+            listed: Mutex::default(),
             cluster_uid: OnceLock::new(),
             reach: Mutex::default(),
         }
@@ -102,6 +120,23 @@ impl ManifestStore {
     /// Uses `keyring` instead of one without wrapping keys.
     pub(crate) fn with_keyring(self, keyring: Arc<Keyring>) -> Self {
         Self { keyring, ..self }
+    }
+
+    /// Reports to `guard` a bucket that lacks what is `known`.
+    pub(crate) fn guarded(self, guard: Arc<Guard>, known: Option<Known>) -> Self {
+        Self { guard, expected: Expected::Fixed(known), ..self }
+    }
+
+    /// `None` while the bucket is the authority.
+    pub(crate) fn known(&self) -> Option<Known> {
+        match self.expected {
+            Expected::Fixed(known) => known,
+            Expected::Newest => {
+                let delegated = self.guard.delegated();
+                Known::of(self.newest.lock().as_ref()?, delegated)
+                    .map(|known| Known { uid: self.cluster_uid(), ..known })
+            }
+        }
     }
 
     pub(crate) fn encryption(&self) -> Option<EncryptionState> {
@@ -155,7 +190,7 @@ impl ManifestStore {
         self.observe_reach(&manifest.extra);
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
         let mut newest = self.newest.lock();
-        if newest.as_ref().is_none_or(|known| known.config_version < manifest.config_version) {
+        if newest.as_ref().is_none_or(|known| position(known) < position(manifest)) {
             match manifest.encryption() {
                 Some(state) => self.keyring.set_current(state.key),
                 None if newest.is_none() => self.keyring.abandon(),
@@ -203,7 +238,17 @@ impl ManifestStore {
     }
 
     pub(crate) async fn read_versioned(&self) -> Result<Option<(ClusterManifest, Version)>, ManifestStoreError> {
-        let Some((manifest, version)) = self.get::<ClusterManifest>(keys::CLUSTER).await? else { return Ok(None) };
+        // Before the read, because the manifest may change during it.
+        let known = self.known();
+        let found = self.get::<ClusterManifest>(keys::CLUSTER).await?;
+        if let Some(mismatch) = known.and_then(|known| known.compare(found.as_ref().map(|(manifest, _)| manifest))) {
+            if self.guard.mismatch().is_none() {
+                self.guard.set_mismatch(Some(mismatch), &self.describe());
+                self.guard.suspected.notify_one();
+            }
+            return Err(StoreError::unavailable("get", keys::CLUSTER, mismatch.explain(&self.describe())).into());
+        }
+        let Some((manifest, version)) = found else { return Ok(None) };
         if let Some((found, own)) = manifest.cluster_uid().zip(self.cluster_uid()).filter(|(found, own)| found != own) {
             let why = format!(
                 "it belongs to the cluster with identity {found}, and this node to the one with identity {own}: put this \
@@ -284,6 +329,18 @@ impl ManifestStore {
 
     /// Reads all registrations, skipping any that is deleted after the listing.
     pub(crate) async fn registrations(&self) -> Result<Vec<Registration>, ManifestStoreError> {
+        let found = self.list_registrations().await?;
+        if *self.listed.lock() != found {
+            // Only the manifest shows whether they are from the past, or another cluster's.
+            if matches!(self.expected, Expected::Newest) && self.known().is_some() {
+                self.read().await?;
+            }
+            self.listed.lock().clone_from(&found);
+        }
+        Ok(found)
+    }
+
+    async fn list_registrations(&self) -> Result<Vec<Registration>, ManifestStoreError> {
         let mut found = Vec::new();
         let mut after: Option<String> = None;
         loop {

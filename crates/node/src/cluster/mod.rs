@@ -8,7 +8,9 @@ pub(crate) mod convert;
 pub(crate) mod description;
 pub(crate) mod encryption;
 pub(crate) mod founding;
+pub(crate) mod guard;
 pub(crate) mod identity;
+pub(crate) mod lost_registrations;
 pub(crate) mod manifest_store;
 pub(crate) mod peer_call;
 pub(crate) mod peers;
@@ -45,6 +47,8 @@ pub(crate) struct Registry {
     pub(crate) store: ManifestStore,
     /// What the next write of the elector lock records.
     pub(crate) complete_until: Mutex<Option<CompleteUntil>>,
+    /// The version of the manifest from which this node may resume a stopped cluster without the bucket (R21).
+    pub(crate) resumes_from: Mutex<Option<u64>>,
     manifest: Mutex<Option<Arc<Manifest>>>,
     registrations: Mutex<Registrations>,
     /// Turns true when MemberRemove has removed this node.
@@ -67,6 +71,7 @@ impl Registry {
             identity: Identity::new(config),
             store,
             complete_until: Mutex::default(),
+            resumes_from: Mutex::default(),
             manifest: Mutex::default(),
             registrations: Mutex::default(),
             removed: watch::Sender::default(),
@@ -89,12 +94,21 @@ impl Registry {
 
     pub(crate) fn observe_manifest(&self, manifest: &Manifest) {
         let mut newest = self.manifest.lock();
-        if newest.as_ref().is_none_or(|known| known.config_version < manifest.config_version) {
+        if newest
+            .as_ref()
+            .is_none_or(|known| (known.term, known.config_version) < (manifest.term, manifest.config_version))
+        {
             if let Some(id) = manifest.members.get(&self.me.node_id) {
                 self.identity.set_member_id(*id);
             }
             *newest = Some(Arc::new(manifest.clone()));
         }
+    }
+
+    /// The newest version of the manifest under which this node may take part in a term that the bucket does not show.
+    pub(crate) fn leads_under(&self) -> Option<u64> {
+        let delegated = self.store.guard.delegated().map(|(_, version)| version);
+        delegated.max(*self.resumes_from.lock())
     }
 
     /// A node's member id: the manifest's, or the one that it will get.

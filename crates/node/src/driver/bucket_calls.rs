@@ -3,6 +3,7 @@
 use crate::cluster::control::Response;
 use crate::driver::{Driver, Workers};
 use crate::telemetry::faults::Subject;
+use netsy_api::ids::Term;
 use netsy_protocol::command::StoreCall;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::{CallId, Event, StoreResult};
@@ -50,6 +51,15 @@ impl Driver {
                 Response::Manifest(state) => Input::ManifestRead(call, state),
                 Response::Other(result) => Event::StoreDone { call, result }.into(),
             });
+        });
+    }
+
+    pub(super) fn test_bucket(&self, term: Term) {
+        self.spawn("testing the bucket", |driver| async move {
+            let tested = driver.workers.control.test_bucket().await;
+            let passed =
+                tested.inspect_err(|error| tracing::debug!(%error, "the bucket failed its test")).unwrap_or(false);
+            driver.handle(Input::BucketTested { term, passed });
         });
     }
 

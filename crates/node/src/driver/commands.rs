@@ -27,6 +27,7 @@ impl Driver {
             Output::SwapManifest { call, expected, manifest, elections } => {
                 self.begin_call(call, StoreCall::SwapManifest { expected, manifest }, elections);
             }
+            Output::TestBucket(term) => self.test_bucket(term),
             // These are in the log thread's queue.
             Output::Note { .. } | Output::NoOp(_) => {}
         }

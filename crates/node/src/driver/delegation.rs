@@ -1,11 +1,14 @@
 //! The driver's part in elections by the voters (R15 to R18).
 
+use crate::cluster::description::DiskState;
 use crate::driver::{Context, Driver};
 use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;
-use netsy_api::ids::LogIndex;
-use netsy_protocol::delegation::{Electorate, NoOp};
+use netsy_api::ids::{LogIndex, Term};
+use netsy_protocol::delegation::{Delegation, Electorate, NoOp};
+use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
+use netsy_protocol::step::Input;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -57,9 +60,46 @@ impl Driver {
         self.query(|engine, _| engine.stops_as_voter())
     }
 
+    /// The term of this Primary, if its log is final (R18).
+    pub(crate) fn leads_from_disks(&self) -> Option<Term> {
+        self.query(|engine, _| engine.leads_from_disks())
+    }
+
+    /// `None` unless this node serves in `term`, and may refill the bucket (R19).
+    pub(crate) fn manifest_for_refill(&self, term: Term) -> Option<Manifest> {
+        self.query(|engine, _| engine.manifest_for_refill(term).cloned())
+    }
+
+    /// Ends `term`, because the bucket has what its Primary lacks (R19).
+    pub(crate) fn bucket_is_ahead(&self, term: Term, found: &str) {
+        tracing::error!(
+            event = "bucket_ahead",
+            found,
+            "the bucket has writes that the voters' disks lack; stepping down"
+        );
+        self.handle(Input::BucketAhead(term));
+    }
+
+    /// What the last Primary of a stopped cluster must know of this node before it resumes (R21).
+    pub(crate) fn disk_state(&self) -> DiskState {
+        self.query(|engine, _| {
+            let end = engine.log_end();
+            DiskState {
+                served: engine.last_served_term(),
+                promised: engine.promised(),
+                end: (end.term, end.last_index),
+            }
+        })
+    }
+
+    pub(crate) fn resume(&self, delegation: Delegation, promised: Term) {
+        self.handle(Input::Resume { delegation, promised });
+    }
+
     /// Logs and publishes a change in whether elections are delegated.
     pub(super) fn observe_delegation(&self) {
-        let in_force = self.query(|engine, _| engine.delegation_in_force());
+        let in_force = self.query(|engine, _| engine.delegated_version());
+        self.context.registry.store.guard.set_delegated(in_force);
         if self.notices.delegated.swap(in_force.is_some(), Ordering::Relaxed) == in_force.is_some() {
             return;
         }

@@ -160,6 +160,22 @@ impl LoadEvents for Driver {
         self.query(|engine, _| engine.snapshot_source())
     }
 
+    fn followed(&self) -> Option<NodeId> {
+        self.query(|engine, _| engine.followed())
+    }
+
+    fn leads_from_disks(&self) -> Option<Term> {
+        Driver::leads_from_disks(self)
+    }
+
+    fn serves(&self) -> bool {
+        self.role.is_primary()
+    }
+
+    fn bucket_is_ahead(&self, term: Term, found: &str) {
+        Driver::bucket_is_ahead(self, term, found);
+    }
+
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq> {
         self.handle_with(payload, Event::LogPiece { call, piece }.into())
     }

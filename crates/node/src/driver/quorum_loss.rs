@@ -1,5 +1,6 @@
 //! Reports a lost quorum once it has lasted (R12).
 
+use netsy_api::ids::NodeId;
 use netsy_protocol::status::Status;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -13,6 +14,8 @@ pub(super) struct QuorumLoss {
     since: Option<Instant>,
     /// Why there is no election, and how many voters are missing.
     reported: Option<(String, usize)>,
+    /// The missing voters that run with their database but are not connected, and their stores.
+    pub(super) responding: Vec<(NodeId, String)>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -29,7 +32,7 @@ impl QuorumLoss {
     /// Logs what the Elector has found, when that changes and lasts. Call it periodically.
     pub(super) fn observe(&mut self, status: &Status) {
         let missing = status.quorum_lost.as_ref().map_or(0, |lost| lost.missing.len());
-        match self.update(quorum_lost(status).map(|text| (text, missing)), Instant::now()) {
+        match self.update(quorum_lost(status, &self.responding).map(|text| (text, missing)), Instant::now()) {
             Some(Change::Lost(text)) => tracing::error!(event = "quorum_lost", "{text}"),
             Some(Change::Restored) => tracing::info!(event = "quorum_back", "quorum restored"),
             None => {}
@@ -47,7 +50,7 @@ impl QuorumLoss {
     }
 }
 
-pub(super) fn names(nodes: &[netsy_api::ids::NodeId]) -> String {
+pub(super) fn names(nodes: &[NodeId]) -> String {
     let mut out = String::new();
     // Sorted, whatever the manifest's order, because programs and people compare these messages.
     let sorted: std::collections::BTreeSet<_> = nodes.iter().collect();
@@ -59,7 +62,7 @@ pub(super) fn names(nodes: &[netsy_api::ids::NodeId]) -> String {
 }
 
 /// Explains why there is no election and how an operator can fix it (R12). `None` if the quorum is not lost.
-fn quorum_lost(status: &Status) -> Option<String> {
+fn quorum_lost(status: &Status, responding: &[(NodeId, String)]) -> Option<String> {
     let lost = status.quorum_lost.as_ref()?;
     let manifest = status.manifest.as_ref()?;
     let mut missing = String::new();
@@ -79,15 +82,24 @@ fn quorum_lost(status: &Status) -> Option<String> {
         return None; // Based on an older manifest: the missing nodes are no longer voters.
     }
     let all: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
+    let remedy = match responding.iter().find(|(node, _)| lost.missing.contains(node)) {
+        Some((node, store)) => format!(
+            "{node} is running with its database and uses {store:?}, but is not connected: give all nodes the same bucket \
+             and prefix, and see peer_refused in their logs"
+        ),
+        None => format!(
+            "The last acknowledged writes may be only on their disks: start them with their data directories. If those are \
+             permanently lost, `netsy recover --lost {}` reports the possible data loss and, once confirmed, continues \
+             without them",
+            names(&lost.missing).replace(", ", ",")
+        ),
+    };
     Some(format!(
         "quorum lost: of the voters {} {} must respond with the database that holds their vote; responding: {}; \
-         missing: {missing}. The last acknowledged writes may be only on their disks: start them with their data \
-         directories. If those are permanently lost, `netsy recover --lost {}` reports the possible data loss and, \
-         once confirmed, continues without them",
+         missing: {missing}. {remedy}",
         names(&all),
         lost.needed,
         names(&lost.answered),
-        names(&lost.missing).replace(", ", ","),
     ))
 }
 

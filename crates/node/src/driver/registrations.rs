@@ -1,5 +1,6 @@
 //! Reads registrations outside the engine's schedule, and reports to the engine which members must not get a vote.
 
+use crate::cluster::lost_registrations;
 use crate::driver::Driver;
 use netsy_objects::manifest::Registration;
 use netsy_protocol::step::Input;
@@ -14,12 +15,15 @@ const READ_TIMEOUT: Duration = Duration::from_millis(500);
 impl Driver {
     /// Adopts a listing that `began` then. Listings overlap, so one that began before the adopted one is ignored: it could
     /// undo a change of membership.
-    pub(crate) fn observe_registrations(&self, began: Instant, found: Vec<Registration>) {
+    pub(crate) fn observe_registrations(&self, began: Instant, mut found: Vec<Registration>) {
         let mut newest = self.newest_listing.lock();
         if newest.is_some_and(|newest| began < newest) {
             return;
         }
         *newest = Some(began);
+        if lost_registrations::keep(&self.context.registry, &self.workers.peers, &mut found) {
+            self.context.registry.store.guard.suspected.notify_one();
+        }
         for (node_id, member) in found.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
             self.handle(Input::HoldLearner { node: node_id.clone(), held: member.learner || member.removed });
         }

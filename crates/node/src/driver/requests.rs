@@ -59,6 +59,11 @@ impl Driver {
         self.notices.quorum.lock().reported()
     }
 
+    /// Records the missing voters that respond with their database, and the stores that they use.
+    pub(crate) fn set_responding_voters(&self, responding: Vec<(NodeId, String)>) {
+        self.notices.quorum.lock().responding = responding;
+    }
+
     /// Newest first.
     pub(crate) fn elections(&self) -> Vec<ElectionSeen> {
         self.notices.elections.lock().recent()

@@ -9,6 +9,7 @@ use super::settings::NodeSettings;
 use super::{feature_level, resume, takeover};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
+use crate::cluster::guard::position;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -16,7 +17,7 @@ use crate::host::blocking;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation};
 use netsy_objects::bucket::Bucket;
 use netsy_objects::encryption::Keyring;
-use netsy_objects::manifest::ClusterManifest;
+use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::{keys, probe};
 
@@ -68,7 +69,15 @@ pub(super) async fn database(
         encryption::admit(keyring, current).await?;
     }
     if !is_retry {
-        takeover::check(settings, store, found, binding.is_unused).await?;
+        let data_dir = settings.config.data_dir.clone();
+        if let Some(cache) = blocking(move || ClusterCache::read(&data_dir)).await?.filter(|_| !binding.is_unused) {
+            check_move(&cache, store, log, binding).await?;
+            if cache.node_id != settings.config.node_id {
+                // A renamed database gives up its former vote, which must not be that of a running original.
+                takeover::check(settings, store, &cache.node_id, found, false).await?;
+            }
+        }
+        takeover::check(settings, store, &settings.config.node_id, found, binding.is_unused).await?;
     }
     if binding.is_unused && store.newest().is_none() {
         check_not_partial(store, log).await?;
@@ -83,7 +92,33 @@ pub(super) async fn database(
 /// The checks before a database that cannot be opened is quarantined.
 pub(super) async fn damaged_database(settings: &NodeSettings, store: &ManifestStore) -> Result<(), StartError> {
     identity::check_damaged(&settings.config, store).await?;
-    takeover::check(settings, store, store.read_identity().await?, false).await
+    takeover::check(settings, store, &settings.config.node_id, store.read_identity().await?, false).await
+}
+
+/// R19: only the bucket at the database's own location is refilled. Any other must have all that the database knows of.
+async fn check_move(
+    cache: &ClusterCache,
+    store: &ManifestStore,
+    log: &ObjectLog,
+    binding: Binding,
+) -> Result<(), StartError> {
+    let Some(before) = cache.own().and_then(Registration::probed).filter(|before| *before != store.describe()) else {
+        return Ok(());
+    };
+    let has_manifest = store.newest().is_some_and(|found| position(&found) >= position(&cache.manifest));
+    if has_manifest && has_chunk(log, binding.uploaded).await? {
+        return Ok(());
+    }
+    Err(StartError::Config(format!(
+        "{} is an old or incomplete copy of this cluster's bucket, {before}. Use that bucket; to move the cluster, stop all \
+         its nodes, then copy the bucket again",
+        store.describe()
+    )))
+}
+
+/// Whether the object log extends to this chunk.
+async fn has_chunk(log: &ObjectLog, seq: ChunkSeq) -> Result<bool, StartError> {
+    Ok(seq.0 == 0 || log.anything_after(ChunkSeq(seq.0 - 1)).await?)
 }
 
 /// An old copy of the bucket has old registrations too, and must not make a current database look like a backup.
@@ -92,7 +127,7 @@ pub(super) async fn bucket_is_not_stale(
     log: &ObjectLog,
     uploaded: ChunkSeq,
 ) -> Result<(), StartError> {
-    if uploaded.0 == 0 || log.anything_after(ChunkSeq(uploaded.0 - 1)).await? {
+    if has_chunk(log, uploaded).await? {
         return Ok(());
     }
     Err(StartError::Config(format!(

@@ -1,6 +1,9 @@
 //! Small periodic tasks.
 
 use crate::apply::AppliedState;
+use crate::cluster::Registry;
+use crate::cluster::description::responding_voters;
+use crate::cluster::peers::PeerLinks;
 use crate::driver::Driver;
 use crate::error::LogStopped;
 use crate::host::blocking;
@@ -12,12 +15,16 @@ use crate::telemetry::BucketHealth;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use netsy_api::ids::LogIndex;
+use netsy_protocol::quorum::Voter;
+use netsy_protocol::status::Status;
 use netsy_runtime::low_priority::throttled;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// Shorter than the time for which the quorum must be lost before that is reported.
+const MISSING_VOTERS_INTERVAL: Duration = Duration::from_secs(2);
 const SIZE_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long without an entry, the applied index is saved by itself.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,6 +117,20 @@ pub(super) async fn end_leaderless_watches(state: Arc<AppliedState>, driver: Arc
         state.hub.leader_lost();
         driver.role().wait_leader(Option::is_some).await;
         state.hub.leader_found();
+    }
+}
+
+/// While the quorum is lost, finds the missing voters that are running, so that nobody is advised to declare them lost (R20).
+pub(super) async fn ask_missing_voters(registry: Arc<Registry>, peers: Arc<PeerLinks>, driver: Arc<Driver>) {
+    loop {
+        tokio::time::sleep(MISSING_VOTERS_INTERVAL).await;
+        let Status { quorum_lost, manifest, .. } = driver.status();
+        let is_missing =
+            |voter: &&Voter| quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&voter.node_id));
+        let missing: Vec<_> =
+            manifest.iter().flat_map(|manifest| manifest.election_participants()).filter(is_missing).collect();
+        let responding = responding_voters(&registry, &peers, &missing).await;
+        driver.set_responding_voters(responding.into_iter().map(|voter| (voter.node_id, voter.store)).collect());
     }
 }
 

@@ -6,7 +6,7 @@ use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
-use netsy_api::ids::{ClusterUid, Incarnation};
+use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation};
 use netsy_localdb as localdb;
 use std::path::Path;
 
@@ -20,6 +20,8 @@ pub(super) struct Binding {
     /// It has never seen a log, so it belongs to no cluster yet.
     pub(super) is_unused: bool,
     pub(super) has_entries: bool,
+    /// The last chunk that it knows to have been uploaded.
+    pub(super) uploaded: ChunkSeq,
 }
 
 impl Binding {
@@ -28,7 +30,8 @@ impl Binding {
         let uid = db.note(NOTE)?.map(parse).transpose();
         let uid = uid.map_err(|error| StartError::Local(format!("the note {NOTE} in the local database: {error}")))?;
         let has_entries = db.end() != localdb::LogEnd::EMPTY;
-        Ok(Self { uid, is_unused: !has_entries && db.progress().uploaded.seq.0 == 0, has_entries })
+        let uploaded = db.progress().uploaded.seq;
+        Ok(Self { uid, is_unused: !has_entries && uploaded.0 == 0, has_entries, uploaded })
     }
 
     /// Fails unless the database may run on this bucket. Returns the bucket's identity, if it has one. Writes nothing.

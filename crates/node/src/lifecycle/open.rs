@@ -2,19 +2,21 @@
 
 use super::checks::{self, Occasion};
 use super::identity::{self, Binding};
+use super::newcomer::Newcomer;
 use super::own_disk::{BucketWait, Evidence};
 use super::settings::NodeSettings;
 use super::unregistered::{PendingRegistration, open_unregistered, own_cache};
 use super::{rebuild, register};
 use crate::apply::load;
 use crate::cluster::cache::ClusterCache;
+use crate::cluster::guard::{Guard, Known};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::log::progress::known_point;
-use crate::telemetry::metrics::{QUARANTINED, StoreMetrics};
+use crate::telemetry::metrics::QUARANTINED;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use netsy_api::ids::{Incarnation, Session};
@@ -33,7 +35,8 @@ use std::sync::atomic::Ordering;
 pub struct Opened {
     pub(crate) settings: NodeSettings,
     pub(super) bucket: Arc<dyn Bucket>,
-    pub(super) store_metrics: Arc<StoreMetrics>,
+    /// Unlike `bucket` and `manifest`, these are not behind the gate.
+    pub(super) unguarded: Buckets,
     pub(super) manifest: ManifestStore,
     pub(super) current: Option<ClusterManifest>,
     pub(super) registrations: Vec<Registration>,
@@ -54,15 +57,24 @@ pub(super) struct Local {
 #[doc(hidden)]
 impl Opened {
     /// Makes one attempt to open. If the bucket is unreachable and the node has run before, opens the local database alone,
-    /// and the node registers in the background. Where the voters elect, it also does so if the bucket is slow or refuses
-    /// requests. If the error is [`StartError::storage_is_out`], it is safe to retry.
+    /// and the node registers in the background. Where the voters elect, it also does so if the bucket is slow, refuses
+    /// requests or has lost objects. If the error is [`StartError::storage_is_out`], it is safe to retry.
     pub fn with_settings(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartError>> {
         Box::pin(async move {
-            let cache = own_cache(&settings.config).await?;
-            let disk_first = cache.is_some_and(|cache| cache.can_do_without(&buckets.control.describe()));
+            if !settings.has_asked_members {
+                let NodeConfig { data_dir, advertise_peer: peer_urls, .. } = &settings.config;
+                let newcomer =
+                    Newcomer { data_dir, peer_urls, listed: vec![], tls: settings.tls(), is_listening: true };
+                newcomer.ask_members(&buckets).await?;
+            }
+            let can_do_without =
+                |cache: &ClusterCache| cache.can_do_without(&buckets.control.describe(), settings.keep_vote_on_stop);
+            let cache = own_cache(&settings.config).await?.filter(can_do_without);
+            let (disk_first, known) = (cache.is_some(), cache.and_then(|cache| Known::of(&cache.manifest, None)));
             let (opened, evidence) = if disk_first {
-                let wait = BucketWait(Some(settings.bucket_wait));
-                tokio::join!(Self::open_within(settings, buckets.clone(), wait), Evidence::read(settings, &buckets))
+                let opening =
+                    Self::open_within(settings, buckets.clone(), BucketWait(Some(settings.bucket_wait)), known);
+                tokio::join!(opening, Evidence::read(settings, &buckets, known))
             } else {
                 (Self::open_registered(settings, buckets.clone()).await, Evidence::default())
             };
@@ -91,16 +103,24 @@ impl Opened {
         settings: &NodeSettings,
         buckets: Buckets,
     ) -> BoxFuture<'_, Result<Self, StartError>> {
-        Box::pin(Self::open_within(settings, buckets, BucketWait::UNLIMITED))
+        Box::pin(Self::open_within(settings, buckets, BucketWait::UNLIMITED, None))
     }
 
-    async fn open_within(settings: &NodeSettings, buckets: Buckets, mut wait: BucketWait) -> Result<Self, StartError> {
+    async fn open_within(
+        settings: &NodeSettings,
+        buckets: Buckets,
+        mut wait: BucketWait,
+        known: Option<Known>,
+    ) -> Result<Self, StartError> {
         let config = &settings.config;
         let keyring = Keyring::new(settings.keys.clone(), buckets.control.clone());
-        let (bucket, store_metrics) = (keyring.attach(buckets.data), buckets.metrics);
-        let mut manifest =
-            ManifestStore::for_process(buckets.control, Session(random_128()?), settings.feature_level_max)
-                .with_keyring(keyring);
+        let guard = Arc::new(Guard::default());
+        guard.admit();
+        let (bucket, control) =
+            (keyring.attach(guard.attach(buckets.data.clone())), guard.attach(buckets.control.clone()));
+        let mut manifest = ManifestStore::for_process(control, Session(random_128()?), settings.feature_level_max)
+            .with_keyring(keyring)
+            .guarded(guard, known);
         let current = wait.limit(checks::bucket(config, &mut manifest, &*bucket, false)).await?;
 
         let log = ObjectLog::new(bucket.clone(), &config.cluster_id);
@@ -116,7 +136,7 @@ impl Opened {
         Ok(Self {
             settings,
             bucket,
-            store_metrics,
+            unguarded: buckets,
             manifest,
             current,
             registrations,

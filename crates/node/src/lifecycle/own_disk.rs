@@ -3,6 +3,7 @@
 use super::identity::Binding;
 use super::register::{Boot, boot_state};
 use super::settings::NodeSettings;
+use crate::cluster::guard::{Known, Mismatch};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::write::worker::DELEGATION_NOTE;
@@ -40,26 +41,33 @@ impl BucketWait {
 pub(super) struct Evidence {
     uid: Option<ClusterUid>,
     registration: Option<Registration>,
+    pub(super) mismatch: Option<Mismatch>,
 }
 
 impl Evidence {
     /// Leaves out whatever cannot be read in time.
-    pub(super) async fn read(settings: &NodeSettings, buckets: &Buckets) -> Self {
+    pub(super) async fn read(settings: &NodeSettings, buckets: &Buckets, known: Option<Known>) -> Self {
         let (store, wait) = (ManifestStore::new(buckets.control.clone()), settings.bucket_wait);
-        let (uid, registration) = tokio::join!(
+        let guarded = ManifestStore::new(buckets.control.clone()).guarded(Default::default(), known);
+        let (_, uid, registration) = tokio::join!(
+            timeout(wait, guarded.read()),
             timeout(wait, store.read_identity()),
             timeout(wait, store.registration(&settings.config.node_id))
         );
         Self {
             uid: uid.ok().and_then(Result::ok).flatten(),
             registration: registration.ok().and_then(Result::ok).flatten().map(|(found, _)| found),
+            mismatch: guarded.guard.mismatch(),
         }
     }
 
     /// Whether the database is another cluster's, a backup, or a removed member's.
     pub(super) fn contradicts(&self, binding: Binding, identity: &localdb::Identity) -> bool {
-        let registration = self.registration.as_ref();
-        binding.uid.zip(self.uid).is_some_and(|(own, found)| own != found)
+        // R19: a bucket that is not this cluster's current one can still show that this very database has run since.
+        let is_about_it = |found: &&Registration| self.mismatch.is_none() || found.incarnation == identity.incarnation;
+        let registration = self.registration.as_ref().filter(is_about_it);
+        self.mismatch == Some(Mismatch::Replaced)
+            || self.mismatch.is_none() && binding.uid.zip(self.uid).is_some_and(|(own, found)| own != found)
             || registration.is_some_and(Registration::is_removed)
             || boot_state(registration, identity) == Boot::Behind
     }

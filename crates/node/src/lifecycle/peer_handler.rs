@@ -106,7 +106,9 @@ impl Handler for PeerHandler {
     }
 
     fn describe(&self) -> Bytes {
-        let description = self.node.upgrade().map(|node| Description::of(&node.registry, &node.peers));
+        let description = self.node.upgrade().map(|node| {
+            Description::of(&node.registry, &node.peers, node.keeps_vote.then(|| node.driver.disk_state()))
+        });
         serde_json::to_vec(&description).unwrap_or_default().into()
     }
 

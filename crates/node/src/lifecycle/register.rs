@@ -2,6 +2,7 @@
 
 use super::identity::check_known;
 use super::settings::NodeSettings;
+use super::unregistered::own_cache;
 use super::{former_vote, rules, takeover};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::error::StartError;
@@ -91,7 +92,13 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             None => *counted.insert(count_start().await?),
         };
         failpoint::hit("start.counted");
-        let extra = found.as_ref().map(|(r, _)| r.extra.clone()).unwrap_or_default();
+        let earlier = match &found {
+            Some((found, _)) => Some(found.extra.clone()),
+            // The bucket has lost it, but the node is still the same member.
+            None if has_entries => own_cache(config).await?.and_then(|cache| Some(cache.own()?.extra.clone())),
+            None => None,
+        };
+        let is_member = earlier.is_some();
         let mut registration = Registration {
             schema_version: SCHEMA_VERSION,
             cluster_id: config.cluster_id.clone(),
@@ -103,7 +110,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             peer_urls: config.advertise_peer.clone(),
             version: env!("CARGO_PKG_VERSION").to_string(),
             nonce: nonce()?,
-            extra,
+            extra: earlier.unwrap_or_default(),
         };
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);
@@ -112,7 +119,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         if let Some(place) = takeover::place(&config.data_dir) {
             registration.set_place(place);
         }
-        if let Some(name) = settings.member_name.clone().filter(|_| found.is_some()) {
+        if let Some(name) = settings.member_name.clone().filter(|_| is_member) {
             registration.set_membership(&Membership { name, ..registration.membership().unwrap_or_default() });
         }
         tried = Some(registration.nonce);

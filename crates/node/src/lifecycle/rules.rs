@@ -1,6 +1,6 @@
-//! What a starting process must check before it registers (R11, R13).
+//! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R19 to R21).
 
-use netsy_api::ids::Nonce;
+use netsy_api::ids::{Nonce, Term};
 use netsy_runtime::simulation::is_mutant;
 
 /// R11: a database whose boot counter is lower than the `registered` one is a restored backup.
@@ -26,4 +26,19 @@ pub(super) fn fits_any_cluster(is_unused: bool) -> bool {
 /// R13: a process does not replace the registration of one that is still running.
 pub(super) fn must_check_for_live_member() -> bool {
     !is_mutant("TakeOverLiveMember")
+}
+
+/// R19: a Primary refills the bucket only after the voters have confirmed its term.
+pub(super) fn must_confirm_refill() -> bool {
+    !is_mutant("RefillsUnconfirmed")
+}
+
+/// R20: a process asks the members before it writes to the bucket.
+pub(super) fn must_ask_members() -> bool {
+    !is_mutant("StartsUnasked")
+}
+
+/// R21: a cluster resumes from its disks only if no member has `served` after the term in which it `stopped`.
+pub(super) fn is_still_stopped(served: Term, stopped: Term) -> bool {
+    served <= stopped || is_mutant("ResumesAfterLaterTerm")
 }

@@ -53,6 +53,8 @@ pub struct NodeSettings {
     pub clears_nospace: bool,
     /// A panic in the node's threads and tasks ends the node, instead of aborting the process.
     pub contains_panics: bool,
+    /// The caller has run [`Newcomer::ask_members`](crate::Newcomer::ask_members), because it writes to the bucket itself.
+    pub has_asked_members: bool,
     /// etcd's `--name`.
     pub member_name: Option<String>,
     /// etcd's `--max-learners`.
@@ -86,6 +88,7 @@ impl NodeSettings {
             prefix_quotas: vec![],
             clears_nospace: false,
             contains_panics: false,
+            has_asked_members: false,
             member_name: None,
             learners_max: None,
             revisions_kept: None,

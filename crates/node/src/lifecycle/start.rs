@@ -1,7 +1,10 @@
 //! Connects the components of a node, and starts their threads and tasks.
 
 use super::open::Local;
-use super::{feature_level, first_elections, former_vote, housekeeping, nospace, peer_handler, resume, stall};
+use super::refill::Refiller;
+use super::{
+    feature_level, first_elections, former_vote, from_disks, housekeeping, nospace, peer_handler, resume, stall,
+};
 use crate::api::status::StatusCache;
 use crate::api::{Components, Node};
 use crate::apply::AppliedState;
@@ -10,11 +13,13 @@ use crate::apply::load::store_config;
 use crate::archive::loader::Loader;
 use crate::archive::uploader::Uploader;
 use crate::cluster::Registry;
+use crate::cluster::cache::CacheWriter;
 use crate::cluster::control::ControlCalls;
 use crate::cluster::convert::{from_stored, registered};
+use crate::cluster::manifest_store::Expected;
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::token_keys::TokenKeys;
-use crate::cluster::{cache, clock_skew, encryption, founding};
+use crate::cluster::{clock_skew, encryption, founding};
 use crate::compaction::automatic::AutoCompactor;
 use crate::compaction::by_revision::RevisionCompactor;
 use crate::compaction::deletion::RowDeleter;
@@ -73,6 +78,7 @@ impl Node {
         let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.settings.config.node_id);
         let (sets_elections, revisions_kept) = (first_elections::check(&opened), opened.settings.revisions_kept);
         let clears_nospace = opened.settings.clears_nospace;
+        let buckets = opened.unguarded.clone();
         let node = Self(Arc::new(assemble(opened, pending.is_none())?));
         if let Some(listen) = peers {
             peer_handler::listen(&node, listen)?;
@@ -100,7 +106,9 @@ impl Node {
         if sets_elections {
             host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
         }
+        host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets }.run());
         if let Some(pending) = pending {
+            host.spawn_until_stop("start from the disks", from_disks::run(node.clone()));
             let registration = pending.complete(registry.clone(), log_thread.clone(), driver.clone());
             host.spawn_until_stop("registration", registration);
         }
@@ -125,7 +133,8 @@ macro_rules! wire {
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
 fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartError> {
-    let Opened { settings, bucket, store_metrics, manifest, current, registrations, local, .. } = opened;
+    let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, .. } = opened;
+    manifest.expected = Expected::Newest;
     let create_after = Instant::now() + if is_registered { settings.claim_wait() } else { Duration::ZERO };
     let config = settings.config.clone();
     let Local { db, readers, identity, commit_mark, point, store } = local;
@@ -137,6 +146,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
             false => Elections::Bucket,
         },
         keeps_vote: settings.keep_vote_on_stop,
+        may_rest: registrations.iter().any(|r| r.node_id == me.node_id && r.membership().is_some()),
+        tests_bucket: true,
         unregistered: (!is_registered).then_some(identity.boot_counter),
         ..stored_boot(&config, me.clone(), &db, store.visible_index(), &registrations)?
     };
@@ -144,7 +155,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
 
     let (config, host, health) =
         (Arc::new(config), Arc::new(Host::new(settings.contains_panics)), Arc::new(BucketHealth::new()));
-    let (metrics, peers) = (Arc::new(Metrics::with(store_metrics)), Arc::new(PeerLinks::default()));
+    let (metrics, peers) = (Arc::new(Metrics::with(unguarded.metrics)), Arc::new(PeerLinks::default()));
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
     let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
     registry.is_registered.store(is_registered, Ordering::Relaxed);
@@ -205,6 +216,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
+        cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keep_vote_on_stop,
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
         slow_request_threshold: settings.slow_request_threshold, has_prefix_quotas: !settings.prefix_quotas.is_empty()
     }))
@@ -245,7 +257,9 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     host.spawn_until_stop("key file", housekeeping::update_key_file(local.clone()));
     let complete_until = super::complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
     host.spawn_until_stop("completeness of the bucket", complete_until);
-    host.spawn_until_stop("cluster cache", cache::save_changes(registry.clone(), config.data_dir.clone()));
+    host.spawn_until_stop("cluster cache", node.cache.clone().save_changes());
+    let missing = housekeeping::ask_missing_voters(registry.clone(), peers.clone(), driver.clone());
+    host.spawn_until_stop("missing voters", missing);
     let (founding, halted) = (founding::watch(registry.clone(), peers.clone()), driver.clone());
     host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));

@@ -53,6 +53,12 @@ impl Node {
             peers.stop("stopping").await;
         }
         node.forwarded.write().take();
+        // The last node has just emptied the voters. A start from the disks needs that manifest (R21).
+        if node.driver.has_left()
+            && let Err(error) = node.cache.save().await
+        {
+            tracing::debug!(%error, "could not write cluster-cache.json");
+        }
         let Some(mut db) = node.log_thread.stop().await else { return };
         // The next start continues from here.
         let (point, applied) = (node.local.uploaded(), node.state.applied_index());

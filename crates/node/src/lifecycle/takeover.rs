@@ -41,16 +41,17 @@ pub(super) fn place(data_dir: &Path) -> Option<u64> {
     Some(fnv1a(format!("{boot}/{}/{}", lock.dev(), lock.ino()).as_bytes()))
 }
 
-/// Fails if another process runs under this node's ID. `uid` is the bucket's identity. A node with a new database also fails if
+/// Fails if another process runs under the ID `me`. `uid` is the bucket's identity. A node with a new database also fails if
 /// the member is only stopped, and its cluster runs out of this process's reach.
 pub(super) async fn check(
     settings: &NodeSettings,
     store: &ManifestStore,
+    me: &NodeId,
     uid: Option<ClusterUid>,
     is_new: bool,
 ) -> Result<(), StartError> {
     let config = &settings.config;
-    let (me, place) = (&config.node_id, place(&config.data_dir));
+    let place = place(&config.data_dir);
     let is_in_use = |r: &Registration| {
         (!r.stopped || is_new && r.incarnation != UNSTARTED) && !place.is_some_and(|place| r.is_at(place))
     };
@@ -150,7 +151,7 @@ fn refusal(config: &NodeConfig, store: &ManifestStore, earlier: &Registration, e
          process, with the data directory {}, will not replace it. For a separate cluster, use another bucket or prefix, and \
          make a copy with `netsy restore`; for another member, use another name and peer URL; to replace that member, stop it \
          first",
-        config.node_id,
+        earlier.node_id,
         config.cluster_id,
         store.describe(),
         config.data_dir.display()

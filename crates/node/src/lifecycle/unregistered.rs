@@ -9,6 +9,7 @@ use super::settings::NodeSettings;
 use super::supervise::wait_for_storage;
 use crate::cluster::Registry;
 use crate::cluster::cache::ClusterCache;
+use crate::cluster::guard::Guard;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
@@ -20,7 +21,6 @@ use netsy_api::ids::Session;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
 use netsy_objects::encryption::Keyring;
-use netsy_objects::gated::Gate;
 use netsy_objects::object_log::ObjectLog;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +29,6 @@ use std::sync::atomic::Ordering;
 pub(super) struct PendingRegistration {
     /// Unlike the node's own, these are not behind the gate.
     buckets: Buckets,
-    gate: Arc<Gate>,
     identity: localdb::Identity,
     settings: NodeSettings,
 }
@@ -53,20 +52,24 @@ pub(super) async fn open_unregistered(
     let Some(cache) = own_cache(config).await? else { return Ok(None) };
     let (db, readers, identity) = open::open(config).await?;
     let binding = Binding::of(&db)?;
+    let may_wait = evidence.mismatch.is_none() && (cause.storage_is_out() || settings.keep_vote_on_stop);
     if cache.own().is_none_or(|own| own.incarnation != identity.incarnation)
         || evidence.contradicts(binding, &identity)
-        || !(cause.storage_is_out() || holds_delegation(&db)?)
+        || !(may_wait || holds_delegation(&db)?)
     {
         return Ok(None);
     }
 
-    let (gate, keyring) = (Arc::new(Gate::default()), Keyring::new(settings.keys.clone(), buckets.control.clone()));
+    let (guard, keyring) = (Arc::new(Guard::default()), Keyring::new(settings.keys.clone(), buckets.control.clone()));
     let manifest = ManifestStore::for_process(
-        gate.guard(buckets.control.clone()),
+        guard.attach(buckets.control.clone()),
         Session(random_128()?),
         settings.feature_level_max,
     )
-    .with_keyring(keyring.clone());
+    .with_keyring(keyring.clone())
+    .guarded(guard.clone(), None);
+    let data_dir = config.data_dir.clone();
+    blocking(move || ClusterCache::read_data_key(&data_dir)).await?.into_iter().for_each(|key| keyring.recall(key));
     manifest.observe(&cache.manifest);
     if let Some(uid) = binding.uid {
         manifest.bind(uid);
@@ -80,12 +83,12 @@ pub(super) async fn open_unregistered(
     Ok(Some(Opened {
         local,
         settings: settings.clone(),
-        bucket: keyring.attach(gate.guard(buckets.data.clone())),
-        store_metrics: buckets.metrics.clone(),
+        bucket: keyring.attach(guard.attach(buckets.data.clone())),
+        unguarded: buckets.clone(),
         manifest,
         current: Some(cache.manifest),
         registrations: cache.registrations,
-        pending_registration: Some(PendingRegistration { buckets, gate, identity, settings: settings.clone() }),
+        pending_registration: Some(PendingRegistration { buckets, identity, settings: settings.clone() }),
     }))
 }
 
@@ -99,7 +102,7 @@ impl PendingRegistration {
         };
         match wait_for_storage(|| self.register(&registry, &log_thread), is_transient).await {
             Ok(_) => {
-                self.gate.open();
+                registry.store.guard.admit();
                 driver.registered();
                 tracing::info!(
                     event = "registered_late",
@@ -117,7 +120,8 @@ impl PendingRegistration {
 
     async fn register(&self, registry: &Registry, log_thread: &LogThread) -> Result<u64, StartError> {
         let (config, level) = (&self.settings.config, self.settings.feature_level_max);
-        let mut store = ManifestStore::for_process(self.buckets.control.clone(), registry.me.session, level);
+        let mut store = ManifestStore::for_process(self.buckets.control.clone(), registry.me.session, level)
+            .guarded(registry.store.guard.clone(), registry.store.known());
         let current = checks::bucket(config, &mut store, &*self.buckets.data, true).await?;
 
         let stopped = |_| StartError::Local("the node stopped before it registered".to_owned());

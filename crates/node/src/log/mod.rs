@@ -77,10 +77,10 @@ impl LocalLog {
         self.uploaded.subscribe()
     }
 
-    /// Records that the object log reaches `point`. Its known end never moves back.
+    /// Records that the object log reaches `point`. Its known end moves back only in a later term.
     pub(crate) fn observe_uploaded(&self, point: LogPoint) {
         self.uploaded.send_if_modified(|known| {
-            let newer = point.seq > known.seq;
+            let newer = progress::supersedes(&point, known.seq, known.term);
             if newer {
                 *known = point;
             }

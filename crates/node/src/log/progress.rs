@@ -2,13 +2,28 @@
 
 use crate::error::StartError;
 use crate::log::entries::before_entry;
-use netsy_api::ids::LogIndex;
+use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_localdb as localdb;
 use netsy_objects::object_log::LogPoint;
 
 /// The point up to which this database is known to equal the object log, if any.
 pub(crate) fn known_point(db: &localdb::Writer, readers: &localdb::Readers) -> Result<Option<LogPoint>, StartError> {
-    let (end, uploaded) = (db.end(), db.progress().uploaded);
+    point_at(db, readers, db.progress().uploaded)
+}
+
+/// Whether `point` is a later end of the object log than chunk `seq` of `term`. A new Primary may use the numbers of lost
+/// chunks again, if it never learned of them (R19).
+pub(crate) fn supersedes(point: &LogPoint, seq: ChunkSeq, term: Term) -> bool {
+    point.seq > seq || point.term > term
+}
+
+/// The point after a chunk that ends at this entry of the database, if the database can tell.
+pub(crate) fn point_at(
+    db: &localdb::Writer,
+    readers: &localdb::Readers,
+    uploaded: localdb::Uploaded,
+) -> Result<Option<LogPoint>, StartError> {
+    let end = db.end();
     if uploaded.seq.0 == 0 {
         return Ok((end == localdb::LogEnd::EMPTY).then_some(LogPoint::START));
     }
@@ -52,7 +67,7 @@ pub(crate) fn save_progress(
     applied: LogIndex,
 ) -> Result<(), localdb::Error> {
     let recorded = db.progress();
-    let is_newer = point.seq > recorded.uploaded.seq && contains(db, point);
+    let is_newer = supersedes(point, recorded.uploaded.seq, recorded.uploaded.term) && contains(db, point);
     let applied = applied.min(db.end().index);
     if !is_newer && applied <= recorded.visible_index {
         return Ok(());

@@ -105,7 +105,11 @@ impl BucketChecker {
             let (mut interval, mut checked) = (INTERVAL_MIN, None);
             let mut checks_since_conditions_verified = 0;
             loop {
-                tokio::time::sleep(interval).await;
+                let damaged = self.snapshotter.registry.store.guard.damaged.notified();
+                if tokio::time::timeout(interval, damaged).await.is_ok() {
+                    // If this check cannot complete, the next one follows soon.
+                    interval = INTERVAL_MIN;
+                }
                 let uploaded = Some(self.local.uploaded());
                 let is_idle = std::mem::replace(&mut checked, uploaded) == uploaded && interval == INTERVAL_MAX;
                 interval = (interval * 2).min(INTERVAL_MAX);

@@ -46,33 +46,40 @@ impl BucketChecker {
         status
     }
 
-    /// This node's verdict. A replica knows only about its own keys.
+    /// This node's verdict. A replica knows only about its own keys and the manifest.
     pub(crate) fn verdict(&self) -> Restorability {
+        let mismatch = self.mismatch();
         let Some(primary) = self.driver.role().primary() else {
             let findings = self.audit.findings.lock();
             let node = self.config.node_id.as_str();
-            return Evidence { node, keys: Some(&findings.keys), ..Evidence::default() }.judge();
+            return Evidence { node, control: mismatch.as_deref(), keys: Some(&findings.keys), ..Evidence::default() }
+                .judge();
         };
         let backlog = primary.uploads.backlog(self.local.uploaded().last_index);
         let upload_delay = backlog.age.saturating_sub(self.config.chunk_age);
         let findings = self.audit.findings.lock();
-        Evidence { upload_delay, ..self.evidence(&findings) }.judge()
+        Evidence { upload_delay, ..self.evidence(&findings, mismatch.as_deref()) }.judge()
     }
 
     /// What the checks found that would make a restore or a restart fail, whatever this node's role.
     pub(super) fn obstacles(&self) -> Vec<String> {
-        let findings = self.audit.findings.lock();
-        self.evidence(&findings).obstacles()
+        let (mismatch, findings) = (self.mismatch(), self.audit.findings.lock());
+        self.evidence(&findings, mismatch.as_deref()).obstacles()
     }
 
-    fn evidence<'a>(&'a self, findings: &'a Findings) -> Evidence<'a> {
+    /// No check runs during a mismatch (R19), so earlier findings say nothing.
+    fn mismatch(&self) -> Option<String> {
+        self.snapshotter.registry.store.guard.problem()
+    }
+
+    fn evidence<'a>(&'a self, findings: &'a Findings, mismatch: Option<&'a str>) -> Evidence<'a> {
         let encrypts = self.snapshotter.registry.store.keyring.current().is_some();
         // `None` is less than any time.
         let oldest = if encrypts { findings.objects_at.min(findings.keys_at) } else { findings.objects_at };
         Evidence {
             node: self.config.node_id.as_str(),
             damage: findings.status.damage.as_deref(),
-            control: findings.control.as_deref(),
+            control: mismatch.or(findings.control.as_deref()),
             conditions_ignored: findings.status.conditions_ignored.as_deref(),
             keys: Some(&findings.keys),
             age: oldest.map(|at| at.elapsed()),
@@ -94,6 +101,11 @@ impl BucketChecker {
         let line = self.durability(self.verdict().state).unwrap_or_default();
         self.audit.findings.lock().logged_durability = Some(line.clone());
         line
+    }
+
+    /// The bucket has lost objects, so what earlier checks found no longer holds.
+    pub(crate) fn forget_checks(&self) {
+        self.audit.findings.lock().objects_at = None;
     }
 
     /// Logs how the verdict has changed since the last call. Does no I/O.

@@ -33,6 +33,7 @@ impl BucketChecker {
         let is_needed = !self.audit.findings.lock().is_last_stop;
         for voter in &manifest.voters {
             if store.registration(&voter.node_id).await?.is_none() && is_needed {
+                store.guard.suspected.notify_one();
                 return Ok(Some(format!("object {} is missing", keys::node(&voter.node_id))));
             }
         }

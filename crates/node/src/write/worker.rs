@@ -16,7 +16,7 @@ use netsy_runtime::{activity, inline, sleep_thread};
 use crate::host::failpoint;
 use crate::log::LocalLog;
 use crate::log::entries::entry_cost;
-use crate::log::progress::{contains, to_uploaded};
+use crate::log::progress::{contains, supersedes, to_uploaded};
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use crate::write::queue::{Op, QueueItem};
@@ -394,8 +394,8 @@ impl LogWorker {
 
     /// The object log's end, if it is newer than the recorded one and the database has the same entries.
     fn uploaded(&self) -> Option<localdb::Uploaded> {
-        let tail = self.local.uploaded();
-        let is_newer = tail.seq > self.db.progress().uploaded.seq;
+        let (tail, recorded) = (self.local.uploaded(), self.db.progress().uploaded);
+        let is_newer = supersedes(&tail, recorded.seq, recorded.term);
         (is_newer && contains(&self.db, &tail)).then(|| to_uploaded(&tail))
     }
 

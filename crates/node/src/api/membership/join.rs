@@ -1,6 +1,7 @@
 //! Finds the node id of a process that starts with etcd's flags.
 
 use super::{amend, node_id_like, reserve, share_a_url};
+use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
 use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
@@ -55,7 +56,7 @@ impl Join {
     /// Finds or creates the member's registration. Fails if the member was removed, or was never added to an existing
     /// cluster. Idempotent.
     pub async fn resolve(&self, buckets: &Buckets) -> Result<Joined, StartError> {
-        let joined = self.resolve_with(buckets, true).await?;
+        let joined = self.resolve_with(buckets, true, None).await?;
         let rename = |found: &mut Registration| {
             if found.stopped && found.cluster_id == self.cluster_id {
                 found.set_membership(&Membership { name: self.name.clone(), ..found.membership().unwrap_or_default() });
@@ -69,9 +70,15 @@ impl Join {
     }
 
     /// Like [`resolve`](Self::resolve), but changes no registration of a member that has run: the node records its name
-    /// once it has passed its checks. Unless `urls_are_set`, `peer_urls` are only etcd's default.
+    /// once it has passed its checks. Unless `urls_are_set`, `peer_urls` are only etcd's default. `cache` is that of the
+    /// data directory.
     #[doc(hidden)]
-    pub async fn resolve_with(&self, buckets: &Buckets, urls_are_set: bool) -> Result<Joined, StartError> {
+    pub async fn resolve_with(
+        &self,
+        buckets: &Buckets,
+        urls_are_set: bool,
+        cache: Option<&ClusterCache>,
+    ) -> Result<Joined, StartError> {
         let store = ManifestStore::new(buckets.control.clone());
         let manifest = store.read().await?;
         let own = Joined { node_id: node_id_of(&self.name)?, peer_urls: self.peer_urls.clone() };
@@ -88,9 +95,19 @@ impl Join {
         let listed = at(self.listed_urls()).filter(|_| self.existing && !self.has_data);
         let (by_name, by_url) = (members.iter().find(has_name), listed.or_else(|| at(&self.peer_urls)));
         let is_founder = !self.has_data && !self.existing && !has_formed(manifest.as_ref());
-        // A database belongs to its name. Without one, the name may be reused from a member that is gone, as after the loss
-        // of every machine.
-        if let Some(found) = if self.has_data { by_name.or(by_url) } else { by_url.or(by_name) } {
+        // As in etcd, a database stays the same member when its host is renamed.
+        let uid = manifest.as_ref().and_then(|manifest| manifest.cluster_uid());
+        let owner = cache.filter(|cache| cache.manifest.cluster_uid() == uid).and_then(ClusterCache::own);
+        let is_owner =
+            |r: &&Registration| owner.is_some_and(|own| (&own.node_id, own.incarnation) == (&r.node_id, r.incarnation));
+        let renamed = members.iter().find(is_owner).filter(|owner| !has_name(owner));
+        if let Some((owner, other)) =
+            renamed.zip(by_name.or(by_url)).filter(|(owner, other)| owner.node_id != other.node_id)
+        {
+            return Err(swapped(owner, other));
+        }
+        // Without a database, the name may be reused from a member that is gone, as after the loss of every machine.
+        if let Some(found) = if self.has_data { renamed.or(by_name).or(by_url) } else { by_url.or(by_name) } {
             if is_founder {
                 // The member that reserved this one may not have finished.
                 self.reserve_initial_cluster(buckets, &store, &members).await?;
@@ -213,6 +230,18 @@ impl Join {
         let peer_urls = if uses_flags { &self.peer_urls } else { &found.peer_urls };
         Joined { node_id: found.node_id.clone(), peer_urls: peer_urls.clone() }
     }
+}
+
+fn swapped(owner: &Registration, other: &Registration) -> StartError {
+    let name = |r: &Registration| r.membership().map_or_else(|| r.node_id.to_string(), |member| member.name);
+    StartError::Config(format!(
+        "--data-dir holds the data of member {:?}, but --name or --initial-advertise-peer-urls is that of member {:?}: give \
+         each member its own data directory, or start this one with --name {:?} and --initial-advertise-peer-urls {}",
+        name(owner),
+        name(other),
+        name(owner),
+        owner.peer_urls.join(",")
+    ))
 }
 
 async fn connect(peer_urls: &[String]) -> Option<Stream> {

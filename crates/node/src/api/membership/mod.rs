@@ -2,7 +2,7 @@
 //!
 //! Each such node has a [`Membership`] in its registration. MemberAdd writes the registration before the node exists, under
 //! a new node id, and the node finds it by its peer URL. Votes are still the engine's business: a member gets one when it has
-//! caught up, unless it is a learner, and gives it up when it stops.
+//! caught up, unless it is a learner, and gives it up if its stop would cost the quorum.
 
 mod change;
 mod join;

@@ -1,0 +1,125 @@
+//! Continues an object log that has lost chunks, after a gap (R19).
+//!
+//! The lost chunks are not written again, because compaction may have deleted their entries. The Primary seals beyond them,
+//! and its check of the bucket then covers the gap with a snapshot.
+
+use super::loader::{LoadEvents, Loader, fact};
+use crate::error::StartError;
+use crate::log::progress::point_at;
+use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term};
+use netsy_localdb::Uploaded;
+use netsy_objects::StoreError;
+use netsy_objects::encryption::lacks_key;
+use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::reach::LogReach;
+use netsy_objects::read::ReadError;
+use netsy_objects::restore::RestoreError;
+use netsy_objects::snapshot::newest_snapshot;
+use netsy_protocol::event::StoreResult;
+
+/// Chunk numbers that are skipped, for the chunks of an earlier Primary that this node never learned of. A longer gap would
+/// keep a log that someone else continues from ever reaching a seal that arrives late.
+const GAP_CHUNKS: u64 = 64;
+
+/// Whether a load shows that the bucket has lost objects. `reach` was known before it began.
+pub(super) fn has_lost_objects(loaded: &Result<LogPoint, StartError>, reach: Option<LogReach>) -> bool {
+    match loaded {
+        Ok(end) => reach.is_some_and(|reach| end.last_index < reach.last_index),
+        Err(
+            StartError::Read(error)
+            | StartError::Restore(RestoreError::Read(error) | RestoreError::NoWay { bad: error, .. }),
+        ) => is_damage(error),
+        Err(error) => matches!(error, StartError::Diverged(_)),
+    }
+}
+
+fn is_damage(error: &ReadError) -> bool {
+    matches!(error, ReadError::Bad { .. } | ReadError::Missing { .. } | ReadError::Gap { .. })
+}
+
+/// What is left of the object log.
+pub(crate) struct Remains {
+    /// The greatest chunk number that an object mentions.
+    pub(crate) seq: ChunkSeq,
+    /// An object with a later term, or with an entry that the Primary lacks.
+    pub(crate) ahead: Option<String>,
+}
+
+impl Remains {
+    /// Compares the newest chunk and the newest snapshot with the log of the process `session`, which leads in `term`.
+    pub(crate) async fn read(
+        log: &ObjectLog,
+        (term, session): (Term, Session),
+        term_at: &(dyn Fn(LogIndex) -> Option<Term> + Sync),
+    ) -> Result<Self, StartError> {
+        let listing = log.list(ChunkSeq(0)).await?;
+        let chunk = match listing.chunks.last() {
+            Some(newest) => unless_lost(log.read_chunk(newest.seq).await)?,
+            None => None,
+        };
+        let snapshot =
+            unless_lost(newest_snapshot(&**log.bucket(), log.cluster_id()).await)?.map(|found| found.covers());
+        let lacks = |index: LogIndex, of: Option<Term>| {
+            index.0 > 0 && term_at(index).is_none_or(|own| of.is_some_and(|of| of != own))
+        };
+        let chunk = chunk.filter(|chunk| {
+            let is_later = chunk.meta.term > term || chunk.meta.term == term && chunk.meta.session != session;
+            is_later || lacks(chunk.meta.last_index, chunk.entries.last().map(|entry| entry.term))
+        });
+        let describe = |what, index, term| format!("{what} ends at entry {index}, and was written in term {term}");
+        let ahead = match (chunk, snapshot) {
+            (Some(chunk), _) => Some(describe("the newest chunk", chunk.meta.last_index, chunk.meta.term)),
+            (None, Some(at)) if at.term > term || lacks(at.last_index, Some(at.last_term)) => {
+                Some(describe("the newest snapshot", at.last_index, at.term))
+            }
+            (None, _) => None,
+        };
+        Ok(Self { seq: listing.end().max(snapshot.map_or(ChunkSeq(0), |at| at.seq)), ahead })
+    }
+}
+
+/// An object that nobody can read any more is evidence of nothing.
+fn unless_lost<T>(read: Result<Option<T>, ReadError>) -> Result<Option<T>, ReadError> {
+    let is_keyless = |error: &StoreError| lacks_key(error) && !error.is_retryable();
+    match read {
+        Err(ReadError::Store(error)) if is_keyless(&error) => Ok(None),
+        Err(error) if is_damage(&error) => Ok(None),
+        read => read,
+    }
+}
+
+impl Loader {
+    /// Reports an end of the object log that lies beyond all its chunks and covers the applied entries. The engine seals there.
+    pub(super) async fn continue_after_gap(
+        &self,
+        term: Term,
+        driver: &dyn LoadEvents,
+    ) -> Result<StoreResult, StartError> {
+        // Until then, an earlier Primary may have uploaded more than this node has applied.
+        if !driver.serves() {
+            return Ok(StoreResult::Unknown);
+        }
+        let term_at = |index| driver.term_at(index);
+        let remains = Remains::read(&self.object_log, (term, self.registry.me.session), &term_at).await?;
+        // Fails if those were another cluster's objects.
+        self.registry.store.read().await?;
+        if let Some(found) = remains.ahead {
+            driver.bucket_is_ahead(term, &found);
+            return Ok(StoreResult::Unknown);
+        }
+        let seq = ChunkSeq(remains.seq.max(self.local.uploaded().seq).0 + GAP_CHUNKS);
+        let (applied, readers) = (self.state.applied_index(), self.local.readers.clone());
+        // No chunk has this number, so its term only has to be one that does not depose this node.
+        let end = move |index| Uploaded { seq, term: Term(term.0 - 1), index };
+        let point = self.log_thread.with(move |db| point_at(db, &readers, end(applied.min(db.end().index)))).await??;
+        let Some(point) = point else { return Ok(StoreResult::Unknown) };
+        tracing::warn!(
+            event = "log_gap_skipped",
+            revision = point.revision.0,
+            "the object log has lost chunks, and continues after a gap; some earlier revisions cannot be restored any more"
+        );
+        *self.progress.loaded.lock() = Some(point);
+        self.registry.store.guard.damaged.notify_one();
+        Ok(StoreResult::Loaded(Some(fact(&point))))
+    }
+}

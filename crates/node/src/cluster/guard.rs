@@ -1,0 +1,190 @@
+//! Where the voters elect, a bucket that is not as this node left it counts as unavailable (R19).
+//!
+//! Every read of the manifest is compared with what the node knows. After a mismatch, all requests fail as in an outage, so
+//! nothing acts on what the bucket says or writes to it. Only `lifecycle::refill` bypasses the gate, and opens it again.
+
+use super::founding::has_formed;
+use netsy_api::ids::{ClusterUid, Term};
+use netsy_objects::Bucket;
+use netsy_objects::gated::Gate;
+use netsy_objects::keys;
+use netsy_objects::manifest::ClusterManifest;
+use netsy_runtime::simulation::is_mutant;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// Whether the voters elect, and their disks commit.
+pub(crate) fn rests_on_disks(manifest: &ClusterManifest) -> bool {
+    manifest.voters_elect() && manifest.quorum != 0 && manifest.voters.len() >= manifest.copies_min as usize
+}
+
+/// The order of a cluster's manifests. The version alone does not order one that replaced a lost manifest.
+pub(crate) fn position(manifest: &ClusterManifest) -> (Term, u64) {
+    (manifest.term, manifest.config_version)
+}
+
+/// What a node knows the bucket to have held.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Known {
+    pub(crate) uid: Option<ClusterUid>,
+    /// The [`position`] of the newest manifest that it read.
+    pub(crate) manifest: (Term, u64),
+    /// The term of its delegation, and the version of the manifest that this was made from.
+    pub(crate) delegated: Option<(Term, u64)>,
+}
+
+/// How a bucket differs from what a node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mismatch {
+    /// It has no manifest.
+    Emptied,
+    /// It has an earlier manifest.
+    RolledBack,
+    /// It holds another cluster, which has this identity.
+    Unrelated(ClusterUid),
+    /// An operator has restored a cluster into it.
+    Replaced,
+}
+
+impl Known {
+    /// `None` if the bucket is the authority for this cluster.
+    pub(crate) fn of(manifest: &ClusterManifest, delegated: Option<(Term, u64)>) -> Option<Self> {
+        let known = Self { uid: manifest.cluster_uid(), manifest: position(manifest), delegated };
+        compares(rests_on_disks(manifest) || delegated.is_some()).then_some(known)
+    }
+
+    /// `found` must come from a read that began after `self` was taken.
+    pub(crate) fn compare(&self, found: Option<&ClusterManifest>) -> Option<Mismatch> {
+        let Some(found) = found else { return Some(Mismatch::Emptied) };
+        let other = found.cluster_uid().filter(|uid| self.uid.is_some_and(|own| own != *uid));
+        // A restored cluster gets its identity from its first node.
+        if found.cluster_uid().is_none() && !has_formed(Some(found)) || other.is_some() && found.is_restored() {
+            return Some(Mismatch::Replaced);
+        }
+        let precedes_delegation =
+            self.delegated.is_some_and(|(term, version)| found.term <= term && found.config_version < version);
+        let is_old = position(found) < self.manifest || precedes_delegation;
+        other.map(Mismatch::Unrelated).or(is_old.then_some(Mismatch::RolledBack))
+    }
+}
+
+/// R19: a node whose cluster rests on its disks compares the bucket with what it knows.
+fn compares(rests_on_disks: bool) -> bool {
+    rests_on_disks && !is_mutant("OldBucketTrusted")
+}
+
+impl Mismatch {
+    /// The problem and its remedy.
+    pub(crate) fn explain(self, store: &str) -> String {
+        let lost = |how| {
+            format!(
+                "object {} in {store} {how}. The Primary refills the bucket; if no majority of the voters is left, see \
+                 \"When the bucket is gone\" in docs/troubleshooting.md",
+                keys::CLUSTER
+            )
+        };
+        match self {
+            Self::Emptied => lost("is missing"),
+            Self::RolledBack => lost("was replaced by an earlier version"),
+            Self::Unrelated(uid) => format!(
+                "{store} holds another cluster, with identity {uid}, so nothing is uploaded: stop that cluster or give it \
+                 another prefix, and empty this one. The Primary then refills it"
+            ),
+            Self::Replaced => format!(
+                "{store} now holds a restored cluster, which replaces this one: to join it, move the data directory away"
+            ),
+        }
+    }
+}
+
+/// Decides whether a node's requests reach the bucket.
+#[derive(Default)]
+pub(crate) struct Guard {
+    gate: Arc<Gate>,
+    state: Mutex<State>,
+    /// The manifest or a registration may have to be written again.
+    pub(crate) suspected: Notify,
+    /// The object log has lost chunks, so the Primary's next check of the bucket is due.
+    pub(crate) damaged: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    is_admitted: bool,
+    /// With its explanation.
+    mismatch: Option<(Mismatch, String)>,
+    delegated: Option<(Term, u64)>,
+}
+
+impl Guard {
+    /// Returns a bucket whose requests fail before [`admit`](Self::admit), and during a mismatch.
+    pub(crate) fn attach(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
+        self.gate.guard(bucket)
+    }
+
+    /// The process may use the bucket, because it is checking it or has registered.
+    pub(crate) fn admit(&self) {
+        self.change(|state| state.is_admitted = true);
+    }
+
+    /// Records the outcome of a comparison with the bucket at `store`.
+    pub(crate) fn set_mismatch(&self, mismatch: Option<Mismatch>, store: &str) {
+        self.change(|state| state.mismatch = mismatch.map(|mismatch| (mismatch, mismatch.explain(store))));
+    }
+
+    pub(crate) fn mismatch(&self) -> Option<Mismatch> {
+        self.state.lock().mismatch.as_ref().map(|(mismatch, _)| *mismatch)
+    }
+
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.state.lock().mismatch.as_ref().map(|(_, problem)| problem.clone())
+    }
+
+    /// See [`Known::delegated`].
+    pub(crate) fn delegated(&self) -> Option<(Term, u64)> {
+        self.state.lock().delegated
+    }
+
+    pub(crate) fn set_delegated(&self, delegated: Option<(Term, u64)>) {
+        self.state.lock().delegated = delegated;
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        match &state.mismatch {
+            Some((_, problem)) => self.gate.close(problem.clone()),
+            None if state.is_admitted => self.gate.open(),
+            None => self.gate.close(Gate::UNCHECKED.to_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::alone;
+
+    #[tokio::test]
+    async fn a_manifest_is_judged_by_its_identity_and_then_by_its_position() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |_| ()).await;
+        let base = node.0.registry.store.newest().expect("a manifest");
+        node.finish().await;
+        let at = |term, config_version| ClusterManifest { term: Term(term), config_version, ..base.clone() };
+        let known = Known { uid: base.cluster_uid(), manifest: (Term(5), 10), delegated: Some((Term(7), 12)) };
+        assert_eq!(known.compare(None), Some(Mismatch::Emptied));
+        for (term, version, is_old) in [(4, 20, true), (5, 10, true), (7, 11, true), (5, 12, false), (8, 3, false)] {
+            let expected = is_old.then_some(Mismatch::RolledBack);
+            assert_eq!(known.compare(Some(&at(term, version))), expected, "term {term}, version {version}");
+        }
+        let mut other = at(9, 20);
+        other.set_cluster_uid(ClusterUid(1));
+        assert_eq!(known.compare(Some(&other)), Some(Mismatch::Unrelated(ClusterUid(1))));
+        other.set_restored();
+        assert_eq!(known.compare(Some(&other)), Some(Mismatch::Replaced));
+        let unstarted = ClusterManifest { members: Default::default(), extra: Default::default(), ..at(1, 1) };
+        assert_eq!(known.compare(Some(&unstarted)), Some(Mismatch::Replaced));
+    }
+}

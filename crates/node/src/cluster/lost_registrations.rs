@@ -1,0 +1,109 @@
+//! Where the voters elect, the members outlive their registrations: nodes keep those that the bucket has lost, and write
+//! them again (R19).
+
+use super::Registry;
+use super::manifest_store::ManifestStore;
+use super::peers::PeerLinks;
+use crate::error::StartError;
+use netsy_api::ids::{Incarnation, NodeId};
+use netsy_objects::manifest::Registration;
+
+/// The database with which `node` runs, or else votes.
+fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Option<Incarnation> {
+    let own = (*node == registry.me.node_id).then_some(registry.me.incarnation);
+    let connected = || peers.connected().iter().find(|to| to.node_id == *node).map(|to| to.incarnation);
+    let voting = || registry.manifest()?.voters.iter().find(|voter| voter.node_id == *node).map(|v| v.incarnation);
+    own.or_else(connected).or_else(voting)
+}
+
+/// Adds to a listing what it has lost. Returns whether there was anything.
+///
+/// A node that is not in use may have been removed and forgotten, so it is kept only if this node's own is gone too.
+pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, found: &mut Vec<Registration>) -> bool {
+    if registry.store.known().is_none() {
+        return false;
+    }
+    let lacks_own = found.iter().all(|r| r.node_id != registry.me.node_id);
+    let mut has_lost = false;
+    for known in registry.registrations().iter() {
+        let in_use = database_in_use(registry, peers, &known.node_id);
+        match found.iter_mut().find(|r| r.node_id == known.node_id) {
+            Some(listed) if listed.incarnation == known.incarnation && listed.boot < known.boot => {
+                *listed = known.clone()
+            }
+            None if lacks_own || in_use == Some(known.incarnation) => found.push(known.clone()),
+            _ => continue,
+        }
+        has_lost = true;
+    }
+    found.sort_by(|one, other| one.node_id.cmp(&other.node_id));
+    has_lost
+}
+
+/// Whether `known` is to replace `stored`. After a mismatch, the bucket's other differences are from the past too.
+fn is_newer(known: &Registration, stored: Option<&Registration>, in_use: Option<Incarnation>, is_refill: bool) -> bool {
+    match stored {
+        _ if in_use.is_some_and(|database| database != known.incarnation) => false,
+        None => is_refill || !known.is_removed(),
+        Some(stored) if stored.incarnation != known.incarnation => is_refill && in_use.is_some(),
+        Some(stored) if stored.boot != known.boot => stored.boot < known.boot,
+        Some(stored) => is_refill && (stored.membership(), &stored.peer_urls) != (known.membership(), &known.peer_urls),
+    }
+}
+
+/// Writes to `store` the registrations that it has lost: all of them, or `only` one node's.
+pub(crate) async fn restore(
+    registry: &Registry,
+    peers: &PeerLinks,
+    store: &ManifestStore,
+    only: Option<&NodeId>,
+    is_refill: bool,
+) -> Result<(), StartError> {
+    for known in registry.registrations().iter().filter(|r| only.is_none_or(|node| r.node_id == *node)) {
+        let stored = store.registration(&known.node_id).await?;
+        let in_use = database_in_use(registry, peers, &known.node_id);
+        if is_newer(known, stored.as_ref().map(|(stored, _)| stored), in_use, is_refill) {
+            // If the swap is lost, the node itself has written a current one.
+            store.swap_registration(stored.as_ref().map(|(_, version)| version), known).await?;
+            tracing::warn!(event = "registration_restored", node = %known.node_id, "a registration was lost; wrote it again");
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::Nonce;
+
+    fn registration(incarnation: u128, boot: u64) -> Registration {
+        Registration {
+            schema_version: netsy_objects::manifest::SCHEMA_VERSION,
+            cluster_id: "c".into(),
+            node_id: NodeId::new("n").expect("valid"),
+            incarnation: Incarnation(incarnation),
+            boot,
+            stopped: false,
+            client_urls: vec![],
+            peer_urls: vec![],
+            version: String::new(),
+            nonce: Nonce(1),
+            extra: Default::default(),
+        }
+    }
+
+    #[test]
+    fn a_registration_never_replaces_a_later_one() {
+        let (known, running, other) = (registration(1, 5), Some(Incarnation(1)), Some(Incarnation(2)));
+        for is_refill in [false, true] {
+            assert!(is_newer(&known, None, None, is_refill));
+            assert!(is_newer(&known, Some(&registration(1, 4)), running, is_refill));
+            assert!(!is_newer(&known, Some(&registration(1, 5)), running, is_refill));
+            assert!(!is_newer(&known, Some(&registration(1, 6)), running, is_refill));
+            assert!(!is_newer(&known, None, other, is_refill), "the node has another database by now");
+            assert!(!is_newer(&known, Some(&registration(2, 1)), None, is_refill), "nothing shows which is later");
+            // Outside a refill, that is a replacement which has not connected yet.
+            assert_eq!(is_newer(&known, Some(&registration(2, 1)), running, is_refill), is_refill);
+        }
+    }
+}

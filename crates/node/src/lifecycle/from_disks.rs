@@ -1,0 +1,113 @@
+//! Starts a cluster that was stopped gracefully from its disks, without the bucket (R21).
+//!
+//! Such a cluster has no voters, and empty disks may have resumed it from the bucket. By setting `keep_vote_on_stop` on every
+//! member, the operator declares that none did.
+
+use super::rules;
+use crate::api::{Components, Node};
+use crate::cluster::convert::from_stored;
+use crate::cluster::description::{DiskState, survey};
+use netsy_api::ids::Term;
+use netsy_objects::manifest::Registration;
+use netsy_objects::member::UNSTARTED;
+use netsy_protocol::delegation::Delegation;
+use netsy_protocol::manifest::Manifest;
+use netsy_protocol::quorum::Voter;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Polls without a Primary before the node says what it is waiting for.
+const POLLS_BEFORE_REPORT: u32 = 6;
+
+/// Runs on a node that started without the bucket, until it has registered.
+pub(super) async fn run(Node(node): Node) {
+    let Some(stored) = node.registry.store.newest().filter(|manifest| manifest.voters_elect()) else { return };
+    let manifest = from_stored(&stored);
+    let was_last = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
+    let resumes = node.keeps_vote && was_last && manifest.kept.is_none();
+    *node.registry.resumes_from.lock() = resumes.then_some(manifest.config_version);
+    let (mut polls, mut reported) = (0, String::new());
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_registered = node.registry.is_registered.load(Ordering::Relaxed);
+        let (is_delegated, leads) = (node.driver.is_delegated(), node.driver.leads_from_disks().is_some());
+        if is_registered && (is_delegated || !leads) {
+            *node.registry.resumes_from.lock() = None;
+            return;
+        }
+        if is_delegated || leads || node.driver.role().has_leader() {
+            polls = 0;
+            continue;
+        }
+        polls += 1;
+        let remedy = match (node.keeps_vote, resumes) {
+            (_, true) => match gather(&node, &manifest).await {
+                Ok((delegation, promised)) => {
+                    tracing::warn!(event = "resuming_from_disks", "starting the stopped cluster without the bucket");
+                    node.driver.resume(delegation, promised);
+                    continue;
+                }
+                Err(obstacle) => obstacle.to_string(),
+            },
+            (true, false) => "if it was stopped gracefully, the member that stopped last starts it".to_owned(),
+            (false, _) => "if it was stopped gracefully and has not run on other disks since, set \
+                           replication.keep_vote_on_stop on every member and restart them"
+                .to_owned(),
+        };
+        if polls >= POLLS_BEFORE_REPORT && remedy != reported {
+            tracing::warn!(
+                event = "start_needs_bucket",
+                remedy,
+                "the cluster has no Primary, and waits for the bucket"
+            );
+            reported = remedy;
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("start {0} with its data directory and replication.keep_vote_on_stop, like every other member")]
+    Missing(String),
+    #[error("{0} has been in a later term than this node, so only the bucket can tell where the log ends")]
+    Later(String),
+    #[error("its members are too few to commit without the bucket")]
+    NoQuorum,
+}
+
+/// The voters to resume with and their greatest promise, once every member agrees.
+async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), Obstacle> {
+    let (me, own, registrations) = (&node.registry.me, node.driver.disk_state(), node.registry.registrations());
+    let has_run = |r: &&Registration| r.incarnation != UNSTARTED && !r.is_removed() && !r.is_lost();
+    let others: Vec<_> = registrations.iter().filter(has_run).filter(|r| r.node_id != me.node_id).collect();
+    let responses = survey(node.peers.get().and_then(|peers| peers.tls()), others.clone()).await;
+    // An attempt that this node gave up may have left entries that only other nodes have stored.
+    let is_current = |disk: &DiskState| {
+        rules::is_still_stopped(disk.served, manifest.term) && (disk.end.0 <= manifest.term || disk.end <= own.end)
+    };
+    if !is_current(&own) {
+        return Err(Obstacle::Later("this database".to_owned()));
+    }
+    let (mut voters, mut promised) = (vec![me.voter()], own.promised);
+    for other in others {
+        let name = || other.membership().map_or_else(|| other.node_id.to_string(), |member| member.name);
+        let mut descriptions = responses.iter().filter_map(|response| response.description.as_ref());
+        let disk = descriptions.find(|found| found.incarnation == other.incarnation).and_then(|found| found.disk);
+        let disk = disk.ok_or_else(|| Obstacle::Missing(name()))?;
+        if !is_current(&disk) {
+            return Err(Obstacle::Later(name()));
+        }
+        promised = promised.max(disk.promised);
+        if !other.membership().is_some_and(|member| member.learner) {
+            voters.push(Voter { node_id: other.node_id.clone(), incarnation: other.incarnation });
+        }
+    }
+    let by_quorum = usize::try_from(manifest.quorum).ok().map_or(usize::MAX, |receipts| 2 * receipts + 1);
+    voters.truncate(node.config.voters_max.min(by_quorum));
+    let Manifest { quorum, copies_min, recovered, config_version, .. } = *manifest;
+    if (Manifest { voters: voters.clone(), ..manifest.clone() }).rule().commit.is_none() {
+        return Err(Obstacle::NoQuorum);
+    }
+    Ok((Delegation { voters, quorum, copies_min, recovered, config_version }, promised))
+}

@@ -1,0 +1,128 @@
+//! A process asks the running members before it writes to the bucket (R20).
+//!
+//! The bucket alone cannot show that it is the wrong one: an old prefix, a copy and an emptied one all look usable.
+
+use super::{rules, takeover};
+use crate::api::membership::share_a_url;
+use crate::cluster::cache::ClusterCache;
+use crate::cluster::description::{Description, describe_all};
+use crate::cluster::founding::has_formed;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::error::StartError;
+use crate::host::blocking;
+use netsy_api::ids::ClusterUid;
+use netsy_localdb::LocalDb;
+use netsy_objects::manifest::Registration;
+use netsy_objects::{Buckets, StoreError, keys};
+use netsy_peer::tls::PeerTls;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Members that name this process's store get this long to notice that it has lost their objects.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A process that has not written to the bucket yet.
+pub struct Newcomer<'a> {
+    pub data_dir: &'a Path,
+    pub peer_urls: &'a [String],
+    /// The peer URLs of the other members that its flags name.
+    pub listed: Vec<String>,
+    pub tls: Option<&'a PeerTls>,
+    /// It has bound its own address, where nobody responds yet.
+    pub is_listening: bool,
+}
+
+impl Newcomer<'_> {
+    /// Fails if its database is already running, or if it has none and its cluster runs on another store. The error is that of
+    /// an outage while the members are refilling this one.
+    pub async fn ask_members(&self, buckets: &Buckets) -> Result<(), StartError> {
+        if !rules::must_ask_members() {
+            return Ok(());
+        }
+        let data_dir = self.data_dir.to_owned();
+        match blocking(move || ClusterCache::read(&data_dir).filter(|_| LocalDb::is_in(&data_dir))).await? {
+            Some(cache) => self.check_not_cloned(&cache).await,
+            None => self.check_store(buckets).await,
+        }
+    }
+
+    async fn ask(&self, registrations: &[Registration]) -> Vec<Description> {
+        let registered = registrations.iter().filter(|r| !r.is_removed()).filter_map(|r| r.peer_urls.first());
+        let mut urls: Vec<_> = registered.chain(&self.listed).cloned().collect();
+        urls.retain(|url| !self.is_listening || !self.peer_urls.contains(url));
+        urls.sort();
+        urls.dedup();
+        describe_all(self.tls, &urls).await
+    }
+
+    async fn check_not_cloned(&self, cache: &ClusterCache) -> Result<(), StartError> {
+        // In its own place, the lock on the data directory excludes a second process.
+        let has_moved = |own: &&Registration| !takeover::place(self.data_dir).is_some_and(|place| own.is_at(place));
+        let Some(own) = cache.own().filter(has_moved) else { return Ok(()) };
+        let responses = self.ask(std::slice::from_ref(own)).await;
+        let Some(original) = responses.iter().find(|other| other.incarnation == own.incarnation) else { return Ok(()) };
+        Err(StartError::Config(format!(
+            "{} is a copy of the data directory of node {}, which is running, so this process will not replace it. To add a \
+             member, start with an empty data directory; to move that member, stop it first and copy the directory again",
+            self.data_dir.display(),
+            original.node_id
+        )))
+    }
+
+    async fn check_store(&self, buckets: &Buckets) -> Result<(), StartError> {
+        let began = Instant::now();
+        loop {
+            let store = ManifestStore::new(buckets.control.clone());
+            // The founders of a new cluster are all still starting.
+            let is_formed = has_formed(store.read().await?.as_ref());
+            let registrations = if is_formed { store.registrations().await? } else { vec![] };
+            let mut members = self.ask(&registrations).await;
+            members.retain(|other| other.formed);
+            if members.is_empty() {
+                return Ok(());
+            }
+            // Read again, because a member may have formed the cluster or registered just before it responded.
+            let (has_manifest, uid) = (store.read().await?.is_some(), store.read_identity().await?);
+            // Addresses are reused, so a response may be from a cluster that has nothing to do with this process.
+            members.retain(|other| other.cluster_uid == uid || share_a_url(&other.member_urls, self.peer_urls));
+            let location = store.describe();
+            if let Some(problem) = members.iter().filter(|m| m.store == location).find_map(|m| m.mismatch.as_ref()) {
+                return Err(
+                    StoreError::unavailable("get", keys::CLUSTER, format!("a member reports that {problem}")).into()
+                );
+            }
+            for member in members.iter().filter(|member| has_manifest && member.cluster_uid == uid) {
+                if store.registration(&member.node_id).await?.is_some_and(|(found, _)| names(&found, member)) {
+                    return Ok(());
+                }
+            }
+            let Some(member) = members.first() else { return Ok(()) };
+            if began.elapsed() >= if member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL } {
+                return Err(refusal(&location, uid, member));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Whether the registration shows that `member` writes to the store that it was read from.
+fn names(registration: &Registration, member: &Description) -> bool {
+    registration.names_process(member.incarnation, member.session)
+        || member.unregistered && registration.incarnation == member.incarnation
+}
+
+fn refusal(location: &str, uid: Option<ClusterUid>, member: &Description) -> StartError {
+    let holds = match uid {
+        _ if uid == member.cluster_uid => "but its cluster runs on another copy of that bucket".to_owned(),
+        Some(uid) => format!("which holds the cluster with identity {uid}, but its members run as another cluster"),
+        None => "which holds no cluster, but its members are running".to_owned(),
+    };
+    let identity = member.cluster_uid.map(|uid| format!(", with identity {uid}")).unwrap_or_default();
+    StartError::Config(format!(
+        "this node uses {location}, {holds} ({} uses {:?}{identity}): set the same bucket and prefix on every member. A \
+         file:// path is not shared between machines. For a separate cluster, use other peer URLs",
+        member.node_id, member.store
+    ))
+}
