@@ -4,6 +4,7 @@ use crate::checks::log::quorum_rule;
 use crate::environment::machine::{Backup, Faults};
 use crate::environment::process::Process;
 use crate::environment::{bucket, key_service};
+use crate::losses;
 use crate::mistakes::{self, Mistake, Turn};
 use crate::node::{boot_after, node_id, terminate};
 use crate::scenario::{DiskFate, Fault, Weather};
@@ -13,7 +14,7 @@ use netsy_node::Node;
 use netsy_objects::encryption::manage::{self, Others};
 use netsy_objects::keys;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, VoterId};
-use netsy_protocol::status::Role;
+use netsy_protocol::status::{Role, Status};
 use netsy_runtime::simulation::Simulator;
 use std::sync::Arc;
 
@@ -64,7 +65,8 @@ impl World {
 
     /// R12: too few voters still have the database that the manifest names.
     pub(crate) fn is_quorum_lost(&self) -> bool {
-        let Some(manifest) = self.manifest() else { return false };
+        // A bucket that loses objects says nothing about the voters, and those runs keep a majority of the disks.
+        let Some(manifest) = self.manifest().filter(|_| !self.scenario.loses_objects()) else { return false };
         let left = manifest.voters.iter().filter(|voter| self.has_database(voter)).count();
         left < quorum_rule(&manifest).election || manifest.kept.is_some_and(|kept| !self.has_database(&kept))
     }
@@ -90,7 +92,7 @@ impl World {
     }
 
     /// Returns false if the fault had nothing to act on.
-    fn inject(self: &Arc<Self>, fault: Fault) -> bool {
+    pub(crate) fn inject(self: &Arc<Self>, fault: Fault) -> bool {
         let (nodes, until) = (self.scenario.nodes, |length: u64| self.now() + length);
         let extend = |end: &mut u64, length: u64| *end = (*end).max(until(length));
         let primary = self.primary();
@@ -197,6 +199,28 @@ impl World {
                     world.store.lock().objects.extend(hidden);
                 });
             }
+            Fault::LoseObjects(loss) => return !*self.mistake_in_progress.lock() && self.lose_objects(loss),
+            Fault::CopyBucket => {
+                let store = self.store.lock();
+                // Not while it holds another cluster, or before it holds this one.
+                let is_own = store.checks.is_some() && store.objects.contains_key(keys::CLUSTER);
+                *self.bucket_copy.lock() = is_own.then(|| store.objects.clone());
+            }
+            Fault::UnrelatedCluster { length } => {
+                return self.turn_for_mistake().map(|turn| losses::occupy(self, turn, length)).is_some();
+            }
+            Fault::Replace { node } => {
+                return self.has_every_vote()
+                    && self.turn_for_mistake().is_some()
+                    && self.crash(node, 50, DiskFate::Wiped);
+            }
+            Fault::OldPrefix { node } => {
+                return self.has_every_vote() && self.restart_with(Mistake::OldPrefix, node, DiskFate::Wiped);
+            }
+            Fault::CloneDisk { node, renamed } => {
+                return self.turn_for_mistake().map(|turn| mistakes::clone_disk(self, turn, node, renamed)).is_some();
+            }
+            Fault::KeepVotes => *self.keeps_votes.lock() = true,
             Fault::Recover => return self.recover(),
             Fault::Move
             | Fault::MoveTo { .. }
@@ -216,6 +240,16 @@ impl World {
             |machine| self.process(machine).and_then(|process| process.status()).is_some_and(|s| s.primary_ready);
         let is_ready = (0..self.scenario.nodes).all(serves) || self.journal.counted("start") == 0;
         is_ready.then(|| Turn::take(self)).flatten()
+    }
+
+    /// Whether every node runs with the database that holds its vote.
+    fn has_every_vote(&self) -> bool {
+        let voters = self.primary().and_then(|primary| primary.status()?.manifest).map(|manifest| manifest.voters);
+        let votes = |status: Status| {
+            status.nodes.iter().all(|n| voters.iter().flatten().any(|voter| voter.incarnation == n.node.incarnation))
+        };
+        self.rests_on_disks()
+            && (0..self.scenario.nodes).all(|node| self.process(node).and_then(|p| p.status()).is_some_and(votes))
     }
 
     fn restart_with(self: &Arc<Self>, mistake: Mistake, node: usize, disk: DiskFate) -> bool {

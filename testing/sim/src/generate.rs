@@ -1,7 +1,9 @@
 //! Derives a scenario from a seed.
 
 use crate::rng::Rng;
-use crate::scenario::{DiskFate, EXTENSION_MAX, Encryption, FAULTS_MIN, Fault, OPS_MIN, Scenario, Upkeep, Weather};
+use crate::scenario::{
+    DiskFate, EXTENSION_MAX, Encryption, FAULTS_MIN, Fault, Loss, OPS_MIN, Scenario, Upkeep, Weather,
+};
 use netsy_protocol::config::Settings;
 use netsy_protocol::delegation::Elections;
 use netsy_runtime::simulation::Work;
@@ -14,6 +16,8 @@ impl Scenario {
         let mut scenario = Self::mixed(seed);
         let voters_elect = seed % 32 >= 16;
         match seed % 16 {
+            3 | 11 if voters_elect => return scenario.losing_objects_amid_failures(&mut rng),
+            7 if voters_elect => return scenario.losing_objects_amid_mistakes(&mut rng),
             2 | 4 | 8 if voters_elect => scenario.focus_on_electing_without_the_bucket(&mut rng),
             0 | 8 => scenario.focus_on_catching_up(&mut rng),
             4 | 12 => scenario.focus_on_stalled_replicas(&mut rng),
@@ -62,6 +66,7 @@ impl Scenario {
         let nodes = self.nodes;
         self.settings.quorum = *rng.pick(&[-1, -1, -1, 1, 2]).unwrap_or(&-1);
         self.settings.copies_min = self.settings.copies_min.min(nodes);
+        self.listed = rng.chance(400);
         self.upkeep.compaction_retention = self.upkeep.compaction_retention.min(1_000);
         self.replace_faults(rng, (500, 3_000), |rng| {
             let (node, length) = (rng.below(nodes as u64) as usize, rng.range(500, 4_000));
@@ -89,6 +94,66 @@ impl Scenario {
             faults.push(outage);
             faults
         });
+    }
+
+    /// A cluster whose members are all voters for good.
+    fn rest_on_disks(&mut self, rng: &mut Rng) {
+        (self.elections, self.listed) = (Elections::Voters, rng.chance(500));
+        let Settings { quorum, copies_min, voters_max, deregistration_timeout, .. } = &mut self.settings;
+        (*quorum, *copies_min, *voters_max, *deregistration_timeout) = (-1, self.nodes.min(2), 5, 0);
+        self.other_lease = None;
+    }
+
+    /// The bucket loses objects, fails and refuses requests, while nodes crash and are partitioned (R19).
+    fn losing_objects_amid_failures(mut self, rng: &mut Rng) -> Self {
+        let nodes = self.nodes;
+        self.rest_on_disks(rng);
+        self.encryption = if rng.chance(250) { Encryption::FromStart } else { Encryption::Off };
+        // Two or four voters need the bucket after a revocation.
+        self.last_store_fault = (nodes % 2 == 1).then(|| store_fault(rng, EXTENSION_MAX));
+        self.replace_faults(rng, (500, 4_000), |rng| {
+            let (node, length, down) = (rng.below(nodes as u64) as usize, rng.range(500, 4_000), rng.range(20, 3_000));
+            let bucket = match rng.below(6) {
+                0 => store_fault(rng, length * 3),
+                1 => Fault::CutStore { node, length: length * 3 },
+                2 => Fault::CopyBucket,
+                _ => Fault::LoseObjects(loss(rng)),
+            };
+            let mut faults = vec![bucket];
+            match rng.below(9) {
+                0 | 1 => faults.push(Fault::CrashPrimary { down, disk: DiskFate::Kept }),
+                2 => faults.push(Fault::IsolatePrimary { length }),
+                3 => faults.push(Fault::PausePrimary { length }),
+                4 => faults.push(Fault::Move),
+                5 => faults.extend((0..nodes).map(|node| Fault::PowerLoss { node, down: rng.range(20, 1_000) })),
+                6 => faults.push(Fault::Crash { node, down: down * 3, disk: DiskFate::Kept }),
+                _ => {}
+            }
+            faults
+        });
+        self
+    }
+
+    /// The bucket loses objects, while an operator restarts members, replaces them and starts the wrong processes (R19, R20).
+    fn losing_objects_amid_mistakes(mut self, rng: &mut Rng) -> Self {
+        let nodes = self.nodes.max(3);
+        self.rest_on_disks(rng);
+        // With other faults, the members may be beyond a starting process's reach.
+        (self.nodes, self.started, self.listed, self.weather) = (nodes, nodes, true, Weather::FAIR);
+        self.settings.copies_min = 2;
+        self.replace_faults(rng, (2_000, 6_000), |rng| {
+            let (node, lose) = (rng.below(nodes as u64) as usize, Fault::LoseObjects(loss(rng)));
+            match rng.below(8) {
+                0 | 1 => vec![lose, Fault::Replace { node }],
+                2 => vec![lose, Fault::Stop { node, down: rng.range(20, 1_500) }],
+                3 => vec![lose, Fault::CloneDisk { node, renamed: rng.chance(500) }],
+                4 => vec![Fault::UnrelatedCluster { length: rng.range(6_000, 9_000) }, Fault::Move],
+                5 => vec![Fault::CopyBucket, Fault::OldPrefix { node }],
+                6 => vec![Fault::CopyBucket, Fault::OtherStore { node, disk: DiskFate::Kept }],
+                _ => vec![Fault::CopyBucket, Fault::Move],
+            }
+        });
+        self
     }
 
     /// One node falls behind again and again, and installs snapshots while its threads are busy.
@@ -288,6 +353,7 @@ impl Scenario {
             settings,
             elections: Elections::Bucket,
             keep_vote_on_stop: false,
+            last_store_fault: None,
             upkeep,
             encryption: Encryption::Off,
             auth: rng.chance(200),
@@ -307,6 +373,20 @@ impl Scenario {
             lagging_nodes: vec![],
             other_lease: if rng.chance(200) { rng.pick(&[0, 1_000, 8_000]).copied() } else { None },
         }
+    }
+}
+
+fn loss(rng: &mut Rng) -> Loss {
+    let count = rng.range(1, 6) as usize;
+    let all = [Loss::All, Loss::All, Loss::Control, Loss::Registrations, Loss::Newest(count), Loss::Oldest(count)];
+    if rng.chance(300) { Loss::Rollback } else { *rng.pick(&all).unwrap_or(&Loss::All) }
+}
+
+fn store_fault(rng: &mut Rng, length: u64) -> Fault {
+    match rng.below(3) {
+        0 => Fault::StoreDown { length },
+        1 => Fault::StoreRefuses { length, reads: rng.chance(500) },
+        _ => Fault::StoreSlow { length, by: rng.range(500, 10_000) },
     }
 }
 

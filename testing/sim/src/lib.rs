@@ -8,6 +8,7 @@ mod environment;
 mod faults;
 mod generate;
 mod journal;
+mod losses;
 mod mistakes;
 mod node;
 pub mod rare;

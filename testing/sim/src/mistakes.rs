@@ -1,6 +1,7 @@
-//! An operator's mistakes with buckets (R13). The process that is wrong must stop, and the cluster must not notice.
+//! An operator's mistakes with buckets (R13, R20). The process that is wrong must stop, and the cluster must not notice.
 
 use crate::environment::bucket;
+use crate::environment::machine::copy_database;
 use crate::environment::process::Process;
 use crate::node::{self, node_id};
 use crate::world::{World, within};
@@ -18,7 +19,15 @@ const STOP_MAX: u64 = 20_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mistake {
     OtherStore,
+    /// Another store, which holds an earlier cluster with this node's name.
+    OldPrefix,
     DroppedFlags,
+}
+
+impl Mistake {
+    pub(crate) fn uses_other_store(self) -> bool {
+        self != Self::DroppedFlags
+    }
 }
 
 /// Marks a mistake as in progress. They run one at a time, so that each has one correct outcome.
@@ -68,11 +77,36 @@ pub(crate) fn intrude(world: &Arc<World>, turn: Turn, machine: usize, has_databa
     });
 }
 
-/// The main function of a member that starts on another store: another cluster's if it has a database, or else an empty one.
-pub(crate) async fn start_on_other_store(process: &Arc<Process>) {
+/// A process on the spare machine starts on a copy of the data directory of `machine`'s node.
+pub(crate) fn clone_disk(world: &Arc<World>, turn: Turn, machine: usize, renamed: bool) {
+    world.spawn(|world| async move {
+        let (mut config, _turn) = (foreign_config(&world, machine), turn);
+        let (original, source) = (world.process(machine), world.machine(machine).data_dir());
+        copy_database(&source, &config.data_dir).expect("a writable directory");
+        if renamed {
+            config.node_id = node_id(world.scenario.nodes);
+        }
+        let process = Process::new(&world, world.scenario.nodes);
+        world.machine(process.machine).faults.cut.fill(0);
+        let (buckets, mut settings) = (bucket::buckets(&process), NodeSettings::new(config));
+        settings.peer_tls = Some(None);
+        let opened = process.run(async move { node::open(&settings, buckets).await.map(drop) }).await;
+        let is_refused = matches!(opened, Some(Err(StartError::Config(_)))) && !process.state.lock().has_written;
+        if is_refused {
+            world.journal.count("clone refused");
+        } else if original.is_some_and(|original| original.is_alive()) {
+            world.journal.violation(format!("a clone of {} was not refused at once: {opened:?}", node_id(machine)));
+        }
+        process.kill();
+    });
+}
+
+/// The main function of a member that starts on another store: another cluster's if it has a database or the prefix is an old
+/// one, or else an empty one.
+pub(crate) async fn start_on_other_store(process: &Arc<Process>, mistake: Mistake) {
     let (world, name) = (&process.world, node_id(process.machine));
     let has_database = netsy_localdb::LocalDb::is_in(&world.machine(process.machine).data_dir());
-    if has_database {
+    if has_database || mistake == Mistake::OldPrefix {
         run_other_cluster(world, foreign_config(world, process.machine)).await;
     }
     let serves = async {
@@ -87,13 +121,16 @@ pub(crate) async fn start_on_other_store(process: &Arc<Process>) {
         Ok::<_, StartError>(serves)
     };
     match within(STOP_MAX, serves).await {
+        Some(Ok(false) | Err(_)) if mistake == Mistake::OldPrefix && process.state.lock().has_written => {
+            world.journal.violation(format!("{name} wrote to an old prefix"));
+        }
         Some(Ok(false) | Err(StartError::Config(_))) => world.journal.count("stopped on another store"),
         Some(Ok(true)) => world.journal.violation(format!("{name} serves another store")),
         other => world.journal.violation(format!("{name} did not stop on another store: {other:?}")),
     }
 }
 
-fn foreign_config(world: &World, machine: usize) -> NodeConfig {
+pub(crate) fn foreign_config(world: &World, machine: usize) -> NodeConfig {
     world.journal.count("foreign process");
     let data_dir =
         world.machine(world.scenario.nodes).data_dir().join(world.journal.counted("foreign process").to_string());
@@ -101,7 +138,7 @@ fn foreign_config(world: &World, machine: usize) -> NodeConfig {
 }
 
 /// Leaves a stopped cluster of one node, with this cluster's name and a key, in the other store.
-async fn run_other_cluster(world: &Arc<World>, config: NodeConfig) {
+pub(crate) async fn run_other_cluster(world: &Arc<World>, config: NodeConfig) {
     let process = Process::new(world, world.scenario.nodes);
     process.state.lock().mistake = Some(Mistake::OtherStore);
     let buckets = bucket::buckets(&process);

@@ -8,7 +8,9 @@ use crate::scenario::Encryption;
 use crate::world::{World, sleep, within};
 use netsy_api::ids::NodeId;
 use netsy_node::membership::Join;
-use netsy_node::{Exit, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError};
+use netsy_node::{
+    ClusterCache, Exit, Newcomer, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError,
+};
 use netsy_objects::Buckets;
 use netsy_peer::net::Listener;
 use netsy_runtime::simulation::Simulator;
@@ -66,12 +68,11 @@ async fn main(process: Arc<Process>) {
     let (world, name) = (&process.world, node_id(process.machine));
     let mistake = world.machine(process.machine).next_mistake.take();
     process.state.lock().mistake = mistake.as_ref().map(|(mistake, _)| *mistake);
-    if let Some((Mistake::OtherStore, _turn)) = mistake {
-        mistakes::start_on_other_store(&process).await;
+    if let Some((mistake, _turn)) = mistake.filter(|(mistake, _)| mistake.uses_other_store()) {
+        mistakes::start_on_other_store(&process, mistake).await;
         process.kill();
         return boot_after(world, process.machine, RESTART_MS);
     }
-    drop(mistake);
     let exit = loop {
         match serve(&process).await {
             Ok(Exit::Restart) if process.state.lock().stop.is_none() => process.state.lock().running = None,
@@ -124,14 +125,31 @@ pub(crate) async fn open(settings: &NodeSettings, buckets: Buckets) -> Result<Op
 pub(crate) async fn start(process: &Arc<Process>, mut settings: NodeSettings) -> Result<Node, StartError> {
     let world = &process.world;
     world.journal.count("start");
+    if world.scenario.listed {
+        ask_members(process, &settings.config).await?;
+        settings.has_asked_members = true;
+    }
     let (listener, incoming) = mpsc::channel(64);
     process.state.lock().listener = Some(listener);
-    if world.scenario.listed {
+    let location = bucket::buckets(process).control.describe();
+    let keeps_vote = settings.keep_vote_on_stop;
+    let cache =
+        ClusterCache::read(&settings.config.data_dir).filter(|cache| cache.can_do_without(&location, keeps_vote));
+    if world.scenario.listed && cache.is_none() {
         settings.config.advertise_peer = join(process, &settings.config).await?;
     }
     let opened = open(&settings, bucket::buckets(process)).await?;
     let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
     Node::start_on(opened, Some(peers))
+}
+
+/// As `netsy etcd` does before it listens.
+async fn ask_members(process: &Arc<Process>, config: &NodeConfig) -> Result<(), StartError> {
+    let listed =
+        (0..process.world.scenario.nodes).filter(|other| *other != process.machine).map(network::url).collect();
+    let (data_dir, peer_urls, buckets) = (&config.data_dir, &config.advertise_peer, bucket::buckets(process));
+    let newcomer = Newcomer { data_dir, peer_urls, listed, tls: None, is_listening: false };
+    netsy_node::wait_for_storage(|| newcomer.ask_members(&buckets), StartError::storage_is_out).await
 }
 
 /// Finds the member's peer URLs, as `netsy etcd` does.
@@ -150,7 +168,8 @@ async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<Vec<String>
     };
     let buckets = bucket::buckets(process);
     let joined =
-        netsy_node::wait_for_storage(|| join.resolve_with(&buckets, has_flags), StartError::storage_is_out).await?;
+        netsy_node::wait_for_storage(|| join.resolve_with(&buckets, has_flags, None), StartError::storage_is_out)
+            .await?;
     if joined.peer_urls != config.advertise_peer {
         process.world.journal.violation(format!("{} advertises {:?}", config.node_id, joined.peer_urls));
     }
@@ -163,7 +182,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
     // The wait for a claim would only shorten the part of a run that has faults.
     settings.claim_wait = Some(Duration::ZERO);
     settings.default_elections = world.scenario.elections;
-    settings.keep_vote_on_stop = world.scenario.keep_vote_on_stop;
+    settings.keep_vote_on_stop = *world.keeps_votes.lock();
     // A node that has a wrapping key creates an encrypted cluster, so an operator configures it later.
     let has_cluster = world.store.lock().objects.contains_key(netsy_objects::keys::CLUSTER);
     let lacks_key = world.scenario.encryption == Encryption::AfterRotation && !has_cluster;

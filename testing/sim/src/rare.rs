@@ -61,6 +61,14 @@ pub const RARE: &[&str] = &[
     "foreign node refused",
     "foreign database refused",
     "takeover_check",
+    // Lost objects and starting processes (R19, R20).
+    "bucket_refilled",
+    "log_gap_skipped",
+    "registration_restored",
+    "unrelated cluster removed",
+    "served without the store",
+    "clone refused",
+    "drain_vote_kept",
     // Catching up and garbage collection (sections 5 and 6).
     "follower_far_behind",
     "follower_too_far_behind",

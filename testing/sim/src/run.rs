@@ -6,7 +6,7 @@ use crate::faults::FAULTS;
 use crate::journal::Journal;
 use crate::node::boot_after;
 use crate::rare::OPS;
-use crate::scenario::{EXTENSION_MAX, Scenario};
+use crate::scenario::{EXTENSION_MAX, Fault, Scenario};
 use crate::workload;
 use crate::world::{World, sleep};
 use netsy_history::{Op, Request};
@@ -125,6 +125,9 @@ async fn direct(world: &Arc<World>) -> RunResult {
     workload::start(world);
     suffer_faults(world).await;
     world.calm_down();
+    if let Some(fault) = world.scenario.last_store_fault.filter(|_| world.journal.counted("objects lost") > 0) {
+        serve_without_store(world, fault).await;
+    }
 
     let settled_ms = settle(world).await;
     let halted = settled_ms.is_none() && world.is_quorum_lost();
@@ -169,6 +172,18 @@ async fn suffer_faults(world: &Arc<World>) {
             had_quorum_at = world.now();
         }
     }
+}
+
+/// A connected majority with intact disks serves, whatever the bucket has lost or refuses.
+async fn serve_without_store(world: &Arc<World>, fault: Fault) {
+    world.inject(fault);
+    let since = world.now();
+    let is_put = |op: &Op| matches!(op.request, Request::Put(_)) && op.done().is_some() && op.invoked >= since;
+    if !wait_until(SETTLE_MAX, || world.clients.lock().ops.iter().any(is_put)).await {
+        world.journal.violation(format!("no write although only the bucket fails: {}", describe(world)));
+    }
+    world.journal.count("served without the store");
+    world.calm_down();
 }
 
 /// Waits until every node follows one Primary and has served a read and a write. Returns how long the first part took.

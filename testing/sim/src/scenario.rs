@@ -34,6 +34,23 @@ pub enum Encryption {
     AfterRotation,
 }
 
+/// What the bucket loses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The whole prefix is deleted.
+    All,
+    /// A lifecycle rule expires the JSON objects.
+    Control,
+    /// The registrations are deleted.
+    Registrations,
+    /// The store returns without this many of its newest chunks.
+    Newest(usize),
+    /// This many of the oldest chunks, and as many segments and snapshot objects, expire.
+    Oldest(usize),
+    /// The bucket returns to the last [`Fault::CopyBucket`].
+    Rollback,
+}
+
 /// A fault or an operator's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -121,6 +138,20 @@ pub enum Fault {
     DropFlags { node: usize },
     /// The newest chunks are missing for a while, as in a copy that is not finished. In scripts.
     HideChunks { count: usize, length: u64 },
+    /// The bucket loses objects, if every running node holds a delegation.
+    LoseObjects(Loss),
+    /// Copies the bucket for a [`Loss::Rollback`].
+    CopyBucket,
+    /// Another cluster's objects replace the bucket's. After `length`, an operator empties the prefix.
+    UnrelatedCluster { length: u64 },
+    /// A listed member is replaced with an empty disk, if all members vote.
+    Replace { node: usize },
+    /// A listed member is replaced with an empty disk, and starts once on a prefix that holds an earlier cluster.
+    OldPrefix { node: usize },
+    /// A process starts on a copy of a running node's data directory, under its name or another.
+    CloneDisk { node: usize, renamed: bool },
+    /// Processes that start from now on have `keep_vote_on_stop`. In scripts.
+    KeepVotes,
 }
 
 /// Background latencies and failure rates of the network, threads, object storage and disks.
@@ -203,6 +234,8 @@ pub struct Scenario {
     /// Who elects when the cluster is created.
     pub elections: Elections,
     pub keep_vote_on_stop: bool,
+    /// The bucket stays like this for a while after the other faults have ended, and the cluster must serve meanwhile.
+    pub last_store_fault: Option<Fault>,
     pub encryption: Encryption,
     pub upkeep: Upkeep,
     /// Authentication is enabled during the run.
@@ -241,6 +274,11 @@ impl Scenario {
             || self.faults.iter().any(|(_, fault)| matches!(fault, Fault::SetElections { .. }))
     }
 
+    /// Whether the bucket may lose objects, so that its log is not contiguous.
+    pub(crate) fn loses_objects(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::LoseObjects(_) | Fault::UnrelatedCluster { .. }))
+    }
+
     /// A scenario with only the given faults, in fair weather.
     pub fn scripted(seed: u64, nodes: usize, quorum: i32, calm_at: u64, faults: &[(u64, Fault)]) -> Self {
         let settings = Settings { quorum, leader_timeout: 5_000, drain_timeout: 8_000, ..Settings::default() };
@@ -253,6 +291,7 @@ impl Scenario {
             settings,
             elections: Elections::Bucket,
             keep_vote_on_stop: false,
+            last_store_fault: None,
             encryption: Encryption::Off,
             upkeep: Upkeep {
                 chunk_age: 1_000,

@@ -9,7 +9,9 @@ use crate::journal::Journal;
 use crate::rng::Rng;
 use crate::scenario::{Scenario, Weather};
 use crate::workload::Clients;
+use netsy_objects::Object;
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +26,8 @@ pub(crate) struct World {
     pub(crate) store: Mutex<Store>,
     /// Where a mistyped URL leads.
     pub(crate) other_store: Mutex<Store>,
+    pub(crate) bucket_copy: Mutex<Option<BTreeMap<String, Object>>>,
+    pub(crate) keeps_votes: Mutex<bool>,
     pub(crate) mistake_in_progress: Mutex<bool>,
     pub(crate) key_service_down_until: Mutex<u64>,
     pub(crate) log: Mutex<CommittedLog>,
@@ -50,6 +54,8 @@ impl World {
             weather: Mutex::new(scenario.weather),
             store: Mutex::new(Store::new(Some(journal.clone()))),
             other_store: Mutex::new(Store::new(None)),
+            bucket_copy: Mutex::default(),
+            keeps_votes: Mutex::new(scenario.keep_vote_on_stop),
             mistake_in_progress: Mutex::default(),
             key_service_down_until: Mutex::default(),
             log: Mutex::new(CommittedLog::new(journal.clone())),

@@ -2,6 +2,7 @@
 
 mod bucket_use;
 mod determinism;
+mod disks_first;
 mod encryption;
 mod guarantees;
 mod mistakes;

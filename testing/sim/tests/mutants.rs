@@ -156,6 +156,14 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::FormWithoutMajority,
     Mutant::DefaultPeerUrlWins,
     Mutant::IgnoreReach,
+    // In `disks_first.rs`.
+    Mutant::RevokesUntested,
+    Mutant::OldBucketTrusted,
+    Mutant::RefillsUnconfirmed,
+    Mutant::ContinuesShortLog,
+    Mutant::StartsUnasked,
+    Mutant::ResumesAfterLaterTerm,
+    Mutant::RestsWithoutQuorum,
 ];
 
 #[test]
@@ -178,6 +186,7 @@ fn scripts() -> String {
     let mut all: String = rules.map(|file| read(file.expect("a file").path())).collect();
     all += &read(directory.join("tests/scenarios.rs"));
     all += &read(directory.join("tests/mistakes.rs"));
+    all += &read(directory.join("tests/disks_first.rs"));
     let checks = read(directory.join("src/checks/objects.rs"));
     all += checks.split_once("mod tests").expect("its tests").1;
     all

@@ -154,6 +154,16 @@ impl CommittedLog {
         entries.iter().for_each(|entry| self.commit("the object log", entry.clone()));
     }
 
+    /// A chunk that ends at `last` may repeat entries, or stand for all committed ones before it (R19).
+    pub(crate) fn upload_after_gap(&mut self, entries: &[Arc<Entry>], last: LogIndex) -> Result<(), String> {
+        entries.iter().for_each(|entry| self.commit("the object log", entry.clone()));
+        for index in (self.uploaded.len() as u64 + 1..=last.0).map(LogIndex) {
+            let entry = self.entries.get(&index).ok_or(format!("it skips entry {index}, which is not committed"))?;
+            self.uploaded.push(entry.clone());
+        }
+        Ok(())
+    }
+
     pub(crate) fn manifest_written(&mut self, before: &ClusterManifest, new: &ClusterManifest) {
         if new.term < before.term || new.config_version <= before.config_version {
             self.journal.violation(format!(

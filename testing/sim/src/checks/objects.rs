@@ -25,11 +25,13 @@ pub(crate) struct ObjectChecks {
     /// Every chunk of the object log, deleted or not. Chunk `n` is at `n - 1`.
     chunks: Vec<ChunkFile>,
     pub(crate) keys: KeyChecks,
+    /// The bucket has lost objects, so chunk numbers may be skipped or used again (R19). `chunks` is no longer kept.
+    pub(crate) has_gaps: bool,
 }
 
 impl ObjectChecks {
     pub(crate) fn new(journal: Arc<Journal>) -> Self {
-        Self { journal, chunks: vec![], keys: KeyChecks::default() }
+        Self { journal, chunks: vec![], keys: KeyChecks::default(), has_gaps: false }
     }
 
     /// `objects` does not include the write yet.
@@ -63,7 +65,7 @@ impl ObjectChecks {
     }
 
     pub(crate) fn deleted(&self, key: &str) {
-        let Some(seq) = keys::parse_chunk(key) else { return };
+        let Some(seq) = keys::parse_chunk(key).filter(|_| !self.has_gaps) else { return };
         self.journal.count("chunk deleted");
         if self.chunk(seq).is_some_and(|chunk| chunk.meta.is_seal()) {
             self.journal.violation(format!("seal {seq} was deleted"));
@@ -92,6 +94,9 @@ impl ObjectChecks {
 
     fn chunk_written(&mut self, log: &mut CommittedLog, bytes: &Bytes) -> Checked {
         let chunk = decode_chunk_with(bytes, self.keys.key_of(bytes))?;
+        if self.has_gaps {
+            return Ok(log.upload_after_gap(&chunk.entries, chunk.meta.last_index)?);
+        }
         if let Some(first) = self.chunk(chunk.meta.seq) {
             // Garbage collection left a gap. Only a late retry or a stale seal may fill it.
             self.journal.count("write into a gap");
@@ -119,7 +124,7 @@ impl ObjectChecks {
         let is_foreign = |info: &&ChunkInfo| self.chunk(info.seq).is_none_or(|chunk| ChunkInfo::of(chunk) != **info);
         let segment = decode_segment_with(bytes, self.keys.key_of(bytes))?;
         segment.entries.last().map_or(Ok(()), |last| self.keys.check(bytes, last.index))?;
-        match segment.chunks.iter().find(is_foreign) {
+        match segment.chunks.iter().find(is_foreign).filter(|_| !self.has_gaps) {
             Some(info) => Err(format!("its chunk {} is not the object log's", info.seq).into()),
             None => Ok(()),
         }
@@ -130,7 +135,7 @@ impl ObjectChecks {
             Some(key) => EncryptedSnapshotManifest::from_json(bytes)?.decrypt(key)?,
             None => SnapshotManifest::from_json(bytes)?,
         };
-        if self.chunk(manifest.seq).is_none_or(|chunk| chunk.meta.last_index != manifest.last_index) {
+        if !self.has_gaps && self.chunk(manifest.seq).is_none_or(|chunk| chunk.meta.last_index != manifest.last_index) {
             return Err(format!("chunk {} does not end at entry {}", manifest.seq, manifest.last_index).into());
         }
         let mut rows = vec![];
@@ -139,7 +144,9 @@ impl ObjectChecks {
             let Some(object) = objects.get(&part.key) else { return Ok(()) };
             rows.extend(decode_part_with(&object.bytes, self.keys.key_of(&object.bytes))?.rows);
         }
-        check_rows(&rows, &log.uploaded[..manifest.last_index.0 as usize], manifest.compact_revision)
+        let entries =
+            log.uploaded.get(..manifest.last_index.0 as usize).ok_or("it has entries that were never uploaded")?;
+        check_rows(&rows, entries, manifest.compact_revision)
     }
 }
 

@@ -17,6 +17,9 @@ use netsy_objects::restore::{RestoreSink, SinkError, restore};
 use netsy_service::request::Request as Call;
 use std::sync::Arc;
 
+/// Milliseconds after which a bucket that lost objects is whole again.
+const REFILL_MAX: u64 = 150_000;
+
 /// Reads all keys from each node into the history, and returns each node's leases and hash. Also recounts its quotas.
 pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
     let mut states = vec![];
@@ -55,16 +58,31 @@ pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
 
 /// Restores the bucket. Snapshots were checked when they were written, so only the path to the log's end remains.
 pub(crate) async fn check_restore(world: &Arc<World>) {
+    // The Primary may need a few of its periodic checks to find what the bucket has lost.
+    let deadline = world.now() + if world.scenario.loses_objects() { REFILL_MAX } else { 0 };
+    while let Err(problem) = try_restore(world).await {
+        if world.now() >= deadline {
+            return world.journal.violation(problem);
+        }
+        crate::world::sleep(5_000).await;
+    }
+}
+
+async fn try_restore(world: &Arc<World>) -> Result<(), String> {
+    if let Some(object) = world.missing_control_object().filter(|_| world.scenario.loses_objects()) {
+        return Err(format!("the bucket lacks {object}"));
+    }
     let (auditor, uploaded) = (Process::new(world, world.scenario.nodes), world.log.lock().uploaded.clone());
     let (log, end) = (
         ObjectLog::new(key_service::settings(world).attach(bucket::buckets(&auditor).data), CLUSTER_ID),
         uploaded.len() as u64,
     );
-    match auditor.run(async move { restore(&log, &mut Compare(uploaded)).await }).await {
-        Some(Ok(restored)) if restored.end.last_index.0 >= end => {}
-        other => world.journal.violation(format!("the bucket does not restore entries through {end}: {other:?}")),
-    }
+    let restored = auditor.run(async move { restore(&log, &mut Compare(uploaded)).await }).await;
     auditor.kill();
+    match restored {
+        Some(Ok(restored)) if restored.end.last_index.0 >= end => Ok(()),
+        other => Err(format!("the bucket does not restore entries through {end}: {other:?}")),
+    }
 }
 
 struct Compare(Vec<Arc<Entry>>);

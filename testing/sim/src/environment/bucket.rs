@@ -66,6 +66,7 @@ impl Client {
     ) -> Result<T> {
         let (world, weather) = (&self.process.world, self.process.world.weather());
         world.journal.count(if op == "delete" { "bucket DELETE" } else { "bucket PUT" });
+        self.process.state.lock().has_written = true;
         self.check_accepted(op, key, true).await?;
         if self.is_cut() && world.chance(500) {
             sleep(5).await;
@@ -105,7 +106,7 @@ impl Client {
     }
 
     fn uses_other_store(&self) -> bool {
-        self.process.state.lock().mistake == Some(Mistake::OtherStore)
+        self.process.state.lock().mistake.is_some_and(Mistake::uses_other_store)
     }
 
     fn is_cut(&self) -> bool {
@@ -205,7 +206,7 @@ impl Bucket for Client {
     }
 
     fn describe(&self) -> String {
-        "sim://bucket".to_owned()
+        if self.uses_other_store() { "sim://other" } else { "sim://bucket" }.to_owned()
     }
 }
 

@@ -118,7 +118,7 @@ impl Machine {
     }
 }
 
-fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn copy_database(from: &Path, to: &Path) -> io::Result<()> {
     ignore_missing(std::fs::remove_dir_all(to))?;
     std::fs::create_dir_all(to)?;
     let copy = |name| std::fs::copy(from.join(name), to.join(name)).map(drop);

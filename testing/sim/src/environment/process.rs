@@ -44,6 +44,8 @@ pub(crate) struct State {
     /// The last term in which this process began to lead.
     pub(crate) term: Term,
     pub(crate) mistake: Option<Mistake>,
+    /// It has sent a write to a bucket.
+    pub(crate) has_written: bool,
 }
 
 impl Process {
@@ -203,7 +205,7 @@ impl Simulator for Process {
     fn observe(&self, fact: Box<dyn Any>) {
         let Ok(observation) = fact.downcast::<Observation>() else { return };
         let mut state = self.state.lock();
-        if !state.dead && state.mistake != Some(Mistake::OtherStore) {
+        if !state.dead && !state.mistake.is_some_and(Mistake::uses_other_store) {
             self.world.log.lock().observe(self.machine, &mut state.term, *observation);
         }
     }

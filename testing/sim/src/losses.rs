@@ -1,0 +1,104 @@
+//! The bucket loses objects, or another cluster takes its place (R19).
+
+use crate::mistakes::{self, Turn};
+use crate::node::node_id;
+use crate::scenario::Loss;
+use crate::world::{World, sleep};
+use netsy_objects::identity::ClusterIdentity;
+use netsy_objects::keys;
+use std::sync::Arc;
+
+/// After this many milliseconds, every node has noticed another cluster in its bucket.
+const NOTICED_AFTER: u64 = 5_000;
+
+impl World {
+    /// Whether every member votes, and the running ones can elect without the bucket. Otherwise the bucket is the authority,
+    /// and what it loses may be gone for good.
+    pub(crate) fn rests_on_disks(&self) -> bool {
+        let is_settled = |process: &Arc<crate::environment::process::Process>| {
+            let is_delegated = process.node().is_some_and(|node| process.enter(|| node.elects_without_bucket()));
+            let has_all_voters = |status: netsy_protocol::status::Status| {
+                status.manifest.is_some_and(|manifest| manifest.voters.len() == self.scenario.nodes) && !status.changing
+            };
+            is_delegated && process.status().is_some_and(has_all_voters)
+        };
+        self.primary().is_some() && self.started().iter().all(is_settled)
+    }
+
+    /// Returns false if nothing was lost.
+    pub(crate) fn lose_objects(&self, loss: Loss) -> bool {
+        if !self.rests_on_disks() || self.store.lock().checks.is_none() {
+            return false;
+        }
+        let mut store = self.store.lock();
+        let below =
+            |prefix: &str| store.objects.keys().filter(|key| key.starts_with(prefix)).cloned().collect::<Vec<_>>();
+        let lost: Vec<String> = match loss {
+            Loss::All => below(""),
+            Loss::Control => below("").into_iter().filter(|key| key.ends_with(".json")).collect(),
+            Loss::Registrations => below(keys::NODES),
+            Loss::Newest(count) => below(keys::LOG).into_iter().rev().take(count).collect(),
+            Loss::Oldest(count) => [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS]
+                .into_iter()
+                .flat_map(|prefix| below(prefix).into_iter().take(count))
+                .collect(),
+            Loss::Rollback => {
+                let Some(copy) = self.bucket_copy.lock().clone() else { return false };
+                store.objects = copy;
+                vec![]
+            }
+        };
+        store.objects.retain(|key, _| !lost.contains(key));
+        store.checks.iter_mut().for_each(|checks| checks.has_gaps = true);
+        self.journal.count("objects lost");
+        true
+    }
+
+    /// What keeps a cluster from starting on the bucket alone, other than its log.
+    pub(crate) fn missing_control_object(&self) -> Option<String> {
+        let term = self.primary().and_then(|primary| primary.status()).map(|status| status.term);
+        let (manifest, store) = (self.manifest(), self.store.lock());
+        let Some(manifest) = manifest.filter(|manifest| Some(manifest.term) == term) else {
+            return Some(format!("a manifest of term {term:?}"));
+        };
+        if store.read::<ClusterIdentity>(keys::IDENTITY).map(|identity| identity.cluster_uid) != manifest.cluster_uid()
+        {
+            return Some(keys::IDENTITY.to_owned());
+        }
+        let is_registered = |machine: &usize| {
+            let voter = manifest.voters.iter().find(|voter| voter.node_id == node_id(*machine));
+            store.registration(&node_id(*machine)).is_some_and(|found| {
+                voter.is_none_or(|voter| voter.incarnation == found.incarnation)
+                    && found.membership().is_some() == self.scenario.listed
+            })
+        };
+        (0..self.scenario.nodes).find(|machine| !is_registered(machine)).map(|machine| keys::node(&node_id(machine)))
+    }
+}
+
+/// Puts another cluster into the bucket for `length` milliseconds. Nobody may change its objects.
+pub(crate) fn occupy(world: &Arc<World>, turn: Turn, length: u64) {
+    world.spawn(|world| async move {
+        let _turn = turn;
+        mistakes::run_other_cluster(&world, mistakes::foreign_config(&world, 0)).await;
+        if !world.rests_on_disks() || world.started().len() < world.scenario.nodes {
+            return;
+        }
+        let mut checks = {
+            let mut store = world.store.lock();
+            store.objects = std::mem::take(&mut world.other_store.lock().objects);
+            store.checks.take()
+        };
+        let versions = || world.store.lock().objects.values().map(|object| object.version.clone()).collect::<Vec<_>>();
+        sleep(NOTICED_AFTER).await;
+        let before = versions();
+        sleep(length.saturating_sub(NOTICED_AFTER)).await;
+        if versions() != before {
+            world.journal.violation("a node changed the objects of an unrelated cluster".to_owned());
+        }
+        checks.iter_mut().for_each(|checks| checks.has_gaps = true);
+        let mut store = world.store.lock();
+        (store.objects, store.checks) = (Default::default(), checks);
+        world.journal.count("unrelated cluster removed");
+    });
+}

@@ -1,0 +1,190 @@
+//! Where the voters elect, nothing in the bucket and no starting process stops a healthy majority (R19 to R21). Each run also
+//! checks that the bucket alone restores the cluster afterwards.
+
+use netsy_protocol::delegation::Elections;
+use netsy_protocol::mutant::Mutant;
+use netsy_sim::run::{RunResult, run};
+use netsy_sim::scenario::{DiskFate, Encryption, Fault, Loss, Scenario};
+
+const AT: u64 = 8_000;
+const END: u64 = 25_000;
+/// Longer than any run.
+const FOR_GOOD: u64 = 100_000;
+
+const CRASH_PRIMARY: Fault = Fault::CrashPrimary { down: 5_000, disk: DiskFate::Kept };
+
+/// Members of one `--initial-cluster`.
+fn scenario(nodes: usize, faults: &[(u64, Fault)]) -> Scenario {
+    let mut scenario = Scenario::scripted(7, nodes, -1, END, faults);
+    (scenario.elections, scenario.listed, scenario.settings.copies_min) = (Elections::Voters, true, nodes.min(2));
+    // A client that waits for a failed node must not be the last one that could write.
+    (scenario.clients, scenario.think_time_max) = (12, 400);
+    scenario
+}
+
+fn clean(scenario: Scenario) -> RunResult {
+    let faults = scenario.faults.clone();
+    let result = run(scenario, None, false);
+    assert!(result.violations.is_empty(), "{faults:?}: {:?}", result.violations);
+    result
+}
+
+/// Runs the scenario, which must pass, and must fail with the mutant for the reason `text`.
+fn holds(mutant: Mutant, text: &str, scenario: Scenario) -> RunResult {
+    let broken = run(scenario.clone(), Some(mutant), false).violations;
+    assert!(broken.iter().any(|violation| violation.contains(text)), "{mutant:?}: {broken:?}");
+    clean(scenario)
+}
+
+fn writes_between(result: &RunResult, from: u64, to: u64) -> bool {
+    result.puts.iter().any(|at| (from..to).contains(at))
+}
+
+fn lose(loss: Loss) -> (u64, Fault) {
+    (AT, Fault::LoseObjects(loss))
+}
+
+#[test]
+fn a_deleted_prefix_is_refilled_without_a_failed_request() {
+    for nodes in [1, 2, 3] {
+        let result = clean(scenario(nodes, &[lose(Loss::All)]));
+        let counts =
+            ["bucket_refilled", "bucket_repaired", "primary_begun", "op failed"].map(|event| result.count(event));
+        assert_eq!(counts, [1, 1, 1, 0], "{nodes} nodes");
+    }
+    holds(Mutant::OldBucketTrusted, "the bucket lacks", scenario(3, &[lose(Loss::All)]));
+}
+
+#[test]
+fn members_that_all_restart_on_an_emptied_prefix_refill_it() {
+    for (nodes, encryption) in [(1, Encryption::Off), (3, Encryption::Off), (3, Encryption::FromStart)] {
+        let restarts = (0..nodes).map(|node| (AT, Fault::PowerLoss { node, down: 500 }));
+        let faults: Vec<_> = [lose(Loss::All)].into_iter().chain(restarts).collect();
+        let result = clean(Scenario { encryption, ..scenario(nodes, &faults) });
+        assert!(writes_between(&result, AT + 500, AT + 2_500), "{nodes} nodes");
+        assert_eq!(result.count("registered_late"), nodes as u64);
+    }
+}
+
+#[test]
+fn a_successor_continues_a_log_that_has_lost_its_end() {
+    for loss in [Loss::Newest(3), Loss::Rollback] {
+        let faults = [(3_000, Fault::CopyBucket), (4_000, Fault::Move), lose(loss), (AT, CRASH_PRIMARY)];
+        let result = holds(Mutant::ContinuesShortLog, "", scenario(3, &faults));
+        assert!(writes_between(&result, AT + 100, AT + 2_000), "{loss:?}");
+        assert_eq!(result.count("log_gap_skipped"), 1, "{loss:?}");
+    }
+}
+
+/// The voters have elected a successor, which is cut off from the bucket.
+#[test]
+fn a_deposed_primary_does_not_refill_the_bucket() {
+    let mut faults = vec![(4_000, Fault::MoveTo { node: 0 }), (AT, Fault::Pause { node: 0, length: 4_000 })];
+    faults.extend([1, 2].map(|node| (AT, Fault::CutStore { node, length: FOR_GOOD })));
+    faults
+        .extend([(AT, Fault::Isolate { node: 0, length: FOR_GOOD }), (AT + 3_000, Fault::LoseObjects(Loss::Control))]);
+    // It notices the lost quorum only after a timeout, in which it finds the manifest missing.
+    let mut scenario = scenario(3, &faults);
+    scenario.settings.quorum_timeout = 5_000;
+    let refills = |result: RunResult| result.count("bucket_refilled");
+    assert_eq!(refills(run(scenario.clone(), Some(Mutant::RefillsUnconfirmed), false)), 2);
+    assert_eq!(refills(clean(scenario)), 1);
+}
+
+#[test]
+fn an_unrelated_cluster_is_left_alone() {
+    let result = clean(scenario(3, &[(AT, Fault::UnrelatedCluster { length: 10_000 })]));
+    assert_eq!(
+        ["unrelated cluster removed", "bucket_refilled", "op failed"].map(|event| result.count(event)),
+        [1, 1, 0]
+    );
+}
+
+#[test]
+fn an_empty_disk_on_an_emptied_prefix_waits_for_the_refill() {
+    let faults = [(4_000, Fault::MoveTo { node: 0 }), lose(Loss::All), (AT, Fault::Replace { node: 1 })];
+    let result = holds(Mutant::StartsUnasked, "", scenario(3, &faults));
+    assert_eq!((result.count("disk lost"), result.count("cluster_created")), (1, 1));
+}
+
+#[test]
+fn an_old_prefix_does_not_resume_beside_its_cluster() {
+    let result = holds(Mutant::StartsUnasked, "", scenario(3, &[(AT, Fault::OldPrefix { node: 1 })]));
+    assert_eq!(result.count("stopped on another store"), 1);
+}
+
+#[test]
+fn a_clone_is_refused_under_any_name() {
+    let faults = [false, true].map(|renamed| (AT + 4_000 * u64::from(renamed), Fault::CloneDisk { node: 1, renamed }));
+    assert_eq!(clean(scenario(3, &faults)).count("clone refused"), 2);
+}
+
+#[test]
+fn a_restart_is_no_change_of_the_voters() {
+    let stops: Vec<_> = (0..3).map(|node| (AT + 3_000 * node as u64, Fault::Stop { node, down: 200 })).collect();
+    let (calm, restarted) = (clean(scenario(3, &[])), clean(scenario(3, &stops)));
+    assert_eq!((restarted.count("drain_vote_kept"), restarted.count("drain_incomplete")), (3, 0));
+    assert_eq!(restarted.count("delegation_ended"), calm.count("delegation_ended"));
+}
+
+#[test]
+fn the_last_member_serves_and_empty_disks_resume_after_it() {
+    for nodes in [3, 5] {
+        let last = AT + 2_000 * nodes as u64;
+        let stops = (0..nodes).map(|node| {
+            (AT + 2_000 * node as u64 + 2_000 * u64::from(node + 1 == nodes), Fault::Stop { node, down: FOR_GOOD })
+        });
+        let wipes = (0..nodes).map(|node| (END - 500, Fault::Wipe { node }));
+        let scenario = Scenario { think_time_max: 50, ..scenario(nodes, &stops.chain(wipes).collect::<Vec<_>>()) };
+        let result = clean(scenario.clone());
+        assert!(writes_between(&result, last - 1_500, last) && !result.halted, "{nodes} nodes");
+        assert_eq!((result.count("drain_vote_kept"), result.count("drain_incomplete")), (nodes as u64 / 2, 0));
+        assert!(run(scenario, Some(Mutant::RestsWithoutQuorum), false).halted);
+    }
+}
+
+#[test]
+fn a_stop_while_the_store_refuses_writes_does_not_end_failover() {
+    let faults = [
+        (4_000, Fault::MoveTo { node: 0 }),
+        (AT, Fault::StoreRefuses { length: FOR_GOOD, reads: false }),
+        (AT, Fault::Stop { node: 1, down: FOR_GOOD }),
+        (AT + 7_000, Fault::CrashPrimary { down: FOR_GOOD, disk: DiskFate::Kept }),
+    ];
+    // Outside etcd mode, a node that stops leaves the voters. No upload has failed by then.
+    let scenario = Scenario { listed: false, clients_from: AT + 1_000, ..scenario(5, &faults) };
+    assert!(writes_between(&clean(scenario.clone()), AT + 7_100, END));
+    assert!(!writes_between(&run(scenario, Some(Mutant::RevokesUntested), false), AT + 7_100, END));
+}
+
+/// The nodes stop one after another, the Primary last, and return after these times.
+fn stops(down: [u64; 3]) -> Vec<(u64, Fault)> {
+    let stops = (0..3).map(|node| (6_000 + 1_000 * node as u64, Fault::Stop { node, down: down[node] }));
+    stops.chain([(4_000, Fault::MoveTo { node: 2 })]).collect()
+}
+
+#[test]
+fn a_stopped_cluster_starts_from_its_disks_once_every_member_keeps_its_vote() {
+    for listed in [false, true] {
+        let mut faults = stops([5_000; 3]);
+        faults.extend([(10_000, Fault::StoreDown { length: FOR_GOOD }), (10_000, Fault::KeepVotes)]);
+        faults.push((32_000, Fault::CrashPrimary { down: FOR_GOOD, disk: DiskFate::Kept }));
+        let result = clean(Scenario { listed, calm_at: 40_000, ..scenario(3, &faults) });
+        assert_eq!(result.count("resuming_from_disks"), 1);
+        assert!(writes_between(&result, 32_100, 40_000), "the voters elect a successor");
+    }
+}
+
+#[test]
+fn a_cluster_that_a_member_has_resumed_from_the_bucket_does_not_start_from_its_disks() {
+    let mut faults = stops([4_000, 12_000, 12_000]);
+    faults.extend([(17_000, Fault::StoreDown { length: FOR_GOOD }), (17_000, Fault::KeepVotes)]);
+    faults.push((17_000, Fault::Crash { node: 0, down: 500, disk: DiskFate::Kept }));
+    let scenario = Scenario { listed: false, calm_at: 40_000, ..scenario(3, &faults) };
+    assert_eq!(
+        run(scenario.clone(), Some(Mutant::ResumesAfterLaterTerm), false).count("resuming_from_disks").min(1),
+        1
+    );
+    let result = clean(scenario);
+    assert!(writes_between(&result, 10_000, 17_000) && !writes_between(&result, 17_100, 40_000));
+}
