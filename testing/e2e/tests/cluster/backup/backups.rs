@@ -113,7 +113,9 @@ async fn a_copy_that_has_diverged_neither_extends_the_backup_nor_serves_a_revert
     original.node(1).stop().await;
     let mut copy = Nodes::new(1, "");
     copy_directory(&original.store(), &copy.store());
-    tokio::join!(original.start(), copy.start());
+    // In this order, because an empty disk is refused on a copy while the original responds.
+    copy.start().await;
+    original.start().await;
     copy.node(1).client().await.put("key", "copy").await;
     for value in ["first", "second"] {
         original.node(1).client().await.put("key", value).await;

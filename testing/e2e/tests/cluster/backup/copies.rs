@@ -1,6 +1,7 @@
 //! A bucket that was copied by hand, with the original's cluster id, node ids and peer addresses.
 
 use super::*;
+use crate::cluster::etcd_mode::members::assert_refused;
 
 #[tokio::test]
 async fn nodes_on_a_copy_do_not_disturb_the_original() {
@@ -12,13 +13,16 @@ async fn nodes_on_a_copy_do_not_disturb_the_original() {
     // n1 has a copy of its namesake's database too, and so its incarnation.
     let mut copy = Nodes::new(3, "");
     copy_directory(&original.store(), &copy.store());
+    let cache = original.node(1).database_dir().join("cluster-cache.json");
+    netsy_e2e::eventually("the cluster is cached", || cache.exists()).await;
     original.node(1).signal(libc::SIGSTOP);
     copy_directory(&original.node(1).data_dir(), &copy.node(1).data_dir());
     original.node(1).signal(libc::SIGCONT);
+    assert_refused(copy.node(1), "is a copy of the data directory of node n1").await;
+    // Without its cache, the clone does not know where its original runs.
+    std::fs::remove_file(copy.node(1).database_dir().join("cluster-cache.json")).unwrap();
     for number in 1..=2 {
-        copy.node(number).spawn();
-        let exit = copy.node(number).wait_for_exit(Duration::from_secs(30)).await.expect("it exits");
-        assert!(!exit.success() && copy.node(number).log_tail().contains("will not replace it"));
+        assert_refused(copy.node(number), "belongs to the member that runs at").await;
         // As if the copy had been made while this node was stopped.
         netsy_e2e::nodes::edit_object(&copy.store().join(format!("nodes/n{number}.json")), |node| {
             node["stopped"] = true.into()

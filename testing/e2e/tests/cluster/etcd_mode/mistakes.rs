@@ -7,7 +7,7 @@ use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually, logged};
 use std::path::Path;
 
-fn use_store(server: &mut Server, store: &Path) {
+pub(super) fn use_store(server: &mut Server, store: &Path) {
     let env = &mut server.options_mut().env;
     env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
     env.push(("NETSY_STORAGE_URL".into(), format!("file://{}", store.display())));

@@ -14,14 +14,14 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// Members on an S3 mock.
-struct Cluster {
-    members: Members,
-    store: Store,
+pub(super) struct Cluster {
+    pub(super) members: Members,
+    pub(super) store: Store,
     directory: tempfile::TempDir,
 }
 
 impl Cluster {
-    async fn start(count: usize) -> Self {
+    pub(super) async fn start(count: usize) -> Self {
         Self::start_with(count, &[]).await
     }
 
@@ -49,7 +49,13 @@ impl Cluster {
         Self { members, store, directory }
     }
 
-    fn primary(&self) -> usize {
+    /// Adds `replication` to the cluster file, from the next start on.
+    pub(super) fn configure(&self, replication: &Value) {
+        let config = json!({ "storage": self.store.config(), "replication": replication });
+        std::fs::write(self.directory.path().join("cluster.json"), config.to_string()).unwrap();
+    }
+
+    pub(super) fn primary(&self) -> usize {
         let is_primary = |server: &Server| {
             let status = status(server);
             !status.is_null() && status["cluster"]["primary"] == status["seen_by"]
@@ -58,7 +64,7 @@ impl Cluster {
     }
 
     /// Writes `key` through member `at`, and reads it back linearizably.
-    async fn serves(&self, at: usize, key: &str) {
+    pub(super) async fn serves(&self, at: usize, key: &str) {
         let etcdctl = Etcdctl::new(&self.members.servers[at]);
         eventually(key, || etcdctl.try_run(&["--command-timeout=1s", "put", key, "written"]).ok).await;
         assert_eq!(etcdctl.run(&["get", key, "--print-value-only"]).trim(), "written");
@@ -71,7 +77,7 @@ fn status(server: &Server) -> Value {
     output.ok().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
 }
 
-fn cached_voters(server: &Server) -> Option<usize> {
+pub(super) fn cached_voters(server: &Server) -> Option<usize> {
     let cache: Value =
         serde_json::from_slice(&std::fs::read(server.data_dir().join("cluster-cache.json")).ok()?).ok()?;
     cache["manifest"]["voters"].as_array().map(Vec::len)
@@ -134,8 +140,15 @@ async fn members_restart_while_the_store_is_over_its_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_gave_up_its_vote_before_an_outage_is_not_ready() {
     let mut cluster = Cluster::start(3).await;
-    let (primary, replica) = (cluster.primary(), (cluster.primary() + 1) % 3);
-    cluster.members.servers[replica].stop().await;
+    let primary = cluster.primary();
+    let (other, replica) = ((primary + 1) % 3, (primary + 2) % 3);
+    // Only the stop that costs the quorum changes the voters.
+    for (at, event) in [(other, "drain_vote_kept"), (replica, "drain_done")] {
+        cluster.members.servers[at].stop().await;
+        await_log(&mut cluster.members.servers[at], event).await;
+    }
+    eventually("one voter is left", || cached_voters(&cluster.members.servers[primary]) == Some(1)).await;
+    cluster.members.servers[other].start_again().await;
     let server = &cluster.members.servers[primary];
     let is_delegated =
         || cached_voters(server) == Some(2) && status(server)["cluster"]["elects_without_bucket"] == true;

@@ -1,0 +1,190 @@
+//! Where the voters elect, the disks say who is a member, and the bucket follows them (R19 to R21).
+
+use super::members::{Members, assert_refused};
+use super::mistakes::use_store;
+use super::outages::{Cluster, cached_voters};
+use netsy_api::etcdserverpb::MemberListRequest;
+use netsy_api::mvccpb::KeyValue;
+use netsy_e2e::ops::{prefix, put};
+use netsy_e2e::ports::free_address;
+use netsy_e2e::{Server, eventually, retry};
+use netsy_harness::Store;
+use netsy_harness::proxy::Mode;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Three voters on a file store, with one key.
+async fn three_voters() -> Members {
+    let mut members = Members::new(3, "http", &[]);
+    members.start().await;
+    eventually("all members vote", || members.servers.iter().all(|server| cached_voters(server) == Some(3))).await;
+    members.servers[0].client().await.put("key", "value").await;
+    members
+}
+
+async fn start_together(servers: &mut [Server]) {
+    servers.iter_mut().for_each(Server::spawn);
+    for server in servers {
+        server.await_ready().await;
+    }
+}
+
+/// Unlike the log's tail, this finds a line that a long outage has pushed back.
+fn has_logged(server: &Server, text: &str) -> bool {
+    server.process.log_since_start().contains(text)
+}
+
+async fn keys(server: &Server, start: &str) -> Vec<KeyValue> {
+    let client = server.client().await;
+    retry(60, async || client.range(prefix(start)).await.map_err(|status| status.to_string())).await.kvs
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prefix_that_is_deleted_under_load_is_refilled() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.members.servers[cluster.primary()].client().await;
+    client.put("load/before", "value").await;
+    let is_done = Arc::new(AtomicBool::new(false));
+    let stops = is_done.clone();
+    let writer = tokio::spawn(async move {
+        let (mut acknowledged, mut number) = (vec!["load/before".to_owned()], 0);
+        while !stops.load(Ordering::Relaxed) {
+            number += 1;
+            let key = format!("load/{number}");
+            if client.try_put(put(key.clone(), "value")).await.is_ok() {
+                acknowledged.push(key);
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        acknowledged
+    });
+
+    let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
+    store.keys().iter().for_each(|key| store.remove_object(key));
+    cluster.serves(0, "without a bucket").await;
+    retry(120, async || {
+        let refilled = cluster.members.servers.iter().find(|server| has_logged(server, "bucket_refilled"));
+        let primary = refilled.ok_or("no member has refilled the bucket")?;
+        primary.command(&["status", "--check", "--endpoints", primary.address()])
+    })
+    .await;
+    is_done.store(true, Ordering::Relaxed);
+    let acknowledged = writer.await.unwrap();
+
+    let servers = &mut cluster.members.servers;
+    servers.iter_mut().for_each(Server::kill);
+    start_together(servers).await;
+    let live = keys(&servers[0], "load/").await;
+    for key in &acknowledged {
+        assert!(live.iter().any(|found| found.key == key.as_bytes()), "{key} is lost");
+    }
+
+    for server in servers.iter_mut() {
+        server.stop().await;
+        std::fs::remove_dir_all(server.data_dir()).unwrap();
+    }
+    start_together(servers).await;
+    assert_eq!(keys(&servers[0], "load/").await, live);
+}
+
+#[tokio::test]
+async fn swapped_data_directories_are_refused_until_each_member_has_its_own() {
+    let mut members = three_voters().await;
+    let servers = &mut members.servers[1..];
+    let (one, other) = (servers[0].data_dir(), servers[1].data_dir());
+    let swap = || {
+        let aside = one.with_file_name("aside");
+        for (from, to) in [(&one, &aside), (&other, &one), (&aside, &other)] {
+            std::fs::rename(from, to).unwrap();
+        }
+    };
+    servers.iter_mut().for_each(Server::kill);
+    swap();
+    for server in servers.iter_mut() {
+        assert_refused(server, "give each member its own data directory").await;
+    }
+
+    // The quorum needs one of these two databases, so a refusal must have left it usable.
+    swap();
+    start_together(servers).await;
+    for server in servers.iter() {
+        assert_eq!(keys(server, "key").await.len(), 1);
+        assert!(!has_logged(server, "database_set_aside"));
+    }
+}
+
+#[tokio::test]
+async fn a_member_on_a_renamed_host_keeps_its_id() {
+    let mut members = three_voters().await;
+    let server = &mut members.servers[2];
+    let id = server.client().await.status().await.unwrap().header.unwrap().member_id;
+    server.kill();
+    let url = format!("http://{}", free_address());
+    let flags = ["listen-peer-urls", "initial-advertise-peer-urls"].map(|flag| format!("--{flag}={url}"));
+    server.options_mut().extra_args.extend(flags);
+    server.options_mut().extra_args.push("--name=Renamed".into());
+    server.start_again().await;
+
+    let client = server.client().await;
+    assert_eq!(client.status().await.unwrap().header.unwrap().member_id, id);
+    retry(60, async || {
+        let listed = client.cluster().member_list(MemberListRequest { linearizable: true }).await;
+        let listed = listed.map_err(|status| status.to_string())?.into_inner().members;
+        let has_moved = listed.iter().any(|m| m.id == id && m.name == "Renamed" && m.peer_ur_ls == [url.as_str()]);
+        if has_moved && listed.len() == 3 { Ok(()) } else { Err(format!("{listed:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_cluster_starts_during_an_outage_once_its_members_keep_their_votes() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.serves(0, "before").await;
+    for server in &mut cluster.members.servers {
+        server.stop().await;
+    }
+    cluster.store.set(Mode::Refuse).unwrap();
+    cluster.members.servers.iter_mut().for_each(Server::spawn);
+    let last = &cluster.members.servers[2];
+    eventually("the remedy", || has_logged(last, "set replication.keep_vote_on_stop on every member")).await;
+
+    cluster.members.servers.iter_mut().for_each(Server::kill);
+    cluster.configure(&json!({ "keep_vote_on_stop": true }));
+    cluster.members.servers.iter_mut().for_each(Server::spawn);
+    for at in 0..3 {
+        cluster.serves(at, "during").await;
+    }
+    assert_eq!(keys(&cluster.members.servers[0], "before").await.len(), 1);
+
+    cluster.store.heal();
+    let servers = &cluster.members.servers;
+    eventually("all have registered", || servers.iter().all(|server| has_logged(server, "registered_late"))).await;
+    cluster.serves(0, "after").await;
+}
+
+/// The first step of a rolling move to a copy of the bucket.
+#[tokio::test]
+async fn voters_that_respond_cannot_be_declared_lost() {
+    let (mut members, copy) = (three_voters().await, tempfile::tempdir().unwrap());
+    members.servers.iter_mut().for_each(Server::kill);
+    let original = format!("{}/.", members.storage().1.trim_start_matches("file://"));
+    assert!(std::process::Command::new("cp").args(["-R", &original]).arg(copy.path()).status().unwrap().success());
+    start_together(&mut members.servers[..2]).await;
+    use_store(&mut members.servers[2], copy.path());
+    members.servers[2].spawn();
+
+    let node_id = |server: &Server| {
+        let cache = std::fs::read(server.data_dir().join("cluster-cache.json")).unwrap();
+        serde_json::from_slice::<Value>(&cache).unwrap()["node_id"].as_str().unwrap().to_owned()
+    };
+    let lost = members.servers[..2].iter().map(node_id).collect::<Vec<_>>().join(",");
+    let moved = &members.servers[2];
+    retry(60, async || match moved.command(&["recover", "--lost", &lost, "--endpoints", moved.address()]) {
+        Err(refusal) if refusal.contains("a recovery would split the cluster") => Ok(()),
+        Ok(other) | Err(other) => Err(other),
+    })
+    .await;
+    assert_eq!(keys(&members.servers[0], "key").await.len(), 1);
+}
