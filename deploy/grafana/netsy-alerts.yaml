@@ -83,7 +83,7 @@ groups:
             elected. In-flight writes returned Unavailable and may or may not have committed. If NetsyNoPrimary or
             NetsyQuorumLost is firing, there is no new Primary yet.
           action: >-
-            Find out why the node went down: check the end of its log (`drain_done` marks a graceful shutdown), the
+            Find out why the node went down: check the end of its log (`drain_begun` marks a graceful shutdown), the
             kernel log (out of memory) and the machine. Restart it with its data directory.
           runbook: docs/runbooks.md#netsyprimarylost
 
