@@ -2,7 +2,7 @@
 
 use crate::extras;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::{ClusterUid, Nonce};
 use serde::{Deserialize, Serialize};
 
 /// `identity.json`: created once, by the first node that finds none.
@@ -45,15 +45,15 @@ impl ClusterManifest {
         extras::CLUSTER_UID.set(&mut self.extra, &uid);
     }
 
-    /// Whether a restore or an import created the cluster. Older releases recorded only imports.
+    /// Identifies the restore or the import that created the cluster. Older releases recorded only imports.
     #[doc(hidden)]
-    pub fn is_restored(&self) -> bool {
-        extras::RESTORED.get(&self.extra) == Some(true) || extras::ETCD_IMPORT.get(&self.extra).is_some()
+    pub fn restore_id(&self) -> Option<Nonce> {
+        extras::RESTORED.get(&self.extra).or_else(|| Some(extras::ETCD_IMPORT.get(&self.extra)?.id))
     }
 
-    /// See [`Self::is_restored`].
+    /// Records that a restore writes this manifest, whose nonce becomes its [ID](Self::restore_id).
     #[doc(hidden)]
     pub fn set_restored(&mut self) {
-        extras::RESTORED.set(&mut self.extra, &true);
+        extras::RESTORED.set(&mut self.extra, &self.nonce);
     }
 }

@@ -179,6 +179,7 @@ impl Engine {
             Input::RewriteManifest => self.primary.iter_mut().for_each(|primary| primary.wanted.rewrite = true),
             Input::StopWithBucketCheck => self.on_stop_with_bucket_check(),
             Input::BucketChecked(term) => self.on_bucket_checked(term),
+            Input::GiveUpVote => self.config.may_rest = false,
             Input::BucketTested { term, passed } => self.on_bucket_tested(term, passed),
             Input::BucketAhead(term) => self.on_bucket_ahead(term),
             Input::Resume { delegation, promised } => self.on_resume(delegation, promised),

@@ -131,6 +131,8 @@ pub enum Input {
     StopWithBucketCheck,
     /// The check requested in this term found that the bucket can be restored from.
     BucketChecked(Term),
+    /// A stop is to leave the voters even if the others form a quorum, because this database will not be used again.
+    GiveUpVote,
     /// The result of [`Output::TestBucket`].
     BucketTested { term: Term, passed: bool },
     /// The bucket has entries or a term that the Primary of this term lacks (R19).

@@ -83,6 +83,8 @@ pub(crate) struct ControlCalls {
     pub(crate) local: Arc<LocalLog>,
     /// A node without peers creates no cluster before this time.
     pub(crate) create_after: Instant,
+    /// `replication.keep_vote_on_stop`.
+    pub(crate) keeps_vote: bool,
     pub(crate) manifests: Remembered<stored::ClusterManifest>,
     pub(crate) locks: Remembered<stored::ElectorLock>,
 }
@@ -158,10 +160,12 @@ impl ControlCalls {
         if !current.is_some_and(|current| current.voters.is_empty() && wanted.term > current.term) {
             return true;
         }
-        founding::may_resume(&self.registry, &self.peers).await.unwrap_or_else(|why| {
-            driver.displaced(why);
-            false
-        })
+        founding::may_resume(&self.registry, &self.peers, self.keeps_vote && driver.has_entries()).await.unwrap_or_else(
+            |why| {
+                driver.displaced(why);
+                false
+            },
+        )
     }
 
     async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<ClusterState>, StartError> {

@@ -19,6 +19,10 @@ use tokio::time::Instant;
 const ATTEMPT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+pub(crate) fn share_a_url(some: &[String], others: &[String]) -> bool {
+    some.iter().any(|url| others.iter().any(|other| url.trim_end_matches('/') == other.trim_end_matches('/')))
+}
+
 /// Whether a node has ever been elected. A restore writes a manifest in term 1 that has no members.
 pub(crate) fn has_formed(manifest: Option<&ClusterManifest>) -> bool {
     manifest.is_some_and(|manifest| manifest.term > Term(1) || !manifest.members.is_empty())
@@ -57,7 +61,9 @@ pub(crate) async fn may_form(registry: &Registry, peers: &PeerLinks, not_before:
 /// A stopped cluster has no voters, so any one node may resume it, in the bucket and in a copy alike. Returns false,
 /// after a pause, while another of its nodes runs on a copy, and an error if most of them do. Every node listens before
 /// it queries the others, so of two sides that can reach each other at least one sees the other.
-pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks) -> Result<bool, String> {
+///
+/// A node that `may_have_agreed` to a start from the disks (R21) does not remember whether it did.
+pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_agreed: bool) -> Result<bool, String> {
     let (registrations, connected) = (registry.registrations(), peers.connected());
     let nodes: Vec<_> = registrations.iter().filter(|r| !r.is_removed() && r.incarnation != UNSTARTED).collect();
     let is_here =
@@ -67,8 +73,24 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks) -> Result
     let others = nodes.iter().copied().filter(is_asked).collect();
     let (mut on_a_copy, mut leads_under) = (vec![], registry.leads_under());
     for response in survey(peers.get().and_then(|peers| peers.tls()), others).await {
-        let is_own = |other: &Description| other.cluster_uid == registry.store.cluster_uid();
-        let Some(other) = response.description.filter(is_own) else { continue };
+        let Some(other) = response.description else { continue };
+        if other.cluster_uid != registry.store.cluster_uid() {
+            let is_listed = |own: &&Registration| share_a_url(&own.peer_urls, &other.member_urls);
+            if other.formed
+                && nodes.iter().copied().find(|r| r.node_id == registry.me.node_id).filter(is_listed).is_some()
+            {
+                return Err(format!(
+                    "this node uses {} ({}), but its members run as another cluster ({} uses {:?}, with {}): set the same \
+                     bucket and prefix on every member, and move this node's data directory away",
+                    registry.store.describe(),
+                    identity(registry.store.cluster_uid()),
+                    other.node_id,
+                    other.store,
+                    identity(other.cluster_uid)
+                ));
+            }
+            continue;
+        }
         if is_here(response.registration) {
             leads_under = leads_under.max(other.leads_under);
             continue;
@@ -84,7 +106,20 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks) -> Result
     }
     if on_a_copy.is_empty() {
         // R21: the cluster may have resumed from its disks already.
-        let is_stopped = leads_under < registry.store.newest().map(|manifest| manifest.config_version);
+        let Some(stopped) = registry.store.newest() else { return Ok(false) };
+        let (here, missing): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(|r| is_here(r));
+        let could_know =
+            here.len() > missing.len() || here.iter().any(|r| r.incarnation == stopped.primary.incarnation);
+        let is_unsure = may_have_agreed && voters_elect && !could_know;
+        if is_unsure {
+            tracing::warn!(
+                event = "cluster_waits_for_members",
+                missing = missing.iter().map(|r| r.node_id.as_str()).collect::<Vec<_>>().join(", "),
+                store = registry.store.describe(),
+                "with keep_vote_on_stop, a stopped cluster resumes once a majority runs, or the member that stopped last"
+            );
+        }
+        let is_stopped = !is_unsure && leads_under < Some(stopped.config_version);
         if !is_stopped {
             tokio::time::sleep(ATTEMPT).await;
         }

@@ -4,7 +4,7 @@
 //! nothing acts on what the bucket says or writes to it. Only `lifecycle::refill` bypasses the gate, and opens it again.
 
 use super::founding::has_formed;
-use netsy_api::ids::{ClusterUid, Term};
+use netsy_api::ids::{ClusterUid, Nonce, Term};
 use netsy_objects::Bucket;
 use netsy_objects::gated::Gate;
 use netsy_objects::keys;
@@ -28,6 +28,7 @@ pub(crate) fn position(manifest: &ClusterManifest) -> (Term, u64) {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Known {
     pub(crate) uid: Option<ClusterUid>,
+    pub(crate) restore_id: Option<Nonce>,
     /// The [`position`] of the newest manifest that it read.
     pub(crate) manifest: (Term, u64),
     /// The term of its delegation, and the version of the manifest that this was made from.
@@ -50,7 +51,12 @@ pub(crate) enum Mismatch {
 impl Known {
     /// `None` if the bucket is the authority for this cluster.
     pub(crate) fn of(manifest: &ClusterManifest, delegated: Option<(Term, u64)>) -> Option<Self> {
-        let known = Self { uid: manifest.cluster_uid(), manifest: position(manifest), delegated };
+        let known = Self {
+            uid: manifest.cluster_uid(),
+            restore_id: manifest.restore_id(),
+            manifest: position(manifest),
+            delegated,
+        };
         compares(rests_on_disks(manifest) || delegated.is_some()).then_some(known)
     }
 
@@ -59,7 +65,9 @@ impl Known {
         let Some(found) = found else { return Some(Mismatch::Emptied) };
         let other = found.cluster_uid().filter(|uid| self.uid.is_some_and(|own| own != *uid));
         // A restored cluster gets its identity from its first node.
-        if found.cluster_uid().is_none() && !has_formed(Some(found)) || other.is_some() && found.is_restored() {
+        let is_unstarted = found.cluster_uid().is_none() && !has_formed(Some(found));
+        let is_own_restore = found.restore_id().is_some() && found.restore_id() == self.restore_id;
+        if !is_own_restore && (is_unstarted || other.is_some() && found.restore_id().is_some()) {
             return Some(Mismatch::Replaced);
         }
         let precedes_delegation =
@@ -92,7 +100,8 @@ impl Mismatch {
                  another prefix, and empty this one. The Primary then refills it"
             ),
             Self::Replaced => format!(
-                "{store} now holds a restored cluster, which replaces this one: to join it, move the data directory away"
+                "{store} now holds a restored cluster, which replaces this one: to join it, move the data directory away; to \
+                 continue with this node's cluster instead, empty the prefix and start its members again"
             ),
         }
     }
@@ -173,7 +182,12 @@ mod tests {
         let base = node.0.registry.store.newest().expect("a manifest");
         node.finish().await;
         let at = |term, config_version| ClusterManifest { term: Term(term), config_version, ..base.clone() };
-        let known = Known { uid: base.cluster_uid(), manifest: (Term(5), 10), delegated: Some((Term(7), 12)) };
+        let known = Known {
+            uid: base.cluster_uid(),
+            restore_id: None,
+            manifest: (Term(5), 10),
+            delegated: Some((Term(7), 12)),
+        };
         assert_eq!(known.compare(None), Some(Mismatch::Emptied));
         for (term, version, is_old) in [(4, 20, true), (5, 10, true), (7, 11, true), (5, 12, false), (8, 3, false)] {
             let expected = is_old.then_some(Mismatch::RolledBack);
@@ -186,5 +200,9 @@ mod tests {
         assert_eq!(known.compare(Some(&other)), Some(Mismatch::Replaced));
         let unstarted = ClusterManifest { members: Default::default(), extra: Default::default(), ..at(1, 1) };
         assert_eq!(known.compare(Some(&unstarted)), Some(Mismatch::Replaced));
+        let mut own_origin = unstarted;
+        own_origin.set_restored();
+        let known = Known { restore_id: own_origin.restore_id(), ..known };
+        assert_eq!(known.compare(Some(&own_origin)), Some(Mismatch::RolledBack));
     }
 }

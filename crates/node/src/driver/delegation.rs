@@ -92,6 +92,11 @@ impl Driver {
         })
     }
 
+    /// Makes a later stop leave the voters, even in etcd mode.
+    pub(crate) fn give_up_vote(&self) {
+        self.handle(Input::GiveUpVote);
+    }
+
     pub(crate) fn resume(&self, delegation: Delegation, promised: Term) {
         self.handle(Input::Resume { delegation, promised });
     }

@@ -6,7 +6,7 @@
 use super::rules;
 use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
-use crate::cluster::description::{DiskState, survey};
+use crate::cluster::description::{Description, DiskState, survey};
 use netsy_api::ids::Term;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::UNSTARTED;
@@ -25,7 +25,7 @@ pub(super) async fn run(Node(node): Node) {
     let Some(stored) = node.registry.store.newest().filter(|manifest| manifest.voters_elect()) else { return };
     let manifest = from_stored(&stored);
     let was_last = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
-    let resumes = node.keeps_vote && was_last && manifest.kept.is_none();
+    let mut resumes = node.keeps_vote && was_last && manifest.kept.is_none();
     *node.registry.resumes_from.lock() = resumes.then_some(manifest.config_version);
     let (mut polls, mut reported) = (0, String::new());
     loop {
@@ -46,6 +46,11 @@ pub(super) async fn run(Node(node): Node) {
                 Ok((delegation, promised)) => {
                     tracing::warn!(event = "resuming_from_disks", "starting the stopped cluster without the bucket");
                     node.driver.resume(delegation, promised);
+                    continue;
+                }
+                // That member resumes the cluster through the bucket, once this node no longer holds it back.
+                Err(Obstacle::Registered(_)) if node.driver.disk_state().promised <= manifest.term => {
+                    (resumes, *node.registry.resumes_from.lock()) = (false, None);
                     continue;
                 }
                 Err(obstacle) => obstacle.to_string(),
@@ -72,6 +77,8 @@ enum Obstacle {
     Missing(String),
     #[error("{0} has been in a later term than this node, so only the bucket can tell where the log ends")]
     Later(String),
+    #[error("{0} reaches the bucket: let this node reach it too")]
+    Registered(String),
     #[error("its members are too few to commit without the bucket")]
     NoQuorum,
 }
@@ -89,12 +96,17 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
     if !is_current(&own) {
         return Err(Obstacle::Later("this database".to_owned()));
     }
+    let is_registered =
+        |found: &&Description| !found.unregistered && found.cluster_uid == node.registry.store.cluster_uid();
+    if let Some(found) = responses.iter().filter_map(|response| response.description.as_ref()).find(is_registered) {
+        return Err(Obstacle::Registered(found.node_id.to_string()));
+    }
     let (mut voters, mut promised) = (vec![me.voter()], own.promised);
     for other in others {
         let name = || other.membership().map_or_else(|| other.node_id.to_string(), |member| member.name);
         let mut descriptions = responses.iter().filter_map(|response| response.description.as_ref());
-        let disk = descriptions.find(|found| found.incarnation == other.incarnation).and_then(|found| found.disk);
-        let disk = disk.ok_or_else(|| Obstacle::Missing(name()))?;
+        let found = descriptions.find(|found| found.incarnation == other.incarnation);
+        let disk = found.and_then(|found| found.disk).ok_or_else(|| Obstacle::Missing(name()))?;
         if !is_current(&disk) {
             return Err(Obstacle::Later(name()));
         }

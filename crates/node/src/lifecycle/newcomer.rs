@@ -77,7 +77,9 @@ impl Newcomer<'_> {
             let store = ManifestStore::new(buckets.control.clone());
             // The founders of a new cluster are all still starting.
             let is_formed = has_formed(store.read().await?.as_ref());
-            let registrations = if is_formed { store.registrations().await? } else { vec![] };
+            let mut registrations = if is_formed { store.registrations().await? } else { vec![] };
+            // So are nodes that resume a cluster together. Its first election asks them (`founding::may_resume`).
+            registrations.retain(|r| !r.stopped);
             let mut members = self.ask(&registrations).await;
             members.retain(|other| other.formed);
             if members.is_empty() {

@@ -42,6 +42,7 @@ impl Node {
     /// Leaves the cluster gracefully if it still can, and closes the database. The next start quarantines it.
     pub async fn close_damaged(&self) -> Result<(), StartError> {
         log_damage(&self.damage().unwrap_or_default());
+        self.0.driver.give_up_vote();
         if let Err(reason) = self.drain().await.and(self.depart().await) {
             tracing::debug!(%reason, "the damaged node did not leave gracefully");
         }

@@ -172,7 +172,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     let loader = Arc::new(wire!(Loader { host, object_log, state, local, log_thread, registry, peers, health, metrics;
         data_dir: config.data_dir.clone(), progress: Default::default(), transfers: Default::default() }));
     let control = wire!(ControlCalls { registry, object_log, peers, health, local;
-        create_after: create_after, manifests: Default::default(), locks: Default::default() });
+        create_after: create_after, keeps_vote: settings.keep_vote_on_stop,
+        manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
     let context = wire!(Context { config, host, state, local, registry, health, metrics;
         configures_replication: settings.configures_replication });

@@ -120,8 +120,13 @@ impl PendingRegistration {
 
     async fn register(&self, registry: &Registry, log_thread: &LogThread) -> Result<u64, StartError> {
         let (config, level) = (&self.settings.config, self.settings.feature_level_max);
+        // R19: at a new location, nothing is refilled, and the checks below refuse a bucket that lacks anything.
+        let location = registry.store.describe();
+        let has_stayed =
+            registry.registrations().iter().any(|r| r.node_id == config.node_id && r.has_probed(&location));
+        let known = registry.store.known().filter(|_| has_stayed);
         let mut store = ManifestStore::for_process(self.buckets.control.clone(), registry.me.session, level)
-            .guarded(registry.store.guard.clone(), registry.store.known());
+            .guarded(registry.store.guard.clone(), known);
         let current = checks::bucket(config, &mut store, &*self.buckets.data, true).await?;
 
         let stopped = |_| StartError::Local("the node stopped before it registered".to_owned());

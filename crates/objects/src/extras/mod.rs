@@ -13,7 +13,7 @@ use crate::manifest::Extra;
 use crate::member::Membership;
 use crate::process::{Place, Process};
 use crate::reach::LogReach;
-use netsy_api::ids::{ClusterUid, UnixMillis};
+use netsy_api::ids::{ClusterUid, Nonce, UnixMillis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -25,7 +25,7 @@ pub(crate) const CLUSTER_UID: Field<ClusterUid> = Field::new("cluster_uid");
 pub(crate) const ELECTIONS: Field<String> = Field::new("elections");
 pub(crate) const ENCRYPTION: Field<EncryptionState> = Field::new("encryption");
 pub(crate) const ETCD_IMPORT: Field<ImportRecord> = Field::new("etcd_import");
-pub(crate) const RESTORED: Field<bool> = Field::new("restored");
+pub(crate) const RESTORED: Field<Nonce> = Field::new("restored");
 
 // Of `elector.json`.
 pub(crate) const LOG_COMPLETE_UNTIL: Field<UnixMillis> = Field::new("log_complete_until");

@@ -21,6 +21,8 @@ const REVOKE_RETRY: Millis = 200;
 const REVOKE_TIMEOUT: Millis = 2_000;
 /// A revocation starts only this soon after a response from the bucket. Without the bucket it would stop elections.
 const BUCKET_AGE_MAX: Millis = 100;
+/// How long a Primary without a quorum waits for the test of a slow bucket, which would break the tie.
+const TEST_WAIT: Millis = 4_000;
 /// How long the result of a test of the bucket stands.
 const TEST_AGE_MAX: Millis = 500;
 /// How long a Primary without a quorum waits for a voter that is loading a snapshot. A new term would not help it.
@@ -277,7 +279,9 @@ impl AuthorityHandler<'_> {
         }
         // These entries may be on no other disk that survives.
         self.outbox.push(Command::Flush(self.primary.committed()));
-        self.now >= since + self.config.heartbeat_timeout() + self.config.settings.quorum_timeout
+        let is_testing = self.primary.delegating.bucket_test == BucketTest::Running && self.needs_tie_break();
+        let patience = self.config.settings.quorum_timeout + if is_testing { TEST_WAIT } else { 0 };
+        self.now >= since + self.config.heartbeat_timeout() + patience
             && self.primary.delegating.loading.as_ref().is_none_or(|(_, at)| self.now >= at + LOAD_WAIT)
     }
 }

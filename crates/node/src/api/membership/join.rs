@@ -236,11 +236,9 @@ fn swapped(owner: &Registration, other: &Registration) -> StartError {
     let name = |r: &Registration| r.membership().map_or_else(|| r.node_id.to_string(), |member| member.name);
     StartError::Config(format!(
         "--data-dir holds the data of member {:?}, but --name or --initial-advertise-peer-urls is that of member {:?}: give \
-         each member its own data directory, or start this one with --name {:?} and --initial-advertise-peer-urls {}",
+         each member its own data directory",
         name(owner),
-        name(other),
-        name(owner),
-        owner.peer_urls.join(",")
+        name(other)
     ))
 }
 

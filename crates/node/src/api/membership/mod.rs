@@ -20,6 +20,7 @@ use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
 use netsy_objects::member::{Membership, UNSTARTED};
 use std::time::Duration;
 
+pub(crate) use crate::cluster::founding::share_a_url;
 pub use change::MemberError;
 pub use join::{Join, Joined, cluster_id};
 
@@ -108,10 +109,6 @@ async fn amend(
         registration.set_membership(&member);
     };
     store.amend(node_id, change).await
-}
-
-pub(crate) fn share_a_url(some: &[String], others: &[String]) -> bool {
-    some.iter().any(|url| others.iter().any(|other| url.trim_end_matches('/') == other.trim_end_matches('/')))
 }
 
 /// A node id that resembles `text` and ends with `suffix` in hexadecimal.
