@@ -28,7 +28,7 @@ def broken(source: str, directory: pathlib.Path, root: pathlib.Path) -> Iterator
     >>> root = pathlib.Path(__file__).resolve().parent.parent
     >>> def lines(source: str) -> list[int]:
     ...     return [line for line, _ in broken(source, root / "crates", root)]
-    >>> lines("// docs/protocol.md, ../README.md, https://example.org/x.md, a flaw")
+    >>> lines("// docs/internals/protocol.md, ../README.md, https://example.org/x.md, a flaw")
     []
     >>> lines("f(); // etcd.md 2.4\n/// ../../README.md\n/* a\n docs/gone.md */")
     [1, 2, 4]

@@ -6,7 +6,7 @@
 #   scripts/cluster-tests.sh NAME...          some; more arguments are passed on (--seed, --times, --keep, --nodes,
 #                                             --store seaweedfs)
 #   scripts/cluster-tests.sh etcd [NAME...]   the same scenarios against a real etcd (scripts/tools.sh builds it)
-#   scripts/cluster-tests.sh bench [ARGS...]  measures failover and restoring beside etcd (docs/benchmarks.md)
+#   scripts/cluster-tests.sh bench [ARGS...]  measures failover and restoring beside etcd (docs/reference/benchmarks.md)
 #
 # As root, nodes get network namespaces and small disks of their own, without leaving any behind; otherwise scenarios
 # that cut the network or fill a disk say that they were skipped. SeaweedFS comes from scripts/tools.sh.

@@ -1,5 +1,5 @@
 # What the Go program Netsy calls otherwise, under its names, so that dashboards made for that one show these clusters, too.
-# What both call the same needs no rule, and docs/metrics.md says where to look for the rest. The first netsy's `result` of client
+# What both call the same needs no rule, and docs/reference/metrics.md says where to look for the rest. The first netsy's `result` of client
 # requests is `grpc_code` here.
 groups:
   - name: netsy-go-names

@@ -1,4 +1,4 @@
-//! Identifiers that all crates share (sections 1 and 2 of `docs/protocol.md`).
+//! Identifiers that all crates share (sections 1 and 2 of `docs/internals/protocol.md`).
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -72,7 +72,7 @@ pub use generated::grpc::health::v1 as health;
 pub use generated::mvccpb;
 /// The protocol engine's messages between nodes.
 pub use generated::netsy::engine;
-/// The messages in netsy's own files (schema 2). See `docs/file-format.md`.
+/// The messages in netsy's own files (schema 2). See `docs/internals/file-format.md`.
 pub use generated::netsy::file;
 /// The messages in Netsy 1.0's files (schema 0), which are only read.
 pub use generated::netsy::legacy;

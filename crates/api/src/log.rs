@@ -1,4 +1,4 @@
-//! The replicated log. Entries hold the effects of requests, as the Primary evaluated them (`docs/protocol.md`).
+//! The replicated log. Entries hold the effects of requests, as the Primary evaluated them (`docs/internals/protocol.md`).
 
 use crate::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use bytes::Bytes;

@@ -10,7 +10,7 @@
 //! This crate makes no decisions. Its callers determine which entries are committed, which node is Primary and which
 //! rows compaction deletes. It knows nothing of gRPC, object storage or the protocol.
 //!
-//! Start reading at [`LocalDb::open`]. The schema is described in docs/local-database.md.
+//! Start reading at [`LocalDb::open`]. The schema is described in docs/internals/local-database.md.
 
 mod check;
 mod checkpoint;

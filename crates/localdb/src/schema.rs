@@ -1,4 +1,4 @@
-//! The schema, which docs/local-database.md describes.
+//! The schema, which docs/internals/local-database.md describes.
 
 use crate::Error;
 use rusqlite::Connection;

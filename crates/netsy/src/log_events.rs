@@ -1,4 +1,4 @@
-//! Checks docs/logs.md against the sources: every logged event has a name, and the page documents it.
+//! Checks docs/reference/logs.md against the sources: every logged event has a name, and the page documents it.
 
 use proc_macro2::{Group, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +119,9 @@ fn faults(sources: &[(String, String)], page: &str) -> Vec<String> {
                 events.entry(name).or_default().push(call);
             }
             Some(name) => wrong.push(format!("{place}: {name:?} is not made of small letters and _")),
-            None => wrong.push(format!("{place}: no name: begin with event = \"…\", and add it to docs/logs.md")),
+            None => {
+                wrong.push(format!("{place}: no name: begin with event = \"…\", and add it to docs/reference/logs.md"))
+            }
         }
     }
     let rows = rows(page, &mut wrong);
@@ -162,7 +164,7 @@ fn every_event_is_named_and_documented() {
     for one in std::fs::read_dir(crates).expect("crates") {
         read(&one.expect("a crate").path().join("src"), &mut sources);
     }
-    let page = std::fs::read_to_string(crates.join("../docs/logs.md")).expect("the page");
+    let page = std::fs::read_to_string(crates.join("../docs/reference/logs.md")).expect("the page");
     let wrong = faults(&sources, &page);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! Structured logs on standard error. docs/logs.md lists the events, and decision 0015 explains the design.
+//! Structured logs on standard error. docs/reference/logs.md lists the events, and decision 0015 explains the design.
 
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};

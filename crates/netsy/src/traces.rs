@@ -1,4 +1,4 @@
-//! Exports request traces over OTLP. docs/traces.md lists the spans, and decision 0016 explains the design.
+//! Exports request traces over OTLP. docs/reference/traces.md lists the spans, and decision 0016 explains the design.
 
 use anyhow::{anyhow, bail, ensure};
 use netsy_node::trace::{self, SPANS};

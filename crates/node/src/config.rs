@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The request timeout. As in etcd, it is 5 s plus twice etcd's election timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Settings of one node and its cluster (docs/configuration.md).
+/// Settings of one node and its cluster (docs/reference/configuration.md).
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// The cluster's name.

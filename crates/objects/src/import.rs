@@ -1,4 +1,4 @@
-//! The objects through which members agree on importing etcd's data directories (docs/file-format.md).
+//! The objects through which members agree on importing etcd's data directories (docs/internals/file-format.md).
 
 use crate::extras;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError, MemberId};

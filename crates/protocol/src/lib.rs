@@ -1,7 +1,7 @@
 //! The replication protocol (rules R1 to R21) as a deterministic state machine.
 //!
 //! [`engine::Engine`] is the protocol state of one process: it handles [`event::Event`]s and issues
-//! [`command::Command`]s. Start reading there. Comments cite the rules and sections of `docs/protocol.md`.
+//! [`command::Command`]s. Start reading there. Comments cite the rules and sections of `docs/internals/protocol.md`.
 //!
 //! The crate uses no socket, file, clock, random source or thread, and never sees the contents of entries. The time and
 //! a random seed are arguments.

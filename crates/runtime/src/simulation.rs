@@ -1,4 +1,4 @@
-//! Hooks for the deterministic simulator (docs/simulator.md). Outside a simulation they do nothing.
+//! Hooks for the deterministic simulator (docs/internals/simulator.md). Outside a simulation they do nothing.
 
 use futures::future::BoxFuture;
 use std::any::Any;

@@ -206,7 +206,7 @@ async fn an_invalid_request_is_rejected_before_there_is_a_primary() {
     bucket.clear();
 }
 
-/// The fields of a JSON object as docs/status.md names them: `cluster.term`, `nodes[].name`.
+/// The fields of a JSON object as docs/reference/status.md names them: `cluster.term`, `nodes[].name`.
 fn fields(value: &Value, name: &str, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(members) => {
@@ -263,9 +263,9 @@ async fn the_status_has_its_documented_fields_and_no_client_data() {
     assert_eq!(status["bucket"]["snapshots"][0]["node"], "one", "{status:#}");
     let mut said = BTreeSet::new();
     fields(&status, "", &mut said);
-    let page = include_str!("../../../docs/status.md");
+    let page = include_str!("../../../docs/reference/status.md");
     let documented = page.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once("` |")?.0.to_owned()));
-    assert_eq!(said, documented.collect(), "left: the node, right: docs/status.md");
+    assert_eq!(said, documented.collect(), "left: the node, right: docs/reference/status.md");
 }
 
 #[tokio::test(flavor = "multi_thread")]

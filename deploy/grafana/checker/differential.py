@@ -139,7 +139,7 @@ class Differential:
     """The checks are its methods that begin with `check_`; each yields what is wrong, or raises AssertionError."""
 
     def __init__(self, here: Path, netsy: str, tools: Path) -> None:
-        self.manual, self.netsy, self.bin = here.parent.parent / "docs/metrics.md", netsy, tools / "etcd37/bin"
+        self.manual, self.netsy, self.bin = here.parent.parent / "docs/reference/metrics.md", netsy, tools / "etcd37/bin"
         self.folder = Path(tempfile.mkdtemp(prefix="netsy-grafana-"))
         self.rules = self.folder / "etcd-alerts.yaml"
 

@@ -37,7 +37,7 @@ class Documented:
         for series, compared, _ in selectors:
             labels = self.labels(series)
             if labels is None:
-                yield f"{series} is not in docs/metrics.md"
+                yield f"{series} is not in docs/reference/metrics.md"
                 continue
             known |= labels
             yield from (f"{series} has no label {label}" for label in sorted(compared - labels))

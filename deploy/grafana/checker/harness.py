@@ -1,4 +1,4 @@
-"""A cluster run by netsy-harness. docs/testing.md describes the protocol."""
+"""A cluster run by netsy-harness. docs/internals/testing.md describes the protocol."""
 
 import json
 import os

@@ -23,7 +23,8 @@ class Offline:
 
     def __init__(self, here):
         self.here = here
-        self.documented = Documented(*(here.parent.parent / "docs" / page for page in ("metrics.md", "backup.md")))
+        docs = here.parent.parent / "docs"
+        self.documented = Documented(docs / "reference/metrics.md", docs / "backup.md")
         self.dashboard = Dashboard(here / "netsy-dashboard.json")
         self.folder = Path(tempfile.mkdtemp(prefix="netsy-grafana-"))
         self.prometheus, self.alerts = None, []
@@ -63,13 +64,13 @@ class Offline:
                     yield f"{where}: {series} of whatever serves it; add a matcher for job"
 
     def check_names_of_the_go_program(self):
-        """Each is one that nodes do not serve themselves, and that docs/metrics.md has for it."""
-        page = (self.here.parent.parent / "docs" / "metrics.md").read_text()
+        """Each is one that nodes do not serve themselves, and that docs/reference/metrics.md has for it."""
+        page = (self.here.parent.parent / "docs/reference/metrics.md").read_text()
         for name in sorted({re.sub("_(bucket|sum|count)$", "", rule["name"]) for rule in self.prometheus.records()}):
             if self.documented.labels(name) is not None or self.documented.labels(f"{name}_count") is not None:
                 yield f"{name} is served, and recorded, too"
             if f"`{name}`" not in page:
-                yield f"{name} is not in docs/metrics.md"
+                yield f"{name} is not in docs/reference/metrics.md"
 
     def check_alerts_say_what_to_do(self):
         for alert in self.alerts:

@@ -17,7 +17,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The cluster file (docs/configuration.md), key for key. A change restarts the pods one after the other.
+# The cluster file (docs/reference/configuration.md), key for key. A change restarts the pods one after the other.
 config:
   cluster_id: ""
   storage:

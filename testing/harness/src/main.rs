@@ -1,4 +1,4 @@
-//! The harness for checks in other languages. docs/testing.md describes the protocol.
+//! The harness for checks in other languages. docs/internals/testing.md describes the protocol.
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;

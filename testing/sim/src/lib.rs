@@ -1,4 +1,4 @@
-//! The deterministic simulator (docs/simulator.md): production nodes, clients and faults in one thread, with every choice
+//! The deterministic simulator (docs/internals/simulator.md): production nodes, clients and faults in one thread, with every choice
 //! drawn from one seed.
 //!
 //! A [`scenario::Scenario`] describes a run, and [`run::run`] executes and checks it.

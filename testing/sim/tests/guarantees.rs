@@ -1,4 +1,4 @@
-//! Runs each row of the table in docs/guarantees.md in each commit mode and with both kinds of elections, and checks safety and the
+//! Runs each row of the table in docs/reference/guarantees.md in each commit mode and with both kinds of elections, and checks safety and the
 //! availability that clients see.
 
 use netsy_api::etcdserverpb::PutRequest;
@@ -143,7 +143,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
 
 #[test]
 fn the_documented_table_matches_the_tested_rows() {
-    let page = include_str!("../../../docs/guarantees.md");
+    let page = include_str!("../../../docs/reference/guarantees.md");
     let (_, table) = page.split_once("| what fails | majority |").expect("the table");
     let lines = table.lines().skip(2).take_while(|line| line.starts_with("| "));
     let documented: Vec<&str> = lines.filter_map(|line| line.split(" | ").next()?.strip_prefix("| ")).collect();

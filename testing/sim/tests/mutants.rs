@@ -240,7 +240,10 @@ fn every_switch_is_in_a_short_rule_function() {
             misplaced.extend(misplaced_switches(&code).into_iter().map(|line| format!("{}:{line}", path.display())));
         }
     }
-    assert!(misplaced.is_empty(), "move these switches into rules of their own (docs/simulator.md): {misplaced:#?}");
+    assert!(
+        misplaced.is_empty(),
+        "move these switches into rules of their own (docs/internals/simulator.md): {misplaced:#?}"
+    );
 }
 
 #[test]

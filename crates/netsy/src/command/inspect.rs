@@ -70,7 +70,7 @@ fn read_path(path: &str) -> anyhow::Result<Vec<u8>> {
     if bytes == SQLITE {
         bail!(
             "{path} is an SQLite database, as each node has one: read it with `sqlite3 -readonly {}` \
-             (docs/local-database.md)",
+             (docs/internals/local-database.md)",
             quoted(path)
         );
     }

@@ -1,4 +1,4 @@
-//! The cluster file (docs/configuration.md): one JSONC file, the same on every node.
+//! The cluster file (docs/reference/configuration.md): one JSONC file, the same on every node.
 
 mod cgroup;
 pub mod document;

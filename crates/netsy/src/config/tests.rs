@@ -7,9 +7,9 @@ fn problems(text: &str) -> Vec<String> {
     parse(text).expect_err("should be refused")
 }
 
-/// The defaults that docs/configuration.md lists for the keys of the cluster file.
+/// The defaults that docs/reference/configuration.md lists for the keys of the cluster file.
 fn documented() -> BTreeMap<String, String> {
-    let page = include_str!("../../../../docs/configuration.md");
+    let page = include_str!("../../../../docs/reference/configuration.md");
     let (_, table) = page.split_once("\n## Cluster file\n").expect("the table");
     let (table, _) = table.split_once("\n## ").expect("its end");
     let mut found = BTreeMap::new();
@@ -33,7 +33,7 @@ fn defaults_are_those_of_the_documentation() {
     let documented = documented();
     let defaults = loaded.effective.iter().filter(|shown| shown.source == Source::Default);
     let other: Vec<_> = defaults.filter(|shown| documented.get(&shown.key) != Some(&shown.value)).collect();
-    assert!(other.is_empty(), "docs/configuration.md lacks these, or says something else: {other:?}");
+    assert!(other.is_empty(), "docs/reference/configuration.md lacks these, or says something else: {other:?}");
     let c = &loaded.config;
     assert_eq!(c.quorum, -1);
     assert_eq!(c.copies_min, 2);

@@ -20,7 +20,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// `config` is the text of the cluster file (docs/configuration.md), and `node_id` is unique in the cluster.
+    /// `config` is the text of the cluster file (docs/reference/configuration.md), and `node_id` is unique in the cluster.
     pub fn new(config: &str, node_id: &str, data_dir: impl Into<PathBuf>) -> Result<Self, Error> {
         let loaded = config::parse(config).map_err(|problems| Error::Config(problems.join("\n")))?;
         let node_id = NodeId::new(input::node_name(node_id)).map_err(|error| Error::Config(error.to_string()))?;

@@ -73,7 +73,7 @@ pub(crate) async fn quarantine(
         if !removal.request(&config.node_id).await? {
             return Err(StartError::Local(format!(
                 "the local database in {} is damaged ({detail}) and was not rebuilt: {reason}. Keep the data directory, \
-                 and see \"Damaged databases\" in docs/integrity.md",
+                 and see \"Damaged databases\" in docs/reference/integrity.md",
                 config.data_dir.display()
             )));
         }

@@ -1,4 +1,4 @@
-//! Graceful shutdown (docs/protocol.md, section 4).
+//! Graceful shutdown (docs/internals/protocol.md, section 4).
 
 use crate::api::{Components, Node};
 use crate::error::{Ended, StartError, Unavailable};

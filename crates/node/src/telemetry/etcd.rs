@@ -29,7 +29,7 @@ impl<const FIRST: u64, const N: usize, const SHOWN: u64> Unit for Doubling<FIRST
 type Milliseconds<const FIRST: u64, const N: usize> = Histogram<Doubling<FIRST, N, 1_000>>;
 type Seconds<const FIRST: u64, const N: usize> = Histogram<Doubling<FIRST, N, 1_000_000>>;
 
-/// docs/metrics.md defines each.
+/// docs/reference/metrics.md defines each.
 #[derive(Debug, Default)]
 pub struct EtcdMetrics {
     /// Ranges, puts, deletes and transactions.

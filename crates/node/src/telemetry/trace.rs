@@ -1,4 +1,4 @@
-//! OpenTelemetry traces of requests. docs/traces.md lists the spans.
+//! OpenTelemetry traces of requests. docs/reference/traces.md lists the spans.
 //!
 //! The transport that receives a request starts its span and polls the request's future [`within`] it, so that the code
 //! below can find the span. With tracing off, a request costs one atomic load. Unsampled requests have no spans.

@@ -1,4 +1,4 @@
-//! Encoders and decoders for chunks, segments and snapshot parts (docs/file-format.md), and a reader for Netsy 1.0's
+//! Encoders and decoders for chunks, segments and snapshot parts (docs/internals/file-format.md), and a reader for Netsy 1.0's
 //! files.
 //!
 //! Files are encoded and decoded whole, as `Bytes`. Their size is bounded ([`BODY_BYTES_MAX`]), and decoded keys and

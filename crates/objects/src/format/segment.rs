@@ -1,4 +1,4 @@
-//! Segments: runs of small chunks merged into one object (docs/protocol.md, section 6).
+//! Segments: runs of small chunks merged into one object (docs/internals/protocol.md, section 6).
 //!
 //! A segment records no writer or time of its own, so any node that merges the same chunks writes the same content.
 

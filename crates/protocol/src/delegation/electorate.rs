@@ -1,5 +1,5 @@
 //! Who may elect a Primary now, and why not the voters. Every choice between the Elector's failure detector
-//! (`election/health.rs`) and the voters' (`poll.rs`) comes from [`Facts`]. `docs/protocol.md` has the table.
+//! (`election/health.rs`) and the voters' (`poll.rs`) comes from [`Facts`]. `docs/internals/protocol.md` has the table.
 
 use super::authority::Authority;
 use super::rules::same_epoch;
@@ -215,7 +215,9 @@ mod tests {
 
     /// The cells of each row of the manual's table that starts with `heading`.
     fn table(heading: &str) -> Vec<Vec<&'static str>> {
-        let lines = include_str!("../../../../docs/protocol.md").lines().skip_while(|line| !line.starts_with(heading));
+        let lines = include_str!("../../../../docs/internals/protocol.md")
+            .lines()
+            .skip_while(|line| !line.starts_with(heading));
         let rows = lines.skip(2).take_while(|line| line.starts_with('|'));
         rows.map(|row| row.trim_matches('|').split('|').map(|cell| cell.trim().trim_matches('`')).collect()).collect()
     }

@@ -1,4 +1,4 @@
-//! Quorum sizes (section 2 of `docs/protocol.md`).
+//! Quorum sizes (section 2 of `docs/internals/protocol.md`).
 
 use netsy_api::ids::{Incarnation, NodeId};
 

@@ -1,4 +1,4 @@
-//! The metrics that exist for etcd's dashboards and alerts. docs/metrics.md lists those without a meaning here.
+//! The metrics that exist for etcd's dashboards and alerts. docs/reference/metrics.md lists those without a meaning here.
 
 use super::exposition::Page;
 use netsy_node::Node;

@@ -1,6 +1,6 @@
 //! `/status`: an overview of the cluster as JSON, for the page at `/` and for `netsy status`.
 //!
-//! docs/status.md describes it. Fields are never removed and never change their meaning. It contains no client keys or
+//! docs/reference/status.md describes it. Fields are never removed and never change their meaning. It contains no client keys or
 //! values.
 
 use super::{JSON, respond};

@@ -103,7 +103,7 @@ async fn each_node_exports_the_metrics_of_its_role() {
         seen.extend(found.into_keys().filter_map(|series| Some(series.split('{').next()?.to_owned())));
     }
     assert_eq!(electors, 1);
-    let documented = include_str!("../../../../docs/metrics.md").lines().filter_map(|line| {
+    let documented = include_str!("../../../../docs/reference/metrics.md").lines().filter_map(|line| {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | ")?;
         Some(if rest.starts_with("histogram") { format!("{name}_count") } else { name.to_owned() })
     });

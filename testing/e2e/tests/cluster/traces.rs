@@ -17,7 +17,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::ServerTlsConfig;
 use tonic::{Request, Response, Status};
 
-const DOCS: &str = include_str!("../../../../docs/traces.md");
+const DOCS: &str = include_str!("../../../../docs/reference/traces.md");
 /// The ID of the client's span.
 const CALLER: u64 = 0xb7ad_6b71_6920_3331;
 
@@ -187,7 +187,7 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
             exported.span.events.iter().map(|event| &event.name).chain(attributes.map(|attribute| &attribute.key));
         let is_method = exported.span.name.contains('/');
         for name in names.chain((!is_method).then_some(&exported.span.name)) {
-            assert!(DOCS.contains(&format!("`{name}`")), "docs/traces.md does not have {name}");
+            assert!(DOCS.contains(&format!("`{name}`")), "docs/reference/traces.md does not have {name}");
         }
     }
     let bytes = collector.bytes.lock().expect("no panic");

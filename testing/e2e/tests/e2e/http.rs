@@ -132,7 +132,7 @@ async fn version_and_metrics() {
     assert_eq!(http_request(&server, "GET", "/no/such/path").await.0, 404);
 }
 
-/// docs/metrics.md and a running node have the same metrics and types, and all names follow the conventions.
+/// docs/reference/metrics.md and a running node have the same metrics and types, and all names follow the conventions.
 #[tokio::test]
 async fn every_metric_is_documented() {
     netsy_only!();
@@ -145,14 +145,14 @@ async fn every_metric_is_documented() {
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
         .map(|(name, kind)| (name.to_owned(), kind.to_owned()))
         .collect();
-    let documented: BTreeSet<(String, String)> = include_str!("../../../../docs/metrics.md")
+    let documented: BTreeSet<(String, String)> = include_str!("../../../../docs/reference/metrics.md")
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split_once("` | "))
         .filter_map(|(name, rest)| Some((name.to_owned(), rest.split_once(' ')?.0.to_owned())))
         .collect();
     let (missing, gone): (Vec<_>, Vec<_>) =
         (exposed.difference(&documented).collect(), documented.difference(&exposed).collect());
-    assert!(missing.is_empty() && gone.is_empty(), "docs/metrics.md lacks {missing:?}, the node {gone:?}");
+    assert!(missing.is_empty() && gone.is_empty(), "docs/reference/metrics.md lacks {missing:?}, the node {gone:?}");
     for (name, kind) in &exposed {
         let known =
             ["etcd_", "grpc_server_", "process_", "os_fd_", "netsy_"].iter().any(|prefix| name.starts_with(prefix));
@@ -187,7 +187,8 @@ fn parse(line: &str) -> (&str, BTreeSet<&str>) {
 }
 
 fn documented_labels() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
-    let rows = include_str!("../../../../docs/metrics.md").lines().filter_map(|line| line.strip_prefix("| `"));
+    let rows =
+        include_str!("../../../../docs/reference/metrics.md").lines().filter_map(|line| line.strip_prefix("| `"));
     rows.map(|row| {
         let (name, rest) = row.split_once("` |").expect("a name");
         let labels = rest.split('|').nth(1).expect("labels");

@@ -1,4 +1,4 @@
-//! Checks every change to the bucket (docs/protocol.md, R1 to R4 and section 6).
+//! Checks every change to the bucket (docs/internals/protocol.md, R1 to R4 and section 6).
 
 use super::keys::KeyChecks;
 use super::log::CommittedLog;

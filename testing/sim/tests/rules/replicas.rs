@@ -1,4 +1,4 @@
-//! Section 4 of docs/protocol.md: late quorums, replicas that are far behind, and which replica writes snapshots.
+//! Section 4 of docs/internals/protocol.md: late quorums, replicas that are far behind, and which replica writes snapshots.
 
 use crate::rules::bench::{Bench, manifest, primary, process, replica, run, welcome};
 use crate::rules::transfers::report_building;

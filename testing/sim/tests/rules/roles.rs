@@ -1,4 +1,4 @@
-//! Section 4 of docs/protocol.md: how a node learns who is Primary and which nodes exist.
+//! Section 4 of docs/internals/protocol.md: how a node learns who is Primary and which nodes exist.
 
 use crate::rules::bench::{Bench, manifest, node, primary, process, replica, run};
 use crate::rules::stops::report;

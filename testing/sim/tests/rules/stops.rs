@@ -1,4 +1,4 @@
-//! Section 4 of docs/protocol.md: graceful shutdown.
+//! Section 4 of docs/internals/protocol.md: graceful shutdown.
 
 use crate::rules::bench::{Bench, manifest, node, process, run};
 use netsy_api::ids::{LogIndex, Term};

@@ -1,4 +1,4 @@
-//! Section 4 of docs/protocol.md: leadership transfer, and the disk and bucket faults that cause it.
+//! Section 4 of docs/internals/protocol.md: leadership transfer, and the disk and bucket faults that cause it.
 
 use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run};
 use crate::rules::stops::report;
