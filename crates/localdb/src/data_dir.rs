@@ -20,7 +20,7 @@ static RESTORES: AtomicU64 = AtomicU64::new(0);
 /// without a database is harmless: SQLite removes it when it creates the next one.
 const SUFFIXES: [&str; 8] =
     ["", "-wal", "-shm", "-journal", WATERMARK_SUFFIX, DAMAGE_SUFFIX, KEYS_SUFFIX, DELETED_KEYS_SUFFIX];
-/// The key file and its deletion log.
+/// The index cache and its deletion log.
 pub(crate) const KEYS_SUFFIX: &str = "-keys";
 pub(crate) const DELETED_KEYS_SUFFIX: &str = "-keys-deleted";
 /// The file that holds a lower bound on the number of commits.

@@ -5,8 +5,8 @@ use crate::coalesced_writes::coalesce_wal_writes;
 use crate::connection::{self, Role, report_wal_frames};
 use crate::data_dir::{DAMAGE_SUFFIX, DataDir};
 use crate::identity::{Identity, insert_identity};
+use crate::index_cache::{self, Extent, IndexCache};
 use crate::inventory::{Inventory, Tally};
-use crate::key_file::{self, Extent, KeyFile};
 use crate::readers::Readers;
 use crate::schema::{self, Found};
 use crate::shared::Shared;
@@ -44,7 +44,7 @@ impl LocalDb {
     /// Locks the data directory `dir` and opens its database, creating either if it is missing.
     ///
     /// The boot counter is not incremented, so the caller can compare it with the node's registration (R11). An
-    /// existing database is verified, except for its values and the rows in its key file, and migrated if it has an older
+    /// existing database is verified, except for its values and the rows in its index cache, and migrated if it has an older
     /// schema. After a crash in the middle of a restore, the database from before the restore is opened.
     ///
     /// # Errors
@@ -81,7 +81,7 @@ impl LocalDb {
             vfs: options.vfs.clone(),
             inventory: RwLock::new(inventory),
             deleting: Mutex::new(()),
-            key_file: Mutex::new(KeyFile::resume(path, keys)),
+            index_cache: Mutex::new(IndexCache::resume(path, keys)),
             damage: OnceLock::new(),
             damage_found: Default::default(),
             scans: Mutex::default(),
@@ -199,14 +199,14 @@ fn verify(
     Ok((found, Some(inventory), keys))
 }
 
-/// Also returns the part of the key file that matches the database.
+/// Also returns the part of the index cache that matches the database.
 fn load_inventory(conn: &Connection, path: &Path, state: &State) -> Result<(Inventory, Option<Extent>), Error> {
-    if let Some((tally, extent)) = key_file::tally(path, state.commits) {
+    if let Some((tally, extent)) = index_cache::tally(path, state.commits) {
         match Inventory::load(conn, path, state, tally, extent.last.next().0 as i64) {
             Ok(inventory) if extent.last <= state.end.position => return Ok((inventory, Some(extent))),
             _ => tracing::info!(
                 event = "key_file_stale",
-                "the key file does not match the local database: reading the keys from the database, which takes longer"
+                "the index cache does not match the local database: reading the keys from there, which takes longer"
             ),
         }
     }

@@ -6,8 +6,8 @@
 use crate::coalesced_writes::{coalesce_wal_writes, coalesce_writes, flush};
 use crate::connection::{self, Role};
 use crate::identity::insert_identity;
+use crate::index_cache::RestoredKeys;
 use crate::inventory::{Inventory, Tally};
-use crate::key_file::RestoredKeys;
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded};
 use crate::row_codec::{Columns, INSERT, RowHead, insert_entry, insert_row};
 use crate::steady_sync::IncrementalSync;
@@ -120,7 +120,7 @@ impl Writer {
         }
         self.check_stopped()?;
         self.readers.pause();
-        self.shared.key_file.lock().remove();
+        self.shared.index_cache.lock().remove();
         let new = &restored.0.0;
         // An earlier attempt may have done the rename already.
         let has_its_name = self.restored.as_ref() == Some(new);
@@ -128,7 +128,7 @@ impl Writer {
         if self.restored.as_ref() == Some(new) && !has_its_name {
             self.state = restored.1.state.clone();
             *self.shared.inventory.write() = restored.1.clone();
-            restored.2.install(&mut self.shared.key_file.lock(), self.state.footprint);
+            restored.2.install(&mut self.shared.index_cache.lock(), self.state.footprint);
         }
         let opened = self.reopen();
         self.readers.resume();

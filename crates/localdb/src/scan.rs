@@ -1,6 +1,6 @@
 //! A parallel scan of all rows, to rebuild the key index at startup.
 //!
-//! A scan without values begins with the key file, if there is one. The other positions are
+//! A scan without values begins with the index cache, if there is one. The other positions are
 //! split into ranges ("stretches"). Each of n threads reads every n-th range on its own connection
 //! and sends batches through a bounded channel. The caller receives them in order.
 
@@ -136,7 +136,7 @@ impl Readers {
             self.acquire_many(self.plan(options, Position(u64::MAX)).map_or(1, |plan| plan.threads as usize))?;
         let through = self.shared().inventory.read().state.end.position;
         let mut end = ScanEnd::default();
-        let after = self.scan_key_file(options, &mut end, &mut each)?;
+        let after = self.scan_index_cache(options, &mut end, &mut each)?;
         let Some(plan) = self.plan(ScanOptions { after, threads: pooled.len(), ..options }, through) else {
             return Ok(end);
         };
@@ -158,14 +158,14 @@ impl Readers {
     }
 
     /// Returns the position after which the scan continues in the database.
-    fn scan_key_file<E: From<Error>>(
+    fn scan_index_cache<E: From<Error>>(
         &self,
         options: ScanOptions<'_>,
         end: &mut ScanEnd,
         each: &mut impl FnMut(RowMeta<'_>) -> Result<(), E>,
     ) -> Result<Position, E> {
         let wants_all_keys = options.after == Position(0) && options.values_after.is_none();
-        let reader = wants_all_keys.then(|| self.shared().key_file.lock().reader()).flatten();
+        let reader = wants_all_keys.then(|| self.shared().index_cache.lock().reader()).flatten();
         let Some(mut reader) = reader else { return Ok(options.after) };
         let (positions, mut batch) = (self.shared().inventory.read().positions().clone(), Batch::preallocated());
         reader.for_each(|row, _| {

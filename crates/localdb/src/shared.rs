@@ -2,8 +2,8 @@
 
 use crate::Error;
 use crate::data_dir::{DAMAGE_SUFFIX, DataDir};
+use crate::index_cache::IndexCache;
 use crate::inventory::Inventory;
-use crate::key_file::KeyFile;
 use crate::scan_state::ScanState;
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::AtomicU64;
@@ -18,7 +18,7 @@ pub(crate) struct Shared {
     /// Held from the start of a transaction that deletes rows until the inventory reflects it.
     pub deleting: Mutex<()>,
     /// Locked after `deleting`, and before `inventory`.
-    pub key_file: Mutex<KeyFile>,
+    pub index_cache: Mutex<IndexCache>,
     pub damage: OnceLock<String>,
     pub damage_found: Notify,
     pub scans: Mutex<Vec<Weak<ScanState>>>,

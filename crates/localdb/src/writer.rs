@@ -282,12 +282,12 @@ impl Writer {
             apply(conn, &mut state, &mut deleted)?;
             is_logged = !deleted.is_empty();
             if is_logged {
-                shared.key_file.lock().log_deletion(state.commits, &deleted);
+                shared.index_cache.lock().log_deletion(state.commits, &deleted);
             }
             state.save(conn)
         });
         if committed.is_err() && is_logged {
-            shared.key_file.lock().undo_deletion(&deleted);
+            shared.index_cache.lock().undo_deletion(&deleted);
         }
         committed?;
         self.watermark.advance(&state);

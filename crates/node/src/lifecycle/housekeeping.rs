@@ -28,9 +28,9 @@ const MISSING_VOTERS_INTERVAL: Duration = Duration::from_secs(2);
 const SIZE_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long without an entry, the applied index is saved by itself.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
+const INDEX_CACHE_INTERVAL: Duration = Duration::from_secs(1);
 /// Long, because each attempt starts the file again.
-const KEY_FILE_RETRY_PAUSE: Duration = Duration::from_secs(600);
+const INDEX_CACHE_RETRY_PAUSE: Duration = Duration::from_secs(600);
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Measures the database and its disk, for the quota, the status and the metrics.
@@ -83,17 +83,17 @@ pub(super) async fn save_idle_progress(
 }
 
 /// Copies new keys to the file from which the next start reads them.
-pub(super) async fn update_key_file(local: Arc<LocalLog>) {
+pub(super) async fn update_index_cache(local: Arc<LocalLog>) {
     loop {
-        tokio::time::sleep(KEY_FILE_INTERVAL).await;
-        while local.readers.is_key_file_due() {
+        tokio::time::sleep(INDEX_CACHE_INTERVAL).await;
+        while local.readers.is_index_cache_due() {
             let readers = local.readers.clone();
-            match blocking(move || Ok(throttled(|| readers.update_key_file())?)).await.flatten() {
+            match blocking(move || Ok(throttled(|| readers.update_index_cache())?)).await.flatten() {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    tracing::warn!(event = "key_file_failed", %error, "could not update the key file: a restart may take longer");
-                    tokio::time::sleep(KEY_FILE_RETRY_PAUSE).await;
+                    tracing::warn!(event = "key_file_failed", %error, "could not update the index cache: a restart may take longer");
+                    tokio::time::sleep(INDEX_CACHE_RETRY_PAUSE).await;
                 }
             }
         }

@@ -255,7 +255,7 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     );
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
-    host.spawn_until_stop("key file", housekeeping::update_key_file(local.clone()));
+    host.spawn_until_stop("index cache", housekeeping::update_index_cache(local.clone()));
     let complete_until = super::complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
     host.spawn_until_stop("completeness of the bucket", complete_until);
     host.spawn_until_stop("cluster cache", node.cache.clone().save_changes());

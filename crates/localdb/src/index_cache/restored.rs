@@ -1,7 +1,7 @@
-//! The key file of a snapshot that is being restored. It saves reading the new database again for the key index.
+//! The index cache of a snapshot that is being restored. It saves reading the new database again for the key index.
 
 use super::format::FrameWriter;
-use super::{Extent, Frame, KeyFile, is_worthwhile};
+use super::{Extent, Frame, IndexCache, is_worthwhile};
 use crate::data_dir::{DataDir, KEYS_SUFFIX};
 use crate::row_codec::Columns;
 use netsy_api::ids::Position;
@@ -47,7 +47,7 @@ impl RestoredKeys {
     }
 
     /// Moves the file to `target`, which must have been removed. Call it once its database is in place.
-    pub(crate) fn install(&self, target: &mut KeyFile, footprint: u64) {
+    pub(crate) fn install(&self, target: &mut IndexCache, footprint: u64) {
         let Some(file) = self.file.as_ref().filter(|file| file.end > 0 && is_worthwhile(footprint)) else { return };
         let extent = Extent { last: self.last, rows_bytes: file.end, ..Extent::default() };
         if std::fs::rename(&self.path, &target.paths[0]).and_then(|()| target.open_at(extent)).is_err() {

@@ -1,4 +1,4 @@
-//! The key file: a sequential copy of a large database's rows without their values, so that a start reads only keys.
+//! The index cache: a sequential copy of a large database's rows without their values, so that a start reads only keys.
 //!
 //! It is a cache, and is never synced. Committed rows are appended in the background, and a second file logs each deletion
 //! before it commits. A start reads both, and the newer rows from the database. It uses them only if their checksums add
@@ -24,10 +24,10 @@ use std::path::{Path, PathBuf};
 /// A frame is full at this many rows or bytes.
 const FRAME_ROWS_MAX: usize = 4_096;
 const FRAME_BYTES_MAX: usize = 256 << 10;
-/// A smaller database has no key file: verifying all its rows takes a fraction of a second.
+/// A smaller database has no index cache: verifying all its rows takes a fraction of a second.
 const DATABASE_BYTES_MIN: u64 = if cfg!(test) { 0 } else { 64 << 20 };
 
-/// Whether a database of this size should have a key file.
+/// Whether a database of this size should have an index cache.
 pub(crate) fn is_worthwhile(footprint: u64) -> bool {
     footprint > limit(DATABASE_BYTES_MIN, 4 << 10)
 }
@@ -42,7 +42,7 @@ pub(crate) struct Extent {
     deleted: u64,
 }
 
-/// Adds up the rows that the key file of `database` has after `commits` transactions. Changes nothing.
+/// Adds up the rows that the index cache of `database` has after `commits` transactions. Changes nothing.
 pub(crate) fn tally(database: &Path, commits: u64) -> Option<(Tally, Extent)> {
     let open = |suffix| FrameReader::open(&DataDir::companion(database, suffix)).ok();
     let (mut rows, mut deletions) = (KeyReader(open(KEYS_SUFFIX)?), open(DELETED_KEYS_SUFFIX)?);
@@ -64,7 +64,7 @@ pub(crate) fn tally(database: &Path, commits: u64) -> Option<(Tally, Extent)> {
     Some((tally, Extent { last, rows_bytes: rows.0.end, deleted: deleted.len(), ..extent }))
 }
 
-/// Reads the key file, including the rows that were deleted since.
+/// Reads the index cache, including the rows that were deleted since.
 pub(crate) struct KeyReader(FrameReader);
 
 impl KeyReader {
@@ -85,7 +85,7 @@ impl KeyReader {
     }
 }
 
-/// Rows on their way into the key file.
+/// Rows on their way into the index cache.
 #[derive(Default)]
 pub(crate) struct Frame {
     codec: RowCodec,
@@ -106,7 +106,7 @@ impl Frame {
 }
 
 /// Writes the two files. After any error it removes them.
-pub(crate) struct KeyFile {
+pub(crate) struct IndexCache {
     paths: [PathBuf; 2],
     open: Option<Open>,
     /// Counts the removals, so that rows which were read before one are not appended after it.
@@ -127,7 +127,7 @@ pub(crate) struct Cursor {
     generation: u64,
 }
 
-impl KeyFile {
+impl IndexCache {
     /// Continues the files after their `verified` part, or removes them if there is none.
     pub(crate) fn resume(database: &Path, verified: Option<Extent>) -> Self {
         let paths = [KEYS_SUFFIX, DELETED_KEYS_SUFFIX].map(|suffix| DataDir::companion(database, suffix));
@@ -159,7 +159,7 @@ impl KeyFile {
         self.open.take()
     }
 
-    /// `None` if there is no key file.
+    /// `None` if there is no index cache.
     pub(crate) fn cursor(&self) -> Option<Cursor> {
         self.open.as_ref().map(|open| Cursor { after: open.last, generation: self.generation })
     }

@@ -30,10 +30,10 @@ impl Db {
     }
 
     fn update(&self) {
-        while self.1.update_key_file().expect("update") {}
+        while self.1.update_index_cache().expect("update") {}
     }
 
-    /// Checks that a scan equals one of SQLite alone, and returns the last row of the key file.
+    /// Checks that a scan equals one of SQLite alone, and returns the last row of the index cache.
     fn checked(&self) -> Option<u64> {
         let scan = |values_after| {
             let (mut rows, yields) = (Vec::new(), AtomicUsize::new(0));
@@ -47,7 +47,7 @@ impl Db {
             (end.expect("scan"), rows)
         };
         assert_eq!(scan(None), scan(Some(Position(u64::MAX))));
-        self.1.shared().key_file.lock().cursor().map(|cursor| cursor.after.0)
+        self.1.shared().index_cache.lock().cursor().map(|cursor| cursor.after.0)
     }
 }
 
@@ -82,7 +82,7 @@ fn sample(dir: &Path, term: u64) -> Db {
 }
 
 #[test]
-fn the_key_file_survives_appends_deletions_truncations_and_restarts() {
+fn the_index_cache_survives_appends_deletions_truncations_and_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
     let footprint = sample(dir.path(), 1).1.footprint();
     let mut db = Db::open(dir.path());
@@ -98,7 +98,7 @@ fn the_key_file_survives_appends_deletions_truncations_and_restarts() {
 }
 
 #[test]
-fn a_start_does_not_read_the_rows_that_the_key_file_has_but_a_read_verifies_them() {
+fn a_start_does_not_read_the_rows_that_the_index_cache_has_but_a_read_verifies_them() {
     let dir = tempfile::tempdir().expect("a directory");
     sample(dir.path(), 1).0.conn.execute("DELETE FROM rows WHERE position = 8", []).expect("damage");
     let Db(_writer, readers) = Db::open(dir.path());
@@ -110,14 +110,14 @@ fn a_start_does_not_read_the_rows_that_the_key_file_has_but_a_read_verifies_them
 fn a_deletion_that_never_committed_is_ignored_for_good() {
     let dir = tempfile::tempdir().expect("a directory");
     let db = sample(dir.path(), 1);
-    db.1.shared().key_file.lock().log_deletion(db.0.state.commits + 1, &[Position(8)]);
+    db.1.shared().index_cache.lock().log_deletion(db.0.state.commits + 1, &[Position(8)]);
     drop(db);
     Db::open(dir.path()).append(3, 1);
     assert_eq!(Db::open(dir.path()).checked(), Some(18));
 }
 
 #[test]
-fn a_deletion_that_was_rolled_back_leaves_the_key_file_valid() {
+fn a_deletion_that_was_rolled_back_leaves_the_index_cache_valid() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut db = sample(dir.path(), 1);
     let refuse = "CREATE TEMP TRIGGER refuse BEFORE UPDATE ON progress BEGIN SELECT RAISE(ABORT, 'refused'); END";
@@ -172,7 +172,7 @@ fn the_files_are_bounded_by_the_rows_that_remain() {
 }
 
 #[test]
-fn a_restore_discards_the_key_file() {
+fn a_restore_discards_the_index_cache() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut db = sample(dir.path(), 1);
     let mut restore = db.0.begin_restore().expect("begin");
@@ -185,7 +185,7 @@ fn a_restore_discards_the_key_file() {
 }
 
 #[test]
-fn a_restored_snapshot_brings_its_key_file_and_an_abandoned_one_leaves_none() {
+fn a_restored_snapshot_brings_its_index_cache_and_an_abandoned_one_leaves_none() {
     let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let (mut db, mut source) = (sample(dir.path(), 1), sample(other.path(), 2));
     source.append(4_970, 2);

@@ -1,4 +1,4 @@
-//! The encoding of the key file and of its deletion log. Both are sequences of frames:
+//! The encoding of the index cache and of its deletion log. Both are sequences of frames:
 //!
 //! ```text
 //! frame     | 4 length | 8 XXH3-64 of the payload, with the format version as seed | payload |      little-endian

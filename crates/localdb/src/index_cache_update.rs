@@ -1,6 +1,6 @@
-//! Keeps the [key file](crate::key_file) close to the end of the log, and bounds its size.
+//! Keeps the [index cache](crate::index_cache) close to the end of the log, and bounds its size.
 
-use crate::key_file::{Cursor, Frame, is_worthwhile};
+use crate::index_cache::{Cursor, Frame, is_worthwhile};
 use crate::{Error, Readers};
 use netsy_runtime::low_priority::yield_point;
 use netsy_runtime::simulation::limit;
@@ -17,23 +17,23 @@ enum Update {
 
 #[doc(hidden)]
 impl Readers {
-    /// Whether [`update_key_file`](Self::update_key_file) may have work. Never blocks.
-    pub fn is_key_file_due(&self) -> bool {
-        self.shared().key_file.try_lock().is_none_or(|file| self.due_update(&file).is_some())
+    /// Whether [`update_index_cache`](Self::update_index_cache) may have work. Never blocks.
+    pub fn is_index_cache_due(&self) -> bool {
+        self.shared().index_cache.try_lock().is_none_or(|file| self.due_update(&file).is_some())
     }
 
     /// Does one short step. Returns whether to call it again at once.
-    pub fn update_key_file(&self) -> Result<bool, Error> {
+    pub fn update_index_cache(&self) -> Result<bool, Error> {
         // The connection also keeps a restore from replacing the database.
         let (pooled, shared) = (self.acquire()?, self.shared());
-        let update = self.due_update(&shared.key_file.lock());
+        let update = self.due_update(&shared.index_cache.lock());
         match update {
             Some(Update::Create) => {
                 let _no_deletions = shared.deleting.lock();
-                shared.key_file.lock().create().map(|()| true)
+                shared.index_cache.lock().create().map(|()| true)
             }
             Some(Update::Remove) => {
-                let _closed_without_the_lock = shared.key_file.lock().remove();
+                let _closed_without_the_lock = shared.index_cache.lock().remove();
                 Ok(true)
             }
             Some(Update::Append(cursor)) => {
@@ -55,13 +55,13 @@ impl Readers {
                     })?;
                     Ok(frame)
                 })?;
-                shared.key_file.lock().append(cursor, &frame).map(|()| frame.is_full())
+                shared.index_cache.lock().append(cursor, &frame).map(|()| frame.is_full())
             }
             None => Ok(false),
         }
     }
 
-    fn due_update(&self, file: &crate::key_file::KeyFile) -> Option<Update> {
+    fn due_update(&self, file: &crate::index_cache::IndexCache) -> Option<Update> {
         let inventory = self.shared().inventory.read();
         let Some(cursor) = file.cursor() else {
             return is_worthwhile(inventory.state.footprint).then_some(Update::Create);
