@@ -44,8 +44,8 @@ impl LocalDb {
     /// Locks the data directory `dir` and opens its database, creating either if it is missing.
     ///
     /// The boot counter is not incremented, so the caller can compare it with the node's registration (R11). An
-    /// existing database is verified, except for its values and the rows in its index cache, and migrated if it has an older
-    /// schema. After a crash in the middle of a restore, the database from before the restore is opened.
+    /// existing database is verified, except for its values and the rows in its index cache, and migrated if it has an
+    /// older schema. After a crash in the middle of a restore, the database from before the restore is opened.
     ///
     /// # Errors
     /// [`Error::InUse`], [`Error::OtherCluster`], [`Error::Foreign`], [`Error::NewerSchema`],

@@ -67,7 +67,7 @@ async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
     ensure!(
         failed == 0,
         "{failed} of the tests failed: correct that, and run the check again. The permissions are in docs/security.md and \
-         docs/encryption.md"
+         docs/reference/wrapping-keys.md"
     );
     if provider == Provider::File {
         return say("\nAll tests passed. Requests to a directory cost nothing.\n");
