@@ -201,9 +201,9 @@ impl World {
             }
             Fault::LoseObjects(loss) => return !*self.mistake_in_progress.lock() && self.lose_objects(loss),
             Fault::CopyBucket => {
-                let store = self.store.lock();
+                let (is_occupied, store) = (self.is_occupied(), self.store.lock());
                 // Not while it holds another cluster, or before it holds this one.
-                let is_own = store.checks.is_some() && store.objects.contains_key(keys::CLUSTER);
+                let is_own = !is_occupied && store.objects.contains_key(keys::CLUSTER);
                 *self.bucket_copy.lock() = is_own.then(|| store.objects.clone());
             }
             Fault::UnrelatedCluster { length } => {

@@ -25,9 +25,18 @@ impl World {
         self.primary().is_some() && self.started().iter().all(is_settled)
     }
 
+    /// Whether the voters have had a delegation, and nothing in this run makes them revoke it.
+    pub(crate) fn is_delegated_for_good(&self) -> bool {
+        self.scenario.last_store_fault.is_some() && self.journal.counted("objects lost") > 0
+    }
+
+    pub(crate) fn is_occupied(&self) -> bool {
+        self.store.lock().checks.as_ref().is_some_and(|checks| checks.is_occupied)
+    }
+
     /// Returns false if nothing was lost.
     pub(crate) fn lose_objects(&self, loss: Loss) -> bool {
-        if !self.rests_on_disks() || self.store.lock().checks.is_none() {
+        if !self.rests_on_disks() || self.is_occupied() {
             return false;
         }
         let mut store = self.store.lock();
@@ -84,11 +93,13 @@ pub(crate) fn occupy(world: &Arc<World>, turn: Turn, length: u64) {
         if !world.rests_on_disks() || world.started().len() < world.scenario.nodes {
             return;
         }
-        let mut checks = {
+        let replace = |objects, is_occupied| {
             let mut store = world.store.lock();
-            store.objects = std::mem::take(&mut world.other_store.lock().objects);
-            store.checks.take()
+            store.objects = objects;
+            store.checks.iter_mut().for_each(|checks| (checks.has_gaps, checks.is_occupied) = (true, is_occupied));
         };
+        let objects = std::mem::take(&mut world.other_store.lock().objects);
+        replace(objects, true);
         let versions = || world.store.lock().objects.values().map(|object| object.version.clone()).collect::<Vec<_>>();
         sleep(NOTICED_AFTER).await;
         let before = versions();
@@ -96,9 +107,7 @@ pub(crate) fn occupy(world: &Arc<World>, turn: Turn, length: u64) {
         if versions() != before {
             world.journal.violation("a node changed the objects of an unrelated cluster".to_owned());
         }
-        checks.iter_mut().for_each(|checks| checks.has_gaps = true);
-        let mut store = world.store.lock();
-        (store.objects, store.checks) = (Default::default(), checks);
+        replace(Default::default(), false);
         world.journal.count("unrelated cluster removed");
     });
 }

@@ -87,6 +87,10 @@ async fn main(process: Arc<Process>) {
         Ok(Exit::Stopped | Exit::Restart | Exit::Incomplete(_)) => {}
         Ok(Exit::Failed(_)) | Err(_) if disk_failed => world.journal.count("exit after a disk error"),
         Err(StartError::Database(error)) if error.is_disk_full() => world.journal.count("start on a full disk"),
+        // Without a delegation, a refusal may mean wrong settings. Two or four voters revoke theirs at times.
+        Err(error) if error.is_failed_request() && world.scenario.loses_objects() && !world.is_delegated_for_good() => {
+            world.journal.count("start refused by the store");
+        }
         // A partition can hide from it that its earlier process is gone.
         Err(StartError::Config(why)) if world.scenario.new_machines && why.contains("will not replace it") => {
             world.journal.count("replacement refused");

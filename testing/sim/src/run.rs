@@ -125,7 +125,7 @@ async fn direct(world: &Arc<World>) -> RunResult {
     workload::start(world);
     suffer_faults(world).await;
     world.calm_down();
-    if let Some(fault) = world.scenario.last_store_fault.filter(|_| world.journal.counted("objects lost") > 0) {
+    if let Some(fault) = world.scenario.last_store_fault.filter(|_| world.is_delegated_for_good()) {
         serve_without_store(world, fault).await;
     }
 

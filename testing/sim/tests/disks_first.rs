@@ -83,6 +83,7 @@ fn a_deposed_primary_does_not_refill_the_bucket() {
     faults.extend([1, 2].map(|node| (AT, Fault::CutStore { node, length: FOR_GOOD })));
     faults
         .extend([(AT, Fault::Isolate { node: 0, length: FOR_GOOD }), (AT + 3_000, Fault::LoseObjects(Loss::Control))]);
+    faults.push((AT + 6_000, Fault::LoseObjects(Loss::Control)));
     // It notices the lost quorum only after a timeout, in which it finds the manifest missing.
     let mut scenario = scenario(3, &faults);
     scenario.settings.quorum_timeout = 5_000;
@@ -102,7 +103,8 @@ fn an_unrelated_cluster_is_left_alone() {
 
 #[test]
 fn an_empty_disk_on_an_emptied_prefix_waits_for_the_refill() {
-    let faults = [(4_000, Fault::MoveTo { node: 0 }), lose(Loss::All), (AT, Fault::Replace { node: 1 })];
+    let mut faults = vec![(4_000, Fault::MoveTo { node: 0 }), lose(Loss::All), (AT, Fault::Replace { node: 1 })];
+    faults.extend([0, 2].map(|node| (AT, Fault::CutStore { node, length: 2_000 })));
     let result = holds(Mutant::StartsUnasked, "", scenario(3, &faults));
     assert_eq!((result.count("disk lost"), result.count("cluster_created")), (1, 1));
 }

@@ -157,7 +157,10 @@ impl ControlCalls {
         if !founding::has_formed(current.as_ref()) {
             return founding::may_form(&self.registry, &self.peers, self.create_after).await;
         }
-        if !current.is_some_and(|current| current.voters.is_empty() && wanted.term > current.term) {
+        // A term that was resumed from the disks brings its voters (R21).
+        if !wanted.voters.is_empty()
+            || !current.is_some_and(|current| current.voters.is_empty() && wanted.term > current.term)
+        {
             return true;
         }
         founding::may_resume(&self.registry, &self.peers, self.keeps_vote && driver.has_entries()).await.unwrap_or_else(

@@ -89,10 +89,7 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
     let has_run = |r: &&Registration| r.incarnation != UNSTARTED && !r.is_removed() && !r.is_lost();
     let others: Vec<_> = registrations.iter().filter(has_run).filter(|r| r.node_id != me.node_id).collect();
     let responses = survey(node.peers.get().and_then(|peers| peers.tls()), others.clone()).await;
-    // An attempt that this node gave up may have left entries that only other nodes have stored.
-    let is_current = |disk: &DiskState| {
-        rules::is_still_stopped(disk.served, manifest.term) && (disk.end.0 <= manifest.term || disk.end <= own.end)
-    };
+    let is_current = |disk: &DiskState| rules::is_still_stopped(disk, &own, manifest.term);
     if !is_current(&own) {
         return Err(Obstacle::Later("this database".to_owned()));
     }

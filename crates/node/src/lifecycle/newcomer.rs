@@ -95,14 +95,18 @@ impl Newcomer<'_> {
                     StoreError::unavailable("get", keys::CLUSTER, format!("a member reports that {problem}")).into()
                 );
             }
-            for member in members.iter().filter(|member| has_manifest && member.cluster_uid == uid) {
-                if store.registration(&member.node_id).await?.is_some_and(|(found, _)| names(&found, member)) {
-                    return Ok(());
-                }
-            }
             let Some(member) = members.first() else { return Ok(()) };
-            if began.elapsed() >= if member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL } {
-                return Err(refusal(&location, uid, member));
+            let stored = store.registrations().await?;
+            let is_stored = |member: &Description| member.cluster_uid == uid && stored.iter().any(|r| names(r, member));
+            let shares_store = has_manifest && members.iter().any(is_stored);
+            // The Primary is about to write this member's registration again.
+            let is_missing = members.iter().any(|member| share_a_url(&member.member_urls, self.peer_urls))
+                && !stored.iter().any(|r| share_a_url(&r.peer_urls, self.peer_urls));
+            let is_late = began.elapsed() >= if member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL };
+            match (shares_store, is_late) {
+                (true, _) if is_late || !is_missing => return Ok(()),
+                (false, true) => return Err(refusal(&location, uid, member)),
+                _ => {}
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -107,6 +107,10 @@ impl Handler for PeerHandler {
 
     fn describe(&self) -> Bytes {
         let description = self.node.upgrade().map(|node| {
+            // The caller may be starting, and about to miss an object that no read of this node has missed yet (R20).
+            if node.registry.store.known().is_some() {
+                node.registry.store.guard.suspected.notify_one();
+            }
             Description::of(&node.registry, &node.peers, node.keeps_vote.then(|| node.driver.disk_state()))
         });
         serde_json::to_vec(&description).unwrap_or_default().into()

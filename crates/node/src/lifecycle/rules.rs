@@ -1,5 +1,6 @@
 //! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R19 to R21).
 
+use crate::cluster::description::DiskState;
 use netsy_api::ids::{Nonce, Term};
 use netsy_runtime::simulation::is_mutant;
 
@@ -38,7 +39,8 @@ pub(super) fn must_ask_members() -> bool {
     !is_mutant("StartsUnasked")
 }
 
-/// R21: a cluster resumes from its disks only if no member has `served` after the term in which it `stopped`.
-pub(super) fn is_still_stopped(served: Term, stopped: Term) -> bool {
-    served <= stopped || is_mutant("ResumesAfterLaterTerm")
+/// R21: a cluster resumes from its disks only if no member has served after the term in which it `stopped`. An attempt that
+/// was given up may also have left entries that the last Primary, with `own`, has not stored.
+pub(super) fn is_still_stopped(member: &DiskState, own: &DiskState, stopped: Term) -> bool {
+    member.served <= stopped && (member.end.0 <= stopped || member.end <= own.end) || is_mutant("ResumesAfterLaterTerm")
 }

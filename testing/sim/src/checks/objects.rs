@@ -27,11 +27,13 @@ pub(crate) struct ObjectChecks {
     pub(crate) keys: KeyChecks,
     /// The bucket has lost objects, so chunk numbers may be skipped or used again (R19). `chunks` is no longer kept.
     pub(crate) has_gaps: bool,
+    /// The bucket holds another cluster for the moment.
+    pub(crate) is_occupied: bool,
 }
 
 impl ObjectChecks {
     pub(crate) fn new(journal: Arc<Journal>) -> Self {
-        Self { journal, chunks: vec![], keys: KeyChecks::default(), has_gaps: false }
+        Self { journal, chunks: vec![], keys: KeyChecks::default(), has_gaps: false, is_occupied: false }
     }
 
     /// `objects` does not include the write yet.
