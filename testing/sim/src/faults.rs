@@ -14,7 +14,7 @@ use netsy_node::Node;
 use netsy_objects::encryption::manage::{self, Others};
 use netsy_objects::keys;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, VoterId};
-use netsy_protocol::status::{Role, Status};
+use netsy_protocol::status::Role;
 use netsy_runtime::simulation::Simulator;
 use std::sync::Arc;
 
@@ -244,12 +244,8 @@ impl World {
 
     /// Whether every node runs with the database that holds its vote.
     fn has_every_vote(&self) -> bool {
-        let voters = self.primary().and_then(|primary| primary.status()?.manifest).map(|manifest| manifest.voters);
-        let votes = |status: Status| {
-            status.nodes.iter().all(|n| voters.iter().flatten().any(|voter| voter.incarnation == n.node.incarnation))
-        };
         self.rests_on_disks()
-            && (0..self.scenario.nodes).all(|node| self.process(node).and_then(|p| p.status()).is_some_and(votes))
+            && (0..self.scenario.nodes).all(|node| self.process(node).is_some_and(|p| Self::has_vote(&p)))
     }
 
     fn restart_with(self: &Arc<Self>, mistake: Mistake, node: usize, disk: DiskFate) -> bool {

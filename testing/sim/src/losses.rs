@@ -1,11 +1,13 @@
 //! The bucket loses objects, or another cluster takes its place (R19).
 
+use crate::environment::process::Process;
 use crate::mistakes::{self, Turn};
 use crate::node::node_id;
 use crate::scenario::Loss;
 use crate::world::{World, sleep};
-use netsy_objects::identity::ClusterIdentity;
+use netsy_node::ClusterCache;
 use netsy_objects::keys;
+use netsy_protocol::status::Status;
 use std::sync::Arc;
 
 /// After this many milliseconds, every node has noticed another cluster in its bucket.
@@ -15,19 +17,31 @@ impl World {
     /// Whether every member votes, and the running ones can elect without the bucket. Otherwise the bucket is the authority,
     /// and what it loses may be gone for good.
     pub(crate) fn rests_on_disks(&self) -> bool {
-        let is_settled = |process: &Arc<crate::environment::process::Process>| {
+        let is_settled = |process: &Arc<Process>| {
             let is_delegated = process.node().is_some_and(|node| process.enter(|| node.elects_without_bucket()));
-            let has_all_voters = |status: netsy_protocol::status::Status| {
+            let has_all_voters = |status: Status| {
                 status.manifest.is_some_and(|manifest| manifest.voters.len() == self.scenario.nodes) && !status.changing
             };
             is_delegated && process.status().is_some_and(has_all_voters)
         };
-        self.primary().is_some() && self.started().iter().all(is_settled)
+        // A node needs a moment after it has joined to record that on its disk.
+        let has_recorded = |machine| {
+            let cache = ClusterCache::read(&self.machine(machine).data_dir());
+            cache.is_some_and(|cache| cache.manifest.voters.len() == self.scenario.nodes)
+        };
+        self.primary().is_some() && (0..self.scenario.nodes).all(has_recorded) && self.started().iter().all(is_settled)
     }
 
     /// Whether the voters have had a delegation, and nothing in this run makes them revoke it.
     pub(crate) fn is_delegated_for_good(&self) -> bool {
         self.scenario.last_store_fault.is_some() && self.journal.counted("objects lost") > 0
+    }
+
+    /// Whether the process runs with the database that holds its node's vote.
+    pub(crate) fn has_vote(process: &Arc<Process>) -> bool {
+        let Some(Status { nodes, manifest: Some(manifest), .. }) = process.status() else { return false };
+        let own = nodes.iter().find(|known| known.node.node_id == node_id(process.machine));
+        own.is_some_and(|own| manifest.voters.iter().any(|voter| voter.incarnation == own.node.incarnation))
     }
 
     pub(crate) fn is_occupied(&self) -> bool {
@@ -70,10 +84,6 @@ impl World {
         let Some(manifest) = manifest.filter(|manifest| Some(manifest.term) == term) else {
             return Some(format!("a manifest of term {term:?}"));
         };
-        if store.read::<ClusterIdentity>(keys::IDENTITY).map(|identity| identity.cluster_uid) != manifest.cluster_uid()
-        {
-            return Some(keys::IDENTITY.to_owned());
-        }
         let is_registered = |machine: &usize| {
             let voter = manifest.voters.iter().find(|voter| voter.node_id == node_id(*machine));
             store.registration(&node_id(*machine)).is_some_and(|found| {

@@ -2,6 +2,7 @@
 
 use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;
+use crate::cluster::guard::position;
 use crate::cluster::peers::PeerLinks;
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_objects::manifest::Registration;
@@ -31,6 +32,9 @@ pub(crate) struct Description {
     /// The peer URLs of its cluster's members.
     #[serde(default)]
     pub(crate) member_urls: Vec<String>,
+    /// The [`position`] of the newest manifest that it knows.
+    #[serde(default)]
+    pub(crate) manifest: Option<(Term, u64)>,
     /// What is wrong with its bucket (R19).
     #[serde(default)]
     pub(crate) mismatch: Option<String>,
@@ -55,16 +59,18 @@ pub(crate) struct DiskState {
 impl Description {
     pub(crate) fn of(registry: &Registry, peers: &PeerLinks, disk: Option<DiskState>) -> Self {
         let (registrations, unregistered) = (registry.registrations(), !registry.is_registered.load(Ordering::Relaxed));
+        let newest = registry.store.newest();
         Self {
             cluster_uid: registry.store.cluster_uid(),
             node_id: registry.me.node_id.clone(),
             incarnation: registry.me.incarnation,
             session: registry.me.session,
             store: registry.store.describe(),
-            formed: has_formed(registry.store.newest().as_ref()),
+            formed: has_formed(newest.as_ref()),
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),
             unregistered,
             member_urls: registrations.iter().filter(|r| !r.is_removed()).flat_map(|r| r.peer_urls.clone()).collect(),
+            manifest: newest.as_ref().map(position),
             mismatch: registry.store.guard.problem(),
             leads_under: registry.leads_under(),
             disk: disk.filter(|_| unregistered),

@@ -7,6 +7,7 @@ use crate::api::membership::share_a_url;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::description::{Description, describe_all};
 use crate::cluster::founding::has_formed;
+use crate::cluster::guard::position;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::host::blocking;
@@ -86,7 +87,7 @@ impl Newcomer<'_> {
                 return Ok(());
             }
             // Read again, because a member may have formed the cluster or registered just before it responded.
-            let (has_manifest, uid) = (store.read().await?.is_some(), store.read_identity().await?);
+            let (manifest, uid) = (store.read().await?.as_ref().map(position), store.read_identity().await?);
             // Addresses are reused, so a response may be from a cluster that has nothing to do with this process.
             members.retain(|other| other.cluster_uid == uid || share_a_url(&other.member_urls, self.peer_urls));
             let location = store.describe();
@@ -98,7 +99,8 @@ impl Newcomer<'_> {
             let Some(member) = members.first() else { return Ok(()) };
             let stored = store.registrations().await?;
             let is_stored = |member: &Description| member.cluster_uid == uid && stored.iter().any(|r| names(r, member));
-            let shares_store = has_manifest && members.iter().any(is_stored);
+            let is_current = members.iter().all(|member| member.cluster_uid != uid || member.manifest <= manifest);
+            let shares_store = manifest.is_some() && is_current && members.iter().any(is_stored);
             // The Primary is about to write this member's registration again.
             let is_missing = members.iter().any(|member| share_a_url(&member.member_urls, self.peer_urls))
                 && !stored.iter().any(|r| share_a_url(&r.peer_urls, self.peer_urls));

@@ -1,7 +1,7 @@
 //! Decides what a mismatch of the bucket means and, on the Primary, writes again what the bucket has lost (R19).
 //!
 //! The manifest comes last, because it lets every node use the bucket again. Its reach (R14) keeps a new cluster from starting
-//! before the Primary's check of the bucket has added the data keys and a snapshot.
+//! before the Primary's check of the bucket has added a snapshot.
 
 use super::rules;
 use crate::api::Node;
@@ -120,6 +120,10 @@ impl Refiller {
         };
         let uploaded = node.local.uploaded();
         own.reach().into_iter().chain([LogReach::from(&uploaded)]).for_each(|reach| reach.record(&mut manifest.extra));
+        if let Some(key) = own.keyring.current_object() {
+            // Create-only, because the bucket may have a newer wrapping.
+            key.write(&*self.buckets.control, None).await?;
+        }
         lost_registrations::restore(&node.registry, &node.peers, bucket, None, true).await?;
         if matches!(bucket.swap(replaced.as_ref(), &manifest).await?, Swapped::Lost) {
             return Ok(false);
