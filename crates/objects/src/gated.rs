@@ -2,14 +2,13 @@
 
 use crate::bucket::{Bucket, Result, StoreError};
 use crate::wrapper::{Wrapper, forward_requests};
-use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Keeps a node away from its bucket until it has checked that bucket and registered, and while the bucket is not as the node
 /// left it.
 #[derive(Debug)]
 pub struct Gate {
-    /// Why it is closed.
+    /// Why it is closed. The standard mutex keeps this released type `RefUnwindSafe`.
     closed: Mutex<Option<String>>,
 }
 
@@ -27,7 +26,11 @@ impl Gate {
 
     /// Lets all later requests through.
     pub fn open(&self) {
-        *self.closed.lock() = None;
+        *self.closed() = None;
+    }
+
+    fn closed(&self) -> MutexGuard<'_, Option<String>> {
+        self.closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -38,7 +41,7 @@ impl Gate {
 
     /// Makes later requests fail with `reason`.
     pub fn close(&self, reason: String) {
-        *self.closed.lock() = Some(reason);
+        *self.closed() = Some(reason);
     }
 }
 
@@ -54,7 +57,7 @@ impl Wrapper for GatedBucket {
     }
 
     async fn before(&self, op: &'static str, key: &str) -> Result<()> {
-        self.gate.closed.lock().as_ref().map_or(Ok(()), |reason| Err(StoreError::unavailable(op, key, reason)))
+        self.gate.closed().as_ref().map_or(Ok(()), |reason| Err(StoreError::unavailable(op, key, reason)))
     }
 }
 

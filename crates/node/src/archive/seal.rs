@@ -37,8 +37,9 @@ impl Loader {
                 point.seq
             ));
         }
-        // Every attempt uses the same bytes (R3).
-        let known = state.seal.lock().clone().filter(|(seal, _)| seal.meta.seq == seq && seal.meta.term == term);
+        // Every attempt uses the same bytes (R3). A seal after a gap may have the same number and another index (R19).
+        let wanted = (seq, term, point.last_index);
+        let known = state.seal.lock().clone().filter(|(_, after)| (after.seq, after.term, after.last_index) == wanted);
         let (seal, after) = match known {
             Some(known) => known,
             None => {

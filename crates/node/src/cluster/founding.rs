@@ -113,9 +113,8 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
         let is_unsure = may_have_agreed && voters_elect && !could_know;
         if is_unsure {
             tracing::warn!(
-                event = "cluster_waits_for_members",
+                event = "resumption_waits",
                 missing = missing.iter().map(|r| r.node_id.as_str()).collect::<Vec<_>>().join(", "),
-                store = registry.store.describe(),
                 "with keep_vote_on_stop, a stopped cluster resumes once a majority runs, or the member that stopped last"
             );
         }
