@@ -87,8 +87,8 @@ async fn main(process: Arc<Process>) {
         Ok(Exit::Stopped | Exit::Restart | Exit::Incomplete(_)) => {}
         Ok(Exit::Failed(_)) | Err(_) if disk_failed => world.journal.count("exit after a disk error"),
         Err(StartError::Database(error)) if error.is_disk_full() => world.journal.count("start on a full disk"),
-        // Without a delegation, a refusal may mean wrong settings. Two or four voters revoke theirs at times.
-        Err(error) if error.is_failed_request() && world.scenario.loses_objects() && !world.is_delegated_for_good() => {
+        // Without a delegation, a refusal may mean wrong settings. A node may have crashed between two of them.
+        Err(error) if error.is_failed_request() && world.scenario.loses_objects() => {
             world.journal.count("start refused by the store");
         }
         // A rollback has undone the registration of a replacement that has no vote yet. Its next process registers again.

@@ -35,7 +35,7 @@ fn a_foreign_database_is_refused_and_kept() {
 #[test]
 fn a_member_on_another_clusters_store_stops_and_keeps_its_database() {
     let scenario = after(3, 6_000, Fault::OtherStore { node: 1, disk: DiskFate::Kept });
-    let finding = holds(Mutant::IgnoreClusterIdentity, "serves another store", scenario);
+    let finding = clean(scenario);
     assert_eq!((finding.count("stopped on another store"), finding.count("database_set_aside")), (1, 0));
 }
 

@@ -224,6 +224,17 @@ impl CommittedLog {
         if let Some(recovery) = &mut self.recovery {
             return recovery.undecided.push(entry);
         }
+        // Lost voters may go on to commit an entry that the recovery kept too.
+        for branch in
+            self.branches.iter_mut().filter(|branch| branch.lost_voters.iter().any(|node| node.as_str() == by))
+        {
+            let last = branch.entries.values().next_back();
+            if entry.term < branch.term
+                && last.is_some_and(|last| !branch.lost(last) && last.index.next() == entry.index)
+            {
+                branch.entries.insert(entry.index, entry.clone());
+            }
+        }
         // A node that has not learned of a recovery may still apply what it discarded.
         let log = match self.branches.iter_mut().find(|branch| branch.lost(&entry)) {
             Some(_) if by == "the object log" => {

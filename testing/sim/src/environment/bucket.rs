@@ -78,8 +78,14 @@ impl Client {
         if !is_lost {
             let delay = if is_late { timeout + world.between((1, LATE_MS_MAX)) } else { self.one_way() };
             let (key, is_other) = (key.to_owned(), self.uses_other_store());
+            // Without a delegation, a chunk may hold uncommitted entries, and only a successor's seal keeps it out (R4).
+            let needs_seal = is_late && self.process.node().is_some_and(|node| !node.elects_without_bucket());
+            let losses = world.journal.counted("objects lost");
             world.spawn(|world| async move {
                 sleep(delay).await;
+                if needs_seal && world.journal.counted("objects lost") > losses {
+                    return;
+                }
                 let result = apply(&mut world.store_for(is_other).lock(), &world, &key);
                 if sender.send(result).is_err() {
                     world.journal.count(if is_late { "late write" } else { "write without a response" });
