@@ -41,6 +41,12 @@ impl ClusterCache {
         (is_valid && level > FeatureLevel::MIN && level <= FeatureLevel::MAX).then_some(cache)
     }
 
+    /// Like [`Self::read`], but returns `None` if the directory has no database, and does not block.
+    pub(crate) async fn beside_database(data_dir: &Path) -> Result<Option<Self>, StartError> {
+        let data_dir = data_dir.to_owned();
+        blocking(move || Self::read(&data_dir).filter(|_| LocalDb::is_in(&data_dir))).await
+    }
+
     /// The registration of the node that wrote the file.
     pub fn own(&self) -> Option<&Registration> {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)

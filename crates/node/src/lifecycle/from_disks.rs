@@ -4,6 +4,7 @@
 //! member, the operator declares that none did.
 
 use super::rules;
+use crate::api::membership::name_of;
 use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::description::{Description, DiskState, survey};
@@ -12,7 +13,7 @@ use netsy_objects::manifest::Registration;
 use netsy_objects::member::UNSTARTED;
 use netsy_protocol::delegation::Delegation;
 use netsy_protocol::manifest::Manifest;
-use netsy_protocol::quorum::Voter;
+use netsy_protocol::quorum::{QuorumRule, Voter};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -100,12 +101,11 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
     }
     let (mut voters, mut promised) = (vec![me.voter()], own.promised);
     for other in others {
-        let name = || other.membership().map_or_else(|| other.node_id.to_string(), |member| member.name);
         let mut descriptions = responses.iter().filter_map(|response| response.description.as_ref());
         let found = descriptions.find(|found| found.incarnation == other.incarnation);
-        let disk = found.and_then(|found| found.disk).ok_or_else(|| Obstacle::Missing(name()))?;
+        let disk = found.and_then(|found| found.disk).ok_or_else(|| Obstacle::Missing(name_of(other)))?;
         if !is_current(&disk) {
-            return Err(Obstacle::Later(name()));
+            return Err(Obstacle::Later(name_of(other)));
         }
         promised = promised.max(disk.promised);
         if !other.membership().is_some_and(|member| member.learner) {
@@ -115,7 +115,7 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
     let by_quorum = usize::try_from(manifest.quorum).ok().map_or(usize::MAX, |receipts| 2 * receipts + 1);
     voters.truncate(node.config.voters_max.min(by_quorum));
     let Manifest { quorum, copies_min, recovered, config_version, .. } = *manifest;
-    if (Manifest { voters: voters.clone(), ..manifest.clone() }).rule().commit.is_none() {
+    if QuorumRule::new(voters.len(), quorum, copies_min).commit.is_none() {
         return Err(Obstacle::NoQuorum);
     }
     Ok((Delegation { voters, quorum, copies_min, recovered, config_version }, promised))

@@ -10,9 +10,7 @@ use crate::cluster::founding::has_formed;
 use crate::cluster::guard::position;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
-use crate::host::blocking;
 use netsy_api::ids::ClusterUid;
-use netsy_localdb::LocalDb;
 use netsy_objects::manifest::Registration;
 use netsy_objects::{Buckets, StoreError, keys};
 use netsy_peer::tls::PeerTls;
@@ -42,8 +40,7 @@ impl Newcomer<'_> {
         if !rules::must_ask_members() {
             return Ok(());
         }
-        let data_dir = self.data_dir.to_owned();
-        match blocking(move || ClusterCache::read(&data_dir).filter(|_| LocalDb::is_in(&data_dir))).await? {
+        match ClusterCache::beside_database(self.data_dir).await? {
             Some(cache) => self.check_not_cloned(&cache).await,
             None => self.check_store(buckets).await,
         }

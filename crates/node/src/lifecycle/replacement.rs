@@ -1,7 +1,7 @@
 //! Decides whether a restored etcd data directory may replace the cluster in a bucket.
 
 use super::takeover::challenge_lock;
-use crate::api::membership::share_a_url;
+use crate::api::membership::{name_of, share_a_url};
 use crate::cluster::description::survey;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
@@ -61,10 +61,6 @@ async fn survey_members(store: &ManifestStore, members: &[Registration], tls: Op
     let started = members.iter().filter(|r| r.incarnation != UNSTARTED).collect();
     let member = survey(tls, started).await.first()?.registration;
     Some(refusal(store, &format!("{:?} responds at {}", name_of(member), member.peer_urls.join(","))))
-}
-
-fn name_of(registration: &Registration) -> String {
-    registration.membership().map_or_else(|| registration.node_id.to_string(), |member| member.name)
 }
 
 fn refusal(store: &ManifestStore, evidence: &str) -> StartError {

@@ -35,8 +35,7 @@ pub(super) struct PendingRegistration {
 
 /// The cache of this node, if its database is in the data directory too.
 pub(super) async fn own_cache(config: &NodeConfig) -> Result<Option<ClusterCache>, StartError> {
-    let data_dir = config.data_dir.clone();
-    let cache = blocking(move || ClusterCache::read(&data_dir).filter(|_| localdb::LocalDb::is_in(&data_dir))).await?;
+    let cache = ClusterCache::beside_database(&config.data_dir).await?;
     Ok(cache.filter(|cache| cache.node_id == config.node_id && cache.manifest.cluster_id == config.cluster_id))
 }
 

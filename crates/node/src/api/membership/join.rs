@@ -1,6 +1,6 @@
 //! Finds the node id of a process that starts with etcd's flags.
 
-use super::{amend, node_id_like, reserve, share_a_url};
+use super::{amend, name_of, node_id_like, reserve, share_a_url};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
 use crate::cluster::identity::fnv1a;
@@ -233,12 +233,11 @@ impl Join {
 }
 
 fn swapped(owner: &Registration, other: &Registration) -> StartError {
-    let name = |r: &Registration| r.membership().map_or_else(|| r.node_id.to_string(), |member| member.name);
     StartError::Config(format!(
         "--data-dir holds the data of member {:?}, but --name or --initial-advertise-peer-urls is that of member {:?}: give \
          each member its own data directory",
-        name(owner),
-        name(other)
+        name_of(owner),
+        name_of(other)
     ))
 }
 

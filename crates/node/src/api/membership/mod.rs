@@ -68,6 +68,11 @@ impl Node {
     }
 }
 
+/// The name that an operator knows a node by: etcd's `--name`, or else its node id.
+pub(crate) fn name_of(registration: &Registration) -> String {
+    registration.membership().map_or_else(|| registration.node_id.to_string(), |member| member.name)
+}
+
 /// Registers a member that has not started, unless the node id is already registered.
 async fn reserve(
     store: &ManifestStore,
