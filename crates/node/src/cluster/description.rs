@@ -29,6 +29,9 @@ pub(crate) struct Description {
     /// It started without its bucket, and has not registered since.
     #[serde(default)]
     pub(crate) unregistered: bool,
+    /// Its database's boot counter.
+    #[serde(default)]
+    pub(crate) boot: Option<u64>,
     /// The peer URLs of its cluster's members.
     #[serde(default)]
     pub(crate) member_urls: Vec<String>,
@@ -69,6 +72,7 @@ impl Description {
             formed: has_formed(newest.as_ref()),
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),
             unregistered,
+            boot: Some(registry.boot()),
             member_urls: registrations.iter().filter(|r| !r.is_removed()).flat_map(|r| r.peer_urls.clone()).collect(),
             manifest: newest.as_ref().map(position),
             mismatch: registry.store.guard.problem(),

@@ -135,6 +135,17 @@ impl Registry {
         }
     }
 
+    /// Records a later start of a known database before the next listing, which a bucket that loses it would never show (R19).
+    pub(crate) fn observe_start(&self, started: Registration) {
+        let known = &mut self.registrations.lock().known;
+        let is_earlier = |r: &Registration| {
+            (&r.node_id, r.incarnation) == (&started.node_id, started.incarnation) && r.boot < started.boot
+        };
+        if let Some(at) = known.iter().position(is_earlier) {
+            Arc::make_mut(known)[at] = started;
+        }
+    }
+
     /// Whether the registrations are older than `age_max`, and no read has failed recently.
     pub(crate) fn should_read_registrations(&self, age_max: Duration) -> bool {
         let Registrations { read_at, failed_at, .. } = *self.registrations.lock();

@@ -3,8 +3,9 @@
 //! A copy of a bucket has the original's cluster id and peer addresses, and often its certificates. But every process
 //! registers before it connects, and the copy's processes register in the copy.
 
+use super::rules;
 use crate::cluster::Registry;
-use crate::cluster::description::survey;
+use crate::cluster::description::{Description, survey};
 use crate::cluster::peers::PeerLinks;
 use netsy_api::ids::{NodeId, Session};
 use netsy_objects::manifest::Registration;
@@ -19,6 +20,8 @@ use std::time::Duration;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// During an outage that the voters ride out, clients of a restarted voter wait for its admission.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a peer that the bucket cannot confirm gets to report its boot counter. Its registered address may be outdated.
+const BOOT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The last process of each node that the bucket confirmed, so that reconnecting needs no bucket.
 #[derive(Default)]
@@ -43,21 +46,28 @@ impl Admission {
         let known = known.iter().find(|registration| registration.node_id == remote.node_id);
         if !known.is_some_and(names_it) {
             let timeout = if is_delegated && is_outage { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
-            match tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)).await {
-                Ok(Ok(Some((registration, _)))) if names_it(&registration) => {}
-                Ok(Ok(Some((registration, _)))) if could_not_register(registry, peers, &registration, remote).await => {
-                    return without_registration(registry, peers, log, Some(&registration), remote, is_delegated);
+            let read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)).await;
+            match read.ok().and_then(Result::ok).flatten() {
+                Some((stored, _)) if names_it(&stored) => registry.observe_start(stored),
+                Some((stored, _)) => {
+                    let Some(peer) = unregistered(registry, peers, &stored, remote).await else {
+                        return Err(format!(
+                            "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
+                             copy, or a newer process has replaced it",
+                            remote.node_id,
+                            log.bucket().describe(),
+                            registry.me.node_id
+                        ));
+                    };
+                    known.into_iter().chain([&stored]).try_for_each(|known| check_boot(registry, known, &peer))?;
+                    return without_registration(registry, peers, log, Some(&stored), remote, is_delegated);
                 }
-                Ok(Ok(Some(_))) => {
-                    return Err(format!(
-                        "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
-                         copy, or a newer process has replaced it",
-                        remote.node_id,
-                        log.bucket().describe(),
-                        registry.me.node_id
-                    ));
-                }
-                Ok(Ok(None) | Err(_)) | Err(_) => {
+                None => {
+                    if let Some(known) = known {
+                        let described = unregistered(registry, peers, known, remote);
+                        let peer = tokio::time::timeout(BOOT_TIMEOUT, described).await.ok().flatten();
+                        peer.map_or(Ok(()), |peer| check_boot(registry, known, &peer))?;
+                    }
                     return without_registration(registry, peers, log, known, remote, is_delegated);
                 }
             }
@@ -67,14 +77,33 @@ impl Admission {
     }
 }
 
-/// Whether the registered database runs without its bucket. Where the voters elect, the cluster may need its vote. A
-/// process on a copy of the bucket has registered there, and says so.
-async fn could_not_register(registry: &Registry, peers: &PeerLinks, known: &Registration, remote: &Remote) -> bool {
+/// The peer's description, if it is the registered database and runs without its bucket. Where the voters elect, the cluster may
+/// need its vote. A process on a copy of the bucket has registered there, and says so.
+async fn unregistered(
+    registry: &Registry,
+    peers: &PeerLinks,
+    known: &Registration,
+    remote: &Remote,
+) -> Option<Description> {
     if registry.elections() != Elections::Voters || known.incarnation != remote.incarnation {
-        return false;
+        return None;
     }
     let responses = survey(peers.get().and_then(|peers| peers.tls()), vec![known]).await;
-    responses.into_iter().filter_map(|r| r.description).any(|own| own.session == remote.session && own.unregistered)
+    responses.into_iter().filter_map(|r| r.description).find(|own| own.session == remote.session && own.unregistered)
+}
+
+/// R11: the members expose a backup that the bucket cannot.
+fn check_boot(registry: &Registry, known: &Registration, peer: &Description) -> Result<(), String> {
+    let Some(boot) =
+        peer.boot.filter(|boot| known.incarnation == peer.incarnation && rules::is_older_disk(*boot, known.boot))
+    else {
+        return Ok(());
+    };
+    Err(format!(
+        "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of {}. It rebuilds its database \
+         once it reaches the bucket; until then, only its current disk can join",
+        peer.node_id, registry.me.node_id, known.boot
+    ))
 }
 
 /// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.

@@ -39,13 +39,13 @@ pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::
     }
 }
 
-/// Compares the boot counter with the registration, then raises it, in the database first (R11). Returns the counter.
+/// Compares the boot counter with the registration, then raises it, in the database first (R11). Returns what it wrote.
 pub(crate) async fn register(
     store: &ManifestStore,
     settings: &NodeSettings,
     identity: &localdb::Identity,
     db: &mut localdb::Writer,
-) -> Result<u64, StartError> {
+) -> Result<Registration, StartError> {
     let has_entries = db.end() != localdb::LogEnd::EMPTY;
     register_with(store, settings, identity, has_entries, || std::future::ready(db.count_start().map_err(Into::into)))
         .await
@@ -58,7 +58,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     identity: &localdb::Identity,
     has_entries: bool,
     mut count_start: impl FnMut() -> F,
-) -> Result<u64, StartError> {
+) -> Result<Registration, StartError> {
     let config = &settings.config;
     let mut identity = identity.clone();
     let (mut counted, mut tried) = (None, None);
@@ -125,7 +125,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         tried = Some(registration.nonce);
         if let Swapped::Won(_) = store.swap_registration(found.as_ref().map(|(_, v)| v), &registration).await? {
             failpoint::hit("start.registered");
-            return Ok(boot);
+            return Ok(registration);
         }
     }
 }
@@ -206,7 +206,7 @@ mod tests {
         let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async |store: &ManifestStore, config: &NodeConfig| {
             let (mut db, _readers, identity) = open(config);
-            register(store, &NodeSettings::new(config.clone()), &identity, &mut db).await
+            register(store, &NodeSettings::new(config.clone()), &identity, &mut db).await.map(|own| own.boot)
         };
         assert_eq!(start(&own, &config).await.expect("the first start"), 1);
         {
@@ -259,7 +259,7 @@ mod tests {
         let config = crate::config::tests::config(&directory.path().join("node"));
         let start = async || {
             let (mut db, _readers, identity) = open(&config);
-            register(&store, &NodeSettings::new(config.clone()), &identity, &mut db).await
+            register(&store, &NodeSettings::new(config.clone()), &identity, &mut db).await.map(|own| own.boot)
         };
         assert_eq!(start().await.expect("the first start"), 1);
         // The response is lost and the read-back is delayed, for long enough to fit two syncs on a busy disk.

@@ -9,6 +9,11 @@ pub(super) fn is_backup(boot_counter: u64, registered: u64) -> bool {
     boot_counter < registered && !is_mutant("ForgetBootCounter")
 }
 
+/// R11: so is a peer's, if it is lower than the one that this node `knows`.
+pub(super) fn is_older_disk(boot_counter: u64, knows: u64) -> bool {
+    boot_counter < knows && !is_mutant("OlderDiskAdmitted")
+}
+
 /// R11: the boot counter is compared before it is raised, or a backup would catch up through failed starts.
 pub(super) fn compares_boot_first() -> bool {
     !is_mutant("RaiseBootFirst")

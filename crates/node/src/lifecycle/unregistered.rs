@@ -21,6 +21,7 @@ use netsy_api::ids::Session;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
 use netsy_objects::encryption::Keyring;
+use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -100,7 +101,8 @@ impl PendingRegistration {
             error => error.is_failed_request(),
         };
         match wait_for_storage(|| self.register(&registry, &log_thread), is_transient).await {
-            Ok(_) => {
+            Ok(own) => {
+                registry.observe_start(own);
                 registry.store.guard.admit();
                 driver.registered();
                 tracing::info!(
@@ -117,7 +119,7 @@ impl PendingRegistration {
         }
     }
 
-    async fn register(&self, registry: &Registry, log_thread: &LogThread) -> Result<u64, StartError> {
+    async fn register(&self, registry: &Registry, log_thread: &LogThread) -> Result<Registration, StartError> {
         let (config, level) = (&self.settings.config, self.settings.feature_level_max);
         // R19: at a new location, nothing is refilled, and the checks below refuse a bucket that lacks anything.
         let location = registry.store.describe();
