@@ -6,7 +6,7 @@ use crate::damage::Damage;
 use crate::row_codec::{RowHead, SELECT_VALUE};
 use crate::shared::Shared;
 use bytes::Bytes;
-use netsy_api::ids::{LogIndex, Position, Revision};
+use netsy_api::ids::{LogIndex, Position, Revision, UnixMillis};
 use netsy_api::log::{Entry, Row};
 use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
@@ -172,6 +172,13 @@ impl Readers {
         self.in_transaction(|conn, end| self.search(conn, end, |row| row.index >= index))
     }
 
+    /// The time of entry `index`, if any of its rows is left.
+    #[doc(hidden)]
+    pub fn time_of(&self, index: LogIndex) -> Result<Option<UnixMillis>, Error> {
+        let found = self.in_transaction(|conn, end| self.search_head(conn, end, |row| row.index >= index))?;
+        Ok(found.filter(|row| row.index == index).map(|row| row.time))
+    }
+
     /// The database's size in bytes, including free pages and excluding the WAL.
     pub fn size_bytes(&self) -> Result<u64, Error> {
         Ok(self.pragma_number("SELECT page_count FROM pragma_page_count")? * PAGE_BYTES)
@@ -198,6 +205,15 @@ impl Readers {
         end: Position,
         reached: impl Fn(&RowHead) -> bool,
     ) -> Result<Option<Position>, Error> {
+        Ok(self.search_head(conn, end, reached)?.map(|row| row.position))
+    }
+
+    fn search_head(
+        &self,
+        conn: &Connection,
+        end: Position,
+        reached: impl Fn(&RowHead) -> bool,
+    ) -> Result<Option<RowHead>, Error> {
         let failed = |e| self.failed("searching", e);
         let bound =
             |sql| conn.prepare_cached(sql).and_then(|mut s| s.query_row([], |row| row.get::<_, Option<i64>>(0)));
@@ -217,7 +233,7 @@ impl Readers {
             })?;
             match probed {
                 Some(row) if !reached(&row) => low = row.position.0 + 1,
-                _ => (high, found) = (middle, probed.map(|row| row.position)),
+                _ => (high, found) = (middle, probed),
             }
         }
         Ok(found)

@@ -67,6 +67,21 @@ impl<Out: Message> FrameSender<Out> {
         self.outbox.push_wait(frame).await.map(|_| ())
     }
 
+    /// Like [`send`](Self::send), for a frame with `more` fields, which a release that does not know them ignores.
+    #[doc(hidden)]
+    pub async fn send_with(&self, frame: &Out, more: &impl Message) -> Result<(), SendError> {
+        self.send_parts(&frame.encode_to_vec(), &more.encode_to_vec().into()).await
+    }
+
+    async fn send_parts(&self, head: &[u8], body: &Bytes) -> Result<(), SendError> {
+        loop {
+            match self.outbox.push_parts(head, body) {
+                Err(SendError::Full) => self.outbox.wait_for_space().await,
+                other => return other.map(|_| ()),
+            }
+        }
+    }
+
     /// Completes when at least half of the queue is free, or the stream has ended.
     pub async fn wait_for_space(&self) {
         self.outbox.wait_for_space().await;
@@ -87,12 +102,7 @@ impl FrameSender<PrimaryFrame> {
 
     /// Like [`try_append`](Self::try_append), but waits for free space.
     pub async fn append(&self, head: &Append, entries: &EncodedEntries) -> Result<(), SendError> {
-        loop {
-            match self.try_append(head, entries) {
-                Err(SendError::Full) => self.outbox.wait_for_space().await,
-                other => return other,
-            }
-        }
+        self.send_parts(&append_head(head, entries.0.len()), &entries.0).await
     }
 }
 
@@ -197,6 +207,12 @@ impl<In: Message + Default> FrameReceiver<In> {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
+    /// Like [`next`](Self::next), with the fields of [`FrameSender::send_with`].
+    #[doc(hidden)]
+    pub async fn next_with<More: Message + Default>(&mut self) -> Result<Option<(In, More)>, Lost> {
+        poll_fn(|cx| self.poll_decoded(cx, |bytes| Ok((In::decode(bytes.clone())?, More::decode(bytes)?)))).await
+    }
+
     /// The number of bytes received of a partial frame. It grows as the frame arrives.
     pub fn partial_bytes(&self) -> usize {
         match &self.body {
@@ -207,6 +223,14 @@ impl<In: Message + Default> FrameReceiver<In> {
 
     /// [`Self::next`] for hand-written futures.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<In>, Lost>> {
+        self.poll_decoded(cx, In::decode)
+    }
+
+    fn poll_decoded<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        decode: impl Fn(Bytes) -> Result<T, prost::DecodeError>,
+    ) -> Poll<Result<Option<T>, Lost>> {
         let outcome = loop {
             match &mut self.body {
                 Body::Expected { response, message_bytes_max } => match ready!(Pin::new(response).poll(cx)) {
@@ -214,7 +238,7 @@ impl<In: Message + Default> FrameReceiver<In> {
                     Err(error) => break Err(Lost::Broken(error.to_string())),
                 },
                 Body::Open(inbox) => match ready!(inbox.poll_next(cx)) {
-                    Ok(Some(bytes)) => match In::decode(bytes) {
+                    Ok(Some(bytes)) => match decode(bytes) {
                         Ok(frame) => return Poll::Ready(Ok(Some(frame))),
                         Err(error) => break Err(Lost::Malformed(error.to_string())),
                     },

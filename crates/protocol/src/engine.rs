@@ -181,6 +181,7 @@ impl Engine {
             Input::BucketChecked(term) => self.on_bucket_checked(term),
             Input::GiveUpVote => self.config.may_rest = false,
             Input::BucketTested { term, passed } => self.on_bucket_tested(term, passed),
+            Input::TermReused { source, term, first } => self.on_term_reused(source, term, first),
             Input::BucketAhead(term) => self.on_bucket_ahead(term),
             Input::Resume { delegation, promised } => self.on_resume(delegation, promised),
         }

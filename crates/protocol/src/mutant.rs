@@ -181,6 +181,8 @@ mutants! {
     ContinuesShortLog "R19: a Primary that the voters elected gives up on an object log that has lost its end";
     StartsUnasked "R20: a process starts without asking the members";
     ResumesAfterLaterTerm "R21: a cluster resumes from its disks although a member has served since it stopped";
+    ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
+    OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";

@@ -137,8 +137,19 @@ pub enum Input {
     BucketTested { term: Term, passed: bool },
     /// The bucket has entries or a term that the Primary of this term lacks (R19).
     BucketAhead(Term),
+    /// The local entries of `term`, which begin at `first`, are from another election than those of `source` (R22).
+    TermReused { source: LogSource, term: Term, first: LogIndex },
     /// The last Primary of a stopped cluster is to lead these voters, in a term after `promised` (R21).
     Resume { delegation: Delegation, promised: Term },
+}
+
+/// Where a node reads the cluster's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogSource {
+    /// The Primary of this stream.
+    Primary(StreamId),
+    /// The object log, in this call.
+    Bucket(CallId),
 }
 
 impl From<Event> for Input {

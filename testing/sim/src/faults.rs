@@ -10,13 +10,14 @@ use crate::node::{boot_after, node_id, terminate};
 use crate::scenario::{DiskFate, Fault, Weather};
 use crate::world::World;
 use netsy_api::ids::{Incarnation, NodeId};
-use netsy_node::Node;
+use netsy_node::{ClusterCache, Node};
 use netsy_objects::encryption::manage::{self, Others};
 use netsy_objects::keys;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, VoterId};
 use netsy_protocol::status::Role;
 use netsy_runtime::simulation::Simulator;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Counts the faults that had an effect.
 pub(crate) const FAULTS: &str = "fault";
@@ -220,6 +221,24 @@ impl World {
             Fault::CloneDisk { node, renamed } => {
                 return self.turn_for_mistake().map(|turn| mistakes::clone_disk(self, turn, node, renamed)).is_some();
             }
+            Fault::OlderDisk { node, length } => {
+                let turn = self.turn_for_mistake().filter(|_| self.has_every_vote() && self.all_know_later_start(node));
+                let Some(turn) = turn else { return false };
+                self.inject(Fault::StoreDown { length });
+                self.restore_image(node, 50);
+                mistakes::await_vote(self, turn, node);
+            }
+            Fault::TrustedImage { node, down } => {
+                self.journal.is_lenient.store(true, Ordering::Relaxed);
+                self.restore_image(node, down);
+            }
+            Fault::SwappedDisks { node } => {
+                let Some(turn) = self.turn_for_mistake().filter(|_| self.has_every_vote()) else { return false };
+                let other = (node + 1) % nodes;
+                self.crash(node, 1_000, DiskFate::Kept);
+                self.crash(other, 1_000, DiskFate::Kept);
+                mistakes::swap_disks(self, turn, node, other);
+            }
             Fault::KeepVotes => *self.keeps_votes.lock() = true,
             Fault::Recover => return self.recover(),
             Fault::Move
@@ -243,9 +262,26 @@ impl World {
     }
 
     /// Whether every node runs with the database that holds its vote.
-    fn has_every_vote(&self) -> bool {
+    pub(crate) fn has_every_vote(&self) -> bool {
         self.rests_on_disks()
             && (0..self.scenario.nodes).all(|node| self.process(node).is_some_and(|p| Self::has_vote(&p)))
+    }
+
+    /// Whether the bucket and all other nodes know of a start of `node` that its backup has not seen.
+    fn all_know_later_start(&self, node: usize) -> bool {
+        let Some(Backup::Running((database, boot))) = self.machine(node).backup else { return false };
+        let is_later = |(known, later): (Incarnation, u64)| known == database && later > boot;
+        let knows = |other: usize| {
+            let cache = ClusterCache::read(&self.machine(other).data_dir());
+            cache.is_some_and(|cache| cache.registrations.iter().any(|r| is_later((r.incarnation, r.boot))))
+        };
+        self.registered(node).is_some_and(is_later) && (0..self.scenario.nodes).all(knows)
+    }
+
+    fn restore_image(self: &Arc<Self>, node: usize, down: u64) {
+        self.crash(node, down, DiskFate::Kept);
+        self.machine(node).restore_image(None).expect("a backup");
+        self.journal.count("backup restored");
     }
 
     fn restart_with(self: &Arc<Self>, mistake: Mistake, node: usize, disk: DiskFate) -> bool {

@@ -143,7 +143,10 @@ impl Scenario {
         self.settings.copies_min = 2;
         self.replace_faults(rng, (2_000, 6_000), |rng| {
             let (node, lose) = (rng.below(nodes as u64) as usize, Fault::LoseObjects(loss(rng)));
-            match rng.below(8) {
+            match rng.below(12) {
+                8 | 9 => vec![Fault::Backup { node: 0 }, Fault::Crash { node: 0, down: 200, disk: DiskFate::Kept }],
+                10 => vec![Fault::OlderDisk { node: 0, length: rng.range(2_000, 8_000) }, Fault::Move],
+                11 => vec![Fault::SwappedDisks { node }],
                 0 | 1 => vec![lose, Fault::Replace { node }],
                 2 => vec![lose, Fault::Stop { node, down: rng.range(20, 1_500) }],
                 3 => vec![lose, Fault::CloneDisk { node, renamed: rng.chance(500) }],

@@ -30,6 +30,8 @@ pub(crate) struct Journal {
     start: Instant,
     prints: bool,
     failed: AtomicBool,
+    /// Violations are recorded, but the run goes on.
+    pub(crate) is_lenient: AtomicBool,
     pub(crate) record: Mutex<Record>,
 }
 
@@ -47,7 +49,13 @@ pub(crate) struct Record {
 impl Journal {
     /// With `prints`, every event goes to standard error.
     pub(crate) fn new(prints: bool) -> Arc<Self> {
-        Arc::new(Self { start: Instant::now(), prints, failed: AtomicBool::new(false), record: Mutex::default() })
+        Arc::new(Self {
+            start: Instant::now(),
+            prints,
+            failed: AtomicBool::new(false),
+            is_lenient: AtomicBool::new(false),
+            record: Mutex::default(),
+        })
     }
 
     /// Counts the nodes' log events by their `event` field.
@@ -79,7 +87,7 @@ impl Journal {
     /// Records a violation, which ends the run.
     pub(crate) fn violation(&self, text: String) {
         self.print(format_args!("VIOLATION {text}"));
-        self.failed.store(true, Ordering::Relaxed);
+        self.failed.store(!self.is_lenient.load(Ordering::Relaxed), Ordering::Relaxed);
         self.record.lock().violations.push(text);
     }
 

@@ -1,10 +1,10 @@
 //! An operator's mistakes with buckets (R13, R20). The process that is wrong must stop, and the cluster must not notice.
 
-use crate::environment::bucket;
-use crate::environment::machine::copy_database;
+use crate::environment::machine::{Faults, copy_database};
 use crate::environment::process::Process;
+use crate::environment::{bucket, network};
 use crate::node::{self, node_id};
-use crate::world::{World, within};
+use crate::world::{World, sleep, within};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_mvcc::WriteRequest;
 use netsy_node::{Exit, Node, NodeConfig, NodeSettings, Opened, StartError};
@@ -98,6 +98,38 @@ pub(crate) fn clone_disk(world: &Arc<World>, turn: Turn, machine: usize, renamed
             world.journal.violation(format!("a clone of {} was not refused at once: {opened:?}", node_id(machine)));
         }
         process.kill();
+    });
+}
+
+/// A process on the spare machine starts as `machine`'s member, on the data directory of `owner`. Both members are down.
+pub(crate) fn swap_disks(world: &Arc<World>, turn: Turn, machine: usize, owner: usize) {
+    let mut config = foreign_config(world, machine);
+    config.advertise_peer = vec![network::url(machine)];
+    copy_database(&world.machine(owner).data_dir(), &config.data_dir).expect("a writable directory");
+    world.spawn(|world| async move {
+        let (process, _turn) = (Process::new(&world, world.scenario.nodes), turn);
+        world.machine(process.machine).faults = Faults::none(world.scenario.nodes);
+        let starting = process.clone();
+        let joined = process.run(async move { node::join(&starting, &config).await }).await;
+        match joined {
+            Some(Err(StartError::Config(why))) if why.contains("its own data") && !process.state.lock().has_written => {
+                world.journal.count("swapped disk refused");
+            }
+            other => world.journal.violation(format!("{} ran on a swapped disk: {other:?}", node_id(machine))),
+        }
+        process.kill();
+    });
+}
+
+/// Ends the `turn` once `machine`'s node, which runs on an older disk, has a vote with a new database.
+pub(crate) fn await_vote(world: &Arc<World>, turn: Turn, machine: usize) {
+    let rebuilds = world.journal.counted("database_is_backup");
+    world.spawn(|world| async move {
+        let (_turn, has_vote) = (turn, || world.process(machine).is_some_and(|process| World::has_vote(&process)));
+        while world.journal.counted("database_is_backup") == rebuilds || !has_vote() {
+            sleep(100).await;
+        }
+        world.journal.count("older disk replaced");
     });
 }
 

@@ -163,7 +163,7 @@ async fn ask_members(process: &Arc<Process>, config: &NodeConfig) -> Result<(), 
 }
 
 /// Finds the member's peer URLs, as `netsy etcd` does.
-async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<Vec<String>, StartError> {
+pub(crate) async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<Vec<String>, StartError> {
     let (name, has_flags) = (config.node_id.to_string(), process.state.lock().mistake != Some(Mistake::DroppedFlags));
     let peer_urls = if has_flags { config.advertise_peer.clone() } else { vec![DEFAULT_PEER_URL.to_owned()] };
     let all =

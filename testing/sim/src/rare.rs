@@ -68,6 +68,8 @@ pub const RARE: &[&str] = &[
     "unrelated cluster removed",
     "served without the store",
     "clone refused",
+    "swapped disk refused",
+    "older disk replaced",
     "drain_vote_kept",
     // Catching up and garbage collection (sections 5 and 6).
     "follower_far_behind",

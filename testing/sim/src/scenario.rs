@@ -150,6 +150,13 @@ pub enum Fault {
     OldPrefix { node: usize },
     /// A process starts on a copy of a running node's data directory, under its name or another.
     CloneDisk { node: usize, renamed: bool },
+    /// During an outage of this `length`, a node returns on a backup from before a start that the others know of.
+    OlderDisk { node: usize, length: u64 },
+    /// A node crashes and returns after `down` on its backup, which nothing exposes. Writes may be lost, so violations no longer
+    /// end the run. In scripts.
+    TrustedImage { node: usize, down: u64 },
+    /// Two listed members crash, and one is first started with the other's data directory.
+    SwappedDisks { node: usize },
     /// Processes that start from now on have `keep_vote_on_stop`. In scripts.
     KeepVotes,
 }

@@ -122,6 +122,64 @@ fn a_clone_is_refused_under_any_name() {
 }
 
 #[test]
+fn a_swapped_disk_is_refused() {
+    assert_eq!(clean(scenario(3, &[(AT, Fault::SwappedDisks { node: 1 })])).count("swapped disk refused"), 1);
+}
+
+#[test]
+fn a_node_that_registered_late_restores_that_registration() {
+    let faults = [
+        (4_000, Fault::CopyBucket),
+        (5_000, Fault::StoreDown { length: 2_000 }),
+        (5_000, Fault::Crash { node: 1, down: 200, disk: DiskFate::Kept }),
+        (14_000, Fault::MoveTo { node: 1 }),
+        (14_000, Fault::LoseObjects(Loss::Rollback)),
+        (16_000, Fault::Crash { node: 2, down: 200, disk: DiskFate::Kept }),
+    ];
+    let result = clean(scenario(3, &faults));
+    assert_eq!((result.count("registered_late"), result.count("peer_refused")), (1, 0));
+}
+
+/// Only the Primary and node 1 have the last writes. The Primary fails, and node 1 returns without them.
+#[test]
+fn the_members_expose_an_older_disk_during_an_outage() {
+    let faults = [
+        (3_000, Fault::MoveTo { node: 0 }),
+        (4_000, Fault::Backup { node: 1 }),
+        (4_000, Fault::Crash { node: 1, down: 200, disk: DiskFate::Kept }),
+        (AT, Fault::Cut { from: 0, to: 2, length: 2_000 }),
+        (AT + 700, Fault::OlderDisk { node: 1, length: 8_000 }),
+        (AT + 700, CRASH_PRIMARY),
+    ];
+    let result = holds(Mutant::OlderDiskAdmitted, "", scenario(3, &faults));
+    assert_eq!(result.count("older disk replaced"), 1);
+    assert!(writes_between(&result, AT + 5_700, AT + 8_700), "the other two serve before the outage ends");
+}
+
+/// Nodes 0 and 1 elect a term. Node 1 then forgets it, and elects it again with node 2.
+#[test]
+fn a_node_with_another_term_of_the_same_number_reports_its_writes_as_lost() {
+    // Node 0 returns during the outage, or after the Primary has compacted what it lacks.
+    for (down, outage) in [(6_000, FOR_GOOD), (22_000, 6_000)] {
+        let faults = [
+            (4_000, Fault::MoveTo { node: 0 }),
+            (AT, Fault::StoreDown { length: outage }),
+            (AT, Fault::Backup { node: 1 }),
+            (AT, Fault::Crash { node: 2, down: 3_000, disk: DiskFate::Kept }),
+            (AT, Fault::Crash { node: 0, down: 200, disk: DiskFate::Kept }),
+            (AT + 2_500, Fault::Crash { node: 0, down, disk: DiskFate::Kept }),
+            (AT + 2_500, Fault::TrustedImage { node: 1, down: 500 }),
+        ];
+        let scenario = Scenario { calm_at: 40_000, ..scenario(3, &faults) };
+        let counts = |result: &RunResult| ["term_reused", "committed_entries_lost"].map(|event| result.count(event));
+        let result = run(scenario.clone(), None, false);
+        assert_eq!((counts(&result), result.count("digest_mismatch")), ([1, 1], 0), "down for {down}");
+        assert!(result.settled_ms.is_some(), "down for {down}");
+        assert_eq!(counts(&run(scenario, Some(Mutant::ReusedTermTrusted), false)), [0, 0], "down for {down}");
+    }
+}
+
+#[test]
 fn a_restart_is_no_change_of_the_voters() {
     let stops: Vec<_> = (0..3).map(|node| (AT + 3_000 * node as u64, Fault::Stop { node, down: 200 })).collect();
     let (calm, restarted) = (clean(scenario(3, &[])), clean(scenario(3, &stops)));

@@ -164,6 +164,8 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::StartsUnasked,
     Mutant::ResumesAfterLaterTerm,
     Mutant::RestsWithoutQuorum,
+    Mutant::ReusedTermTrusted,
+    Mutant::OlderDiskAdmitted,
 ];
 
 #[test]

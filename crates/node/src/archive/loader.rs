@@ -15,6 +15,7 @@ use crate::error::StartError;
 use crate::host::{Host, failpoint};
 use crate::log::LocalLog;
 use crate::log::progress::{contains, known_point};
+use crate::log::term_starts::TermStart;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::outage::Call;
 use crate::telemetry::{BucketHealth, settle};
@@ -62,6 +63,8 @@ pub(crate) trait LoadEvents: Sync {
     fn bucket_is_ahead(&self, term: Term, found: &str);
     /// Offers a part of the log. Returns the last local operation that results from it.
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq>;
+    /// The object log has another term with the number of this one (R22).
+    fn term_reused(&self, call: CallId, own: TermStart);
     fn halt(&self, why: String);
 }
 

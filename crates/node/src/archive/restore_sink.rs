@@ -248,6 +248,10 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             self.building = Some(in_background(move || building.push(&entries, end).map(|()| building)).await??);
             return Ok(());
         }
+        if let Some(own) = self.loader.local.term_starts.conflict_in(entries) {
+            self.driver.term_reused(self.call, own);
+            return Err(StartError::Local(format!("the object log has another term {} than this node", own.term)));
+        }
         let before = LogIndex(end.last_index.0 - entries.len() as u64);
         let prev_term = if entries.is_empty() {
             end.last_term

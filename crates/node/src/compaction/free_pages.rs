@@ -4,6 +4,7 @@ use crate::error::NodeError;
 use crate::host::blocking;
 use crate::log::LocalLog;
 use crate::write::LogThread;
+use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,7 +52,7 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pause_fact
 /// at 95 % of the quota.
 fn is_due(size: u64, in_use: u64, quota: u64) -> bool {
     let free = size.saturating_sub(in_use);
-    let is_sparse = free >= FREE_BYTES_MIN && free > size / 5 * 2;
+    let is_sparse = free >= limit(FREE_BYTES_MIN, 0) && free > size / 5 * 2;
     let is_near_quota = size > quota / 10 * 9 && free > quota / 50;
     is_sparse || is_near_quota
 }

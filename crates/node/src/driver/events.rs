@@ -8,6 +8,7 @@ use crate::cluster::control::ControlEvents;
 use crate::driver::Driver;
 use crate::error::{Ended, Unavailable};
 use crate::host::observation::Observation;
+use crate::log::term_starts::TermStart;
 use crate::replication::StreamEvents;
 use crate::write::LogEvents;
 use crate::write::primary::Primary;
@@ -23,7 +24,7 @@ use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
 use netsy_protocol::message::PrimaryHeartbeat;
 use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
-use netsy_protocol::step::Input;
+use netsy_protocol::step::{Input, LogSource};
 use netsy_runtime::simulation::is_mutant;
 use netsy_runtime::simulation::observe;
 use std::sync::Arc;
@@ -112,6 +113,10 @@ impl StreamEvents for Driver {
         }
     }
 
+    fn term_reused(&self, stream: StreamId, own: TermStart) {
+        self.drop_reused_term(LogSource::Primary(stream), own);
+    }
+
     fn replica_frame(&self, stream: StreamId, frame: ToPrimary) {
         self.handle(Event::FromReplica { stream, frame });
     }
@@ -174,6 +179,10 @@ impl LoadEvents for Driver {
 
     fn bucket_is_ahead(&self, term: Term, found: &str) {
         Driver::bucket_is_ahead(self, term, found);
+    }
+
+    fn term_reused(&self, call: CallId, own: TermStart) {
+        self.drop_reused_term(LogSource::Bucket(call), own);
     }
 
     fn offer(&self, call: CallId, piece: LogPiece, payload: Payload) -> Option<LocalSeq> {

@@ -7,7 +7,9 @@ use crate::driver::Driver;
 use crate::error::{Ended, Unavailable};
 use crate::host::report_files;
 use crate::host::report_files::ReportFiles;
+use crate::log::term_starts::TermStart;
 use netsy_api::ids::LogIndex;
+use netsy_protocol::step::{Input, LogSource};
 use std::ops::RangeInclusive;
 
 pub(crate) const LOST_COMMIT_REPORTS: ReportFiles = ReportFiles("lost-commits-");
@@ -18,6 +20,18 @@ impl Driver {
         if let Some(term) = self.term_at(index) {
             self.commit_mark.lock().set(index, term);
         }
+    }
+
+    /// R22: the entries from `own` on are not those that `source` has in a term with the same number.
+    pub(super) fn drop_reused_term(&self, source: LogSource, own: TermStart) {
+        tracing::warn!(
+            event = "term_reused",
+            term = own.term.0,
+            first = own.index.0,
+            "the cluster has elected this term twice, and this node's entries are from the other election. Was a voter's disk or \
+             the bucket rolled back?"
+        );
+        self.handle(Input::TermReused { source, term: own.term, first: own.index });
     }
 
     /// Reports the `lost` entries and ends the node, so that its database is quarantined.

@@ -16,6 +16,7 @@ use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::log::progress::known_point;
+use crate::log::term_starts::TermStarts;
 use crate::telemetry::metrics::QUARANTINED;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
@@ -51,6 +52,7 @@ pub(super) struct Local {
     pub(super) identity: localdb::Identity,
     pub(super) commit_mark: localdb::CommitMark,
     pub(super) point: LogPoint,
+    pub(super) term_starts: TermStarts,
     pub(super) store: Store,
 }
 
@@ -167,6 +169,7 @@ pub(super) async fn load_local(
 ) -> Result<Local, StartError> {
     let (config, quotas) = (&settings.config, &settings.prefix_quotas);
     let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
+    let term_starts = TermStarts::read(&db, &readers)?;
     let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
     let migrated = db.is_migration_unconfirmed();
     let (db, store) = load::load(db, readers.clone(), config, quotas).await.map_err(|error| match error {
@@ -176,7 +179,7 @@ pub(super) async fn load_local(
         }
         other => other,
     })?;
-    Ok(Local { db, readers, identity, commit_mark, point, store })
+    Ok(Local { db, readers, identity, commit_mark, point, term_starts, store })
 }
 
 /// Opens the database and registers the node. A restored backup is quarantined, because it has lost its promises. The
@@ -202,8 +205,8 @@ pub(super) async fn open_current(
             db.set_note(identity::NOTE, uid.to_string().as_bytes())?;
         }
         match wait.limit(register::register(manifest, settings, &identity, &mut db)).await {
-            Ok(boot) => {
-                identity.boot_counter = boot;
+            Ok(own) => {
+                identity.boot_counter = own.boot;
                 return Ok((db, readers, identity));
             }
             Err(StartError::Behind) if !retried => {

@@ -137,7 +137,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     manifest.expected = Expected::Newest;
     let create_after = Instant::now() + if is_registered { settings.claim_wait() } else { Duration::ZERO };
     let config = settings.config.clone();
-    let Local { db, readers, identity, commit_mark, point, store } = local;
+    let Local { db, readers, identity, commit_mark, point, term_starts, store } = local;
     let me =
         ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
     let boot = Boot {
@@ -160,7 +160,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
     registry.is_registered.store(is_registered, Ordering::Relaxed);
     let state = Arc::new(AppliedState::new(store, readers.clone(), &config, host.clone())?);
-    let local = Arc::new(LocalLog::new(&db, readers, point, host.clone(), metrics.clone()));
+    let local = Arc::new(LocalLog::new(&db, readers, point, term_starts, host.clone(), metrics.clone()));
     let applier = Arc::new(Applier::new(state.clone(), local.clone(), store_config(&config)));
     let (log_thread, commands) = LogThread::new(host.clone());
     let log_thread = Arc::new(log_thread);
@@ -236,11 +236,8 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
             wire!(RevisionCompactor { state, driver, proposer; node_id: config.node_id.clone(), revisions_kept: kept });
         host.spawn_until_stop("compaction by revision", compactor.run());
     }
-    // Further timers would change what each of the simulator's seeds does.
-    if !netsy_runtime::simulation::is_active() {
-        host.spawn_until_stop("free pages", free_pages::run(local.clone(), log_thread.clone(), config.db_bytes_max));
-        host.spawn_until_stop("stalls", stall::run(state.clone(), driver.clone(), registry.clone(), metrics.clone()));
-    }
+    host.spawn_until_stop("free pages", free_pages::run(local.clone(), log_thread.clone(), config.db_bytes_max));
+    host.spawn_until_stop("stalls", stall::run(state.clone(), driver.clone(), registry.clone(), metrics.clone()));
     host.spawn("physical compaction", node.row_deleter.clone().run());
     host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));
     host.spawn_until_stop("terms", run_terms(driver.clone(), proposer.clone(), node.leases.clone(), checker.clone()));

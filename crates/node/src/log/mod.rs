@@ -2,6 +2,7 @@
 
 pub(crate) mod entries;
 pub(crate) mod progress;
+pub(crate) mod term_starts;
 
 use crate::error::NodeError;
 use crate::host::{Host, blocking};
@@ -12,6 +13,7 @@ use netsy_objects::object_log::LogPoint;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use term_starts::TermStarts;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::sync::watch;
 
@@ -23,6 +25,7 @@ pub(crate) struct LocalLog {
     durable: watch::Sender<LogIndex>,
     uploaded: watch::Sender<LogPoint>,
     runs: Mutex<Vec<localdb::TermRun>>,
+    pub(crate) term_starts: TermStarts,
     host: Arc<Host>,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -33,6 +36,7 @@ impl LocalLog {
         db: &localdb::Writer,
         readers: localdb::Readers,
         uploaded: LogPoint,
+        term_starts: TermStarts,
         host: Arc<Host>,
         metrics: Arc<Metrics>,
     ) -> Self {
@@ -42,6 +46,7 @@ impl LocalLog {
             durable: watch::Sender::new(db.end().index),
             uploaded: watch::Sender::new(uploaded),
             runs: Mutex::new(db.term_runs().to_vec()),
+            term_starts,
             host,
             metrics,
         }

@@ -11,6 +11,7 @@ use crate::cluster::peers::PeerLinks;
 use crate::host::Host;
 use crate::host::clock::boot_millis;
 use crate::log::LocalLog;
+use crate::log::term_starts::TermStart;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
@@ -36,6 +37,8 @@ pub(crate) trait StreamEvents: Send + Sync {
     /// The Primary is alive, although no complete frame has arrived.
     fn heard(&self, stream: StreamId);
     fn primary_frame(&self, stream: StreamId, frame: ToReplica, entries: Vec<Arc<Entry>>);
+    /// The Primary's log has another term with the number of this one (R22).
+    fn term_reused(&self, stream: StreamId, own: TermStart);
     fn replica_frame(&self, stream: StreamId, frame: ToPrimary);
     /// The current term and commit index for `stream`.
     fn heartbeat(&self, stream: StreamId) -> PrimaryHeartbeat;

@@ -209,9 +209,11 @@ impl Streams {
         sending: &mut Option<SendState>,
         sent_tail: &mut LogPoint,
     ) -> bool {
+        let mut start = None;
         if let ToReplica::Welcome(welcome) = &frame {
             let Some(primary) = driver.acting().filter(|primary| primary.term == welcome.term) else { return false };
             let Some(term) = driver.term_at(welcome.common) else { return false };
+            start = self.local.term_starts.of(term).map(wire::term_start);
             let ends = primary.window.watch_end();
             *sending = Some(SendState {
                 unsent: primary.window.cursor(),
@@ -221,7 +223,8 @@ impl Streams {
                 ends,
             });
         }
-        sender.send(&wire::from_primary(&frame, self.tail_update(sent_tail))).await.is_ok()
+        let frame = wire::from_primary(&frame, self.tail_update(sent_tail));
+        sender.send_with(&frame, &start.unwrap_or_default()).await.is_ok()
     }
 
     /// The object log's end, unless it has already been sent.

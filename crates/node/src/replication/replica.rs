@@ -97,7 +97,7 @@ impl Streams {
         loop {
             let next = tokio::select! {
                 biased;
-                next = receiver.next() => next,
+                next = receiver.next_with() => next,
                 _ = liveness.tick() => {
                     // Heartbeats queue behind a large entry, whose transfer may outlast the heartbeat timeout.
                     let before = std::mem::replace(&mut partial, receiver.partial_bytes());
@@ -108,7 +108,10 @@ impl Streams {
                 }
             };
             let frame = match next {
-                Ok(Some(frame)) => frame,
+                Ok(Some((frame, start))) => match self.local.term_starts.conflict_with(wire::from_term_start(start)) {
+                    Some(own) => return driver.term_reused(stream, own),
+                    None => frame,
+                },
                 Ok(None) => return,
                 Err(lost) => {
                     tracing::debug!(%lost, "the replication stream from the Primary failed");

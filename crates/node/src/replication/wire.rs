@@ -1,6 +1,7 @@
 //! Converts replication frames between the wire format and the engine's types.
 
-use netsy_api::ids::{ChunkSeq, Position, Revision, Term};
+use crate::log::term_starts::TermStart;
+use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::Entry;
 use netsy_api::peer;
 use netsy_objects::object_log::LogPoint;
@@ -52,6 +53,15 @@ pub(crate) fn from_point(p: Option<peer::LogPoint>) -> Result<Option<LogPoint>, 
         next_position: Position(number_from_wire("position", p.next_position)?),
         revision: Revision(p.revision),
     }))
+}
+
+pub(crate) fn term_start(start: TermStart) -> peer::TermStart {
+    peer::TermStart { term: start.term.0, index: start.index.0, time_ms: start.time.0 }
+}
+
+/// A frame without these fields gives term 0, which no log has.
+pub(crate) fn from_term_start(start: peer::TermStart) -> TermStart {
+    TermStart { term: Term(start.term), index: LogIndex(start.index), time: UnixMillis(start.time_ms) }
 }
 
 /// Encodes a replica's handshake.

@@ -196,6 +196,7 @@ impl LogWorker {
             Op::Truncate(after) => {
                 self.applier.truncate(after);
                 self.write_with_retry(|db| db.truncate_after(after)).await?;
+                self.local.term_starts.truncated(after);
             }
             Op::Led(session, term) => {
                 let note = format!("{session} {term}");
@@ -213,6 +214,7 @@ impl LogWorker {
                 // entries.
                 self.driver.installing();
                 self.write_with_retry(|db| db.install(&restored)).await?;
+                self.local.term_starts.truncated(LogIndex(0));
                 self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
             Op::Store(_) | Op::OpenTerm(..) | Op::Missing(_) => {}
@@ -362,7 +364,7 @@ impl LogWorker {
     /// others depend on these entries. Other errors are permanent.
     pub(super) async fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
         activity::record();
-        let started = Instant::now();
+        let (started, last_term) = (Instant::now(), self.db.end().term);
         loop {
             let batch = localdb::Batch {
                 entries,
@@ -385,6 +387,7 @@ impl LogWorker {
                 }
             }
         }
+        self.local.term_starts.appended(last_term, entries);
         self.clear_disk_full();
         let bytes = entries.iter().map(|(_, entry)| entry.payload_bytes()).sum();
         self.metrics.local_commit(started.elapsed(), self.db.last_sync(), entries.len(), bytes);

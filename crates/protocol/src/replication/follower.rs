@@ -15,6 +15,7 @@ use crate::replication::local_log::LocalLog;
 use crate::replication::log_handler::Rejected;
 use crate::replication::watch_floor::WatchFloor;
 use crate::replication::{rules, truncation};
+use crate::step::LogSource;
 use crate::store_health::StoreHealth;
 use netsy_api::ids::{LogIndex, Term};
 use std::ops::RangeInclusive;
@@ -305,6 +306,25 @@ impl Engine {
         }
     }
 
+    /// R22: the entries conflict as if their terms differed (R7).
+    pub(crate) fn on_term_reused(&mut self, source: LogSource, term: Term, first: LogIndex) {
+        let is_current = match source {
+            LogSource::Primary(stream) => self.follower.stream.as_ref().is_some_and(|s| s.id == stream),
+            LogSource::Bucket(call) => {
+                self.load_of(call).is_some_and(|taking_over| self.wants_piece(call, taking_over))
+            }
+        };
+        if !is_current || self.log.runs().term_at(first) != Some(term) {
+            return;
+        }
+        if self.primary.as_ref().is_some_and(|primary| primary.replicates()) {
+            // R18: its log is final.
+            self.abandon_delegation();
+        } else if let Err(rejected) = self.log_handler().truncate(LogIndex(first.0 - 1), term) {
+            self.end_if_diverged(rejected);
+        }
+    }
+
     /// Ends the engine if the rejected log conflicts with entries that this node has applied.
     pub(crate) fn end_if_diverged(&mut self, rejected: Rejected) {
         match rejected {
@@ -322,22 +342,31 @@ impl Engine {
 
     // ---- the object log ----
 
+    /// If `call` reads the object log, the term that it takes over, or `None` for a replica.
+    fn load_of(&self, call: CallId) -> Option<Option<Term>> {
+        match self.outbox.purpose(call)? {
+            Purpose::Load(term) => Some(*term),
+            Purpose::Seal(term) => Some(Some(*term)),
+            _ => None,
+        }
+    }
+
+    fn wants_piece(&self, call: CallId, taking_over: Option<Term>) -> bool {
+        let is_current = match taking_over {
+            Some(term) => self.primary.as_ref().is_some_and(|p| p.term == term && !p.uploads()),
+            None => self.follower.load == Some(call) && self.primary.is_none(),
+        };
+        is_current && self.follower.refused != Some(call)
+    }
+
     /// Handles a piece of the object log that a replica or a Primary-elect has read.
     pub(crate) fn on_log_piece(&mut self, call: CallId, piece: LogPiece) {
         // Without the bucket, the piece is from a peer.
         if !self.lacks_bucket() && !self.witness.unregistered {
             self.store.record_success(self.now);
         }
-        let taking_over = match self.outbox.purpose(call) {
-            Some(Purpose::Load(term)) => *term,
-            Some(Purpose::Seal(term)) => Some(*term),
-            _ => return,
-        };
-        let wanted = match taking_over {
-            Some(term) => self.primary.as_ref().is_some_and(|p| p.term == term && !p.uploads()),
-            None => self.follower.load == Some(call) && self.primary.is_none(),
-        };
-        if !wanted || self.follower.refused == Some(call) {
+        let Some(taking_over) = self.load_of(call) else { return };
+        if !self.wants_piece(call, taking_over) {
             self.outbox.push(Command::Abandon(call));
             return;
         }

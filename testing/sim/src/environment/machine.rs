@@ -16,7 +16,7 @@ pub(crate) struct Machine {
     directory: PathBuf,
     /// Counts the wipes, if each gives the node another data directory.
     generation: Option<u64>,
-    backup: Option<Backup>,
+    pub(crate) backup: Option<Backup>,
     /// Databases that were wiped or replaced with a backup.
     pub(crate) lost_databases: Vec<Incarnation>,
     /// Milliseconds by which the clocks are ahead.
@@ -109,12 +109,17 @@ impl Machine {
         if self.backup.is_none_or(|backup| backup == Backup::Running(registered)) {
             return Ok(());
         }
-        self.wipe(Some(registered.0))?;
-        copy_database(&self.directory.join("backup"), &self.data_dir())?;
+        self.restore_image(Some(registered.0))?;
         if needs_bucket {
             ignore_missing(std::fs::remove_file(self.data_dir().join("cluster-cache.json")))?;
         }
         Ok(())
+    }
+
+    /// Puts the backup in the place of `database`, whenever it was made.
+    pub(crate) fn restore_image(&mut self, database: Option<Incarnation>) -> io::Result<()> {
+        self.wipe(database)?;
+        copy_database(&self.directory.join("backup"), &self.data_dir())
     }
 }
 
