@@ -12,6 +12,8 @@ mod migration;
 pub mod printable;
 pub mod revision_bump;
 mod statistics;
+#[doc(hidden)]
+pub mod writer;
 
 /// Generated from `proto/`. The wire contract fixes the names.
 #[allow(clippy::all, missing_docs)]

@@ -4,8 +4,9 @@ use crate::error::Result;
 use crate::point::{Point, Range};
 use crate::scan::{Batch, scan};
 use crate::timeline::Timeline;
-use netsy_api::ids::{LeaseId, LogIndex, Position};
+use netsy_api::ids::{LeaseId, LogIndex, Position, Revision};
 use netsy_api::log::{Mutation, Row};
+use netsy_api::writer::Writer;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -15,27 +16,29 @@ pub async fn history(
     key: &[u8],
     mut visit: impl FnMut(&Row) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
-    let on_change = |changed: &[u8], row: &Row, _: Option<LeaseId>| if changed == key { visit(row) } else { Ok(()) };
+    let on_change = |changed: &[u8], row: &Row, _: Cause<'_>| if changed == key { visit(row) } else { Ok(()) };
     scan_changes(timeline, None, on_change).await
 }
 
 /// Visits every put and delete from the last snapshot before `since`, including that snapshot's rows. `visit` also gets
-/// the key, and the lease that the row's entry revoked.
+/// the key.
 pub(crate) async fn scan_changes(
     timeline: &Timeline,
     since: Option<Point>,
-    mut visit: impl FnMut(&[u8], &Row, Option<LeaseId>) -> io::Result<()>,
+    mut visit: impl FnMut(&[u8], &Row, Cause<'_>) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
     timeline.progress.begin("reading history");
     let mut visited = Position(0);
-    let consume = async |batch: Batch| {
-        let rows = batch.into_rows();
-        for (key, row, revoked) in key_changes(&rows) {
-            if row.position > visited {
-                visited = row.position;
-                visit(key, row, revoked)?;
+    let mut causes = Causes::default();
+    let consume = async |batch: Batch| -> Result<()> {
+        let rows = causes.rows_of(batch);
+        causes.each_change(&rows, |key, row, cause| {
+            if row.position <= visited {
+                return Ok(());
             }
-        }
+            visited = row.position;
+            visit(key, row, cause)
+        })?;
         Ok(())
     };
     let stretches =
@@ -46,16 +49,104 @@ pub(crate) async fn scan_changes(
     }
 }
 
-/// The puts and deletes among `rows`, each with its key and the lease that its entry revoked.
-pub(crate) fn key_changes(rows: &[Row]) -> impl Iterator<Item = (&[u8], &Row, Option<LeaseId>)> {
-    let mut revoked: BTreeMap<LogIndex, LeaseId> = BTreeMap::new();
-    for row in rows {
-        if let Mutation::LeaseRevoke { id } = &row.mutation {
-            revoked.insert(row.index, *id);
+/// Why a key changed.
+#[derive(Clone, Copy)]
+pub(crate) struct Cause<'a> {
+    pub(crate) writer: &'a Writer,
+    /// The lease that the change's entry revoked.
+    revoked: Option<LeaseId>,
+}
+
+impl Cause<'_> {
+    /// The lease whose end caused a delete. `attached` is the key's lease before, if that is known.
+    pub(crate) fn ended_lease(self, attached: Option<LeaseId>) -> Option<LeaseId> {
+        match self.writer {
+            Writer::Expiry(lease) => Some(*lease),
+            _ => self.revoked.filter(|lease| attached.is_none_or(|attached| attached == *lease)),
         }
     }
-    rows.iter().filter(|row| row.mutation.is_key_change()).filter_map(move |row| {
-        let (Mutation::Put { key, .. } | Mutation::Delete { key }) = &row.mutation else { return None };
-        Some((&key[..], row, revoked.get(&row.index).copied()))
-    })
+}
+
+/// Finds the cause of each key change in a scan. A writer's record holds until the next one.
+#[derive(Default)]
+pub(crate) struct Causes {
+    writer: Writer,
+    /// Below its compaction, a snapshot has kept keys without the records of their writers.
+    writers_from: Revision,
+}
+
+impl Causes {
+    /// Takes each batch of the scan, and returns its rows for [`each_change`](Self::each_change).
+    pub(crate) fn rows_of(&mut self, batch: Batch) -> Vec<Row> {
+        if let Batch::Begin(snapshot) = &batch {
+            self.writer = Writer::Unknown;
+            self.writers_from = snapshot.as_ref().map_or(Revision(0), |snapshot| snapshot.compact_revision);
+        }
+        batch.into_rows()
+    }
+
+    /// Visits the puts and deletes among `rows`, each with its key.
+    pub(crate) fn each_change(
+        &mut self,
+        rows: &[Row],
+        mut visit: impl FnMut(&[u8], &Row, Cause<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut revoked: BTreeMap<LogIndex, LeaseId> = BTreeMap::new();
+        for row in rows {
+            if let Mutation::LeaseRevoke { id } = &row.mutation {
+                revoked.insert(row.index, *id);
+            }
+        }
+        let unknown = Writer::Unknown;
+        for row in rows {
+            if let Some(record) = row.mutation.as_record() {
+                if record.name == Writer::RECORD {
+                    self.writer = Writer::decode(record.value);
+                }
+            } else if let Mutation::Put { key, .. } | Mutation::Delete { key } = &row.mutation {
+                let writer = if row.revision >= self.writers_from { &self.writer } else { &unknown };
+                visit(&key[..], row, Cause { writer, revoked: revoked.get(&row.index).copied() })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::{Term, UnixMillis};
+    use netsy_api::log::Record;
+
+    fn row(revision: i64, writer: Option<&Writer>) -> Row {
+        let mutation = match writer {
+            Some(writer) => Mutation::from(Record { name: Writer::RECORD, value: &writer.encode() }),
+            None => Mutation::Delete { key: "writer".into() },
+        };
+        let (position, index, term, time) = (Position(1), LogIndex(1), Term(1), UnixMillis(0));
+        Row { position, index, term, time, revision: Revision(revision), sub: 0, mutation }
+    }
+
+    fn writers(causes: &mut Causes, batch: Batch) -> Vec<Writer> {
+        let (rows, mut found) = (causes.rows_of(batch), vec![]);
+        let visited = causes.each_change(&rows, |_, _, cause| {
+            found.push(cause.writer.clone());
+            Ok(())
+        });
+        visited.expect("no error");
+        found
+    }
+
+    #[test]
+    fn a_writer_holds_across_batches_but_not_across_a_gap_or_below_a_compaction() {
+        let (alice, bob) = (Writer::User("alice".into()), Writer::User("bob".into()));
+        let mut causes = Causes { writers_from: Revision(6), ..Causes::default() };
+        // The record of revision 3's writer is gone.
+        let snapshot = vec![row(2, Some(&alice)), row(3, None), row(5, Some(&bob)), row(6, None)];
+        assert_eq!(writers(&mut causes, Batch::Rows(snapshot)), [Writer::Unknown, bob.clone()]);
+        let later = vec![row(7, None), row(8, Some(&alice)), row(8, None)];
+        assert_eq!(writers(&mut causes, Batch::Rows(later)), [bob, alice]);
+        assert!(writers(&mut causes, Batch::Begin(None)).is_empty());
+        assert_eq!(writers(&mut causes, Batch::Rows(vec![row(20, None)])), [Writer::Unknown]);
+    }
 }

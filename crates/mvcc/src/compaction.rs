@@ -78,13 +78,16 @@ impl Store {
 
     /// Takes the lease, alarm, compaction and system record rows that a compacted entry superseded.
     fn take_dead_rows(&mut self, budget: usize, logged: LogIndex, removed: &mut Vec<Position>) {
-        while let Some(dead) = self.dead_rows.front()
-            && dead.revision <= self.compaction.finished
-            && dead.by <= self.visible.index.min(logged)
-            && removed.len() < budget
-        {
-            removed.push(dead.position);
-            self.dead_rows.pop_front();
+        let (revision, by) = (self.compaction.finished, self.visible.index.min(logged));
+        for rows in [&mut self.dead_rows, &mut self.writer.dead_rows] {
+            while let Some(dead) = rows.front()
+                && dead.revision <= revision
+                && dead.by <= by
+                && removed.len() < budget
+            {
+                removed.push(dead.position);
+                rows.pop_front();
+            }
         }
     }
 }

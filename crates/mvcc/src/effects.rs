@@ -8,6 +8,7 @@ use crate::types::{Event, EventKind, KvRef, ValueRef};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
+use netsy_api::writer::Writer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,6 +33,8 @@ pub(crate) struct Effects<'a> {
     compact: Revision,
     /// The remaining budget for the entry's encoded size, in bytes.
     bytes_left: usize,
+    /// To be recorded before the first key change.
+    new_writer: Option<&'a Writer>,
 }
 
 /// The result of [`Effects::commit`].
@@ -57,7 +60,28 @@ impl<'a> Effects<'a> {
             events: Vec::with_capacity(mutations),
             compact: head.compact,
             bytes_left: bytes_max,
+            new_writer: None,
         }
+    }
+
+    /// Attributes the entry's key changes to `writer`.
+    pub(crate) fn by(mut self, writer: &'a Writer) -> Self {
+        self.new_writer = (!writer.encodes_to(self.store.writer.value())).then_some(writer);
+        self
+    }
+
+    /// Call it before a key change that can no longer fail. The record is short, and is not charged.
+    fn record_new_writer(&mut self) {
+        if let Some(writer) = self.new_writer.take() {
+            self.record_writer(&writer.encode());
+        }
+    }
+
+    fn record_writer(&mut self, value: &[u8]) {
+        let row = self.position();
+        let before = self.store.writer.set(self.index, self.main, row, value);
+        self.undo.push(Undo::Writer(before));
+        self.mutations.push(Record { name: Writer::RECORD, value }.into());
     }
 
     fn position(&self) -> Position {
@@ -97,6 +121,7 @@ impl<'a> Effects<'a> {
         first: Option<(Revision, i64)>,
     ) -> Result<(Revision, i64), Error> {
         self.charge(PUT_FRAME_BYTES + key.len() + value.len())?;
+        self.record_new_writer();
         let position = self.position();
         let mut version = Version::put(position, self.main, lease);
         (version.create, version.version) = first.unwrap_or((version.create, version.version));
@@ -152,6 +177,7 @@ impl<'a> Effects<'a> {
     /// Adds a tombstone after `before`, the key's live version.
     pub(crate) fn tombstone(&mut self, key: Bytes, before: Option<Version>) -> Result<(), Error> {
         self.charge(DELETE_FRAME_BYTES + key.len())?;
+        self.record_new_writer();
         let position = self.position();
         let store = &mut *self.store;
         let gone = Version::delete(position, self.main);
@@ -258,6 +284,10 @@ impl<'a> Effects<'a> {
 
     /// Sets or deletes a system record.
     pub(crate) fn record(&mut self, record: Record<'_>) -> Result<(), RecordError> {
+        if record.name == Writer::RECORD {
+            self.record_writer(record.value);
+            return Ok(());
+        }
         let row = self.position();
         let before = (!changes_records(&self.undo)).then(|| self.store.head_records.clone());
         let replaced = Arc::make_mut(&mut self.store.head_records).apply(record, row)?;

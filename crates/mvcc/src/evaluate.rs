@@ -13,6 +13,7 @@ use bytes::Bytes;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use netsy_api::ids::{LeaseId, Revision, Term, UnixMillis};
 use netsy_api::log::AlarmKind;
+use netsy_api::writer::Writer;
 use std::ops::ControlFlow;
 
 impl Store {
@@ -26,16 +27,31 @@ impl Store {
         request: &WriteRequest,
         values: &dyn ValueSource,
     ) -> Result<Evaluated, Error> {
+        self.evaluate_by(&Writer::Unknown, term, now, request, values)
+    }
+
+    /// Like [`evaluate`](Self::evaluate). If the request changes keys and the last one that did had another writer, the
+    /// entry starts with a record of `writer`. An unknown writer needs none until one was known.
+    #[doc(hidden)]
+    pub fn evaluate_by(
+        &mut self,
+        writer: &Writer,
+        term: Term,
+        now: UnixMillis,
+        request: &WriteRequest,
+        values: &dyn ValueSource,
+    ) -> Result<Evaluated, Error> {
         check_request(request, self.config.txn_ops_max)?;
         self.check_alarms(request)?;
         let bytes_max = self.config.entry_bytes_max;
         let mut allowance = Allowance::new(&self.config);
-        let mut effects = Effects::new(self, usize::from(!matches!(request, WriteRequest::Txn(_))), bytes_max);
+        let mut effects =
+            Effects::new(self, usize::from(!matches!(request, WriteRequest::Txn(_))), bytes_max).by(writer);
         let mut outcome = run(&mut effects, request, values, &mut allowance);
         if outcome.is_ok() && allowance.is_exceeded {
             drop(outcome);
             effects.abort();
-            (effects, allowance) = (Effects::new(self, 0, bytes_max), Allowance::UNLIMITED);
+            (effects, allowance) = (Effects::new(self, 0, bytes_max).by(writer), Allowance::UNLIMITED);
             outcome = run(&mut effects, request, values, &mut allowance);
         }
         match outcome.and_then(|outcome| effects.check_quotas().map(|()| outcome)) {

@@ -26,6 +26,7 @@ mod hash_kv;
 mod intervals;
 mod key_index;
 mod key_range;
+mod last_writer;
 mod lease_timers;
 mod lease_view;
 mod lessor;

@@ -6,6 +6,7 @@ use crate::store::{DeadRow, Mark, Store};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::Mutation;
+use netsy_api::writer::Writer;
 use std::sync::Arc;
 
 /// A stored row without its value.
@@ -185,6 +186,10 @@ impl Store {
     fn load_other(&mut self, row: &RowMeta<'_>, mutation: &Mutation, value: Option<Bytes>) -> Result<(), ApplyError> {
         let position = row.position;
         if let Some(record) = mutation.as_record() {
+            if record.name == Writer::RECORD {
+                self.writer.set(row.index, row.revision, position, record.value);
+                return Ok(());
+            }
             let replaced = Arc::make_mut(&mut self.head_records).apply(record, position);
             self.dead(
                 row,

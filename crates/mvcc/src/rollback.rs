@@ -67,6 +67,7 @@ impl Store {
             Undo::Compact(row) => self.compact_row = row,
             Undo::Record(Some(before)) => self.head_records = before,
             Undo::Record(None) => {}
+            Undo::Writer(before) => self.writer.undo(before),
             Undo::Alarm(member_id, alarm, before) => {
                 self.alarms.set(member_id, alarm, before);
             }

@@ -4,6 +4,7 @@ use crate::Error;
 use crate::alarms::Alarms;
 use crate::compaction::Compaction;
 use crate::key_index::{KeyIndex, Version};
+use crate::last_writer::{LastWriter, WriterRow};
 use crate::lessor::{Lease, Lessor};
 use crate::pins::{Pin, Pins};
 use crate::prefix_quota::Ledger;
@@ -65,6 +66,7 @@ pub(crate) enum Undo {
     Alarm(u64, AlarmKind, Option<Position>),
     /// The first record of an entry keeps the system records before it.
     Record(Option<Arc<SystemRecords>>),
+    Writer(Option<WriterRow>),
 }
 
 /// An entry that is not yet visible to readers.
@@ -102,6 +104,8 @@ pub struct Store {
     pub(crate) ledger: Ledger,
     pub(crate) head_records: Arc<SystemRecords>,
     pub(crate) visible_records: Arc<SystemRecords>,
+    /// At the head.
+    pub(crate) writer: LastWriter,
     pub(crate) head: Mark,
     pub(crate) visible: Mark,
     /// The entries after the visible point, in order. The node's limit on uncommitted entries bounds it.
@@ -136,6 +140,7 @@ impl Store {
             ledger: Ledger::default(),
             head_records: Arc::default(),
             visible_records: Arc::default(),
+            writer: LastWriter::default(),
             head: start,
             visible: start,
             pending: VecDeque::new(),

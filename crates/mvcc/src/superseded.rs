@@ -1,6 +1,7 @@
 //! Releases the superseded rows of system records, leases and alarms without a compaction.
 //!
 //! These have no history that a client could read, and etcd keeps none. A cluster that never compacts must not either.
+//! The rows of [writers](crate::last_writer) belong to the history of keys, and are left to compaction.
 
 use crate::store::Store;
 use netsy_api::ids::{LogIndex, Position};

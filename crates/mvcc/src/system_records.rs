@@ -8,6 +8,7 @@ use netsy_api::ids::{Position, Term, UnixMillis};
 use netsy_api::log::Record;
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
+use netsy_api::writer::Writer;
 use prost::Message;
 use std::sync::Arc;
 
@@ -38,7 +39,12 @@ pub enum RecordError {
 
 impl SystemRecords {
     /// Applies the record in `row`, and returns the row that it replaces. An error leaves the state untouched.
+    ///
+    /// A writer is skipped: it describes the log, so no restored cluster inherits it.
     pub fn apply(&mut self, record: Record<'_>, row: Position) -> Result<Option<Position>, RecordError> {
+        if record.name == Writer::RECORD {
+            return Ok(None);
+        }
         if record.name != Migration::RECORD.as_bytes() {
             return Arc::make_mut(&mut self.auth).apply_record(record, row);
         }

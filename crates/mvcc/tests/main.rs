@@ -9,3 +9,4 @@ mod mirror;
 mod mismatches;
 mod prefix_usage;
 mod random_operations;
+mod writers;

@@ -44,23 +44,18 @@ impl Proposer {
 
     /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
     /// afterwards.
-    pub(crate) async fn propose(
-        &self,
-        caller: Caller,
-        change: Change,
-        reservation: &mut Reservation,
-    ) -> Result<Written, NodeError> {
+    pub(crate) async fn propose(&self, request: Proposal, reservation: &mut Reservation) -> Result<Written, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         if primary.publisher.waiting() > WAITING_RESPONSES_MAX {
             return Err(Unavailable::TooManyRequests.into());
         }
-        let mut permit = match self.enter(&caller, &change)? {
+        let mut permit = match self.enter(&request.caller, &request.change)? {
             Admission::Now(permit) => permit,
             Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
         };
         // The log thread builds the result and cannot wait for memory. Here the write can still be refused.
-        if let Change::Write(request) = &change
-            && let Some(estimate) = ResultEstimate::new(request, self.txn_ops_max)
+        if let Change::Write(write) = &request.change
+            && let Some(estimate) = ResultEstimate::new(write, self.txn_ops_max)
         {
             let bytes = self.reader.estimate_result(estimate).await;
             if bytes > SHORT_BYTES_MAX {
@@ -69,7 +64,17 @@ impl Proposer {
             self.reader.budget.resize(reservation, bytes).await?;
         }
         let proposal = self.metrics.proposal();
-        let result = self.send_and_confirm(&primary, Proposal { caller, change }, permit, reservation).await;
+        // Not in a function of its own, whose future would store the request once more.
+        let time = WriteTimer::begin(&self.metrics, &primary);
+        let needs_confirmation = confirmation_rule(&primary.publisher);
+        let mut result = self.send(&primary, request, Some(permit), reservation).await;
+        time.ended(&result);
+        // Boxed to keep this rare path out of every write's future.
+        if needs_confirmation(&result)
+            && let Err(error) = Box::pin(self.driver.confirm_leadership(&primary)).await
+        {
+            result = Err(error);
+        }
         proposal.ended(result.as_ref().err());
         result
     }
@@ -96,34 +101,16 @@ impl Proposer {
         }
     }
 
-    async fn send_and_confirm(
-        &self,
-        primary: &Arc<Primary>,
-        request: Proposal,
-        permit: Permit,
-        reservation: &mut Reservation,
-    ) -> Result<Written, NodeError> {
-        let time = WriteTimer::begin(&self.metrics, primary);
-        let needs_confirmation = confirmation_rule(&primary.publisher);
-        let result = self.send(primary, request, Some(permit), reservation).await;
-        time.ended(&result);
-        if needs_confirmation(&result) {
-            // Boxed to keep this rare path out of every write's future.
-            Box::pin(self.driver.confirm_leadership(primary)).await?;
-        }
-        result
-    }
-
     /// Commits an entry that changes nothing. Needs feature level 3.
     pub(crate) async fn no_op(&self) -> Result<(), NodeError> {
-        self.propose(Caller::Node, Change::NoOp, &mut Reservation::default()).await.map(drop)
+        self.propose(Proposal::new(Caller::Node, Change::NoOp), &mut Reservation::default()).await.map(drop)
     }
 
     /// Proposes one of the node's own writes and waits for it to commit.
     pub(crate) async fn submit(&self, request: WriteRequest) -> Result<Written, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         let proposal = self.metrics.proposal();
-        let request = Proposal { caller: Caller::Node, change: Change::Write(request) };
+        let request = Proposal::new(Caller::Node, Change::Write(request));
         let result = self.send(&primary, request, None, &mut Reservation::default()).await;
         proposal.ended(result.as_ref().err());
         result

@@ -5,6 +5,7 @@
 //! | 1 | the formats of the first release |
 //! | 2 | JSON objects of schema 3, which carry a checksum; system records and revision bumps in the log |
 //! | 3 | every node checks the cluster's identity and the log's reach; elections by the voters; encryption |
+//! | 4 | the system record `writer` |
 //!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 
@@ -21,7 +22,7 @@ impl FeatureLevel {
     /// The level of the first release, which records none.
     pub const MIN: Self = Self(1);
     /// The highest level that this binary supports.
-    pub const MAX: Self = Self(3);
+    pub const MAX: Self = Self(4);
 
     /// The lowest level at which the log may hold system records.
     pub const RECORDS: Self = Self(2);

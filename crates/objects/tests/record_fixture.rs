@@ -4,8 +4,9 @@
 
 use bytes::Bytes;
 use netsy_api::authpb::{Permission, permission};
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
-use netsy_api::log::{Entry, Record};
+use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
+use netsy_api::log::{Entry, Mutation, Record};
+use netsy_api::writer::Writer;
 use netsy_mvcc::auth::{AuthChange, AuthError, Caller, RecordFormat};
 use netsy_mvcc::{Store, StoreConfig};
 use netsy_objects::format::{ChunkMeta, decode_chunk, encode_chunk};
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 const FORMATS: [RecordFormat; 2] = [RecordFormat::Inline, RecordFormat::PerGrant];
 const NO_OP_PATH: &str = "tests/fixtures/chunk-v2-no-op.netsy";
+const WRITERS_PATH: &str = "tests/fixtures/chunk-v2-writers.netsy";
 const PASSWORD_HASH: &str = "fixture-password-hash";
 const TOKEN_KEY: &str = "fixture-token-key";
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
@@ -74,6 +76,32 @@ fn no_op() -> Arc<Entry> {
     Arc::new(Entry { index: LogIndex(1), term: Term(1), time: TIME, revision: Revision(1), mutations })
 }
 
+/// A put by each kind of writer.
+fn writers() -> Vec<Arc<Entry>> {
+    let writers = [
+        Writer::User("alice".into()),
+        Writer::Certificate("kube-apiserver".into()),
+        Writer::Address("10.0.0.7".parse().expect("an address")),
+        Writer::Address("2001:db8::1".parse().expect("an address")),
+        Writer::Expiry(LeaseId(7)),
+        Writer::Embedded,
+        Writer::Unknown,
+    ];
+    let entry = |(version, writer): (i64, Writer)| {
+        let record = Mutation::from(Record { name: Writer::RECORD, value: &writer.encode() });
+        let put = Mutation::Put {
+            key: "k".into(),
+            value: "v".into(),
+            create_revision: Revision(2),
+            version,
+            lease: LeaseId(0),
+        };
+        let (index, revision) = (LogIndex(version as u64), Revision(version + 1));
+        Arc::new(Entry { index, term: Term(1), time: TIME, revision, mutations: vec![record, put] })
+    };
+    (1_i64..).zip(writers).map(entry).collect()
+}
+
 #[test]
 #[ignore = "writes the fixture"]
 fn write_fixture() {
@@ -83,6 +111,20 @@ fn write_fixture() {
     if !std::fs::exists(NO_OP_PATH).expect("the directory") {
         std::fs::write(NO_OP_PATH, encode_entries("n1", &[no_op()])).expect("write");
     }
+    if !std::fs::exists(WRITERS_PATH).expect("the directory") {
+        std::fs::write(WRITERS_PATH, encode_entries("n1", &writers())).expect("write");
+    }
+}
+
+#[test]
+fn the_writers_of_the_level_4_fixture_are_no_keys() {
+    let chunk = decode_chunk(&std::fs::read(WRITERS_PATH).expect("the fixture").into()).expect("decode");
+    assert_eq!(chunk.entries, writers(), "the encoding of writers has changed");
+    let mut store = Store::new(StoreConfig::default());
+    for entry in chunk.entries {
+        assert_eq!(store.apply(entry).expect("apply").events.len(), 1);
+    }
+    assert_eq!((store.head_revision(), store.key_count()), (Revision(8), 1));
 }
 
 #[test]

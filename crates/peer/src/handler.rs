@@ -104,7 +104,7 @@ pub struct ForwardRequest {
     pub client: String,
     /// etcd's `hasleader` metadata: fail instead of waiting for a Primary.
     pub require_leader: bool,
-    /// The client's auth token, or empty.
+    /// The claims of the client's auth token, or where a client without a name is, or empty.
     pub token: String,
     /// The headers that propagate the trace context, or empty if the request is not traced.
     pub trace: HashMap<String, String>,

@@ -2,7 +2,9 @@
 
 use crate::auth::certificate::Certificate;
 use bytes::Bytes;
+use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -45,6 +47,22 @@ pub struct Metadata {
     pub connection: Arc<Connection>,
 }
 
+/// Where a client is, even if another node forwarded its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Address(IpAddr),
+    /// In a node's own process.
+    Embedded,
+    /// The node that forwarded the request did not say.
+    Unknown,
+}
+
+impl Origin {
+    pub(crate) fn of(addr: Option<SocketAddr>) -> Self {
+        addr.map_or(Self::Embedded, |addr| Self::Address(addr.ip().to_canonical()))
+    }
+}
+
 /// What a handler knows about a request.
 #[derive(Clone)]
 pub(crate) struct RequestContext {
@@ -58,12 +76,65 @@ pub(crate) struct RequestContext {
     pub(crate) require_leader: bool,
     pub(crate) connection: Arc<Connection>,
     pub(crate) caller: Caller,
+    pub(crate) origin: Origin,
 }
 
 impl RequestContext {
+    /// The user, or else the certificate's name, or else the address.
+    pub(crate) fn writer(&self) -> Writer {
+        match (&self.caller, &self.connection.certificate, self.origin) {
+            (Caller::Token { user, .. }, _, _) => Writer::User(user.clone()),
+            (Caller::Certified(name), _, _) => Writer::Certificate(name.clone()),
+            (_, Some(Certificate::Netsy(node)), _) => Writer::Certificate(node.name.as_str().into()),
+            (_, _, Origin::Address(ip)) => Writer::Address(ip),
+            (_, _, Origin::Embedded) => Writer::Embedded,
+            (_, _, Origin::Unknown) => Writer::Unknown,
+        }
+    }
+
     /// The context of a request that a stream or a lock makes now, for the same caller.
     pub(crate) fn nested(&self, timeout: Duration) -> Self {
         let started = Instant::now();
         Self { started, deadline: started + timeout, client_deadline: None, require_leader: false, ..self.clone() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn context(certificate: Option<&str>, origin: Origin) -> RequestContext {
+        let connection = Connection::new(certificate.map(|text| text.parse().expect("a certificate")));
+        let (now, caller) = (Instant::now(), connection.caller());
+        RequestContext {
+            started: now,
+            forwarded: false,
+            deadline: now,
+            client_deadline: None,
+            require_leader: false,
+            connection,
+            caller,
+            origin,
+        }
+    }
+
+    #[test]
+    fn the_writer_is_the_user_or_else_the_certificate_or_else_the_address() {
+        let mapped = Origin::of(Some("[::ffff:10.0.0.7]:4000".parse().expect("an address")));
+        let address = Writer::Address(IpAddr::from([10_u8, 0, 0, 7]));
+        for (certificate, origin, expected) in [
+            (Some("cn:kube-apiserver"), mapped, Writer::Certificate("kube-apiserver".into())),
+            (Some("netsy://prod/client/app"), Origin::Unknown, Writer::Certificate("app".into())),
+            (Some("netsy://prod/peer/n1"), mapped, Writer::Certificate("n1".into())),
+            (Some("cn:"), mapped, address.clone()),
+            (None, mapped, address),
+            (Some("cn:"), Origin::of(None), Writer::Embedded),
+            (None, Origin::Unknown, Writer::Unknown),
+        ] {
+            let mut cx = context(certificate, origin);
+            assert_eq!(cx.nested(Duration::ZERO).writer(), expected);
+            cx.caller = Caller::Token { user: "alice".into(), revision: 3 };
+            assert_eq!(cx.writer(), Writer::User("alice".into()));
+        }
     }
 }

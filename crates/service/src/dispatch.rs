@@ -4,7 +4,7 @@ use crate::auth::access::Access;
 use crate::auth::{admin, certificate};
 use crate::body::Body;
 use crate::concurrency::{election, lock};
-use crate::context::{Metadata, RequestContext};
+use crate::context::{Metadata, Origin, RequestContext};
 use crate::errors::{no_leader, stalled};
 use crate::request::{Envelope, Request};
 use crate::rpc::{Flow, Rpc};
@@ -35,8 +35,9 @@ impl Service {
         let rpc = envelope.request.rpc();
         let mut observed = Observed::begin(&self.traffic, rpc, addr, metadata.started);
         observed.set_request(&envelope);
+        let origin = Origin::of(addr);
         async move {
-            let cx = self.admit(metadata, rpc).await.inspect_err(|status| observed.set_code(status.code))?;
+            let cx = self.admit(origin, metadata, rpc).await.inspect_err(|status| observed.set_code(status.code))?;
             observed.set_caller(&cx.caller);
             let outcome = self.route(&cx, envelope).await;
             observed.respond(outcome)
@@ -68,7 +69,7 @@ impl Service {
         if rpc == Rpc::Watch {
             return watch::watch(self, addr, metadata, requests, responses).await;
         }
-        let cx = &self.admit(metadata, rpc).await?;
+        let cx = &self.admit(Origin::of(addr), metadata, rpc).await?;
         match rpc {
             Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive::keep_alive(self, cx, requests, responses)).await,
             Rpc::RangeStream => Box::pin(kv::range_stream::range_stream(self, cx, addr, requests, responses)).await,
@@ -80,16 +81,17 @@ impl Service {
     }
 
     /// Applies the checks that need only the metadata, and authenticates the caller.
-    async fn admit(&self, mut metadata: Metadata, rpc: Rpc) -> Result<RequestContext, Status> {
+    async fn admit(&self, origin: Origin, mut metadata: Metadata, rpc: Rpc) -> Result<RequestContext, Status> {
         let token = metadata.token.take();
         let mut cx = self.context(metadata, rpc)?;
+        cx.origin = origin;
         if let Some(token) = token.filter(|_| !Access::is_public(rpc)) {
             cx.caller = self.authenticate(&cx, &token).await?;
         }
         Ok(cx)
     }
 
-    /// The context of a request whose token, if any, has yet to be verified.
+    /// The context of a request whose origin is not known yet, and whose token, if any, has yet to be verified.
     pub(crate) fn context(&self, metadata: Metadata, rpc: Rpc) -> Result<RequestContext, Status> {
         let Metadata { started, timeout, require_leader, connection, .. } = metadata;
         certificate::permit(rpc, connection.certificate.as_ref(), self.plain_clients_operate)?;
@@ -106,7 +108,16 @@ impl Service {
         let client_deadline = timeout.map(|timeout| started + timeout);
         let deadline = client_deadline.into_iter().fold(started + self.request_timeout, Ord::min);
         let caller = connection.caller();
-        Ok(RequestContext { started, forwarded: false, deadline, client_deadline, require_leader, connection, caller })
+        Ok(RequestContext {
+            started,
+            forwarded: false,
+            deadline,
+            client_deadline,
+            require_leader,
+            connection,
+            caller,
+            origin: Origin::Unknown,
+        })
     }
 
     /// Validates a request, then runs it here or on the Primary.

@@ -1,10 +1,11 @@
 //! The stored changes of some keys, each with the value that it replaced.
 
 use super::selection::Scope;
-use crate::history::scan_changes;
+use crate::history::{Cause, scan_changes};
 use crate::{Point, Range, Result, Timeline};
 use netsy_api::ids::LeaseId;
 use netsy_api::log::{Mutation, Row};
+use netsy_api::writer::Writer;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io;
@@ -16,8 +17,8 @@ pub struct KeyChange<'a> {
     pub row: &'a Row,
     /// The key's previous value, if it had one that the source retains.
     pub previous: Option<Vec<u8>>,
-    /// The lease whose end deleted the key. The log does not tell an expiry from a revocation, and a snapshot may have
-    /// kept the delete without either.
+    pub writer: &'a Writer,
+    /// The lease whose end deleted the key. A snapshot may have kept the delete without its lease's revocation.
     pub ended_lease: Option<LeaseId>,
 }
 
@@ -30,7 +31,7 @@ pub async fn changes(
 ) -> Result<Vec<Range>> {
     let file = matches!(scope, Scope::Prefix(_)).then(tempfile::tempfile).transpose().map_err(name_directory)?;
     let mut latest = Latest { file, only: vec![], end: 0, slots: HashMap::new() };
-    let on_change = |key: &[u8], row: &Row, revoked: Option<LeaseId>| -> io::Result<()> {
+    let on_change = |key: &[u8], row: &Row, cause: Cause<'_>| -> io::Result<()> {
         if !scope.contains(key) {
             return Ok(());
         }
@@ -43,9 +44,9 @@ pub async fn changes(
         if is_wanted {
             let slot = latest.slots.get(key).copied();
             let is_delete = matches!(row.mutation, Mutation::Delete { .. });
-            let ended_lease = revoked.filter(|lease| is_delete && slot.is_none_or(|slot| slot.lease == *lease));
+            let ended_lease = cause.ended_lease(slot.map(|slot| slot.lease)).filter(|_| is_delete);
             let previous = slot.map(|slot| latest.read(slot)).transpose()?;
-            visit(&KeyChange { key, row, previous, ended_lease })?;
+            visit(&KeyChange { key, row, previous, writer: cause.writer, ended_lease })?;
         }
         latest.apply(key, &row.mutation)
     };

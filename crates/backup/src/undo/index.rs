@@ -3,17 +3,18 @@
 //! Memory holds each key's name. The changes and their values are in two unnamed temporary files, in log order.
 
 use super::selection::Scope;
-use crate::history::key_changes;
+use crate::history::{Cause, Causes};
 use crate::scan::{Batch, scan};
 use crate::{Error, Moment, Point, Range, Result, Timeline};
 use netsy_api::ids::{LeaseId, Revision, UnixMillis};
 use netsy_api::log::{Mutation, Row};
+use netsy_api::writer::Writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;
 
-const RECORD_BYTES: usize = 9 * 8;
+const RECORD_BYTES: usize = 10 * 8;
 const RECORDS_PER_READ: usize = 4096;
 
 /// Positions in [`Index::keys`].
@@ -35,6 +36,8 @@ pub struct Record {
     pub(super) offset: u64,
     /// Of the value, in bytes.
     pub length: usize,
+    /// Where its writer is among the values: a length of 8 bytes, then the encoding.
+    writer_offset: u64,
 }
 
 impl Record {
@@ -42,7 +45,7 @@ impl Record {
         self.version > 0
     }
 
-    fn encode(&self) -> [[u8; 8]; 9] {
+    fn encode(&self) -> [[u8; 8]; 10] {
         let fields = [
             self.key_id as i64,
             self.previous.map_or(-1, |number| number as i64),
@@ -53,6 +56,7 @@ impl Record {
             self.lease.0,
             self.offset as i64,
             self.length as i64,
+            self.writer_offset as i64,
         ];
         fields.map(i64::to_le_bytes)
     }
@@ -70,6 +74,7 @@ impl Record {
             lease: LeaseId(field(6)),
             offset: field(7) as u64,
             length: field(8) as usize,
+            writer_offset: field(9) as u64,
         }
     }
 }
@@ -111,7 +116,9 @@ impl Index {
     pub async fn read(timeline: &Timeline, since: Option<Point>) -> Result<Self> {
         timeline.progress.begin("reading history");
         let mut builder = Builder::new().map_err(in_temporary)?;
-        let consume = async |batch: Batch| -> Result<()> { builder.add_batch(batch).map_err(in_temporary) };
+        let mut causes = Causes::default();
+        let consume =
+            async |batch: Batch| -> Result<()> { builder.add_batch(&mut causes, batch).map_err(in_temporary) };
         let mut stretches =
             scan(&timeline.progress, async |output| timeline.replay_since(since, &output).await, consume).await?;
         let range = match stretches.pop() {
@@ -166,6 +173,15 @@ impl Index {
     pub fn value(&self, record: &Record) -> io::Result<Vec<u8>> {
         let mut value = vec![0; record.length];
         self.values.read_exact_at(&mut value, record.offset).map(|()| value)
+    }
+
+    /// Who made the change.
+    pub fn writer(&self, record: &Record) -> io::Result<Writer> {
+        let mut length = [0_u8; 8];
+        self.values.read_exact_at(&mut length, record.writer_offset)?;
+        let mut value = vec![0_u8; u64::from_le_bytes(length) as usize];
+        self.values.read_exact_at(&mut value, record.writer_offset + 8)?;
+        Ok(Writer::decode(&value))
     }
 
     pub(super) fn record(&self, number: u64) -> io::Result<Record> {
@@ -231,6 +247,8 @@ struct Builder {
     leases: BTreeSet<LeaseId>,
     values: BufWriter<File>,
     value_bytes: u64,
+    /// The last writer among the values, and its offset.
+    writer: Option<(Writer, u64)>,
     records: BufWriter<File>,
     count: u64,
 }
@@ -238,15 +256,23 @@ struct Builder {
 impl Builder {
     fn new() -> io::Result<Self> {
         let (values, records) = (BufWriter::new(tempfile::tempfile()?), BufWriter::new(tempfile::tempfile()?));
-        Ok(Self { heads: BTreeMap::new(), leases: BTreeSet::new(), values, value_bytes: 0, records, count: 0 })
+        Ok(Self {
+            heads: BTreeMap::new(),
+            leases: BTreeSet::new(),
+            values,
+            value_bytes: 0,
+            writer: None,
+            records,
+            count: 0,
+        })
     }
 
-    fn add_batch(&mut self, batch: Batch) -> io::Result<()> {
+    fn add_batch(&mut self, causes: &mut Causes, batch: Batch) -> io::Result<()> {
         // A key that was deleted during a gap would otherwise seem to exist after it.
         if matches!(batch, Batch::Begin(_)) {
             *self = Self::new()?;
         }
-        let rows = batch.into_rows();
+        let rows = causes.rows_of(batch);
         for row in &rows {
             if let Mutation::LeaseGrant { id, .. } = &row.mutation {
                 self.leases.insert(*id);
@@ -254,13 +280,26 @@ impl Builder {
                 self.leases.remove(id);
             }
         }
-        for (key, row, revoked) in key_changes(&rows) {
-            self.add_change(key, row, revoked)?;
-        }
-        Ok(())
+        causes.each_change(&rows, |key, row, cause| self.add_change(key, row, cause))
     }
 
-    fn add_change(&mut self, key: &[u8], row: &Row, revoked: Option<LeaseId>) -> io::Result<()> {
+    /// Returns its offset among the values.
+    fn add_writer(&mut self, writer: &Writer) -> io::Result<u64> {
+        if let Some((last, offset)) = &self.writer
+            && last == writer
+        {
+            return Ok(*offset);
+        }
+        let (value, offset) = (writer.encode(), self.value_bytes);
+        self.values.write_all(&(value.len() as u64).to_le_bytes())?;
+        self.values.write_all(&value)?;
+        self.value_bytes += 8 + value.len() as u64;
+        self.writer = Some((writer.clone(), offset));
+        Ok(offset)
+    }
+
+    fn add_change(&mut self, key: &[u8], row: &Row, cause: Cause<'_>) -> io::Result<()> {
+        let writer_offset = self.add_writer(cause.writer)?;
         let old: Option<Head> = self.heads.get(key).copied();
         let mut record = Record {
             key_id: old.map_or(self.heads.len(), |old| old.key_id),
@@ -269,9 +308,10 @@ impl Builder {
             time: row.time,
             create_revision: Revision(0),
             version: 0,
-            lease: revoked.filter(|lease| old.is_none_or(|old| old.lease == *lease)).unwrap_or_default(),
+            lease: cause.ended_lease(old.map(|old| old.lease)).unwrap_or_default(),
             offset: self.value_bytes,
             length: 0,
+            writer_offset,
         };
         if let Mutation::Put { value, create_revision, version, lease, .. } = &row.mutation {
             record.create_revision = *create_revision;

@@ -6,7 +6,7 @@ use crate::cluster::token_keys::TokenKeys;
 use crate::error::NodeError;
 use crate::host::clock::boot_millis;
 use crate::read::budget::Reservation;
-use crate::write::proposal::{Change, Written};
+use crate::write::proposal::{Change, Proposal, Written};
 use async_trait::async_trait;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Entry, Mutation, Row};
@@ -93,8 +93,11 @@ impl Node {
         if self.feature_level() < FeatureLevel::RECORDS {
             return Ok(Err(AuthError::FeatureLevel));
         }
-        let outcome =
-            self.0.proposer.propose(caller, Change::Auth(Box::new(change)), &mut Reservation::default()).await?;
+        let outcome = self
+            .0
+            .proposer
+            .propose(Proposal::new(caller, Change::Auth(Box::new(change))), &mut Reservation::default())
+            .await?;
         // Also if nothing changed: the caller may be retrying a change that was committed a moment ago.
         tokio::time::sleep(Duration::from_millis(STALENESS_MS_MAX + MARGIN_MS)).await;
         Ok(outcome.permitted())

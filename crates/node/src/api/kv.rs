@@ -6,10 +6,11 @@ use crate::read::budget::{Reservation, ResponseBudget};
 use crate::read::linearized;
 use crate::read::pages::RangePages;
 use crate::telemetry::trace;
-use crate::write::proposal::{Change, Written};
+use crate::write::proposal::{Change, Proposal, Written};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
+use netsy_api::writer::Writer;
 use netsy_mvcc::auth::{AuthError, Caller};
 use netsy_mvcc::{RangeResult, ResultEstimate, TxnResult, WriteRequest};
 use std::future::Future;
@@ -28,7 +29,7 @@ impl Node {
         request: WriteRequest,
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
-        self.0.proposer.propose(Caller::Node, Change::Write(request), reservation).await
+        self.0.proposer.propose(Proposal::new(Caller::Node, Change::Write(request)), reservation).await
     }
 
     /// Like [`Self::write_reserved`], if `caller` has permission when the write is evaluated. The inner error is a
@@ -39,10 +40,25 @@ impl Node {
         request: WriteRequest,
         reservation: &mut Reservation,
     ) -> impl Future<Output = Result<Result<Written, AuthError>, NodeError>> {
-        futures::TryFutureExt::map_ok(
-            self.0.proposer.propose(caller, Change::Write(request), reservation),
-            Written::permitted,
-        )
+        let writer = match &caller {
+            Caller::Token { user, .. } => Writer::User(user.clone()),
+            Caller::Certified(name) => Writer::Certificate(name.clone()),
+            Caller::Anonymous | Caller::Node => Writer::Unknown,
+        };
+        self.write_by(caller, writer, request, reservation)
+    }
+
+    /// Like [`Self::write_for`], with the writer that the log is to name.
+    #[doc(hidden)]
+    pub fn write_by(
+        &self,
+        caller: Caller,
+        writer: Writer,
+        request: WriteRequest,
+        reservation: &mut Reservation,
+    ) -> impl Future<Output = Result<Result<Written, AuthError>, NodeError>> {
+        let proposal = Proposal { caller, writer, change: Change::Write(request) };
+        futures::TryFutureExt::map_ok(self.0.proposer.propose(proposal, reservation), Written::permitted)
     }
 
     /// Waits until the applied state includes everything that was committed at the time of the call.

@@ -5,7 +5,7 @@ use crate::cluster::broadcast::call_everywhere;
 use crate::cluster::peer_call::PeerCall;
 use crate::error::{ChangeError, NodeError};
 use crate::read::budget::Reservation;
-use crate::write::proposal::Change;
+use crate::write::proposal::{Change, Proposal};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Term};
 use netsy_api::record::Migration;
@@ -53,7 +53,12 @@ impl Node {
     /// their commit. After an error, the steps before the failed one may still commit.
     pub async fn mirror(&self, term: Term, steps: Vec<Step>) -> Result<(), ChangeError> {
         self.require_level("a migration", LEVEL)?;
-        match self.0.proposer.propose(Caller::Node, Change::Mirror(term, steps), &mut Reservation::default()).await {
+        match self
+            .0
+            .proposer
+            .propose(Proposal::new(Caller::Node, Change::Mirror(term, steps)), &mut Reservation::default())
+            .await
+        {
             Ok(_) => Ok(()),
             Err(NodeError::Storage(why)) => Err(ChangeError::Declined(why)),
             Err(error) => Err(error.into()),

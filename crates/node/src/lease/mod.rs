@@ -21,7 +21,7 @@ use crate::propose::Proposer;
 use crate::read::budget::Reservation;
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Change, Written};
+use crate::write::proposal::{Change, Proposal, Written};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex};
 use netsy_mvcc::auth::Caller;
@@ -72,7 +72,7 @@ impl Leases {
         let began = boot_millis();
         // The TTL starts when the grant is evaluated, which a leadership transfer or a full disk may delay.
         let grant = Change::Write(WriteRequest::LeaseGrant { id, ttl_seconds, candidates, now_ms: 0 });
-        let granted = self.proposer.propose(caller, grant, &mut Reservation::default()).await?;
+        let granted = self.proposer.propose(Proposal::new(caller, grant), &mut Reservation::default()).await?;
         if let Outcome::LeaseGrant { id, .. } = granted.outcome {
             // The TTL may have run out by now, but the lease is not revoked before the next expiry check.
             self.renew_if_late(id, began);

@@ -19,6 +19,7 @@ use crate::write::rules;
 use crate::write::worker::{LogWorker, NotStored, sending_if};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::{AlarmKind, Entry, Mutation};
+use netsy_api::writer::Writer;
 use netsy_mvcc::auth::RecordFormat;
 use netsy_mvcc::mirror::{Mirror, Step};
 use netsy_mvcc::{Applied, Evaluated, Outcome, TxnResult, WriteRequest};
@@ -39,6 +40,8 @@ const LOCKED_REQUESTS_MAX: usize = 64;
 const PAUSED_REQUESTS_MAX: usize = 16_384;
 /// The lowest level at which each grant is a system record of its own.
 const GRANT_RECORDS: FeatureLevel = FeatureLevel(3);
+/// The lowest level at which the log names who changed keys.
+const WRITERS: FeatureLevel = FeatureLevel(4);
 
 #[derive(Default)]
 struct Batch {
@@ -139,7 +142,7 @@ impl LogWorker {
         primary: &Primary,
         batch: &mut Batch,
         store: &mut LockedStore,
-        Proposal { caller, change }: Proposal,
+        Proposal { caller, writer, change }: Proposal,
     ) -> Result<Written, NodeError> {
         let evaluated = match change {
             Change::NoOp => {
@@ -170,7 +173,15 @@ impl LogWorker {
                     if let WriteRequest::LeaseGrant { now_ms, .. } = &mut request {
                         *now_ms = boot_millis();
                     }
-                    let evaluated = store.evaluate(primary.term, unix_millis(), &request, &self.values())?;
+                    // An earlier Primary may have known of the level before this node does.
+                    let has_writers = store.has_writer() || self.registry.store.feature_level() >= WRITERS;
+                    let writer = match &request {
+                        _ if !has_writers => Writer::Unknown,
+                        WriteRequest::LeaseExpire { id, .. } => Writer::Expiry(*id),
+                        _ => writer,
+                    };
+                    let evaluated =
+                        store.evaluate_by(&writer, primary.term, unix_millis(), &request, &self.values())?;
                     self.metrics.etcd.operations.evaluated(&request, &evaluated);
                     if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = request {
                         self.metrics.alarm_causes.record(store, member_id, Cause::Request);

@@ -5,6 +5,7 @@ use crate::apply::store::ReadEpoch;
 use crate::error::NodeError;
 use crate::telemetry::trace::Span;
 use netsy_api::ids::{Revision, Term};
+use netsy_api::writer::Writer;
 use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
 use netsy_mvcc::mirror::Step;
 use netsy_mvcc::{Outcome, WriteRequest};
@@ -56,7 +57,15 @@ impl Change {
 /// A change on its way to the log thread.
 pub(crate) struct Proposal {
     pub(crate) caller: Caller,
+    pub(crate) writer: Writer,
     pub(crate) change: Change,
+}
+
+impl Proposal {
+    /// A change that has no writer to record.
+    pub(crate) fn new(caller: Caller, change: Change) -> Self {
+        Self { caller, writer: Writer::Unknown, change }
+    }
 }
 
 /// The log thread's response to a proposal.

@@ -2,7 +2,7 @@
 
 use crate::auth::certificate::{Certificate, permit};
 use crate::body::{Body, PREFIX_BYTES};
-use crate::context::{Connection, RequestContext};
+use crate::context::{Connection, Origin, RequestContext};
 use crate::errors::{Cause, timed_out};
 use crate::migration::preflight;
 use crate::request::Envelope;
@@ -19,6 +19,10 @@ use netsy_node::{Forwarded, Node};
 use netsy_peer::{ForwardReply, ForwardRequest, Remote};
 use std::sync::Arc;
 use tokio::time::Instant;
+
+/// Precedes the origin of a client without a token. It is no auth revision, so older releases see no token.
+const ORIGIN_PREFIX: &str = "from:";
+const EMBEDDED: &str = "embedded";
 
 /// Executes the requests that other nodes forward.
 pub(crate) struct FromPeers {
@@ -72,17 +76,29 @@ async fn serve(service: &Service, rpc: Rpc, request: ForwardRequest) -> Result<B
         require_leader: request.require_leader,
         connection,
         caller,
+        origin: decode_origin(&request.token),
     };
     let envelope = Envelope::decode(rpc, request.body)?;
     service.validate(&envelope)?;
     service.run(&cx, envelope.request).await
 }
 
-/// The forwarding node has verified the token, and sends only its claims. Empty if the caller used no token.
-pub(super) fn encode_token_caller(caller: &Caller) -> String {
-    match caller {
-        Caller::Token { user, revision } => format!("{revision}:{user}"),
+/// The forwarding node has verified the token, and sends only its claims. For a client that has no name, it sends the
+/// origin instead.
+pub(super) fn encode_client(caller: &Caller, origin: Origin) -> String {
+    match (caller, origin) {
+        (Caller::Token { user, revision }, _) => format!("{revision}:{user}"),
+        (Caller::Anonymous, Origin::Address(ip)) => format!("{ORIGIN_PREFIX}{ip}"),
+        (Caller::Anonymous, Origin::Embedded) => format!("{ORIGIN_PREFIX}{EMBEDDED}"),
         _ => String::new(),
+    }
+}
+
+fn decode_origin(text: &str) -> Origin {
+    match text.strip_prefix(ORIGIN_PREFIX) {
+        Some(EMBEDDED) => Origin::Embedded,
+        Some(ip) => ip.parse().map_or(Origin::Unknown, Origin::Address),
+        None => Origin::Unknown,
     }
 }
 
@@ -119,6 +135,18 @@ async fn unframed(service: &Service, body: Body) -> Result<Bytes, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_origin_is_never_taken_for_a_token_nor_a_user_for_an_origin() {
+        let address = |text: &str| Origin::Address(text.parse().expect("an address"));
+        for origin in [address("10.0.0.7"), address("2001:db8::1"), Origin::Embedded, Origin::Unknown] {
+            let sent = encode_client(&Caller::Anonymous, origin);
+            assert_eq!((decode_token_caller(&sent), decode_origin(&sent)), (None, origin));
+            let user = Caller::Token { user: sent.into(), revision: 7 };
+            let sent = encode_client(&user, origin);
+            assert_eq!((decode_token_caller(&sent), decode_origin(&sent)), (Some(user), Origin::Unknown));
+        }
+    }
 
     #[test]
     fn a_request_is_forwarded_for_a_client_of_this_cluster() {

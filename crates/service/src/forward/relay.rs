@@ -1,6 +1,6 @@
 //! Sends a request to the Primary, and adopts its response.
 
-use super::incoming::encode_token_caller;
+use super::incoming::encode_client;
 use super::is_operator_rpc;
 use crate::Service;
 use crate::auth::certificate::Certificate;
@@ -118,7 +118,7 @@ async fn send(
         deadline: cx.deadline,
         client: cx.connection.certificate.as_ref().map(Certificate::to_string).unwrap_or_default(),
         require_leader: cx.require_leader,
-        token: encode_token_caller(&cx.caller),
+        token: encode_client(&cx.caller, cx.origin),
         trace: span.as_ref().map(Span::headers).unwrap_or_default(),
     });
     let target = is_idempotent(rpc).then(|| primary.clone());

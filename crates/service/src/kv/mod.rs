@@ -145,7 +145,8 @@ async fn write_reserved(
     let timing = timing(service, cx, what);
     written(
         timing,
-        until(cx.deadline, timed_out, service.node.write_for(cx.caller.clone(), request, reservation)).await?,
+        until(cx.deadline, timed_out, service.node.write_by(cx.caller.clone(), cx.writer(), request, reservation))
+            .await?,
     )
 }
 

@@ -8,6 +8,7 @@ use anyhow::ensure;
 use clap::Args;
 use netsy_api::log::Mutation;
 use netsy_api::mvccpb::KeyValue;
+use netsy_api::printable;
 use netsy_backup::undo::{self, KeyChange, Scope};
 use netsy_backup::{Point, utc};
 use serde_json::json;
@@ -87,14 +88,18 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs) -> io::Result<String> {
         if let Some(lease) = ended_lease {
             object["ended_lease"] = lease.into();
         }
-        return Ok(object.to_string());
+        if let Some((kind, name)) = output::writer(change.writer) {
+            object["writer"] = name.into();
+            object["writer_kind"] = kind.into();
+        }
+        return Ok(printable::line(&object.to_string()).into_owned());
     }
     let name = if args.prefix.is_some() { format!("  {}", output::text(key)) } else { String::new() };
+    let cause = output::cause(change.writer, ended_lease).map(|cause| format!("  {cause}")).unwrap_or_default();
     if !is_put {
-        let cause = ended_lease.map(|lease| format!("  (lease {lease:016x} expired or was revoked)"));
-        return Ok(format!("{revision:>8}  {time}  delete{name}{}", cause.unwrap_or_default()));
+        return Ok(format!("{revision:>8}  {time}  delete{name}{cause}"));
     }
     let summary = args.view.summary(key, &kv.value, kv.lease);
     let details = args.view.details(key, change.previous.as_deref(), Some(&kv.value[..]))?;
-    Ok(format!("{revision:>8}  {time}  put   {name}  {summary}{details}"))
+    Ok(format!("{revision:>8}  {time}  put   {name}  {summary}{cause}{details}"))
 }

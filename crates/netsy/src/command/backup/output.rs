@@ -2,6 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use netsy_api::mvccpb::KeyValue;
+use netsy_api::writer::Writer;
 use serde_json::{Value, json};
 use std::io;
 
@@ -30,6 +31,36 @@ pub fn value(value: &[u8], lease: i64) -> String {
 /// Follows a value.
 pub fn lease(lease: i64) -> String {
     if lease == 0 { String::new() } else { format!(" with lease {lease:016x}") }
+}
+
+/// Who changed a key, or nothing if that is unknown. `ended_lease` is the lease whose end deleted it.
+///
+/// Names are quoted and follow their kind, so that none can pass for another writer.
+pub fn cause(writer: &Writer, ended_lease: Option<i64>) -> Option<String> {
+    let who = match writer {
+        Writer::Unknown => return ended_lease.map(|lease| format!("(lease {lease:016x} expired or was revoked)")),
+        Writer::Expiry(lease) => return Some(format!("(lease {:016x} expired)", lease.0)),
+        Writer::User(name) => format!("user {}", text(name.as_bytes())),
+        Writer::Certificate(name) => format!("certificate {}", text(name.as_bytes())),
+        Writer::Address(ip) => ip.to_string(),
+        Writer::Embedded => "an embedded client".to_owned(),
+    };
+    Some(match ended_lease {
+        Some(lease) => format!("(lease {lease:016x} revoked by {who})"),
+        None => format!("by {who}"),
+    })
+}
+
+/// A writer's kind and name, for JSON.
+pub fn writer(writer: &Writer) -> Option<(&'static str, String)> {
+    Some(match writer {
+        Writer::Unknown => return None,
+        Writer::User(name) => ("user", name.to_string()),
+        Writer::Certificate(name) => ("certificate", name.to_string()),
+        Writer::Address(ip) => ("address", ip.to_string()),
+        Writer::Expiry(lease) => ("expiry", format!("{:016x}", lease.0)),
+        Writer::Embedded => ("embedded", "embedded".to_owned()),
+    })
 }
 
 pub fn base64(bytes: &[u8]) -> String {
@@ -66,4 +97,28 @@ pub fn unless_closed(result: anyhow::Result<()>) -> anyhow::Result<()> {
         io.is_some_and(|io| io.kind() == io::ErrorKind::BrokenPipe)
     };
     result.or_else(|error| if is_closed(&error) { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::LeaseId;
+
+    #[test]
+    fn a_delete_an_expiry_and_a_revocation_read_differently_and_names_stay_text() {
+        let hostile = Writer::User("a\"\n\u{1b}[2J\u{202e}".into());
+        for (by, lease, expected) in [
+            (&hostile, None, Some(r#"by user "a\"\n\u{1b}[2J\u{202e}""#)),
+            (
+                &Writer::Certificate("app".into()),
+                Some(7),
+                Some(r#"(lease 0000000000000007 revoked by certificate "app")"#),
+            ),
+            (&Writer::Expiry(LeaseId(7)), Some(7), Some("(lease 0000000000000007 expired)")),
+            (&Writer::Unknown, Some(7), Some("(lease 0000000000000007 expired or was revoked)")),
+            (&Writer::Unknown, None, None),
+        ] {
+            assert_eq!(cause(by, lease).as_deref(), expected);
+        }
+    }
 }

@@ -5,6 +5,7 @@ mod permissions;
 mod replication;
 mod secrets;
 mod user;
+mod writers;
 
 use netsy_api::authpb::Permission;
 use netsy_api::authpb::permission::Type;

@@ -157,6 +157,8 @@ async fn the_ui_explains_a_deletion_and_its_command_undoes_it() {
     let deletion = timeline["columns"].as_array().unwrap().iter().find(|column| column["deletes"] == 120).unwrap();
     assert_eq!(deletion["before_deletes"], json!(good.to_string()));
     assert_eq!(ui.get("versions?key=/app/lock")["rows"][0]["lease"], json!(format!("{lease:016x}")));
+    let causes = json!([format!("(lease {lease:016x} revoked by 127.0.0.1)"), "by 127.0.0.1"]);
+    assert_eq!(each(&ui.get("versions?key=/app/lock")["rows"], "cause"), causes);
 
     let root = ui.get("tree");
     assert_eq!(each(&root["rows"], "text"), json!(["/app/", r"-it\'s $HOME\n\xff"]));
@@ -227,7 +229,7 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
     await_text(&mut browser, "#tree", "configmaps/shop/").await;
     click(&mut browser, "plan", web).await;
-    await_text(&mut browser, "#versions", "ConfigMap, manager kubectl-edit").await;
+    await_text(&mut browser, "#versions", "by 127.0.0.1, ConfigMap, manager kubectl-edit").await;
     await_text(&mut browser, "#versions .added", "nginx:1.30").await;
     await_text(&mut browser, "#plan pre", &format!(" -- {web}")).await;
     browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;

@@ -81,7 +81,7 @@ async fn history_get_and_revert_select_keys_and_points() {
     client.revoke(lease).await.unwrap();
 
     let history = on(&nodes, &["history", "--prefix", "/app/", "--since", &good]).unwrap();
-    for expected in ["4 changes of", r#"timeout: "short" -> "endless""#, "expired or was revoked"] {
+    for expected in ["4 changes of", r#"timeout: "short" -> "endless""#, "revoked by 127.0.0.1)"] {
         assert!(history.contains(expected), "{history}");
     }
     // Only a prefix needs a temporary file.

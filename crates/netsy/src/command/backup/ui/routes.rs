@@ -4,7 +4,7 @@
 
 use super::query::{self, Query};
 use super::shell;
-use crate::command::backup::output::escaped;
+use crate::command::backup::output::{self, escaped};
 use crate::command::backup::{get, undelete};
 use anyhow::{Context, bail};
 use netsy_api::ids::Revision;
@@ -135,12 +135,15 @@ impl History {
         let kind = object.as_ref().map(|object| shown(object.kind.as_bytes()));
         let manager = object.and_then(|object| object.manager).map(|manager| shown(manager.as_bytes()));
         let lease = (record.lease.0 != 0).then(|| format!("{:016x}", record.lease.0));
+        let ended_lease = (!record.is_put() && record.lease.0 != 0).then_some(record.lease.0);
+        let cause = output::cause(&self.index.writer(record)?, ended_lease);
         Ok(json!({
             "revision": record.revision.to_string(),
             "time": utc(record.time),
             "version": record.version,
             "bytes": record.length,
             "lease": lease,
+            "cause": cause,
             "kind": kind,
             "manager": manager,
             "is_encrypted": undo::is_encrypted(&value),

@@ -218,7 +218,7 @@ function drawVersion(row) {
   };
   const facts = row.version
     ? [row.kind, row.manager && `manager ${row.manager}`, row.is_encrypted && "encrypted by Kubernetes", size(row.bytes), row.lease && `lease ${row.lease}`]
-    : [row.lease && `lease ${row.lease} expired or was revoked`];
+    : [];
   const action = ["delete", "create"][row.version] ?? "update";
   return element(
     "div",
@@ -231,7 +231,7 @@ function drawVersion(row) {
       row.version && !row.is_hidden && button("link", "Value", toggle),
       row.version && button("link", "Go to this point", () => goTo(row.revision)),
     ),
-    element("div", "soft", present([facts, row.is_hidden && row.version && "hidden without --show-secrets"]).join(", ")),
+    element("div", "soft", present([row.cause, facts, row.is_hidden && row.version && "hidden without --show-secrets"]).join(", ")),
     row.differences.map(drawDifference),
     row.more_differences && element("p", "soft", `and ${number(row.more_differences)} more`),
     value,
