@@ -35,9 +35,11 @@ impl Service {
         let rpc = envelope.request.rpc();
         let mut observed = Observed::begin(&self.traffic, rpc, addr, metadata.started);
         observed.set_request(&envelope);
-        let origin = Origin::of(addr);
         async move {
-            let cx = self.admit(origin, metadata, rpc).await.inspect_err(|status| observed.set_code(status.code))?;
+            let cx = self
+                .admit(Origin::of(observed.addr()), metadata, rpc)
+                .await
+                .inspect_err(|status| observed.set_code(status.code))?;
             observed.set_caller(&cx.caller);
             let outcome = self.route(&cx, envelope).await;
             observed.respond(outcome)

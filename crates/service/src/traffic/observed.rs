@@ -27,6 +27,10 @@ impl<'a> Observed<'a> {
         Self { traffic: Some(traffic), sample: Sample::new(rpc, addr, started) }
     }
 
+    pub(crate) fn addr(&self) -> Option<SocketAddr> {
+        self.sample.addr
+    }
+
     pub(crate) fn set_request(&mut self, envelope: &Envelope) {
         let (key, range_end) = match &envelope.request {
             Request::Range(range) => (Some(&range.key), Some(&range.range_end)),

@@ -101,5 +101,5 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs) -> io::Result<String> {
     }
     let summary = args.view.summary(key, &kv.value, kv.lease);
     let details = args.view.details(key, change.previous.as_deref(), Some(&kv.value[..]))?;
-    Ok(format!("{revision:>8}  {time}  put   {name}  {summary}{cause}{details}"))
+    Ok(format!("{revision:>8}  {time}  put   {name}{cause}  {summary}{details}"))
 }

@@ -35,13 +35,14 @@ pub fn lease(lease: i64) -> String {
 
 /// Who changed a key, or nothing if that is unknown. `ended_lease` is the lease whose end deleted it.
 ///
-/// Names are quoted and follow their kind, so that none can pass for another writer.
+/// Names are quoted and follow their kind, so that none can pass for another writer. The quotes are single, because
+/// scripts find the key and the value by theirs.
 pub fn cause(writer: &Writer, ended_lease: Option<i64>) -> Option<String> {
     let who = match writer {
         Writer::Unknown => return ended_lease.map(|lease| format!("(lease {lease:016x} expired or was revoked)")),
         Writer::Expiry(lease) => return Some(format!("(lease {:016x} expired)", lease.0)),
-        Writer::User(name) => format!("user {}", text(name.as_bytes())),
-        Writer::Certificate(name) => format!("certificate {}", text(name.as_bytes())),
+        Writer::User(name) => format!("user '{}'", escaped(name.as_bytes())),
+        Writer::Certificate(name) => format!("certificate '{}'", escaped(name.as_bytes())),
         Writer::Address(ip) => ip.to_string(),
         Writer::Embedded => "an embedded client".to_owned(),
     };
@@ -106,13 +107,13 @@ mod tests {
 
     #[test]
     fn a_delete_an_expiry_and_a_revocation_read_differently_and_names_stay_text() {
-        let hostile = Writer::User("a\"\n\u{1b}[2J\u{202e}".into());
+        let hostile = Writer::User("a'\n\u{1b}[2J\u{202e}".into());
         for (by, lease, expected) in [
-            (&hostile, None, Some(r#"by user "a\"\n\u{1b}[2J\u{202e}""#)),
+            (&hostile, None, Some(r"by user 'a\'\n\u{1b}[2J\u{202e}'")),
             (
                 &Writer::Certificate("app".into()),
                 Some(7),
-                Some(r#"(lease 0000000000000007 revoked by certificate "app")"#),
+                Some("(lease 0000000000000007 revoked by certificate 'app')"),
             ),
             (&Writer::Expiry(LeaseId(7)), Some(7), Some("(lease 0000000000000007 expired)")),
             (&Writer::Unknown, Some(7), Some("(lease 0000000000000007 expired or was revoked)")),

@@ -66,7 +66,7 @@ async fn history_names_writers_after_forwarding_a_failover_and_a_backup() {
     nodes.run_netsy(&["backup", "--bucket", &store, "--to", &to]).expect("backup");
     assert_eq!(writers(nodes, &backup).expect("history"), expected);
     let text = nodes.run_netsy(&["history", "rw/leased", "--bucket", &to]).expect("history");
-    for part in [r#""v" with lease 0000000000000001  by user "alice""#, r#"revoked by user "root")"#, " expired)"] {
+    for part in [r#"put     by user 'alice'  "v" with lease"#, "revoked by user 'root')", " expired)"] {
         assert!(text.contains(part), "{text}");
     }
     nodes.run_netsy(&["restore", "--from", &to, "--to", &copy]).expect("restore");

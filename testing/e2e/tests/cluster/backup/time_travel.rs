@@ -82,7 +82,10 @@ async fn history_and_diff_outlive_compaction_and_a_time_selects_a_point() {
     let expected = [(2, true, b"\x1b[2J\xff".to_vec()), (6, true, b"two".to_vec()), (10, false, vec![])];
     assert_eq!(history.iter().map(summary).collect::<Vec<_>>(), expected);
     let for_people = run(&["history", "k ", "--config", &cluster_file(&source)]).unwrap();
-    assert!(for_people.contains(r#"put     "\u{1b}[2J\xff""#) && !for_people.contains('\x1b'), "{for_people}");
+    assert!(
+        for_people.contains(r#"put     by 127.0.0.1  "\u{1b}[2J\xff""#) && !for_people.contains('\x1b'),
+        "{for_people}"
+    );
 
     let diff = run(&["diff", "5", "9", "--bucket", &bucket]).unwrap();
     let expected = ["- \"gone\"  \"old\"", r#"~ "k "  "\u{1b}[2J\xff" -> "two""#, "+ \"new\"  \"1\""];
