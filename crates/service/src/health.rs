@@ -27,6 +27,15 @@ impl Service {
         until(cx.deadline, timed_out, self.node.read_index()).await?.map_err(status)
     }
 
+    /// Fails a write at once that could only wait behind the Primary's disk until it times out.
+    pub(crate) fn check_writable(&self) -> Result<(), Status> {
+        if self.node.refuses_writes() {
+            let why = "netsy: the Primary's disk is full or has stalled, and no other member has taken over";
+            return Err(Status::new(Code::Unavailable, why));
+        }
+        Ok(())
+    }
+
     /// Resolves once clients must move their streams and waits to another node: this one is stopping or stalled.
     pub(crate) async fn dismissing_clients(&self) {
         let stalled = async {

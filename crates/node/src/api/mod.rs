@@ -127,6 +127,13 @@ impl Node {
         self.0.state.stall.reason()
     }
 
+    /// Whether this is a Primary that cannot store writes, and that no other node has replaced. Its reads and watches
+    /// are still current, because nothing else commits.
+    #[doc(hidden)]
+    pub fn refuses_writes(&self) -> bool {
+        self.0.state.stall.blocks_writes.load(std::sync::atomic::Ordering::Relaxed) && self.0.driver.role().is_primary()
+    }
+
     /// Follows [`Self::stall`].
     #[doc(hidden)]
     pub fn watch_stall(&self) -> watch::Receiver<Option<&'static str>> {

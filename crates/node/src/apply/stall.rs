@@ -10,6 +10,8 @@ pub(crate) struct Stall {
     is_active: AtomicBool,
     /// The engine has reported a disk operation that has not finished for seconds.
     pub(crate) disk_hangs: AtomicBool,
+    /// The disk has been full or hung for longer than a leadership transfer takes.
+    pub(crate) blocks_writes: AtomicBool,
 }
 
 impl Stall {

@@ -15,6 +15,9 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const FULL_SAMPLES: u32 = 2;
 /// Samples without progress that make a stall: 4 s, as for a disk operation.
 const STUCK_SAMPLES: u32 = 16;
+/// Samples with a full disk, and with a hung one, after which a Primary's leadership transfer is overdue.
+const PRIMARY_FULL_SAMPLES: u32 = 12;
+const PRIMARY_HUNG_SAMPLES: u32 = 3;
 
 const DISK_FULL: &str = "the disk is full";
 const DISK_HANGS: &str = "a disk operation has stalled";
@@ -35,6 +38,7 @@ struct Sample {
 struct Detector {
     previous: Sample,
     full_samples: u32,
+    hung_samples: u32,
     stuck_samples: u32,
     reason: Option<&'static str>,
 }
@@ -47,6 +51,7 @@ impl Detector {
         let is_behind = now.knows_primary && now.applied < previous.committed.min(now.committed);
         let count = |samples: u32, holds: bool| if holds { samples.saturating_add(1) } else { 0 };
         self.full_samples = count(self.full_samples, now.disk_is_full);
+        self.hung_samples = count(self.hung_samples, now.disk_hangs);
         self.stuck_samples = count(self.stuck_samples, is_behind && now.applied == previous.applied);
         self.reason = if now.is_last_resort {
             None
@@ -59,6 +64,12 @@ impl Detector {
             (self.stuck_samples >= STUCK_SAMPLES || (self.reason.is_some() && is_behind)).then_some(BEHIND)
         };
         self.reason
+    }
+
+    /// Whether the disk has blocked writes for longer than a leadership transfer takes. Until then they wait, and go
+    /// to the next Primary.
+    fn blocks_writes(&self) -> bool {
+        self.full_samples >= PRIMARY_FULL_SAMPLES || self.hung_samples >= PRIMARY_HUNG_SAMPLES
     }
 }
 
@@ -75,6 +86,7 @@ pub(super) async fn run(state: Arc<AppliedState>, driver: Arc<Driver>, registry:
             applied: state.applied_index(),
             committed: driver.committed(),
         });
+        state.stall.blocks_writes.store(detector.blocks_writes(), Ordering::Relaxed);
         if reason == state.stall.reason() {
             continue;
         }
@@ -92,8 +104,8 @@ pub(super) async fn run(state: Arc<AppliedState>, driver: Arc<Driver>, registry:
 mod tests {
     use super::*;
     use crate::error::NodeError;
-    use crate::test_nodes::{HungDisk, buckets, eventually, member};
-    use netsy_api::etcdserverpb::PutRequest;
+    use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
+    use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
     use netsy_mvcc::WriteRequest;
 
     fn replica(applied: u64, committed: u64) -> Sample {
@@ -127,6 +139,55 @@ mod tests {
         let full = Sample { disk_is_full: true, ..replica(5, 100) };
         let reasons = [full, full, replica(50, 110), replica(110, 120)].map(|sample| detector.observe(sample));
         assert_eq!(reasons, [None, Some(DISK_FULL), Some(BEHIND), None]);
+    }
+
+    #[test]
+    fn a_primary_refuses_writes_only_after_the_time_for_a_transfer_and_until_its_disk_works() {
+        let primary = Sample { is_last_resort: true, ..replica(5, 5) };
+        let (full, hung) = (Sample { disk_is_full: true, ..primary }, Sample { disk_hangs: true, ..primary });
+        for (sample, expected) in [(full, Some(11)), (hung, Some(2)), (primary, None)] {
+            let mut detector = Detector::default();
+            let refuses_after = (0..240).find(|_| detector.observe(sample).is_none() && detector.blocks_writes());
+            assert_eq!(refuses_after, expected);
+            detector.observe(primary);
+            assert!(!detector.blocks_writes());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lone_node_with_a_full_disk_serves_only_reads_until_a_write_is_stored() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        node.write(put()).await.expect("a write");
+        node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
+        // SQLite reports exhausted row IDs as it reports a full disk.
+        let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
+        other.busy_timeout(Duration::from_secs(60)).expect("a timeout");
+        let fill = "BEGIN IMMEDIATE;
+            CREATE TABLE exhausted (id INTEGER PRIMARY KEY AUTOINCREMENT);
+            INSERT INTO exhausted VALUES (9223372036854775807);
+            CREATE TRIGGER no_space BEFORE INSERT ON rows BEGIN INSERT INTO exhausted VALUES (NULL); END;
+            COMMIT";
+        other.execute_batch(fill).expect("filled");
+        let writer = node.clone();
+        let written = tokio::spawn(async move { writer.write(put()).await });
+        eventually("the disk to be full", || node.metrics().local_fault().is_some()).await;
+        // This takes several retries of the commit, and none of them may give the all-clear.
+        eventually("writes to be refused", || {
+            assert!(node.metrics().local_fault().is_some() && node.status().ready.is_err());
+            node.refuses_writes()
+        })
+        .await;
+        assert_eq!(node.stall(), None);
+        let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+        assert_eq!(node.range(&key).await.expect("a read").count, 1);
+
+        other.execute_batch("BEGIN IMMEDIATE; DROP TRIGGER no_space; COMMIT").expect("freed");
+        drop(other);
+        written.await.expect("no panic").expect("the write that waited");
+        eventually("writes to be accepted", || !node.refuses_writes() && node.status().ready.is_ok()).await;
+        node.finish().await;
     }
 
     #[tokio::test]

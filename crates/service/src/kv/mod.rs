@@ -110,6 +110,7 @@ pub(crate) async fn compact(
 ) -> Result<Body, Status> {
     let revision = Revision(request.revision);
     let timing = timing(service, cx, RequestType::Compaction);
+    service.check_writable()?;
     let (compaction, mut reservation) = (WriteRequest::Compact { revision }, Reservation::default());
     let result =
         until(cx.deadline, timed_out, service.node.write_for(cx.caller.clone(), compaction, &mut reservation)).await?;
@@ -143,6 +144,7 @@ async fn write_reserved(
     reservation: &mut Reservation,
 ) -> Result<Written, Status> {
     let timing = timing(service, cx, what);
+    service.check_writable()?;
     written(
         timing,
         until(cx.deadline, timed_out, service.node.write_for(cx.caller.clone(), request, reservation)).await?,

@@ -20,6 +20,7 @@ use netsy_mvcc::{Outcome, WriteRequest};
 /// LeaseGrant.
 pub(crate) async fn grant(service: &Service, cx: &RequestContext, request: LeaseGrantRequest) -> Result<Body, Status> {
     let timing = timing(service, cx, RequestType::LeaseGrant);
+    service.check_writable()?;
     let granted = service.node.lease_grant_for(cx.caller.clone(), LeaseId(request.id), request.ttl);
     let written = written(timing, until(cx.deadline, timed_out, granted).await?)?;
     let Outcome::LeaseGrant { id, ttl_seconds } = written.outcome else { return Err(wrong_outcome("lease grant")) };
