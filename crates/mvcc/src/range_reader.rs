@@ -122,6 +122,11 @@ impl RangeReader {
         Ok(reader)
     }
 
+    /// How many keys a valid `request` may hold in memory. A sort or a filter collects more than it returns.
+    pub(crate) fn collected_max(request: &RangeRequest) -> usize {
+        Self::prepare(request).map_or(usize::MAX, |reader| reader.fetch)
+    }
+
     fn prepare(request: &RangeRequest) -> Result<Self, Error> {
         let (order, target) = check_range(request)?;
         let filters = Filters::of(request);

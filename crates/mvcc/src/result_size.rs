@@ -2,6 +2,7 @@
 
 use crate::check::check_txn;
 use crate::key_range::KeyRange;
+use crate::range_reader::RangeReader;
 use crate::request::{OpResult, Outcome, TxnResult, WriteRequest};
 use crate::store::Store;
 use crate::types::KvRef;
@@ -12,8 +13,8 @@ use std::ops::ControlFlow;
 
 /// Predicts [`Outcome::own_bytes`] by scanning the index in steps, without building the result.
 ///
-/// It counts both branches of a transaction and ignores revision filters, so it errs on the high side. It does not see
-/// keys that are written after the scan.
+/// It counts both branches of a transaction, and the keys that a sort or a filter collects only to drop them, so it errs
+/// on the high side. It does not see keys that are written after the scan.
 #[derive(Debug, Default)]
 pub struct ResultEstimate {
     pending: Vec<Scan>,
@@ -53,7 +54,7 @@ impl ResultEstimate {
                     self.pending.push(Scan {
                         range: KeyRange::new(&range.key, &range.range_end),
                         revision: (range.revision > 0).then_some(Revision(range.revision)),
-                        limit: usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX),
+                        limit: RangeReader::collected_max(range),
                         after: None,
                     });
                 }

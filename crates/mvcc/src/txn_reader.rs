@@ -29,6 +29,8 @@ pub struct TxnReader {
     /// The remaining scan budget, in keys.
     budget: usize,
     allowance: Allowance,
+    /// The size of the whole result, once a first run has measured it.
+    measured_bytes: usize,
     /// Protects the revisions that the ranges read until all have finished.
     pin: Option<Pin>,
 }
@@ -57,7 +59,7 @@ impl TxnReader {
         }
         let pin = Some(store.pins.pin(lowest));
         let (succeeded, allowance) = (path.first().copied().unwrap_or(false), Allowance::new(&store.config));
-        Ok(Self { at, succeeded, ranges, next: 0, budget: budget.0, allowance, pin })
+        Ok(Self { at, succeeded, ranges, next: 0, budget: budget.0, allowance, measured_bytes: 0, pin })
     }
 
     /// Scans up to `keys_budget` more keys (at least one), and returns whether all ranges are complete. The caller
@@ -83,6 +85,7 @@ impl TxnReader {
         }
         if self.allowance.is_exceeded {
             self.ranges.iter_mut().for_each(RangeReader::restart_if_discarded);
+            self.measured_bytes = self.allowance.total;
             (self.next, self.budget, self.allowance) = (0, usize::MAX, Allowance::UNLIMITED);
             return Ok(false);
         }
@@ -93,6 +96,12 @@ impl TxnReader {
     /// Bytes of memory that the result takes so far, excluding values.
     pub fn own_bytes(&self) -> usize {
         self.ranges.iter().map(RangeReader::own_bytes).sum()
+    }
+
+    /// Like [`own_bytes`](Self::own_bytes), but for a large result the final size, before it is built.
+    #[doc(hidden)]
+    pub fn needed_bytes(&self) -> usize {
+        self.own_bytes().max(self.measured_bytes)
     }
 
     /// The rows whose values must be passed to [`fill`](Self::fill) before `finish`.

@@ -670,3 +670,47 @@ fn a_transaction_within_its_scan_limit_is_refused_before_it_outgrows_the_respons
     assert_eq!(h.store.head_revision(), revision);
     assert!(h.read_txn(&txn(vec![], reads[..3].to_vec(), vec![]), 512).is_ok());
 }
+
+#[test]
+fn a_large_transaction_states_its_size_before_it_builds_its_result() {
+    let h = with_long_keys(5_000);
+    let mut reader = TxnReader::new(&txn(vec![], vec![op_range("k", "l"); 10], vec![]), &h.store, &h.db).unwrap();
+    while reader.needed_bytes() == reader.own_bytes() {
+        assert!(!reader.step(&h.store, 7).unwrap() && reader.own_bytes() <= 40_000);
+    }
+    let needed = reader.needed_bytes();
+    while !reader.step(&h.store, 7).unwrap() {}
+    assert_eq!((reader.own_bytes(), reader.needed_bytes()), (needed, needed));
+}
+
+#[test]
+fn a_larger_response_pool_admits_a_larger_transaction() {
+    let store = Store::new(StoreConfig { value_cache_bytes_max: 1 << 30, ..StoreConfig::default() });
+    let mut h = Harness { store, ..Harness::default() };
+    for n in 0..100 {
+        h.put(&format!("k{n:02}{}", "x".repeat(25_000)), "");
+    }
+    h.settle();
+    let mut reader = TxnReader::new(&txn(vec![], vec![op_range("k", "l"); 128], vec![]), &h.store, &h.db).unwrap();
+    while reader.needed_bytes() < 300_000_000 {
+        assert!(!reader.step(&h.store, 512).unwrap());
+    }
+}
+
+#[test]
+fn the_estimate_covers_the_keys_that_a_sort_or_a_filter_collects() {
+    use netsy_api::etcdserverpb::range_request::SortOrder;
+    use netsy_api::etcdserverpb::request_op::Request;
+    let h = with_long_keys(5_000);
+    let first = RangeRequest { limit: 1, ..range("k", "l") };
+    for (request, keys) in [
+        (RangeRequest { sort_order: SortOrder::Descend as i32, ..first.clone() }, 100),
+        (RangeRequest { min_mod_revision: 1, ..first.clone() }, 100),
+        (first, 1),
+    ] {
+        let write = txn(vec![], vec![op_put("a", ""), op(Request::RequestRange(request))], vec![]);
+        let mut estimate = ResultEstimate::new(&WriteRequest::Txn(write), 128).unwrap();
+        while !estimate.step(&h.store, 512) {}
+        assert_eq!(estimate.bytes(), keys * (size_of::<KvRef>() + 200));
+    }
+}

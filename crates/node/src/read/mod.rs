@@ -95,7 +95,7 @@ impl Reader {
             (reader, done, store.epoch())
         };
         loop {
-            self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
+            self.reserve_keys(may_be_short, reservation, reader.needed_bytes()).await?;
             if done {
                 break;
             }
