@@ -179,3 +179,22 @@ async fn a_missing_registration_prevents_neither_the_last_stop_nor_a_restore() {
         node.finish().await;
     }
 }
+
+#[tokio::test]
+async fn another_nodes_corrupt_registration_fails_the_verdict_and_the_last_stop() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |config| config.copies_min = 1).await;
+    put(&node).await;
+    eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
+    let other = directory.path().join("store/nodes/other.json");
+    fs::write(&other, "{").expect("written");
+    node.0.bucket_checker.check_registrations().await.expect("a response");
+    assert_eq!(check(&node).await, RestoreState::Unrestorable);
+    fs::remove_file(&other).expect("removed");
+    assert_eq!(check(&node).await, RestoreState::Restorable);
+
+    fs::write(&other, "{").expect("written");
+    let undone = node.drain().await.expect_err("no node could start");
+    assert!(undone.contains("nodes/other.json"), "{undone}");
+    node.finish().await;
+}
