@@ -1,6 +1,8 @@
 //! etcd's disaster runbook: `etcdutl snapshot restore` on every member, then start them.
 
 use super::*;
+use netsy_api::etcdserverpb::alarm_request::AlarmAction;
+use netsy_api::etcdserverpb::{AlarmRequest, AlarmType};
 use netsy_e2e::Kind;
 use tempfile::NamedTempFile;
 
@@ -176,4 +178,27 @@ async fn a_replacement_that_is_killed_at_any_step_continues_and_loses_nothing() 
     start(&mut members.servers, use_netsy).await;
     assert_eq!(value(&members.servers[0]), "saved");
     assert_eq!(replaced_values(&members), ["current"]);
+}
+
+#[tokio::test]
+async fn a_corrupt_alarm_is_refused_and_its_remedy_works() {
+    let mut members = Members::new(1, "http", &[]);
+    let servers = &mut members.servers[..];
+    start(servers, use_etcd).await;
+    etcdctl(&servers[0], "put key saved");
+    let alarm = AlarmRequest { action: AlarmAction::Activate as i32, member_id: 1, alarm: AlarmType::Corrupt as i32 };
+    let client = servers[0].client().await;
+    client.maintenance().alarm(alarm).await.unwrap();
+    drop(client);
+    let snapshot = NamedTempFile::new().unwrap();
+    etcdctl(&servers[0], &format!("snapshot save {}", snapshot.path().display()));
+    stop(servers).await;
+
+    use_netsy(&mut servers[0]);
+    assert_refused(&mut servers[0], "restore a healthy member's snapshot").await;
+    restore(&mut servers[0], snapshot.path());
+    start(servers, use_netsy).await;
+    assert_eq!(value(&servers[0]), "saved");
+    assert!(servers[0].process.log_since_start().contains("etcd_snapshot_suspect"));
+    etcdctl(&servers[0], "put key later");
 }
