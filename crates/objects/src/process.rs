@@ -12,6 +12,13 @@ pub(crate) struct Process {
     start: String,
 }
 
+/// The wrapping keys of one start of a database.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct WrappingKeys {
+    names: Vec<String>,
+    start: String,
+}
+
 /// Where one start of a database ran. A record with other fields matches no place.
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -75,5 +82,19 @@ impl Registration {
     /// Replaces the [recorded CAs](Self::trusted_cas).
     pub fn set_trusted_cas(&mut self, fingerprints: &[String]) {
         extras::TRUSTED_CAS.set(&mut self.extra, &fingerprints.to_vec());
+    }
+
+    /// The stored names of the wrapping keys with which the node last started. Empty if its release records none.
+    pub fn wrapping_keys(&self) -> Vec<String> {
+        let recorded = extras::WRAPPING_KEYS.get(&self.extra).filter(|keys| keys.start == self.start());
+        recorded.map(|keys| keys.names).unwrap_or_default()
+    }
+
+    /// Records the [wrapping keys](Self::wrapping_keys) of this start.
+    pub fn set_wrapping_keys(&mut self, names: Vec<String>) {
+        if !names.is_empty() {
+            let keys = WrappingKeys { names, start: self.start() };
+            extras::WRAPPING_KEYS.set(&mut self.extra, &keys);
+        }
     }
 }

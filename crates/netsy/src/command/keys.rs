@@ -39,7 +39,7 @@ pub enum KeysCommand {
     /// Encrypt a running cluster's new objects with a new data key. The first rotation turns encryption on.
     Rotate(Box<RotateArgs>),
     /// Wrap the data keys of a bucket or backup with the configured wrapping keys. No data is rewritten.
-    Rewrap(WrapArgs),
+    Rewrap(RewrapArgs),
 }
 
 #[derive(Args)]
@@ -49,6 +49,15 @@ pub struct WrapArgs {
     /// Take access away from the wrapping keys that are not configured here.
     #[arg(long)]
     drop_others: bool,
+}
+
+#[derive(Args)]
+pub struct RewrapArgs {
+    #[command(flatten)]
+    wrap: WrapArgs,
+    /// Drop the others even if a node has no other wrapping key.
+    #[arg(long, requires = "drop_others")]
+    force: bool,
 }
 
 #[derive(Args)]
@@ -80,7 +89,7 @@ pub fn run(command: &KeysCommand) -> anyhow::Result<()> {
         KeysCommand::Generate { file } => generate(file),
         KeysCommand::List(bucket) => list(&bucket.location()?),
         KeysCommand::Rotate(args) => rotate(args),
-        KeysCommand::Rewrap(args) => rewrap(args),
+        KeysCommand::Rewrap(args) => rewrap(&args.wrap, args.force),
     }
 }
 
@@ -172,12 +181,22 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
     ))
 }
 
-fn rewrap(args: &WrapArgs) -> anyhow::Result<()> {
+fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
     let location = args.location()?;
     progress::run(async |_| {
         let bucket = location.open_existing().await?;
         let ids = manage::list_with_replaced(&*bucket).await?;
         ensure!(!ids.is_empty(), "{} has no data key: check the bucket, or run `netsy keys rotate`", bucket.describe());
+        if args.drop_others
+            && !force
+            && let Err(error) = manage::check_nodes_keep_access(&*bucket, &location.keys).await
+        {
+            bail!(
+                "nothing was changed, because --drop-others may lock a node out: {}. Restart the nodes with a key that \
+                 stays, configure their key here too, or pass --force",
+                error.reason
+            );
+        }
         // One key that cannot be opened must not keep the others from being rewrapped.
         let mut problems = vec![];
         for (prefix, id) in ids {

@@ -69,6 +69,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     if !identity.created {
         former_vote::check_renamed(config, store, identity.incarnation).await?;
     }
+    let wrapping_keys = settings.keys.stored_names().await;
     loop {
         let found = store.registration(&config.node_id).await?;
         if found.is_none() && has_entries {
@@ -116,6 +117,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         registration.set_session(store.session);
         registration.set_probed(&store.describe());
         registration.set_trusted_cas(&settings.trusted_cas);
+        registration.set_wrapping_keys(wrapping_keys.clone());
         if let Some(place) = takeover::place(&config.data_dir) {
             registration.set_place(place);
         }

@@ -64,6 +64,17 @@ impl KeySettings {
         self.wrapping_keys.iter().map(alone).collect()
     }
 
+    /// The names under which the wrappings of these keys are stored. It sends no request.
+    pub fn stored_names(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(async move {
+            let mut names = vec![];
+            for key in &self.wrapping_keys {
+                names.extend(key.stored_name().await);
+            }
+            names
+        })
+    }
+
     /// `bucket`, with a keyring of its own.
     pub fn attach(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
         Keyring::new(self.clone(), bucket.clone()).attach(bucket)

@@ -4,7 +4,7 @@ use super::key_object::WRAPPINGS_MAX;
 use super::{KeyId, KeyObject, KeySettings, Keyring, Wrapping};
 use crate::bucket::{Bucket, Result, StoreError};
 use crate::keys;
-use crate::manifest::{JsonObject, ManifestError};
+use crate::manifest::{JsonObject, ManifestError, Registration};
 use crate::read::{list_all, retried};
 use std::sync::Arc;
 
@@ -61,6 +61,26 @@ pub async fn list_with_replaced(bucket: &dyn Bucket) -> Result<Vec<(String, KeyI
         found.extend(keys::parse_data_key(name).map(|id| (prefix.to_owned(), id)));
     }
     Ok(found)
+}
+
+/// Fails if a node that has not left the cluster started with none of the wrapping keys in `settings`. With
+/// [`Others::Drop`] it could not start again.
+pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings) -> Result<()> {
+    let (kept, mut locked_out) = (settings.stored_names().await, vec![]);
+    for listed in list_all(bucket, keys::NODES, None).await? {
+        let name = listed.key;
+        if keys::parse_node(&name).is_none() {
+            continue;
+        }
+        let Some(object) = retried(bucket, || bucket.get(&name)).await? else { continue };
+        let node = Registration::from_json(&object.bytes)
+            .map_err(|error| StoreError::refused("get", name.as_str(), format!("object {name}: {error}")))?;
+        let own = node.wrapping_keys();
+        if !node.stopped && !node.is_removed() && !own.is_empty() && !own.iter().any(|key| kept.contains(key)) {
+            locked_out.push(format!("node {} started with only {}", node.node_id, own.join(" and ")));
+        }
+    }
+    if locked_out.is_empty() { Ok(()) } else { Err(StoreError::refused("wrap", keys::NODES, locked_out.join("; "))) }
 }
 
 /// Wraps a stored data key with the configured wrapping keys.

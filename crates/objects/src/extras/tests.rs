@@ -102,3 +102,12 @@ fn a_manifest_is_refused_only_for_the_malformed_fields_that_decide_how_nodes_run
         assert_eq!(refusal(fields).as_deref(), Some(expected));
     }
 }
+
+#[test]
+fn wrapping_keys_count_only_for_the_start_that_recorded_them() {
+    let (mut registration, _) = fixture::<Registration>("registration-v3");
+    registration.set_wrapping_keys(vec!["file:#1".to_owned()]);
+    assert_eq!(registration.wrapping_keys(), ["file:#1"]);
+    registration.boot += 1;
+    assert!(registration.wrapping_keys().is_empty());
+}

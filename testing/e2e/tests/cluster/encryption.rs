@@ -166,6 +166,30 @@ async fn a_node_without_the_key_exits_and_an_offline_key_rescues_the_cluster() {
     assert_eq!(count(&nodes.node(1).client().await).await, 100);
 }
 
+#[tokio::test]
+async fn dropping_the_only_key_of_a_node_is_refused() {
+    netsy_only!();
+    let mut nodes = Nodes::new(1, "");
+    let (old, new, store) = (generate(&nodes, "old"), generate(&nodes, "new"), text(nodes.store()));
+    configure(&mut nodes, 1, &old);
+    nodes.start().await;
+    let rewrap = |keys: &str, flags: &[&str]| run(keys, &[&["keys", "rewrap", "--bucket", &store][..], flags].concat());
+    let both = format!("{old},{new}");
+    rewrap(&both, &[]).unwrap();
+    let refusal = rewrap(&new, &["--drop-others"]).unwrap_err();
+    assert!(refusal.contains("node n1 started with only file:#"), "{refusal}");
+    // The old key still opens the data key.
+    rewrap(&old, &[]).unwrap();
+
+    nodes.node(1).stop().await;
+    configure(&mut nodes, 1, &new);
+    nodes.start().await;
+    assert!(rewrap(&new, &["--drop-others"]).unwrap().contains("no longer opens"));
+    rewrap(&both, &[]).unwrap();
+    rewrap(&old, &["--drop-others"]).unwrap_err();
+    rewrap(&old, &["--drop-others", "--force"]).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
     netsy_only!();

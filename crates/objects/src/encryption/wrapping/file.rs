@@ -105,6 +105,10 @@ impl WrappingKey for KeyFile {
         &self.name
     }
 
+    async fn stored_name(&self) -> Option<String> {
+        self.read().await.ok().map(|key| key.name)
+    }
+
     async fn wrap(&self, id: KeyId, secret: &[u8; 32]) -> Result<Wrapping, Failure> {
         self.read().await?.wrap(id, secret).await
     }

@@ -50,6 +50,11 @@ pub trait WrappingKey: Send + Sync {
     /// As it was configured: its kind, a colon and its location.
     fn name(&self) -> &str;
 
+    /// The name under which its wrappings are stored. `None` for a key file that cannot be read.
+    async fn stored_name(&self) -> Option<String> {
+        Some(self.name().to_owned())
+    }
+
     /// Encrypts a data key, bound to its ID where the service can do that.
     async fn wrap(&self, id: KeyId, secret: &[u8; 32]) -> Result<Wrapping, Failure>;
 
