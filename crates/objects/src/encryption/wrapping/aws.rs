@@ -11,6 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use http::Method;
 use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredential};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use zeroize::Zeroizing;
 
 /// `AWS_ENDPOINT_URL` does not apply: it usually names the object store, which must never see a key.
@@ -34,17 +35,30 @@ impl AwsKms {
         }
     }
 
+    /// The endpoint for this key's region, or else that for all regions.
+    fn endpoint(&self, default: String, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, Failure> {
+        let Some(own) = lookup(&format!("{ENDPOINT_VARIABLE}{}", service::variable_suffix(&self.region))) else {
+            return service::endpoint(ENDPOINT_VARIABLE, default);
+        };
+        let url = service::secure_url("the region's AWS_ENDPOINT_URL_KMS_*", &own).map_err(Failure::refused)?;
+        Ok(url.as_str().trim_end_matches('/').to_owned())
+    }
+
     async fn call(&self, action: &str, id: KeyId, field: &str, value: &str) -> Result<Value, Failure> {
         let is_fips = credentials::env("AWS_USE_FIPS_ENDPOINT").is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let host = if is_fips { "kms-fips" } else { "kms" };
         let default = format!("https://{host}.{}.{}", self.region, dns_suffix(&self.region));
-        let (url, wire) = (service::endpoint(ENDPOINT_VARIABLE, default)? + "/", service::client(&["AWS_CA_BUNDLE"])?);
+        let (url, wire) = (self.endpoint(default, &credentials::env)? + "/", service::client(&["AWS_CA_BUNDLE"])?);
         let build = async {
             // Only the credentials of this client are used.
             let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
             Ok::<_, Failure>(credentials::aws::provider(&builder, &wire).await?.provider)
         };
-        let credential = self.identity.get(Box::pin(build)).await?;
+        let own = own_credential(&credentials::env)?;
+        let credential = match own {
+            Some(own) => Arc::new(own),
+            None => self.identity.get(Box::pin(build)).await?,
+        };
         let body = json!({ "KeyId": self.arn, field: value, "EncryptionContext": { "netsy-data-key": id } });
         let target = format!("TrentService.{action}");
         let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", &target)];
@@ -53,6 +67,17 @@ impl AwsKms {
         let response = service::send(&wire, request, &[]).await;
         self.identity.forget_after(response.as_ref().err()).await;
         response
+    }
+}
+
+/// Credentials for KMS alone, for a bucket that another vendor hosts.
+fn own_credential(lookup: &dyn Fn(&str) -> Option<String>) -> Result<Option<AwsCredential>, Failure> {
+    match (lookup("AWS_ACCESS_KEY_ID_KMS"), lookup("AWS_SECRET_ACCESS_KEY_KMS"), lookup("AWS_SESSION_TOKEN_KMS")) {
+        (Some(key_id), Some(secret_key), token) => Ok(Some(AwsCredential { key_id, secret_key, token })),
+        (None, None, None) => Ok(None),
+        _ => Err(Failure::refused(
+            "the credentials for KMS are incomplete: set both AWS_ACCESS_KEY_ID_KMS and AWS_SECRET_ACCESS_KEY_KMS",
+        )),
     }
 }
 
@@ -70,5 +95,29 @@ impl WrappingKey for AwsKms {
     async fn unwrap(&self, id: KeyId, wrapping: &Wrapping) -> Result<Zeroizing<Vec<u8>>, Failure> {
         let response = self.call("Decrypt", id, "CiphertextBlob", &wrapping.wrapped).await?;
         service::secret(&response, "/Plaintext", &BASE64_STANDARD)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_region_can_have_its_own_endpoint_which_must_be_secure() {
+        let key = AwsKms::new(String::new(), "arn:aws:kms:eu-west-1:1:key/k").expect("a key");
+        let endpoint = |url: &str| {
+            key.endpoint(String::new(), &|name| (name == "AWS_ENDPOINT_URL_KMS_EU_WEST_1").then(|| url.to_owned()))
+        };
+        assert_eq!(endpoint("https://kms.example/").expect("secure"), "https://kms.example");
+        assert!(endpoint("http://kms.example").is_err());
+    }
+
+    #[test]
+    fn credentials_for_kms_alone_must_be_complete() {
+        let with = |set: &[&str]| own_credential(&|name| set.contains(&name).then(|| name.to_lowercase()));
+        let both = with(&["AWS_ACCESS_KEY_ID_KMS", "AWS_SECRET_ACCESS_KEY_KMS"]).expect("complete").expect("set");
+        assert_eq!((both.key_id.as_str(), both.token.as_deref()), ("aws_access_key_id_kms", None));
+        assert!(with(&["AWS_ACCESS_KEY_ID"]).expect("those of the bucket").is_none());
+        assert!(with(&["AWS_ACCESS_KEY_ID_KMS"]).is_err());
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! RSA-OAEP has no associated data, so only the check of the data key's ID binds a wrapping to it.
 
+use super::azure_cli::{AzureCli, TOKEN_REUSE};
 use super::{Failure, InvalidKeyName, WrappingKey, service};
 use crate::credentials::env;
 use crate::encryption::{KeyId, Wrapping};
@@ -13,13 +14,11 @@ use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use zeroize::Zeroizing;
 
 const API_VERSION: &str = "7.4";
 const METADATA_ENDPOINT: &str = "http://169.254.169.254/metadata/identity/oauth2/token";
-/// Shorter than the life that any issued token has left.
-const TOKEN_REUSE: Duration = Duration::from_secs(60);
 
 pub(super) struct KeyVault {
     name: String,
@@ -29,6 +28,7 @@ pub(super) struct KeyVault {
     resource: String,
     /// The last `authorization` header, so that a retry has its whole time limit for the vault.
     bearer: Mutex<Option<(Zeroizing<String>, Instant)>>,
+    cli: AzureCli,
 }
 
 impl KeyVault {
@@ -44,6 +44,7 @@ impl KeyVault {
             key_url: url.as_str().trim_end_matches('/').to_owned(),
             resource: format!("https://{service}"),
             bearer: Mutex::new(None),
+            cli: AzureCli::default(),
         })
     }
 
@@ -64,7 +65,8 @@ impl KeyVault {
         service::post(&wire, &url, &[("authorization", bearer.as_str())], body, &[]).await
     }
 
-    /// Uses a workload identity, a client secret or a managed identity. `object_store` requests tokens only for storage.
+    /// Uses a workload identity, a client secret, the Azure CLI or a managed identity. `object_store` requests tokens only
+    /// for storage.
     async fn request_token(&self, wire: &Wire) -> Result<Value, Failure> {
         let read = |path: String| {
             let unreadable = |error| Failure::refused(format_args!("AZURE_FEDERATED_TOKEN_FILE {path:?}: {error}"));
@@ -82,6 +84,10 @@ impl KeyVault {
                 return Err(Failure::refused(
                     "AZURE_CLIENT_CERTIFICATE_PATH is not supported: use a client secret or a workload identity",
                 ));
+            }
+            (None, None) if uses_cli() => {
+                let token = self.cli.token(&self.resource).await?;
+                return Ok(json!({ "access_token": token.as_str() }));
             }
             (None, None) => return self.request_managed_token(wire).await,
         };
@@ -117,6 +123,12 @@ impl KeyVault {
         // The metadata service responds with 404 while it is updated.
         service::send(wire, request, &[StatusCode::NOT_FOUND]).await
     }
+}
+
+/// Accepts the values that `object_store` accepts for the bucket.
+fn uses_cli() -> bool {
+    let is_true = |value: String| matches!(value.to_ascii_lowercase().as_str(), "1" | "true" | "on" | "yes" | "y");
+    env("AZURE_USE_AZURE_CLI").is_some_and(is_true)
 }
 
 fn with_query<'a>(url: &str, fields: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Url, Failure> {

@@ -2,6 +2,7 @@
 
 mod aws;
 mod azure;
+mod azure_cli;
 mod file;
 mod gcp;
 mod identity;

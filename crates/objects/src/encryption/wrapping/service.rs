@@ -58,6 +58,12 @@ pub(super) fn endpoint(variable: &'static str, default: String) -> Result<String
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 
+/// What follows a variable's name to make it apply only to `place`, a host or a region.
+pub(super) fn variable_suffix(place: &str) -> String {
+    let in_name = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
+    format!("_{}", place.chars().map(in_name).collect::<String>())
+}
+
 /// A client that also trusts the certificates in the file that the first set variable names.
 pub(super) fn client(ca_variables: &[&str]) -> Result<Wire, Failure> {
     let read = |(variable, path): (&str, String)| {
