@@ -13,9 +13,12 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const TOKEN_REUSE: Duration = Duration::from_secs(60);
 const QUOTED_CHARS_MAX: usize = 300;
 
+/// A token, and when it was obtained.
+type Token = (Zeroizing<String>, Instant);
+
 /// Keeps the last token.
 #[derive(Default)]
-pub(super) struct AzureCli(Arc<Mutex<Option<(Zeroizing<String>, Instant)>>>);
+pub(super) struct AzureCli(Arc<Mutex<Option<Token>>>);
 
 impl AzureCli {
     pub(super) async fn token(&self, resource: &str) -> Result<Zeroizing<String>, Failure> {
