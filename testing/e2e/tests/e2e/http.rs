@@ -210,6 +210,17 @@ async fn grpc_health() {
     assert_eq!(watch.message().await.expect("answer").expect("a status").status, ServingStatus::Serving as i32);
 }
 
+#[tokio::test]
+async fn grpc_health_stops_serving_with_the_node() {
+    netsy_only!();
+    let mut server = Server::start().await;
+    let mut health = server.client().await.health();
+    let mut watch = health.watch(HealthCheckRequest::default()).await.expect("watch").into_inner();
+    assert_eq!(watch.message().await.expect("answer").expect("a status").status, ServingStatus::Serving as i32);
+    let (last, ()) = tokio::join!(watch.message(), server.stop());
+    assert_eq!(last.expect("answer").expect("a status").status, ServingStatus::NotServing as i32);
+}
+
 /// Cloud health checkers open and close an HTTP/1.1 connection many times a second.
 #[tokio::test]
 async fn many_short_requests() {

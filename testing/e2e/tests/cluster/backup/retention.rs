@@ -74,6 +74,22 @@ async fn a_follower_replaces_chunks_by_their_segment() {
 }
 
 #[tokio::test]
+async fn a_follower_reports_a_deleted_backup_and_fills_it_again() {
+    let (source, client) = started(1, "").await;
+    let to = source.directory().join("backup");
+    client.put("key", "1").await;
+    let mut follower = netsy_harness::Process::new("follower", source.directory().join("follower.log"));
+    follower.start(&mut netsy(&["backup", "--follow", "--bucket", &text(source.store()), "--to", &text(&to)])).unwrap();
+    eventually("the first run", || follower.log_since_start().contains("Copied")).await;
+    let end = format!("to revision {} (", client.put("key", "2").await);
+    let is_whole = || run(&["verify", &text(&to)]).is_ok_and(|printed| printed.contains(&end));
+    eventually("a pass", is_whole).await;
+    std::fs::rename(&to, source.directory().join("deleted")).unwrap();
+    eventually("the report", || follower.log_since_start().contains("no longer restorable")).await;
+    eventually("a new backup", is_whole).await;
+}
+
+#[tokio::test]
 async fn a_snapshot_from_a_clock_that_is_behind_expires_no_recent_point() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
