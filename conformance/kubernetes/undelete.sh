@@ -7,42 +7,22 @@
 # shellcheck disable=SC2329 # Functions are called through `check`.
 set -euo pipefail
 
-here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
-# shellcheck source=conformance/clients/common.sh
-source "$here/../clients/common.sh"
-# shellcheck source=conformance/migration/kubernetes.sh
-source "$here/../migration/kubernetes.sh"
+# shellcheck source=conformance/kubernetes/cluster.sh
+source "$(dirname "${BASH_SOURCE[0]}")/cluster.sh"
 
-binary="$(realpath -m "${NETSY_BIN:-$root/target/debug/netsy}")"
 settle="${NETSY_SETTLE_SECONDS:-120}"
 deployments=40
-declare -A pids=()
-
-netsy() { "$binary" "$@"; }
-
-revision() { curl --fail --silent --show-error -d '{"key":"AA=="}' $kubernetes_store/v3/kv/range | jq -er .header.revision; }
 
 start_cluster() {
   local flags=()
-  echo admin,admin,admin,system:masters >"$dir/tokens" && openssl genrsa -out "$dir/sa.key" 2048 || return
-  "$binary" etcd --data-dir="$dir/data" >"$dir/netsy.log" 2>&1 &
-  pids[netsy]=$!
   if [[ "$name" == encrypted ]]; then
     flags=(--encryption-provider-config="$dir/encryption.json")
     jq -n --arg secret "$(openssl rand -base64 32)" '{apiVersion: "apiserver.config.k8s.io/v1", kind: "EncryptionConfiguration",
       resources: [{resources: ["*.*"], providers: [{aescbc: {keys: [{name: "key", secret: $secret}]}}]}]}' >"$dir/encryption.json"
   fi
-  within 60 revision && start_apiserver cached "${flags[@]}" &&
-    kubectl config set-cluster test --server="https://127.0.0.1:${apiserver_ports[cached]}" \
-      --certificate-authority="$dir/cached/apiserver.crt" &&
-    kubectl config set-credentials admin --token=admin && kubectl config set-context test --cluster=test --user=admin &&
-    kubectl config use-context test || return
-  kube-controller-manager --kubeconfig="$KUBECONFIG" --secure-port=0 --leader-elect=false --kube-api-qps=200 --kube-api-burst=200 \
-    --service-account-private-key-file="$dir/sa.key" --root-ca-file="$dir/cached/apiserver.crt" >"$dir/controllers.log" 2>&1 &
-  pids[controllers]=$!
+  # shellcheck disable=SC2119 # The store needs no flags.
+  start_store && start_kubernetes "${flags[@]}"
 }
-
-create() { kubectl create --validate=false -f -; }
 
 pods() { kubectl get pods --namespace=shop -o name | wc -l; }
 
@@ -65,12 +45,22 @@ fill() {
     kubectl create service clusterip --namespace=shop app-0 --tcp=80 && within 120 prints $deployments pods
 }
 
+is_encrypted() {
+  local key
+  for key in /registry/deployments/shop/app-0 /registry/example.com/dbs/default/db-0; do
+    jq -n --arg key $key '{key: $key | @base64}' | curl --fail --silent --show-error -d @- $kubernetes_store/v3/kv/range |
+      jq -e '.kvs[0].value | @base64d | startswith("k8s:enc:aescbc:")' || return
+  done
+}
+
 # Pods are left out, because their controllers replace them. The API server replaces an encrypted IPAddress.
+# The EndpointSlice controller may see a Service before its slice, create a second one, and keep either.
 uids() {
   {
     kubectl get namespace/shop crd/dbs.example.com -o json && kubectl get dbs,ipaddresses --all-namespaces -o json &&
       kubectl get --namespace=shop deployments,replicasets,configmaps,secrets,services,endpointslices,serviceaccounts -o json
   } | jq -r --arg trial "$name" '.items[] | if .kind == "IPAddress" and $trial == "encrypted" then del(.metadata.uid) else . end |
+    if .kind == "EndpointSlice" then .metadata |= .ownerReferences[0] else . end |
     "\(.kind) \(.metadata.name) \(.metadata.uid)"' | sort
 }
 
@@ -78,6 +68,8 @@ start_load() {
   while sleep 0.5; do kubectl annotate configmap --namespace=other load --overwrite "at=$RANDOM" || true; done >"$dir/load.log" 2>&1 &
   pids[load]=$!
 }
+
+load_succeeded() { grep -q ' annotated$' "$dir/load.log" && ! grep -v ' annotated$' "$dir/load.log"; }
 
 is_uploaded() { curl --fail --silent $kubernetes_store/status | jq -e ".bucket.revision >= $1"; }
 
@@ -91,7 +83,7 @@ delete() {
 recipe() {
   # shellcheck disable=SC2016 # The backticks are Markdown.
   sed -n '/^```sh,kubernetes$/,/^```$/{/^```/!p}' "$root/docs/backup.md" >"$dir/recipe" && [[ -s "$dir/recipe" ]] &&
-    before="$before" PATH="$work/bin:$PATH" bash -e "$dir/recipe" 2>&1 | tee "$dir/recipe.log"
+    before="$before" bash -e "$dir/recipe" 2>&1 | tee "$dir/recipe.log"
 }
 
 keeps_uids() { uids >"$dir/uids.after" && diff "$dir/uids.before" "$dir/uids.after"; }
@@ -108,6 +100,7 @@ changes_nothing_else() {
 trial() {
   check "$name: the API server and the controllers start" start_cluster || return
   check "$name: a namespace has $deployments Deployments, and a CRD has resources" fill || return
+  [[ "$name" != encrypted ]] || check "$name: Kubernetes has encrypted them" is_encrypted || return
   start_load
   check "$name: both are deleted" delete || return
   check "$name: the manual's recipe succeeds" recipe || return
@@ -116,28 +109,7 @@ trial() {
   check "$name: $settle s later, all are still there" keeps_uids
   check "$name: each Deployment has one Pod" within 60 prints $deployments pods
   check "$name: no other key has changed" changes_nothing_else
+  check "$name: every write in the other namespace succeeded" load_succeeded
 }
 
-(($# > 0)) || set -- plain encrypted
-for name; do
-  [[ "$name" == plain || "$name" == encrypted ]] || die "unknown trial '$name': choose from plain, encrypted"
-done
-[[ -x "$binary" ]] || die "$binary does not exist: build netsy, or set NETSY_BIN"
-need curl flock ip jq openssl setpriv unshare
-mkdir -p "$tools"
-conda_forge kubernetes-server "$kubernetes"
-conda_forge kubernetes-client "$kubernetes"
-isolate undelete "$@"
-mkdir "$work/bin"
-ln -s "$binary" "$work/bin/netsy"
-
-for name; do
-  dir="$work/$name"
-  mkdir "$dir"
-  export KUBECONFIG="$dir/kubeconfig" KUBECACHEDIR="$dir/cache" NETSY_STORAGE_URL="file://$dir/bucket"
-  # `check` has reported a failure.
-  trial || true
-  for process in "${!pids[@]}"; do crash "${pids[$process]}" 2>/dev/null || true; done
-  pids=()
-done
-summarize
+run_trials 'plain encrypted' "$@"

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # `run` sets the variables.
 # Replaces the store under two running API servers. Sourced by conformance/migration/run, and for its API server
-# by conformance/kubernetes/undelete.sh.
+# by conformance/kubernetes/cluster.sh.
 
 # shellcheck disable=SC2034 # Those scripts install this version.
 kubernetes=1.34.3
