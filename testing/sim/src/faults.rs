@@ -48,6 +48,9 @@ impl World {
             self.machine(index).faults = Faults::none(self.scenario.nodes);
             self.machine(index).off_until = 0;
             self.process(index).inspect(|process| process.resume());
+            // A rotation does not wait for a node that is cut off and deregistered. The operator then gives it the key.
+            let is_encrypted = self.store.lock().objects.keys().any(|key| key.starts_with("keys/"));
+            self.process(index).filter(|process| is_encrypted && process.state.lock().lacks_key).inspect(|p| p.kill());
             boot_after(self, index, self.between((0, 500)));
         }
     }

@@ -3,9 +3,9 @@
 use super::kubernetes::{CRDS, IP_ADDRESSES, Layout, NAMESPACES, Object, Owner, PODS, SERVICES};
 use super::plan::{Action, Plan, Step};
 use super::selection::{Scope, Selection};
-use crate::history::scan_changes;
+use crate::history::{Cause, scan_changes};
 use crate::{Point, Result, State, Timeline, Values};
-use netsy_api::ids::{LeaseId, Revision};
+use netsy_api::ids::Revision;
 use netsy_api::log::{Mutation, Row};
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +74,7 @@ impl Review {
     pub async fn before_deletions(&self, timeline: &Timeline) -> Result<Revision> {
         let oldest = self.being_deleted.values().map(|revisions| revisions.0).min().unwrap_or_default();
         let mut first = self.being_deleted.values().map(|revisions| revisions.1).min().unwrap_or_default();
-        let on_change = |key: &[u8], row: &Row, _: Option<LeaseId>| -> io::Result<()> {
+        let on_change = |key: &[u8], row: &Row, _: Cause<'_>| -> io::Result<()> {
             if let Mutation::Put { value, create_revision, .. } = &row.mutation
                 && self.being_deleted.get(key).is_some_and(|revisions| revisions.0 == *create_revision)
                 && Object::of(value).is_some_and(|object| object.is_being_deleted)

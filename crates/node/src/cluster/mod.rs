@@ -135,11 +135,11 @@ impl Registry {
         }
     }
 
-    /// Records a later start of a known database before the next listing, which a bucket that loses it would never show (R19).
+    /// Records a known node's new process before the next listing, which a bucket that loses it would never show (R19).
     pub(crate) fn observe_start(&self, started: Registration) {
         let known = &mut self.registrations.lock().known;
         let is_earlier = |r: &Registration| {
-            (&r.node_id, r.incarnation) == (&started.node_id, started.incarnation) && r.boot < started.boot
+            r.node_id == started.node_id && (r.incarnation != started.incarnation || r.boot < started.boot)
         };
         if let Some(at) = known.iter().position(is_earlier) {
             Arc::make_mut(known)[at] = started;

@@ -72,10 +72,6 @@ pub(super) async fn database(
         let data_dir = settings.config.data_dir.clone();
         if let Some(cache) = blocking(move || ClusterCache::read(&data_dir)).await?.filter(|_| !binding.is_unused) {
             check_move(&cache, store, log, binding).await?;
-            if cache.node_id != settings.config.node_id {
-                // A renamed database gives up its former vote, which must not be that of a running original.
-                takeover::check(settings, store, &cache.node_id, found, false).await?;
-            }
         }
         takeover::check(settings, store, &settings.config.node_id, found, binding.is_unused).await?;
     }

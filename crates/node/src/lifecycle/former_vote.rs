@@ -3,6 +3,8 @@
 //! The node marks the voter's registration as stopped, and the Primary then removes the voter under R10. Once the manifest
 //! no longer names it, the remaining voters or the bucket hold everything that it acknowledged.
 
+use super::settings::NodeSettings;
+use super::takeover;
 use crate::cluster::Registry;
 use crate::cluster::control::mark_stopped;
 use crate::cluster::convert::from_stored;
@@ -58,19 +60,24 @@ impl<'a> Removal<'a> {
 }
 
 /// Fails if elections need this database under another node id, and no Primary removes that voter.
-pub(crate) async fn check_renamed(
-    config: &NodeConfig,
+pub(super) async fn check_renamed(
+    settings: &NodeSettings,
     store: &ManifestStore,
     incarnation: Incarnation,
 ) -> Result<(), StartError> {
-    let removal = Removal::new(config, store);
+    let config = &settings.config;
+    let mut removal = None;
     while let Some(manifest) = store.read().await?.as_ref().map(from_stored) {
         let is_former = |voter: &&Voter| voter.incarnation == incarnation && voter.node_id != config.node_id;
         let Some(former) = manifest.election_participants().find(is_former).filter(|_| !bucket_has_all(&manifest))
         else {
             break;
         };
-        if !removal.request(&former.node_id).await? {
+        if removal.is_none() {
+            // The vote that it gives up must not be that of a running original.
+            takeover::check(settings, store, &former.node_id, store.cluster_uid(), false).await?;
+        }
+        if !removal.get_or_insert_with(|| Removal::new(config, store)).request(&former.node_id).await? {
             return Err(StartError::Config(format!(
                 "the database in {} belongs to node {former}, whose vote the cluster needs, and this node is {}: start it \
                  with --node-id {former}. To rename it, stop it gracefully first",

@@ -67,7 +67,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     }
     let identity = &identity;
     if !identity.created {
-        former_vote::check_renamed(config, store, identity.incarnation).await?;
+        former_vote::check_renamed(settings, store, identity.incarnation).await?;
     }
     let wrapping_keys = settings.keys.stored_names().await;
     loop {

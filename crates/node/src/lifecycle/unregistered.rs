@@ -9,7 +9,7 @@ use super::settings::NodeSettings;
 use super::supervise::wait_for_storage;
 use crate::cluster::Registry;
 use crate::cluster::cache::ClusterCache;
-use crate::cluster::guard::Guard;
+use crate::cluster::guard::{Guard, Mismatch};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
@@ -52,7 +52,14 @@ pub(super) async fn open_unregistered(
     let Some(cache) = own_cache(config).await? else { return Ok(None) };
     let (db, readers, identity) = open::open(config).await?;
     let binding = Binding::of(&db)?;
-    let may_wait = evidence.mismatch.is_none() && (cause.storage_is_out() || settings.keep_vote_on_stop);
+    let may_wait = match evidence.mismatch {
+        None => cause.storage_is_out() || settings.keep_vote_on_stop,
+        // It may have been down while the voters delegated again, and they may need its vote to refill the bucket (R19).
+        Some(Mismatch::Emptied | Mismatch::RolledBack) => {
+            cache.manifest.voters.iter().any(|voter| voter.incarnation == identity.incarnation)
+        }
+        Some(Mismatch::Unrelated(_) | Mismatch::Replaced) => false,
+    };
     if cache.own().is_none_or(|own| own.incarnation != identity.incarnation)
         || evidence.contradicts(binding, &identity)
         || !(may_wait || holds_delegation(&db)?)

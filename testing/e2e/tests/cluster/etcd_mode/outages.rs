@@ -246,6 +246,10 @@ async fn an_operator_switches_who_elects() {
                 && cluster["electorate"]["who"] == if elections == "voters" { "voters" } else { "elector" }
         };
         eventually(elections, || cluster.members.servers.iter().all(is_switched)).await;
+        assert_eq!(
+            metrics::scrape(server).await["netsy_elections_delegated"],
+            f64::from(u8::from(elections == "voters"))
+        );
     }
 }
 
