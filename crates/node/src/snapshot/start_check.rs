@@ -37,10 +37,10 @@ impl BucketChecker {
     }
 
     pub(super) fn are_registrations_due(&self) -> bool {
-        let findings = self.audit.findings.lock();
-        // A start reads them too.
-        let read_at = findings.registrations_at.or(findings.elected_at);
-        findings.bad_registration.is_some() || read_at.is_some_and(|at| at.elapsed() >= REGISTRATIONS_INTERVAL)
+        let mut findings = self.audit.findings.lock();
+        // A start reads them too. A new term does not restart the interval.
+        let read_at = *findings.registrations_at.get_or_insert_with(Instant::now);
+        findings.bad_registration.is_some() || read_at.elapsed() >= REGISTRATIONS_INTERVAL
     }
 
     async fn find_control_fault(&self) -> Result<Option<String>, ManifestStoreError> {

@@ -28,8 +28,8 @@ pub(super) struct Transit {
 impl Transit {
     pub(super) fn new(name: String, location: &str) -> Result<Self, InvalidKeyName> {
         let url = service::secure_url("the transit key", location)?;
-        let port = url.port_or_known_default().unwrap_or_default();
-        let suffix = service::variable_suffix(&format!("{}:{port}", url.host_str().unwrap_or_default()));
+        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        let suffix = service::variable_suffix(&format!("{}{port}", url.host_str().unwrap_or_default()));
         match url.as_str().trim_end_matches('/').rsplit_once("/keys/") {
             Some((mount, key)) if mount.contains("/v1/") && !key.contains('/') => {
                 Ok(Self { name, mount: mount.to_owned(), key: key.to_owned(), suffix, first_used: OnceLock::new() })
