@@ -48,9 +48,17 @@ impl Admission {
             let timeout = if is_delegated && is_outage { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
             let read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)).await;
             match read.ok().and_then(Result::ok).flatten() {
-                Some((stored, _)) if names_it(&stored) => registry.observe_start(stored),
+                Some((stored, _)) if names_it(&stored) => {
+                    // A bucket that was rolled back too lets an older disk register, with the counter after its own.
+                    let known = known.filter(|_| registry.store.known().is_some());
+                    known.map_or(Ok(()), |known| {
+                        check_boot(registry, known, remote, Some(stored.boot.saturating_sub(1)))
+                    })?;
+                    registry.observe_start(stored);
+                }
                 Some((stored, _)) => {
-                    let Some(peer) = unregistered(registry, peers, &stored, remote).await else {
+                    let Some(peer) = describe(registry, peers, &stored, remote).await.filter(|peer| peer.unregistered)
+                    else {
                         return Err(format!(
                             "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
                              copy, or a newer process has replaced it",
@@ -59,14 +67,17 @@ impl Admission {
                             registry.me.node_id
                         ));
                     };
-                    known.into_iter().chain([&stored]).try_for_each(|known| check_boot(registry, known, &peer))?;
+                    known
+                        .into_iter()
+                        .chain([&stored])
+                        .try_for_each(|known| check_boot(registry, known, remote, peer.boot))?;
                     return without_registration(registry, peers, log, Some(&stored), remote, is_delegated);
                 }
                 None => {
                     if let Some(known) = known {
-                        let described = unregistered(registry, peers, known, remote);
+                        let described = describe(registry, peers, known, remote);
                         let peer = tokio::time::timeout(BOOT_TIMEOUT, described).await.ok().flatten();
-                        peer.map_or(Ok(()), |peer| check_boot(registry, known, &peer))?;
+                        check_boot(registry, known, remote, peer.and_then(|peer| peer.boot))?;
                     }
                     return without_registration(registry, peers, log, known, remote, is_delegated);
                 }
@@ -77,9 +88,9 @@ impl Admission {
     }
 }
 
-/// The peer's description, if it is the registered database and runs without its bucket. Where the voters elect, the cluster may
-/// need its vote. A process on a copy of the bucket has registered there, and says so.
-async fn unregistered(
+/// The peer's description, if it is the registered database and the voters elect. The cluster may need the vote of a
+/// process that runs without its bucket. One on a copy of the bucket has registered there, and says so.
+async fn describe(
     registry: &Registry,
     peers: &PeerLinks,
     known: &Registration,
@@ -89,21 +100,19 @@ async fn unregistered(
         return None;
     }
     let responses = survey(peers.get().and_then(|peers| peers.tls()), vec![known]).await;
-    responses.into_iter().filter_map(|r| r.description).find(|own| own.session == remote.session && own.unregistered)
+    responses.into_iter().filter_map(|r| r.description).find(|own| own.session == remote.session)
 }
 
 /// R11: the members expose a backup that the bucket cannot.
-fn check_boot(registry: &Registry, known: &Registration, peer: &Description) -> Result<(), String> {
-    let Some(boot) =
-        peer.boot.filter(|boot| known.incarnation == peer.incarnation && rules::is_older_disk(*boot, known.boot))
-    else {
-        return Ok(());
-    };
-    Err(format!(
-        "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of {}. It rebuilds its database \
-         once it reaches the bucket; until then, only its current disk can join",
-        peer.node_id, registry.me.node_id, known.boot
-    ))
+fn check_boot(registry: &Registry, known: &Registration, remote: &Remote, boot: Option<u64>) -> Result<(), String> {
+    match boot.filter(|boot| known.incarnation == remote.incarnation && rules::is_older_disk(*boot, known.boot)) {
+        Some(boot) => Err(format!(
+            "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of {}. Start it on its \
+             current disk, or move the data directory away so that it rebuilds once the bucket works",
+            remote.node_id, registry.me.node_id, known.boot
+        )),
+        None => Ok(()),
+    }
 }
 
 /// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.

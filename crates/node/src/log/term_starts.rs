@@ -27,8 +27,8 @@ impl TermStart {
     }
 }
 
-/// How the newest terms of the local database began, in order. A term is missing if its first entry came with a snapshot, or
-/// was compacted before this process started.
+/// How the newest terms of the local database began, in order. A term is missing if its first entry was compacted before this
+/// process started, or before a snapshot that it installed.
 #[derive(Default)]
 pub(crate) struct TermStarts(Mutex<Vec<TermStart>>);
 
@@ -54,18 +54,25 @@ impl TermStarts {
         }
     }
 
-    /// Call it after the entries that follow `after` were deleted or replaced.
+    /// Call it after the entries that follow `after` were deleted.
     pub(crate) fn truncated(&self, after: LogIndex) {
         self.0.lock().retain(|start| start.index <= after);
     }
 
-    pub(crate) fn of(&self, term: Term) -> Option<TermStart> {
-        self.0.lock().iter().find(|start| start.term == term).copied()
+    /// Call it after a snapshot has replaced the database. Damage is reported by the readers.
+    pub(crate) fn replaced(&self, db: &localdb::Writer, readers: &localdb::Readers) {
+        *self.0.lock() = Self::read(db, readers).unwrap_or_default().0.into_inner();
     }
 
-    /// This log's start of the same term, if it is another one than `other`.
-    pub(crate) fn conflict_with(&self, other: TermStart) -> Option<TermStart> {
-        self.of(other.term).filter(|own| is_other_election(own, &other))
+    pub(crate) fn all(&self) -> Vec<TermStart> {
+        self.0.lock().clone()
+    }
+
+    /// This log's start of the first term that starts otherwise among `others`, which are in order.
+    pub(crate) fn conflict_with(&self, others: impl IntoIterator<Item = TermStart>) -> Option<TermStart> {
+        others.into_iter().find_map(|other| {
+            self.0.lock().iter().find(|own| own.term == other.term && is_other_election(own, &other)).copied()
+        })
     }
 
     /// Like [`conflict_with`](Self::conflict_with), for consecutive entries of the object log. A term that starts at another
@@ -111,7 +118,11 @@ mod tests {
         starts.appended(Term(0), &log(&[(1, 10), (1, 11), (3, 30), (3, 31)]));
         let own = Some(start(3, 3, 30));
         for (other, conflict) in [((3, 3, 30), None), ((3, 3, 35), own), ((3, 2, 30), own), ((5, 3, 35), None)] {
-            assert_eq!(starts.conflict_with(start(other.0, other.1, other.2)), conflict, "{other:?}");
+            assert_eq!(
+                starts.conflict_with([start(1, 1, 10), start(other.0, other.1, other.2)]),
+                conflict,
+                "{other:?}"
+            );
         }
         for (third, conflict) in [((3, 30), None), ((3, 35), own), ((1, 35), None)] {
             let entries: Vec<_> = log(&[(1, 10), (1, 11), third]).into_iter().map(|(_, entry)| entry).collect();
@@ -119,7 +130,7 @@ mod tests {
             assert_eq!(starts.conflict_in(&entries[..2]), None);
         }
         starts.truncated(LogIndex(2));
-        assert_eq!((starts.of(Term(1)), starts.of(Term(3))), (Some(start(1, 1, 10)), None));
+        assert_eq!(starts.all(), [start(1, 1, 10)]);
     }
 
     #[test]

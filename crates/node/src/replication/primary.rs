@@ -209,11 +209,9 @@ impl Streams {
         sending: &mut Option<SendState>,
         sent_tail: &mut LogPoint,
     ) -> bool {
-        let mut start = None;
         if let ToReplica::Welcome(welcome) = &frame {
             let Some(primary) = driver.acting().filter(|primary| primary.term == welcome.term) else { return false };
             let Some(term) = driver.term_at(welcome.common) else { return false };
-            start = self.local.term_starts.of(term).map(wire::term_start);
             let ends = primary.window.watch_end();
             *sending = Some(SendState {
                 unsent: primary.window.cursor(),
@@ -223,8 +221,12 @@ impl Streams {
                 ends,
             });
         }
-        let frame = wire::from_primary(&frame, self.tail_update(sent_tail));
-        sender.send_with(&frame, &start.unwrap_or_default()).await.is_ok()
+        let is_first = matches!(frame, ToReplica::Welcome(_) | ToReplica::LoadObjectLog);
+        let starts = if is_first { self.local.term_starts.all() } else { vec![] };
+        sender
+            .send_with(&wire::from_primary(&frame, self.tail_update(sent_tail)), &wire::term_starts(&starts))
+            .await
+            .is_ok()
     }
 
     /// The object log's end, unless it has already been sent.

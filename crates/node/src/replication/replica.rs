@@ -108,7 +108,8 @@ impl Streams {
                 }
             };
             let frame = match next {
-                Ok(Some((frame, start))) => match self.local.term_starts.conflict_with(wire::from_term_start(start)) {
+                Ok(Some((frame, starts))) => match self.local.term_starts.conflict_with(wire::from_term_starts(starts))
+                {
                     Some(own) => return driver.term_reused(stream, own),
                     None => frame,
                 },

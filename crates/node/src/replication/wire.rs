@@ -55,13 +55,17 @@ pub(crate) fn from_point(p: Option<peer::LogPoint>) -> Result<Option<LogPoint>, 
     }))
 }
 
-pub(crate) fn term_start(start: TermStart) -> peer::TermStart {
-    peer::TermStart { term: start.term.0, index: start.index.0, time_ms: start.time.0 }
+pub(crate) fn term_starts(starts: &[TermStart]) -> peer::TermStarts {
+    let start = |s: &TermStart| peer::term_starts::Start { term: s.term.0, index: s.index.0, time_ms: s.time.0 };
+    peer::TermStarts { starts: starts.iter().map(start).collect() }
 }
 
-/// A frame without these fields gives term 0, which no log has.
-pub(crate) fn from_term_start(start: peer::TermStart) -> TermStart {
-    TermStart { term: Term(start.term), index: LogIndex(start.index), time: UnixMillis(start.time_ms) }
+pub(crate) fn from_term_starts(wire: peer::TermStarts) -> impl Iterator<Item = TermStart> {
+    wire.starts.into_iter().map(|s| TermStart {
+        term: Term(s.term),
+        index: LogIndex(s.index),
+        time: UnixMillis(s.time_ms),
+    })
 }
 
 /// Encodes a replica's handshake.

@@ -214,7 +214,7 @@ impl LogWorker {
                 // entries.
                 self.driver.installing();
                 self.write_with_retry(|db| db.install(&restored)).await?;
-                self.local.term_starts.truncated(LogIndex(0));
+                self.local.term_starts.replaced(&self.db, &self.local.readers);
                 self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
             Op::Store(_) | Op::OpenTerm(..) | Op::Missing(_) => {}
