@@ -227,7 +227,7 @@ impl World {
             Fault::OlderDisk { node, length } => {
                 let turn = self.turn_for_mistake().filter(|_| self.has_every_vote() && self.all_know_later_start(node));
                 let Some(turn) = turn else { return false };
-                self.inject(Fault::StoreDown { length });
+                self.inject(Fault::StoreRefuses { length, reads: true });
                 self.restore_image(node, 50);
                 mistakes::await_vote(self, turn, node);
             }

@@ -176,10 +176,12 @@ pub(crate) async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<
         name,
         peer_urls,
     };
-    let buckets = bucket::buckets(process);
-    let joined =
-        netsy_node::wait_for_storage(|| join.resolve_with(&buckets, has_flags, None), StartError::storage_is_out)
-            .await?;
+    let (buckets, cache) = (bucket::buckets(process), ClusterCache::read(&config.data_dir));
+    let joined = netsy_node::wait_for_storage(
+        || join.resolve_with(&buckets, has_flags, cache.as_ref()),
+        StartError::storage_is_out,
+    )
+    .await?;
     if joined.peer_urls != config.advertise_peer {
         process.world.journal.violation(format!("{} advertises {:?}", config.node_id, joined.peer_urls));
     }

@@ -215,7 +215,9 @@ async fn quiesce(world: &World) {
             (log.last_index(), log.revision(), log.uploaded.len() as u64)
         };
         let is_applied = |process: &Arc<Process>| {
-            process.node().is_some_and(|node| process.enter(|| node.status().applied_index) == end)
+            process
+                .node()
+                .is_some_and(|node| process.enter(|| node.status().applied_index) == end && node.stall().is_none())
         };
         if uploaded != end.0 || !is_settled(world) || !world.started().iter().all(is_applied) {
             return false;

@@ -150,7 +150,7 @@ pub enum Fault {
     OldPrefix { node: usize },
     /// A process starts on a copy of a running node's data directory, under its name or another.
     CloneDisk { node: usize, renamed: bool },
-    /// During an outage of this `length`, a node returns on a backup from before a start that the others know of.
+    /// While the store refuses all requests for `length`, a node returns on a backup from before a start that the others know of.
     OlderDisk { node: usize, length: u64 },
     /// A node crashes and returns after `down` on its backup, which nothing exposes. Writes may be lost, so violations no longer
     /// end the run. In scripts.

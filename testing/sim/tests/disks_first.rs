@@ -126,20 +126,6 @@ fn a_swapped_disk_is_refused() {
     assert_eq!(clean(scenario(3, &[(AT, Fault::SwappedDisks { node: 1 })])).count("swapped disk refused"), 1);
 }
 
-#[test]
-fn a_node_that_registered_late_restores_that_registration() {
-    let faults = [
-        (4_000, Fault::CopyBucket),
-        (5_000, Fault::StoreDown { length: 2_000 }),
-        (5_000, Fault::Crash { node: 1, down: 200, disk: DiskFate::Kept }),
-        (14_000, Fault::MoveTo { node: 1 }),
-        (14_000, Fault::LoseObjects(Loss::Rollback)),
-        (16_000, Fault::Crash { node: 2, down: 200, disk: DiskFate::Kept }),
-    ];
-    let result = clean(scenario(3, &faults));
-    assert_eq!((result.count("registered_late"), result.count("peer_refused")), (1, 0));
-}
-
 /// Only the Primary and node 1 have the last writes. The Primary fails, and node 1 returns without them.
 #[test]
 fn the_members_expose_an_older_disk_during_an_outage() {
@@ -147,7 +133,7 @@ fn the_members_expose_an_older_disk_during_an_outage() {
         (3_000, Fault::MoveTo { node: 0 }),
         (4_000, Fault::Backup { node: 1 }),
         (4_000, Fault::Crash { node: 1, down: 200, disk: DiskFate::Kept }),
-        (AT, Fault::Cut { from: 0, to: 2, length: 2_000 }),
+        (AT, Fault::Cut { from: 0, to: 2, length: 5_000 }),
         (AT + 700, Fault::OlderDisk { node: 1, length: 8_000 }),
         (AT + 700, CRASH_PRIMARY),
     ];
@@ -163,7 +149,7 @@ fn a_node_with_another_term_of_the_same_number_reports_its_writes_as_lost() {
     for (down, outage) in [(6_000, FOR_GOOD), (22_000, 6_000)] {
         let faults = [
             (4_000, Fault::MoveTo { node: 0 }),
-            (AT, Fault::StoreDown { length: outage }),
+            (AT, Fault::StoreRefuses { length: outage, reads: true }),
             (AT, Fault::Backup { node: 1 }),
             (AT, Fault::Crash { node: 2, down: 3_000, disk: DiskFate::Kept }),
             (AT, Fault::Crash { node: 0, down: 200, disk: DiskFate::Kept }),

@@ -25,7 +25,9 @@ fn clean(encryption: Encryption, faults: &[(u64, Fault)], change: impl FnOnce(&m
 fn keys_rotate_during_retries_merges_and_snapshots() {
     let unreliable = Weather { store_lost: 20, store_unanswered: 40, store_late: 20, ..Weather::FAIR };
     let rotations = (5..28).step_by(2).map(|second| (second * 1_000, Fault::RotateKey));
-    let faults: Vec<_> = [(4_000, Fault::Weather(unreliable))].into_iter().chain(rotations).collect();
+    // A merge can retry for as long as the store is unreliable, and the next snapshot waits for it.
+    let weather = [(4_000, Fault::Weather(unreliable)), (20_000, Fault::Weather(Weather::FAIR))];
+    let faults: Vec<_> = weather.into_iter().chain(rotations).collect();
     for elections in Elections::ALL {
         let result = clean(Encryption::AfterRotation, &faults, |scenario| {
             (scenario.elections, scenario.upkeep.small_limits) = (elections, true);

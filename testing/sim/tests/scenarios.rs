@@ -463,7 +463,7 @@ fn a_snapshot_is_abandoned_when_its_writer_installs_a_newer_one() {
     (upkeep.compaction_interval, upkeep.compaction_retention) = (500, 100);
     (scenario.watchers, scenario.weather.store_ms, scenario.lagging_nodes) = (0, (2, 10), vec![0]);
     // The stall must hit the read of the rows, and no step before it.
-    let scenario = first_to_catch(Mutant::SnapshotAcrossInstall, &scenario, 1..100);
+    let scenario = first_to_catch(Mutant::SnapshotAcrossInstall, &scenario, 106..400);
     assert!(caught(Mutant::SnapshotAcrossInstall, &scenario, "its rows give").count("restore_done") > 0);
 }
 

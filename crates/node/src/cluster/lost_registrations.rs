@@ -92,6 +92,19 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_start_that_no_listing_has_shown_outlives_its_registration() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = crate::test_nodes::alone(directory.path(), |_| ()).await;
+        node.finish().await;
+        let registry = &node.0.registry;
+        registry.set_registrations(vec![registration(1, 5)]);
+        for (started, known) in [((1, 4), (1, 5)), ((1, 6), (1, 6)), ((2, 1), (2, 1))] {
+            registry.observe_start(registration(started.0, started.1));
+            assert_eq!(*registry.registrations(), [registration(known.0, known.1)]);
+        }
+    }
+
     #[test]
     fn a_registration_never_replaces_a_later_one() {
         let (known, running, other) = (registration(1, 5), Some(Incarnation(1)), Some(Incarnation(2)));

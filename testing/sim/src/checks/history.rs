@@ -8,6 +8,7 @@ use netsy_api::mvccpb::event::EventType;
 use netsy_api::mvccpb::{Event, KeyValue};
 use netsy_history::{Bump, History, Log, NodeState, Op, Outcome, Rules, WatchRecord, check_against_logs, steps};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// How long a forwarded write waits for its own node to apply it (`service/src/forward/relay.rs`).
 const CATCH_UP_MS: u64 = 4_000;
@@ -62,7 +63,8 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
             since = *until;
             // Serializable reads and watches may come from a node that has not learned of a recovery.
             let is_here = |op: &&Op| {
-                op.request.is_serializable() && op.done().is_some_and(|done| log_of(done.revision) == number)
+                let log = |revision| continued_by(&lossy, op, revision).unwrap_or_else(|| log_of(revision));
+                op.request.is_serializable() && op.done().is_some_and(|done| log(done.revision) == number)
             };
             let streams = streams(&watches, |newest| log_of(newest) == number);
             let stale = history(ops.iter().filter(is_here).cloned().collect(), streams);
@@ -72,6 +74,15 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
     for report in reports.iter().filter(|report| !report.is_empty()) {
         world.journal.violation(format!("history: {report}"));
     }
+}
+
+/// R12: the branch in which the lost voter that served `op` issued `revision`. The recovery may have kept an uncommitted entry
+/// with the same revision.
+fn continued_by(branches: &[&Branch], op: &Op, revision: i64) -> Option<usize> {
+    branches.iter().rposition(|branch| {
+        let is_lost_there = |entry: &Arc<Entry>| entry.revision.0 == revision && branch.lost(entry);
+        branch.lost_voters.contains(&node_id(op.node as usize)) && branch.entries.values().any(is_lost_there)
+    })
 }
 
 /// Adds the log of `entries` to `history`, and makes its revisions dense.
