@@ -110,9 +110,15 @@ pub(crate) fn swap_disks(world: &Arc<World>, turn: Turn, machine: usize, owner: 
         let (process, _turn) = (Process::new(&world, world.scenario.nodes), turn);
         world.machine(process.machine).faults = Faults::none(world.scenario.nodes);
         let starting = process.clone();
-        let joined = process.run(async move { node::join(&starting, &config).await }).await;
-        match joined {
-            Some(Err(StartError::Config(why))) if why.contains("its own data") && !process.state.lock().has_written => {
+        let opened = process.run(async move {
+            // Without the registrations, only the manifest shows whose database it is.
+            node::join(&starting, &config).await?;
+            let mut settings = NodeSettings::new(config);
+            settings.peer_tls = Some(None);
+            node::open(&settings, bucket::buckets(&starting)).await.map(drop)
+        });
+        match opened.await {
+            Some(Err(StartError::Config(_))) if !process.state.lock().has_written => {
                 world.journal.count("swapped disk refused");
             }
             other => world.journal.violation(format!("{} ran on a swapped disk: {other:?}", node_id(machine))),
