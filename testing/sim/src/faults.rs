@@ -44,12 +44,12 @@ impl World {
         self.journal.print(format_args!("CALM"));
         self.clients.lock().calm = true;
         *self.weather.lock() = Weather::FAIR;
+        let is_encrypted = self.store.lock().objects.keys().any(|key| key.starts_with(keys::DATA_KEYS));
         for index in 0..self.scenario.nodes {
             self.machine(index).faults = Faults::none(self.scenario.nodes);
             self.machine(index).off_until = 0;
             self.process(index).inspect(|process| process.resume());
             // A rotation does not wait for a node that is cut off and deregistered. The operator then gives it the key.
-            let is_encrypted = self.store.lock().objects.keys().any(|key| key.starts_with("keys/"));
             self.process(index).filter(|process| is_encrypted && process.state.lock().lacks_key).inspect(|p| p.kill());
             boot_after(self, index, self.between((0, 500)));
         }
@@ -265,7 +265,7 @@ impl World {
     }
 
     /// Whether every node runs with the database that holds its vote.
-    pub(crate) fn has_every_vote(&self) -> bool {
+    fn has_every_vote(&self) -> bool {
         self.rests_on_disks()
             && (0..self.scenario.nodes).all(|node| self.process(node).is_some_and(|p| Self::has_vote(&p)))
     }

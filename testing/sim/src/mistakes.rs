@@ -50,6 +50,14 @@ impl Drop for Turn {
     }
 }
 
+/// Makes the checks of a start, and closes the database again.
+async fn open(process: Arc<Process>, config: NodeConfig) -> Result<(), StartError> {
+    let mut settings = NodeSettings::new(config);
+    // As in the binary.
+    settings.peer_tls = Some(None);
+    node::open(&settings, bucket::buckets(&process)).await.map(drop)
+}
+
 /// A process on the spare machine starts on this cluster's bucket under the name of `machine`'s node. With `has_database`, it
 /// has run as another cluster first. Unless it `reaches_peers`, only the bucket can tell it about the member.
 pub(crate) fn intrude(world: &Arc<World>, turn: Turn, machine: usize, has_database: bool, reaches_peers: bool) {
@@ -60,12 +68,7 @@ pub(crate) fn intrude(world: &Arc<World>, turn: Turn, machine: usize, has_databa
         }
         let process = Process::new(&world, world.scenario.nodes);
         world.machine(process.machine).faults.cut.fill(if reaches_peers { 0 } else { u64::from(u32::MAX) });
-        let buckets = bucket::buckets(&process);
-        let mut settings = NodeSettings::new(config);
-        // As in the binary.
-        settings.peer_tls = Some(None);
-        let opened = process.run(async move { node::open(&settings, buckets).await.map(drop) });
-        match opened.await {
+        match process.run(open(process.clone(), config)).await {
             Some(Err(StartError::Config(why))) if why.contains("another cluster") == has_database => {
                 world.journal.count(if has_database { "foreign database refused" } else { "foreign node refused" });
             }
@@ -88,9 +91,7 @@ pub(crate) fn clone_disk(world: &Arc<World>, turn: Turn, machine: usize, renamed
         }
         let process = Process::new(&world, world.scenario.nodes);
         world.machine(process.machine).faults.cut.fill(0);
-        let (buckets, mut settings) = (bucket::buckets(&process), NodeSettings::new(config));
-        settings.peer_tls = Some(None);
-        let opened = process.run(async move { node::open(&settings, buckets).await.map(drop) }).await;
+        let opened = process.run(open(process.clone(), config)).await;
         let is_refused = matches!(opened, Some(Err(StartError::Config(_)))) && !process.state.lock().has_written;
         if is_refused {
             world.journal.count("clone refused");
@@ -113,9 +114,7 @@ pub(crate) fn swap_disks(world: &Arc<World>, turn: Turn, machine: usize, owner: 
         let opened = process.run(async move {
             // Without the registrations, only the manifest shows whose database it is.
             node::join(&starting, &config).await?;
-            let mut settings = NodeSettings::new(config);
-            settings.peer_tls = Some(None);
-            node::open(&settings, bucket::buckets(&starting)).await.map(drop)
+            open(starting, config).await
         });
         match opened.await {
             Some(Err(StartError::Config(_))) if !process.state.lock().has_written => {
