@@ -1,6 +1,7 @@
 //! What etcd's alerts and dashboards read. `deploy/grafana/check --etcd` compares the values with real etcd's.
 
 use super::members::{Members, member};
+use super::outages::Cluster;
 use crate::cluster::metrics::{scrape, until};
 use netsy_api::etcdserverpb::{MemberRemoveRequest, SnapshotRequest};
 use netsy_e2e::etcdctl::Etcdctl;
@@ -152,10 +153,11 @@ async fn survivors_report_a_killed_or_stopped_member_until_it_is_removed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn reads_that_wait_for_a_frozen_leader_are_counted() {
-    let mut members = Members::new(3, "http", &[]);
-    members.start().await;
+    // Not on a directory: a leader that is frozen within a swap would keep its lock.
+    let mut cluster = Cluster::start(3).await;
+    let members = &mut cluster.members;
     let names = [
         "etcd_server_read_indexes_failed_total",
         "etcd_server_slow_read_indexes_total",
@@ -163,7 +165,7 @@ async fn reads_that_wait_for_a_frozen_leader_are_counted() {
     ];
     // The election may finish before the read arrives.
     for _ in 0..10 {
-        leader_first(&mut members).await;
+        leader_first(members).await;
         let [leader, follower, _] = &members.servers[..] else { unreachable!() };
         let (client, before) = (follower.client().await, scrape(follower).await);
         leader.signal(libc::SIGSTOP);
