@@ -5,9 +5,10 @@
 
 use super::loader::{LoadEvents, Loader, fact};
 use crate::error::StartError;
+use crate::host::blocking;
 use crate::log::progress::point_at;
-use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term};
-use netsy_localdb::Uploaded;
+use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term, UnixMillis};
+use netsy_localdb::{Readers, Uploaded};
 use netsy_objects::StoreError;
 use netsy_objects::encryption::lacks_key;
 use netsy_objects::object_log::{LogPoint, ObjectLog};
@@ -49,6 +50,7 @@ impl Remains {
     /// Compares the newest chunk and the newest snapshot with the log of the process `session`, which leads in `term`.
     pub(crate) async fn read(
         log: &ObjectLog,
+        readers: &Readers,
         (term, session): (Term, Session),
         term_at: &(dyn Fn(LogIndex) -> Option<Term> + Sync),
     ) -> Result<Self, StartError> {
@@ -62,9 +64,13 @@ impl Remains {
         let lacks = |index: LogIndex, of: Option<Term>| {
             index.0 > 0 && term_at(index).is_none_or(|own| of.is_some_and(|of| of != own))
         };
+        let is_reused = match chunk.as_ref().and_then(|chunk| chunk.entries.last()) {
+            Some(last) => has_other_time(readers.clone(), last.index, last.time).await?,
+            None => false,
+        };
         let chunk = chunk.filter(|chunk| {
             let is_later = chunk.meta.term > term || chunk.meta.term == term && chunk.meta.session != session;
-            is_later || lacks(chunk.meta.last_index, chunk.entries.last().map(|entry| entry.term))
+            is_later || is_reused || lacks(chunk.meta.last_index, chunk.entries.last().map(|entry| entry.term))
         });
         let describe = |what, index, term| format!("{what} ends at entry {index}, and was written in term {term}");
         let ahead = match (chunk, snapshot) {
@@ -76,6 +82,11 @@ impl Remains {
         };
         Ok(Self { seq: listing.end().max(snapshot.map_or(ChunkSeq(0), |at| at.seq)), ahead })
     }
+}
+
+/// R22: an entry has the same time in every log, so another time exposes a reused term. A compacted entry exposes nothing.
+async fn has_other_time(readers: Readers, index: LogIndex, time: UnixMillis) -> Result<bool, StartError> {
+    Ok(blocking(move || readers.time_of(index)).await??.is_some_and(|own| own != time))
 }
 
 /// An object that nobody can read any more is evidence of nothing.
@@ -100,7 +111,8 @@ impl Loader {
             return Ok(StoreResult::Unknown);
         }
         let term_at = |index| driver.term_at(index);
-        let remains = Remains::read(&self.object_log, (term, self.registry.me.session), &term_at).await?;
+        let remains =
+            Remains::read(&self.object_log, &self.local.readers, (term, self.registry.me.session), &term_at).await?;
         // Fails if those were another cluster's objects.
         self.registry.store.read().await?;
         if let Some(found) = remains.ahead {

@@ -1,5 +1,6 @@
 use super::restore_sink::{BUILT_FROM_BYTES, EngineSink};
 use crate::archive::chunk::ChunkWriter;
+use crate::archive::gap::Remains;
 use crate::archive::loader::LoadEvents;
 use crate::test_nodes::{alone, buckets, member};
 use netsy_api::etcdserverpb::PutRequest;
@@ -52,6 +53,30 @@ async fn only_the_primary_counts_as_elected_for_a_load() {
     assert!(!LoadEvents::is_elected(&*b.0.driver), "it follows");
     b.finish().await;
     a.finish().await;
+}
+
+#[tokio::test]
+async fn a_chunk_of_another_election_of_the_same_term_is_ahead_of_the_primary() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let mut nodes = vec![];
+    for directory in &directories {
+        let node = alone(directory.path(), |config| config.copies_min = 2).await;
+        node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() })).await.expect("a write");
+        node.0.local.wait_durable(node.0.state.applied_index()).await.expect("stored");
+        nodes.push(node);
+        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    }
+    let ends = [0, 1].map(|at| (nodes[at].term(), nodes[at].0.state.applied_index()));
+    assert_eq!(ends[0], ends[1], "only the times differ");
+    let own = &nodes[0].0;
+    let (successor, term_at) = ((nodes[0].term().next(), own.registry.me.session), |index| own.driver.term_at(index));
+    for (node, is_ahead) in nodes.iter().zip([false, true]) {
+        let remains = Remains::read(&node.0.object_log, &own.local.readers, successor, &term_at).await.expect("read");
+        assert_eq!(remains.ahead.is_some(), is_ahead);
+    }
+    for node in nodes {
+        node.finish().await;
+    }
 }
 
 /// R4: the chunk may be another seal that fell into a hole left by garbage collection.

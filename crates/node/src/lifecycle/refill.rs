@@ -99,7 +99,8 @@ impl Refiller {
         let Some(term) = driver.role().primary().map(|primary| primary.term) else { return Ok(false) };
         let (Some(_), Some(uid)) = (driver.manifest_for_refill(term), own.cluster_uid()) else { return Ok(false) };
         let log = ObjectLog::new(own.keyring.attach(self.buckets.data.clone()), &node.config.cluster_id);
-        let remains = Remains::read(&log, (term, node.registry.me.session), &|index| driver.term_at(index)).await?;
+        let term_at = |index| driver.term_at(index);
+        let remains = Remains::read(&log, &node.local.readers, (term, node.registry.me.session), &term_at).await?;
         // The gate is closed, so only the voters can confirm. No successor can then have written what the bucket has lost.
         if rules::must_confirm_refill() {
             let confirmed = tokio::time::timeout(REQUEST_TIMEOUT, driver.begin_read()).await;
