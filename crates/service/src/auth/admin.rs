@@ -93,6 +93,7 @@ pub(crate) async fn query(service: &Service, cx: &RequestContext, request: Reque
 
 /// The calls that change the auth state, on the Primary.
 pub(crate) async fn change(service: &Service, cx: &RequestContext, request: Request) -> Result<Body, Status> {
+    service.check_writable()?;
     let method = request.rpc().method();
     let change = until(cx.deadline, timed_out, change_of(service, request)).await??;
     let (user, role) = subjects(&change);
