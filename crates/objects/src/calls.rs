@@ -15,6 +15,7 @@ use crate::bucket::{
 };
 use crate::encryption::Keyring;
 use crate::keys;
+use crate::outage::Outage;
 use crate::provider::is_list_query;
 use netsy_runtime::histogram::{self, Histogram};
 
@@ -168,6 +169,8 @@ pub struct StoreMetrics {
     kinds: [KindCounts; ObjectKind::ALL.len()],
     /// HTTP requests.
     pub requests: Requests,
+    #[doc(hidden)]
+    pub outage: Outage,
 }
 
 impl StoreMetrics {

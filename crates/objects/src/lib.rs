@@ -37,6 +37,8 @@ pub mod log_reader;
 pub mod manifest;
 pub mod member;
 pub mod object_log;
+#[doc(hidden)]
+pub mod outage;
 pub mod placeholder;
 pub mod probe;
 mod process;

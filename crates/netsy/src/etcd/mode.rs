@@ -13,11 +13,10 @@ use netsy_net::tls::{EtcdTls, PeerTls, RELOAD_INTERVAL};
 use netsy_node::membership::{self, Join, Joined};
 use netsy_node::{ClusterCache, Elections, Newcomer, Node, NodeSettings, StartError};
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
-use netsy_objects::{Buckets, keys};
+use netsy_objects::{Buckets, StoreError, keys};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 #[derive(Clone)]
 pub struct EtcdMode {
@@ -60,20 +59,23 @@ impl EtcdMode {
         ensure!(
             found == *own || member.existing || has_data || cluster.uses_local_store,
             "the bucket holds the cluster {found:?}, and --initial-cluster-token names a new one, {own:?}: use another \
-             prefix in NETSY_STORAGE_URL, or set --initial-cluster-state=existing to join"
+             prefix in NETSY_STORAGE_URL, or join with `etcdctl member add` and --initial-cluster-state=existing"
         );
         Ok(found)
     }
 
-    /// Takes the member's identity from its data directory, if the bucket cannot supply it.
-    fn settings_from_cache(&self, launch: &Launch, cache: &ClusterCache) -> Option<NodeSettings> {
+    /// Takes the member's identity from its data directory, if the bucket cannot supply it. The member must be listening.
+    async fn settings_from_cache(
+        &self,
+        launch: &Launch,
+        cache: &ClusterCache,
+        own: &Registration,
+    ) -> anyhow::Result<NodeSettings> {
         let Self { member, cluster, .. } = self;
-        let is_own =
-            |own: &&Registration| own.membership().is_some_and(|known| known.name == member.name && !known.removed);
-        let own = cache.own().filter(is_own)?;
         let cluster_id = if cluster.has_explicit_id { &cluster.config.cluster_id } else { &cache.manifest.cluster_id };
-        let joined = Joined { node_id: own.node_id.clone(), peer_urls: own.peer_urls.clone() };
-        Some(self.settings(launch, cluster_id.clone(), joined, Some(&cache.manifest)))
+        let join = join_of(member, cluster_id, true);
+        let joined = join.resolve_from_disk(own, &cache.registrations, member.sets_advertise_peer).await?;
+        Ok(self.settings(launch, join.cluster_id, joined, Some(&cache.manifest)))
     }
 
     fn settings(
@@ -134,6 +136,7 @@ impl Mode for EtcdMode {
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
+        let began = Instant::now();
         if imported.is_none() {
             let (_, tls) = PeerTls::by_url(vec![], self.peer_tls.clone())?;
             let listed = member.other_peers().map(Url::to_string).collect();
@@ -141,58 +144,61 @@ impl Mode for EtcdMode {
             Newcomer { data_dir, peer_urls, listed, tls: Some(&tls), is_listening: false }.ask_members(buckets).await?;
         }
         let cache = ClusterCache::read(&member.data_dir).filter(|_| has_data);
-        let cached = cache.as_ref().and_then(|cache| self.settings_from_cache(launch, cache));
-        let keeps_vote = cached.as_ref().is_some_and(|cached| cached.keep_vote_on_stop);
-        let own_disk = cache.as_ref().filter(|cache| cache.can_do_without(&buckets.control.describe(), keeps_vote));
-        let (disk_first, own_disk) = (own_disk.is_some(), own_disk.filter(|_| cached.is_some()));
+        let is_member = |own: &&Registration| own.membership().is_some_and(|known| !known.removed);
+        let cached = cache.as_ref().and_then(|cache| Some((cache, cache.own().filter(is_member)?)));
+        let own_disk = cached
+            .map(|(cache, own)| (cache, launch.settings(own.node_id.clone())))
+            .filter(|(cache, usual)| cache.can_do_without(&buckets.control.describe(), usual.keep_vote_on_stop));
         let listen = || endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption);
         let mut peers = None;
         let from_bucket = async {
-            if let Some(cache) = own_disk {
+            if let Some((cache, _)) = &own_disk {
                 cache.check_bucket(buckets).await?;
             }
             let cluster_id = self.cluster_id(buckets, member, has_data || imported.is_some()).await?;
             // Before it joins, so that a port that is taken leaves no trace in the bucket.
             peers = Some(listen()?);
-            let join = Join {
-                cluster_id: cluster_id.clone(),
-                name: member.name.clone(),
-                peer_urls: texts(&member.advertise_peer),
-                initial_cluster: member
-                    .initial_cluster
-                    .iter()
-                    .map(|(name, urls)| (name.clone(), texts(urls)))
-                    .collect(),
-                existing: member.existing,
-                has_data,
-            };
+            let join = join_of(member, &cluster_id, has_data);
             let joined = join.resolve_with(buckets, member.sets_advertise_peer, cache.as_ref()).await?;
             let manifest = if cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
             anyhow::Ok(self.settings(launch, cluster_id, joined, manifest.as_ref()))
         };
-        // Only the member list can tell whether other peer URLs in the flags count, so a member that has them waits for it.
-        let has_moved = |cached: &NodeSettings| {
-            member.sets_advertise_peer && cached.config.advertise_peer != texts(&member.advertise_peer)
+        let found = match &own_disk {
+            // The other half is for the node's own checks.
+            Some((_, usual)) => {
+                let wait = (usual.bucket_wait / 2).saturating_sub(began.elapsed());
+                buckets.metrics.outage.limit(wait, from_bucket).await
+            }
+            None => Some(from_bucket.await),
         };
-        // The other half is for the node's own checks.
-        let wait =
-            cached.as_ref().filter(|cached| disk_first && !has_moved(cached)).map(|cached| cached.bucket_wait / 2);
-        let began = Instant::now();
-        let found = timeout(wait.unwrap_or(Duration::MAX), from_bucket).await;
+        let late = || StartError::Store(StoreError::unavailable("get", keys::CLUSTER, "no response in time")).into();
         // At any step, because a store can serve reads while its listings fail.
-        let is_stores = |error: &StartError| error.storage_is_out() || disk_first && error.is_failed_request();
-        let mut settings = match found {
-            Ok(Err(error)) if error.downcast_ref().is_some_and(is_stores) => cached.ok_or(error)?,
-            Ok(settings) => settings?,
-            Err(late) => cached.ok_or(late)?,
+        let is_stores = |error: &StartError| error.storage_is_out() || own_disk.is_some() && error.is_failed_request();
+        let mut settings = match (found.unwrap_or_else(|| Err(late())), cached) {
+            (Err(error), Some((cache, own))) if error.downcast_ref().is_some_and(is_stores) => {
+                peers = Some(peers.map_or_else(listen, Ok)?);
+                self.settings_from_cache(launch, cache, own).await?
+            }
+            (settings, _) => settings?,
         };
-        settings.bucket_wait -= began.elapsed().min(settings.bucket_wait / 2);
-        Ok(Prepared { settings, peers: Some(peers.map_or_else(listen, Ok)?) })
+        settings.bucket_wait -= began.elapsed().min(settings.bucket_wait * 3 / 4);
+        Ok(Prepared { settings, peers })
     }
 
     async fn supervise(&self, node: &Node) {
         node.removed().await;
         tracing::warn!(event = "member_removed", "the member has been permanently removed from the cluster");
+    }
+}
+
+fn join_of(member: &Member, cluster_id: &str, has_data: bool) -> Join {
+    Join {
+        cluster_id: cluster_id.to_owned(),
+        name: member.name.clone(),
+        peer_urls: texts(&member.advertise_peer),
+        initial_cluster: member.initial_cluster.iter().map(|(name, urls)| (name.clone(), texts(urls))).collect(),
+        existing: member.existing,
+        has_data,
     }
 }
 

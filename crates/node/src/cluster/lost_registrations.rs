@@ -16,6 +16,26 @@ fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Opt
     own.or_else(connected).or_else(voting)
 }
 
+/// Whether a listing has nothing of that node, or only an earlier start of its database.
+pub(crate) fn lacks(found: &[Registration], known: &Registration) -> bool {
+    let listed = found.iter().find(|r| r.node_id == known.node_id);
+    listed.is_none_or(|listed| listed.incarnation == known.incarnation && listed.boot < known.boot)
+}
+
+/// Adds to a listing those of `known` that it [`lacks`]. Returns whether there were any.
+pub(crate) fn add_lacking(found: &mut Vec<Registration>, known: impl IntoIterator<Item = Registration>) -> bool {
+    let mut has_lost = false;
+    for known in known {
+        if lacks(found, &known) {
+            found.retain(|r| r.node_id != known.node_id);
+            found.push(known);
+            has_lost = true;
+        }
+    }
+    found.sort_by(|one, other| one.node_id.cmp(&other.node_id));
+    has_lost
+}
+
 /// Adds to a listing what it has lost. Returns whether there was anything.
 ///
 /// A node that is not in use may have been removed and forgotten, so it is kept only if this node's own is gone too.
@@ -23,21 +43,14 @@ pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, found: &mut Vec<Regis
     if registry.store.known().is_none() {
         return false;
     }
-    let lacks_own = found.iter().all(|r| r.node_id != registry.me.node_id);
-    let mut has_lost = false;
-    for known in registry.registrations().iter() {
-        let in_use = database_in_use(registry, peers, &known.node_id);
-        match found.iter_mut().find(|r| r.node_id == known.node_id) {
-            Some(listed) if listed.incarnation == known.incarnation && listed.boot < known.boot => {
-                *listed = known.clone()
-            }
-            None if lacks_own || in_use == Some(known.incarnation) => found.push(known.clone()),
-            _ => continue,
-        }
-        has_lost = true;
-    }
-    found.sort_by(|one, other| one.node_id.cmp(&other.node_id));
-    has_lost
+    let is_listed = |node: &NodeId| found.iter().any(|r| r.node_id == *node);
+    let is_kept = |known: &&Registration| {
+        is_listed(&known.node_id)
+            || !is_listed(&registry.me.node_id)
+            || database_in_use(registry, peers, &known.node_id) == Some(known.incarnation)
+    };
+    let kept: Vec<_> = registry.registrations().iter().filter(is_kept).cloned().collect();
+    add_lacking(found, kept)
 }
 
 /// Whether `known` is to replace `stored`. After a mismatch, the bucket's other differences are from the past too.

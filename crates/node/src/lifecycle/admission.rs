@@ -20,6 +20,8 @@ use std::time::Duration;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// During an outage that the voters ride out, clients of a restarted voter wait for its admission.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_millis(100);
+/// After a read has taken this long, a voter is asked whether it has given up on the bucket.
+const SLOW_READ: Duration = Duration::from_millis(300);
 /// How long a peer that the bucket cannot confirm gets to report its boot counter. Its registered address may be outdated.
 const BOOT_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -46,8 +48,12 @@ impl Admission {
         let known = known.iter().find(|registration| registration.node_id == remote.node_id);
         if !known.is_some_and(names_it) {
             let timeout = if is_delegated && is_outage { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
-            let read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)).await;
-            match read.ok().and_then(Result::ok).flatten() {
+            let read = tokio::select! {
+                biased;
+                read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)) => read.ok(),
+                Some(()) = reports_outage(registry, peers, known, remote), if is_delegated => None,
+            };
+            match read.and_then(Result::ok).flatten() {
                 Some((stored, _)) if names_it(&stored) => {
                     // A bucket that was rolled back too lets an older disk register, with the counter after its own.
                     let known = known.filter(|_| registry.store.known().is_some());
@@ -86,6 +92,17 @@ impl Admission {
         self.0.lock().insert(remote.node_id.clone(), remote.session);
         Ok(())
     }
+}
+
+/// An idle node may not have noticed an outage, and no read can confirm a peer that has started unregistered.
+async fn reports_outage(
+    registry: &Registry,
+    peers: &PeerLinks,
+    known: Option<&Registration>,
+    remote: &Remote,
+) -> Option<()> {
+    tokio::time::sleep(SLOW_READ).await;
+    describe(registry, peers, known?, remote).await?.unregistered.then_some(())
 }
 
 /// The peer's description, if it is the registered database and the voters elect. The cluster may need the vote of a

@@ -9,7 +9,8 @@ use super::unregistered::{PendingRegistration, open_unregistered, own_cache};
 use super::{rebuild, register};
 use crate::apply::load;
 use crate::cluster::cache::ClusterCache;
-use crate::cluster::guard::{Guard, Known};
+use crate::cluster::guard::{Guard, Known, rests_on_disks};
+use crate::cluster::lost_registrations;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -74,8 +75,8 @@ impl Opened {
             let cache = own_cache(&settings.config).await?.filter(can_do_without);
             let (disk_first, known) = (cache.is_some(), cache.and_then(|cache| Known::of(&cache.manifest, None)));
             let (opened, evidence) = if disk_first {
-                let opening =
-                    Self::open_within(settings, buckets.clone(), BucketWait(Some(settings.bucket_wait)), known);
+                let wait = BucketWait(Some((settings.bucket_wait, buckets.metrics.clone())));
+                let opening = Self::open_within(settings, buckets.clone(), wait, known);
                 tokio::join!(opening, Evidence::read(settings, &buckets, known))
             } else {
                 (Self::open_registered(settings, buckets.clone()).await, Evidence::default())
@@ -149,15 +150,20 @@ impl Opened {
 }
 
 /// Opens and registers the database, then loads it. Also returns all registrations, which are read before the slow
-/// load.
+/// load. The bucket may have lost the node's own by then, and nobody else could write that one again (R19).
 async fn open_local(
     settings: &NodeSettings,
     manifest: &ManifestStore,
     log: &ObjectLog,
     wait: &mut BucketWait,
 ) -> Result<(Local, Vec<Registration>), StartError> {
-    let (db, readers, identity) = open_current(settings, manifest, log, wait).await?;
-    let registrations = wait.limit(manifest.registrations().err_into()).await?;
+    let (db, readers, identity, own) = open_current(settings, manifest, log, wait).await?;
+    let mut registrations = wait.limit(manifest.registrations().err_into()).await?;
+    if manifest.newest().as_ref().is_some_and(rests_on_disks) && lost_registrations::lacks(&registrations, &own) {
+        let cached = own_cache(&settings.config).await?.map(|cache| cache.registrations).unwrap_or_default();
+        lost_registrations::add_lacking(&mut registrations, [own].into_iter().chain(cached));
+        manifest.guard.suspected.notify_one();
+    }
     Ok((load_local(settings, db, readers, identity).await?, registrations))
 }
 
@@ -189,7 +195,7 @@ pub(super) async fn open_current(
     manifest: &ManifestStore,
     log: &ObjectLog,
     wait: &mut BucketWait,
-) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity), StartError> {
+) -> Result<(localdb::Writer, localdb::Readers, localdb::Identity, Registration), StartError> {
     let config = &settings.config;
     let mut retried = false;
     loop {
@@ -207,7 +213,7 @@ pub(super) async fn open_current(
         match wait.limit(register::register(manifest, settings, &identity, &mut db)).await {
             Ok(own) => {
                 identity.boot_counter = own.boot;
-                return Ok((db, readers, identity));
+                return Ok((db, readers, identity, own));
             }
             Err(StartError::Behind) if !retried => {
                 (retried, *wait) = (true, BucketWait::UNLIMITED);
@@ -276,6 +282,35 @@ pub(super) async fn open(
 mod tests {
     use super::*;
     use crate::test_nodes::buckets;
+    use netsy_objects::keys;
+
+    /// The bucket loses the registration as soon as it has it, before or after the start's listing.
+    #[tokio::test]
+    async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let plain = buckets(directory.path()).await;
+        let mut settings = NodeSettings::new(crate::config::tests::config(&directory.path().join("node")));
+        (settings.default_elections, settings.config.copies_min) = (crate::Elections::Voters, 1);
+        let opened = Opened::with_settings(&settings, plain.clone()).await.expect("opens");
+        let node = crate::Node::start_on(opened, None).expect("starts");
+        let is_cached = || ClusterCache::read(&settings.config.data_dir).is_some_and(|c| c.manifest.voters_elect());
+        crate::test_nodes::eventually("the cache", is_cached).await;
+        node.finish().await;
+        node.release();
+        drop(node);
+
+        let mut slow = netsy_objects::StorageConfig::file(directory.path().join("store"));
+        slow.extra_latency = std::time::Duration::from_millis(30);
+        let slow = netsy_objects::open(&slow).await.expect("a bucket");
+        let (store, me) = (ManifestStore::new(plain.control.clone()), &settings.config.node_id);
+        let lose = async {
+            while store.registration(me).await.expect("read").is_some_and(|(own, _)| own.boot == 1) {}
+            plain.control.delete(&keys::node(me)).await.expect("deleted");
+        };
+        let (opened, ()) = tokio::join!(async { Opened::open_registered(&settings, slow).await.expect("opens") }, lose);
+        assert_eq!(opened.registrations.iter().map(|own| own.boot).collect::<Vec<_>>(), [2]);
+    }
+
     #[tokio::test]
     async fn a_database_from_a_start_that_never_registered_is_replaced() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -287,7 +322,7 @@ mod tests {
         settings.config.data_dir = directory.path().join("new");
         let (db, readers, killed) = open(&settings.config).await.expect("a database");
         drop((db, readers));
-        let (db, _readers, identity) =
+        let (db, _readers, identity, _) =
             open_current(&settings, &manifest, &log, &mut BucketWait(None)).await.expect("it registers");
         assert_ne!(identity.incarnation, killed.incarnation, "that one may be a copy of one that was started");
         drop(db);

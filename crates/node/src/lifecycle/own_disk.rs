@@ -9,29 +9,33 @@ use crate::error::StartError;
 use crate::write::worker::DELEGATION_NOTE;
 use netsy_api::ids::ClusterUid;
 use netsy_localdb as localdb;
+use netsy_objects::calls::StoreMetrics;
 use netsy_objects::manifest::Registration;
 use netsy_objects::{Buckets, StoreError, keys};
 use netsy_peer::message_wire::decode_record;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// How much longer a start may wait for the bucket and the key service. Work on the local database does not count.
-pub(super) struct BucketWait(pub(super) Option<Duration>);
+pub(super) struct BucketWait(pub(super) Option<(Duration, Arc<StoreMetrics>)>);
 
 impl BucketWait {
     pub(super) const UNLIMITED: Self = Self(None);
 
-    /// Runs `step`, and fails as in an outage if the time runs out.
+    /// Runs `step`, and fails as in an outage if the time runs out or the store keeps failing.
     pub(super) async fn limit<T>(
         &mut self,
         step: impl Future<Output = Result<T, StartError>>,
     ) -> Result<T, StartError> {
-        let Some(left) = &mut self.0 else { return step.await };
+        let Some((left, store)) = &mut self.0 else { return step.await };
         let began = Instant::now();
-        let result = timeout(*left, step).await;
+        let result = store.outage.limit(*left, step).await;
         *left = left.saturating_sub(began.elapsed());
-        let late = || StoreError::unavailable("check", keys::CLUSTER, "startup's checks did not finish in time");
-        result.unwrap_or_else(|_| Err(late().into()))
+        let late = || {
+            StoreError::unavailable("check", keys::CLUSTER, "the store is failing, or too slow for startup's checks")
+        };
+        result.unwrap_or_else(|| Err(late().into()))
     }
 }
 
@@ -49,14 +53,15 @@ impl Evidence {
     pub(super) async fn read(settings: &NodeSettings, buckets: &Buckets, known: Option<Known>) -> Self {
         let (store, wait) = (ManifestStore::new(buckets.control.clone()), settings.bucket_wait);
         let guarded = ManifestStore::new(buckets.control.clone()).guarded(Default::default(), known);
+        let outage = &buckets.metrics.outage;
         let (_, uid, registration) = tokio::join!(
-            timeout(wait, guarded.read()),
-            timeout(wait, store.read_identity()),
-            timeout(wait, store.registration(&settings.config.node_id))
+            outage.limit_reads(wait, guarded.read()),
+            outage.limit_reads(wait, store.read_identity()),
+            outage.limit_reads(wait, store.registration(&settings.config.node_id))
         );
         Self {
-            uid: uid.ok().and_then(Result::ok).flatten(),
-            registration: registration.ok().and_then(Result::ok).flatten().map(|(found, _)| found),
+            uid: uid.and_then(Result::ok).flatten(),
+            registration: registration.and_then(Result::ok).flatten().map(|(found, _)| found),
             mismatch: guarded.guard.mismatch(),
         }
     }

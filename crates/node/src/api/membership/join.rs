@@ -147,6 +147,23 @@ impl Join {
         Ok(own)
     }
 
+    /// Like [`resolve_with`](Self::resolve_with) for a member with data, by the member list on its disk. `own` is its entry
+    /// in `members`.
+    #[doc(hidden)]
+    pub async fn resolve_from_disk(
+        &self,
+        own: &Registration,
+        members: &[Registration],
+        urls_are_set: bool,
+    ) -> Result<Joined, StartError> {
+        let is_meant = |r: &&Registration| name_of(r) == self.name || share_a_url(&r.peer_urls, &self.peer_urls);
+        let other = members.iter().filter(|r| r.node_id != own.node_id && !r.is_removed()).find(is_meant);
+        match other.filter(|_| name_of(own) != self.name) {
+            Some(other) => Err(swapped(own, other)),
+            None => Ok(self.resume(own, urls_are_set && self.has_moved(own).await, urls_are_set)),
+        }
+    }
+
     async fn reserve_initial_cluster(
         &self,
         buckets: &Buckets,

@@ -134,8 +134,14 @@ impl HttpService for Wire {
                 metrics.requests.ended(&parts.method, parts.uri.query().unwrap_or_default(), response);
             }
         };
+        let track_outage = |response| {
+            if let Some(metrics) = &self.metrics {
+                metrics.outage.record(&parts.method, parts.uri.query().unwrap_or_default(), response);
+            }
+        };
         let target = Target::of(&parts.method, &parts.uri);
         let record = |status: StatusCode, text: &str| {
+            track_outage(Some(status));
             if let Some(budget) = &self.budget {
                 budget.record(&target, status, text);
             }
@@ -166,6 +172,7 @@ impl HttpService for Wire {
             Ok(Ok(response)) => response,
             Ok(Err(e)) => {
                 ended(None);
+                track_outage(None);
                 if e.is_connect() {
                     set(Outcome::NotSent);
                 }
@@ -173,6 +180,7 @@ impl HttpService for Wire {
             }
             Err(_) => {
                 ended(None);
+                track_outage(None);
                 return Err(HttpError::new(HttpErrorKind::Timeout, TimedOut(self.timeout)));
             }
         };

@@ -63,7 +63,9 @@ async fn a_prefix_that_is_deleted_under_load_is_refilled() {
 
     let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
     store.keys().iter().for_each(|key| store.remove_object(key));
-    cluster.serves(0, "without a bucket").await;
+    for at in 0..3 {
+        cluster.serves(at, "without a bucket").await;
+    }
     retry(120, async || {
         let refilled = cluster.members.servers.iter().find(|server| has_logged(server, "bucket_refilled"));
         let primary = refilled.ok_or("no member has refilled the bucket")?;
@@ -91,7 +93,22 @@ async fn a_prefix_that_is_deleted_under_load_is_refilled() {
 
 #[tokio::test]
 async fn swapped_data_directories_are_refused_until_each_member_has_its_own() {
-    let mut members = three_voters().await;
+    swap_and_return_data_directories(&mut three_voters().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disks_alone_tell_a_swap_from_a_renamed_host() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.serves(0, "key").await;
+    cluster.store.set(Mode::Refuse).unwrap();
+    swap_and_return_data_directories(&mut cluster.members).await;
+    let (id, url) = rename_host(&mut cluster.members.servers[2]).await;
+    cluster.serves(2, "renamed").await;
+    cluster.store.heal();
+    await_renamed(&cluster.members.servers[2], id, &url).await;
+}
+
+async fn swap_and_return_data_directories(members: &mut Members) {
     let servers = &mut members.servers[1..];
     let (one, other) = (servers[0].data_dir(), servers[1].data_dir());
     let swap = || {
@@ -118,7 +135,12 @@ async fn swapped_data_directories_are_refused_until_each_member_has_its_own() {
 #[tokio::test]
 async fn a_member_on_a_renamed_host_keeps_its_id() {
     let mut members = three_voters().await;
-    let server = &mut members.servers[2];
+    let (id, url) = rename_host(&mut members.servers[2]).await;
+    await_renamed(&members.servers[2], id, &url).await;
+}
+
+/// Restarts the member with another name and peer URL. Returns its former ID and that URL.
+async fn rename_host(server: &mut Server) -> (u64, String) {
     let id = server.client().await.status().await.unwrap().header.unwrap().member_id;
     server.kill();
     let url = format!("http://{}", free_address());
@@ -126,13 +148,16 @@ async fn a_member_on_a_renamed_host_keeps_its_id() {
     server.options_mut().extra_args.extend(flags);
     server.options_mut().extra_args.push("--name=Renamed".into());
     server.start_again().await;
+    (id, url)
+}
 
+async fn await_renamed(server: &Server, id: u64, url: &str) {
     let client = server.client().await;
     assert_eq!(client.status().await.unwrap().header.unwrap().member_id, id);
     retry(60, async || {
         let listed = client.cluster().member_list(MemberListRequest { linearizable: true }).await;
         let listed = listed.map_err(|status| status.to_string())?.into_inner().members;
-        let has_moved = listed.iter().any(|m| m.id == id && m.name == "Renamed" && m.peer_ur_ls == [url.as_str()]);
+        let has_moved = listed.iter().any(|m| m.id == id && m.name == "Renamed" && m.peer_ur_ls == [url]);
         if has_moved && listed.len() == 3 { Ok(()) } else { Err(format!("{listed:?}")) }
     })
     .await;
