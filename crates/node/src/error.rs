@@ -56,7 +56,7 @@ pub enum Unavailable {
 pub enum ChangeError {
     #[error(
         "{feature} needs feature level {needed}, and the cluster is at level {level}: upgrade every node and unset \
-         --feature-level-max"
+         NETSY_FEATURE_LEVEL_MAX"
     )]
     FeatureLevel { feature: &'static str, needed: FeatureLevel, level: FeatureLevel },
     #[error("this node is no longer Primary: see `netsy status`, and try again")]

@@ -388,7 +388,7 @@ async fn maintenance() {
     for (action, version, code, text) in [
         (0, "three", Code::InvalidArgument, "wrong downgrade target version format"),
         (0, "3.0", Code::InvalidArgument, "invalid downgrade target version"),
-        (1, "3.5", Code::FailedPrecondition, "--feature-level-max"),
+        (1, "3.5", Code::FailedPrecondition, "NETSY_FEATURE_LEVEL_MAX"),
         (2, "", Code::FailedPrecondition, "no inflight downgrade job"),
     ] {
         let refused = status_of(maintenance.downgrade(DowngradeRequest { action, version: version.into() }).await);

@@ -120,7 +120,7 @@ pub(crate) fn downgrade(service: &Service, request: &DowngradeRequest) -> Status
         _ => Status::new(
             Code::FailedPrecondition,
             "netsy: Downgrade does not apply, because netsy stores no data in etcd's formats: to keep a rollback to an \
-             older netsy possible, set --feature-level-max",
+             older netsy possible, set NETSY_FEATURE_LEVEL_MAX",
         ),
     }
 }

@@ -44,7 +44,7 @@ pub async fn check_new_cluster(member: &Member, cluster: &Cluster, bucket: &dyn 
         !member.existing,
         "--initial-cluster-state is existing, and the bucket has no cluster: set NETSY_STORAGE_URL to the bucket that \
          the other members use. A member that was started without one cannot be joined (docs/replace-etcd.md). If the \
-         others run etcd, {MIGRATE}"
+         bucket was emptied, follow \"When the bucket is gone\" in docs/troubleshooting.md. If the others run etcd, {MIGRATE}"
     );
     let store = local_store(&member.data_dir);
     ensure!(

@@ -276,7 +276,7 @@ impl Node {
             return Err(format!("there is no node {gone}: `netsy member list` shows the members"));
         }
         if self.0.peers.connected().iter().any(|remote| remote.node_id == gone) {
-            return Err(format!("node {gone} is running: stop it (SIGTERM), and it leaves by itself"));
+            return Err(format!("node {gone} is running: stop it (SIGTERM), then remove it if it is still listed"));
         }
         let name = gone.clone();
         self.0

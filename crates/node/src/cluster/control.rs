@@ -180,7 +180,7 @@ impl ControlCalls {
             // voter, and could lead without the writes that the others acknowledged.
             return Err(StartError::Config(format!(
                 "object {} is missing, but this node has a cluster's data: restore the bucket's objects, or correct \
-             storage.bucket_name and storage.key_prefix",
+                 the bucket and prefix",
                 keys::CLUSTER
             )));
         }

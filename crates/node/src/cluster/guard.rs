@@ -96,12 +96,12 @@ impl Mismatch {
             Self::Emptied => lost("is missing"),
             Self::RolledBack => lost("was replaced by an earlier version"),
             Self::Unrelated(uid) => format!(
-                "{store} holds another cluster, with identity {uid}, so nothing is uploaded: stop that cluster or give it \
-                 another prefix, and empty this one. The Primary then refills it"
+                "{store} holds another cluster, with identity {uid}, so nothing is uploaded: stop that cluster, copy its \
+                 objects to another prefix if you need it, and empty this one. The Primary then refills it"
             ),
             Self::Replaced => format!(
                 "{store} now holds a restored cluster, which replaces this one: to join it, move the data directory away; to \
-                 continue with this node's cluster instead, empty the prefix and start its members again"
+                 continue with this node's cluster instead, stop the restored one, empty the prefix and start the members again"
             ),
         }
     }

@@ -148,8 +148,7 @@ async fn check_usable(config: &NodeConfig, store: &ManifestStore, data: &dyn Buc
 fn check_cluster_id(config: &NodeConfig, found: &ClusterManifest) -> Result<(), StartError> {
     if found.cluster_id != config.cluster_id {
         return Err(StartError::Config(format!(
-            "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or storage.key_prefix, or \
-             correct cluster_id",
+            "the bucket holds cluster {:?}, but the config has {:?}: use another bucket or prefix, or correct cluster_id",
             found.cluster_id, config.cluster_id
         )));
     }

@@ -36,7 +36,7 @@ pub(crate) async fn admit(
             event = "feature_level_not_held",
             current = level.0,
             max = max.0,
-            "--feature-level-max has no effect: the cluster is already at a higher level, which cannot be lowered"
+            "NETSY_FEATURE_LEVEL_MAX has no effect: the cluster is already at a higher level, which cannot be lowered"
         );
     }
     let needs_level_2 = check_name("node id", config.node_id.as_str()).is_err();
@@ -49,7 +49,7 @@ pub(crate) async fn admit(
     if needs_level_2 && common == FeatureLevel::MIN {
         return Err(StartError::Config(format!(
             "node id {:?} needs feature level 2, and the cluster is at level 1: upgrade every node and unset \
-             --feature-level-max, or use up to 32 lower-case letters, digits and single hyphens",
+             NETSY_FEATURE_LEVEL_MAX, or use up to 32 lower-case letters, digits and single hyphens",
             config.node_id.as_str()
         )));
     }

@@ -80,7 +80,7 @@ pub(super) async fn check_renamed(
         if !removal.get_or_insert_with(|| Removal::new(config, store)).request(&former.node_id).await? {
             return Err(StartError::Config(format!(
                 "the database in {} belongs to node {former}, whose vote the cluster needs, and this node is {}: start it \
-                 with --node-id {former}. To rename it, stop it gracefully first",
+                 under its former name, as node {former}. To rename it, stop it gracefully first",
                 config.data_dir.display(),
                 config.node_id,
                 former = former.node_id

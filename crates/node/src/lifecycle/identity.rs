@@ -114,8 +114,8 @@ pub(super) async fn check_known(
     Err(StartError::Config(format!(
         "the local database in {} has data, but is not registered in the bucket {}, which was emptied, holds another cluster \
          named {:?}, or has removed or replaced this node: correct NETSY_STORAGE_URL, or storage.bucket_name and \
-         storage.key_prefix, or refill an emptied bucket with `netsy restore --from` this directory; to join the cluster that \
-         is there now, move the data directory away",
+         storage.key_prefix; if the bucket was emptied, follow \"When the bucket is gone\" in docs/troubleshooting.md; to join \
+         the cluster that is there now, move the data directory away",
         config.data_dir.display(),
         store.describe(),
         config.cluster_id

@@ -62,8 +62,9 @@ impl Newcomer<'_> {
         let responses = self.ask(std::slice::from_ref(own)).await;
         let Some(original) = responses.iter().find(|other| other.incarnation == own.incarnation) else { return Ok(()) };
         Err(StartError::Config(format!(
-            "{} is a copy of the data directory of node {}, which is running, so this process will not replace it. To add a \
-             member, start with an empty data directory; to move that member, stop it first and copy the directory again",
+            "{} is a copy of the data directory of node {}, which is running, so this process will not replace it. For a \
+             further member, add one to the cluster, with its own name and an empty data directory; to move that member, stop \
+             it first and copy the directory again",
             self.data_dir.display(),
             original.node_id
         )))

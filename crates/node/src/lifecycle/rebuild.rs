@@ -98,7 +98,7 @@ async fn prove_redundant(
     let me = &config.node_id;
     let (Some((own, _)), Some(manifest)) = (store.registration(me).await?, store.read().await?) else {
         return Ok(Err(format!(
-            "the bucket has no cluster with a node {me}; check the storage settings and --node-id"
+            "the bucket has no cluster with a node {me}; check the bucket, the prefix and this node's name"
         )));
     };
     let manifest = from_stored(&manifest);

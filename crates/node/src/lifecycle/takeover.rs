@@ -149,8 +149,8 @@ fn refusal(config: &NodeConfig, store: &ManifestStore, earlier: &Registration, e
     StartError::Config(format!(
         "the node ID {} of the cluster {:?} in {} belongs to the member that {runs} at {addresses:?} ({evidence}), so this \
          process, with the data directory {}, will not replace it. For a separate cluster, use another bucket or prefix, and \
-         make a copy with `netsy restore`; for another member, use another name and peer URL; to replace that member, stop it \
-         first",
+         make a copy with `netsy restore`; for a further member, add one to the cluster, with another name and peer URL; to \
+         replace that member, stop it first",
         earlier.node_id,
         config.cluster_id,
         store.describe(),

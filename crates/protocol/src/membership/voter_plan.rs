@@ -268,9 +268,7 @@ impl ChangeHandler<'_> {
         let running =
             node == self.config.me.node_id || self.primary.streams.values().any(|r| r.process.node_id == node);
         if running {
-            return self
-                .outbox
-                .report(Report::Declined(format!("node {node} is running: stop it, it leaves by itself")));
+            return self.outbox.report(Report::Declined(format!("node {node} is running: stop it first")));
         }
         self.plan_removal(node);
         self.primary.next_plan = now;

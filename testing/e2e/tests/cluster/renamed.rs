@@ -20,7 +20,7 @@ async fn the_only_voter_refuses_another_name_and_reports_its_own() {
     server.client().await.put("key", "kept").await;
     restart_as(server, "other");
     let exit = server.wait_for_exit(Duration::from_secs(30)).await.expect("the node exits");
-    assert!(!exit.success() && log(server).contains("start it with --node-id n1"), "{}", log(server));
+    assert!(!exit.success() && log(server).contains("under its former name, as node n1"), "{}", log(server));
     restart_as(server, "n1");
     server.await_ready().await;
     server.stop().await;

@@ -211,7 +211,7 @@ async fn auth_changes_are_refused_at_feature_level_1() {
     let Some(cluster) = Cluster::start("", &["--feature-level-max=1"]).await else { return };
     for user in &cluster.anonymous {
         let refusal = outcome(user.send("Auth/RoleAdd", pb::AuthRoleAddRequest { name: "app".into() }).await);
-        assert!(refusal.starts_with("FailedPrecondition") && refusal.contains("--feature-level-max"), "{refusal}");
+        assert!(refusal.starts_with("FailedPrecondition") && refusal.contains("NETSY_FEATURE_LEVEL_MAX"), "{refusal}");
         let roles: pb::AuthRoleListResponse = user.call("Auth/RoleList", ()).await.expect("list");
         assert!(roles.roles.is_empty());
     }
