@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::provider::is_list_query;
 
 /// Requests that have failed for this long, which covers a few retries, are an outage.
-const FAILING_MIN: Duration = Duration::from_millis(400);
-/// A caller's own request gets this long to show that an earlier outage is over.
-const WAIT_MIN: Duration = Duration::from_millis(100);
+const FAILING_MIN: Duration = Duration::from_millis(300);
 
 /// Since when requests have failed without a success between them. A store can serve reads while the rest fails.
 #[derive(Debug, Default)]
@@ -32,9 +30,8 @@ impl Outage {
         let has_failed = status.is_none_or(|status| status.is_server_error() || is_throttled(status));
         let since = if method == Method::GET && !is_list_query(query) { &self.reads } else { &self.others };
         since.send_if_modified(|since| {
-            let has_changed = since.is_some() != has_failed;
             *since = has_failed.then(|| since.unwrap_or_else(Instant::now));
-            has_changed
+            since.is_some_and(|since| since.elapsed() >= FAILING_MIN)
         });
     }
 
@@ -57,13 +54,10 @@ impl Outage {
     }
 }
 
+/// Waits for a further failure, because an earlier outage may be over.
 async fn lasts(since: &watch::Sender<Option<Instant>>) {
-    let (mut since, earliest) = (since.subscribe(), Instant::now() + WAIT_MIN);
-    while let Ok(Some(began)) = since.wait_for(Option::is_some).await.map(|began| *began) {
-        if timeout_at(earliest.max(began + FAILING_MIN), since.changed()).await.is_err() {
-            return;
-        }
-    }
+    // The sender outlives this call.
+    let _ = since.subscribe().changed().await;
 }
 
 #[cfg(test)]
@@ -94,6 +88,7 @@ mod tests {
             assert_eq!(waits(Method::GET, &[status; 9]).await, (FAILING_MIN, FAILING_MIN), "{status}");
             assert_eq!(waits(Method::GET, &[status, status, 404].repeat(3)).await, (LIMIT, LIMIT), "{status}");
         }
+        assert_eq!(waits(Method::GET, &[503]).await, (LIMIT, LIMIT), "its retry is only slow");
         assert_eq!(waits(Method::PUT, &[503; 9]).await, (LIMIT, FAILING_MIN));
         assert_eq!(waits(Method::PUT, &[429; 9]).await, (LIMIT, LIMIT));
     }

@@ -181,7 +181,7 @@ impl Mode for EtcdMode {
             }
             (settings, _) => settings?,
         };
-        settings.bucket_wait -= began.elapsed().min(settings.bucket_wait * 3 / 4);
+        settings.bucket_wait -= began.elapsed().min(settings.bucket_wait / 2);
         Ok(Prepared { settings, peers })
     }
 

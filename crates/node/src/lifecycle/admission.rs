@@ -48,10 +48,10 @@ impl Admission {
         let known = known.iter().find(|registration| registration.node_id == remote.node_id);
         if !known.is_some_and(names_it) {
             let timeout = if is_delegated && is_outage { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
-            let read = tokio::select! {
+            let (read, described) = tokio::select! {
                 biased;
-                read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)) => read.ok(),
-                Some(()) = reports_outage(registry, peers, known, remote), if is_delegated => None,
+                read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)) => (read.ok(), None),
+                Some(peer) = reports_outage(registry, peers, known, remote), if is_delegated => (None, Some(peer)),
             };
             match read.and_then(Result::ok).flatten() {
                 Some((stored, _)) if names_it(&stored) => {
@@ -81,8 +81,8 @@ impl Admission {
                 }
                 None => {
                     if let Some(known) = known {
-                        let described = describe(registry, peers, known, remote);
-                        let peer = tokio::time::timeout(BOOT_TIMEOUT, described).await.ok().flatten();
+                        let asking = tokio::time::timeout(BOOT_TIMEOUT, describe(registry, peers, known, remote));
+                        let peer = if described.is_some() { described } else { asking.await.ok().flatten() };
                         check_boot(registry, known, remote, peer.and_then(|peer| peer.boot))?;
                     }
                     return without_registration(registry, peers, log, known, remote, is_delegated);
@@ -100,9 +100,9 @@ async fn reports_outage(
     peers: &PeerLinks,
     known: Option<&Registration>,
     remote: &Remote,
-) -> Option<()> {
+) -> Option<Description> {
     tokio::time::sleep(SLOW_READ).await;
-    describe(registry, peers, known?, remote).await?.unregistered.then_some(())
+    describe(registry, peers, known?, remote).await.filter(|peer| peer.unregistered)
 }
 
 /// The peer's description, if it is the registered database and the voters elect. The cluster may need the vote of a
