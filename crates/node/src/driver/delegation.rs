@@ -101,10 +101,11 @@ impl Driver {
         self.handle(Input::Resume { delegation, promised });
     }
 
-    /// Logs and publishes a change in whether elections are delegated.
+    /// Logs and publishes a change in whether elections are delegated. A delegation begins once it is durable.
     pub(super) fn observe_delegation(&self) {
-        let in_force = self.query(|engine, _| engine.delegated_version());
+        let (in_force, is_durable) = self.query(|engine, _| (engine.delegated_version(), engine.is_record_durable()));
         self.context.registry.store.guard.set_delegated(in_force);
+        let in_force = in_force.filter(|_| is_durable || self.is_delegated());
         if self.notices.delegated.swap(in_force.is_some(), Ordering::Relaxed) == in_force.is_some() {
             return;
         }

@@ -38,6 +38,11 @@ impl Engine {
         self.delegation().map(|_| self.delegations.record.place())
     }
 
+    /// Whether this node would still have its newest record after a crash.
+    pub fn is_record_durable(&self) -> bool {
+        self.delegations.saved_by <= self.log.done_seq()
+    }
+
     /// The voters of that delegation. They may be newer than any manifest that this node has read.
     pub fn delegated_voters(&self) -> &[Voter] {
         self.delegation().map_or(&[], |delegation| &delegation.voters)
