@@ -112,7 +112,6 @@ pub(crate) fn swap_disks(world: &Arc<World>, turn: Turn, machine: usize, owner: 
         world.machine(process.machine).faults = Faults::none(world.scenario.nodes);
         let starting = process.clone();
         let opened = process.run(async move {
-            // Without the registrations, only the manifest shows whose database it is.
             node::join(&starting, &config).await?;
             open(starting, config).await
         });

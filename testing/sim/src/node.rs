@@ -177,6 +177,12 @@ pub(crate) async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<
         peer_urls,
     };
     let (buckets, cache) = (bucket::buckets(process), ClusterCache::read(&config.data_dir));
+    if let Some(cache) = cache.as_ref().filter(|cache| cache.can_do_without(&buckets.control.describe(), false))
+        && let Some(own) = cache.own()
+        && cache.check_bucket(&buckets).await.is_err()
+    {
+        return Ok(join.resolve_from_disk(own, &cache.registrations, has_flags).await?.peer_urls);
+    }
     let joined = netsy_node::wait_for_storage(
         || join.resolve_with(&buckets, has_flags, cache.as_ref()),
         StartError::storage_is_out,

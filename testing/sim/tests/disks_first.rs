@@ -110,6 +110,14 @@ fn an_empty_disk_on_an_emptied_prefix_waits_for_the_refill() {
 }
 
 #[test]
+fn members_that_restart_remember_a_voter_whose_registration_is_lost() {
+    let mut faults =
+        vec![lose(Loss::Registrations), (AT, Fault::Crash { node: 2, down: 5_000, disk: DiskFate::Wiped })];
+    faults.extend([0, 1].map(|node| (AT, Fault::PowerLoss { node, down: 200 })));
+    holds(Mutant::StartForgetsVoters, "n2 cannot start", scenario(3, &faults));
+}
+
+#[test]
 fn an_old_prefix_does_not_resume_beside_its_cluster() {
     let result = holds(Mutant::StartsUnasked, "", scenario(3, &[(AT, Fault::OldPrefix { node: 1 })]));
     assert_eq!(result.count("stopped on another store"), 1);

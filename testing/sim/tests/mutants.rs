@@ -166,6 +166,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::RestsWithoutQuorum,
     Mutant::ReusedTermTrusted,
     Mutant::OlderDiskAdmitted,
+    Mutant::StartForgetsVoters,
 ];
 
 #[test]

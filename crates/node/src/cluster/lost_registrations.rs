@@ -17,7 +17,7 @@ fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Opt
 }
 
 /// Whether a listing has nothing of that node, or only an earlier start of its database.
-pub(crate) fn lacks(found: &[Registration], known: &Registration) -> bool {
+fn lacks(found: &[Registration], known: &Registration) -> bool {
     let listed = found.iter().find(|r| r.node_id == known.node_id);
     listed.is_none_or(|listed| listed.incarnation == known.incarnation && listed.boot < known.boot)
 }

@@ -6,11 +6,11 @@ use super::newcomer::Newcomer;
 use super::own_disk::{BucketWait, Evidence};
 use super::settings::NodeSettings;
 use super::unregistered::{PendingRegistration, open_unregistered, own_cache};
-use super::{rebuild, register};
+use super::{rebuild, register, rules};
 use crate::apply::load;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::guard::{Guard, Known, rests_on_disks};
-use crate::cluster::lost_registrations;
+use crate::cluster::lost_registrations::add_lacking;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -73,7 +73,8 @@ impl Opened {
             let can_do_without =
                 |cache: &ClusterCache| cache.can_do_without(&buckets.control.describe(), settings.keep_vote_on_stop);
             let cache = own_cache(&settings.config).await?.filter(can_do_without);
-            let (disk_first, known) = (cache.is_some(), cache.and_then(|cache| Known::of(&cache.manifest, None)));
+            let (disk_first, known) =
+                (cache.is_some(), cache.as_ref().and_then(|cache| Known::of(&cache.manifest, None)));
             let (opened, evidence) = if disk_first {
                 let wait = BucketWait(Some((settings.bucket_wait, buckets.metrics.clone())));
                 let opening = Self::open_within(settings, buckets.clone(), wait, known);
@@ -83,7 +84,7 @@ impl Opened {
             };
             let cause = match opened {
                 Err(error) if error.storage_is_out() || disk_first && error.is_failed_request() => error,
-                opened => return opened,
+                opened => return opened.map(|opened| opened.with_cached_voters(cache)),
             };
             match open_unregistered(settings, buckets.clone(), &cause, &evidence).await {
                 Ok(Some(opened)) => Ok(opened),
@@ -95,6 +96,16 @@ impl Opened {
                 Err(error) => Err(error),
             }
         })
+    }
+
+    /// Adds the voters' registrations that the bucket has lost. The node is about to overwrite the `cache` with its list.
+    fn with_cached_voters(mut self, cache: Option<ClusterCache>) -> Self {
+        let voters = self.current.as_ref().map_or(&[][..], |current| &current.voters);
+        let cached = cache.into_iter().flat_map(|cache| cache.registrations);
+        if add_lacking(&mut self.registrations, cached.filter(|known| rules::outlives_restart(known, voters))) {
+            self.manifest.guard.suspected.notify_one();
+        }
+        self
     }
 
     /// False if the node starts from its disk alone, during an outage.
@@ -159,9 +170,7 @@ async fn open_local(
 ) -> Result<(Local, Vec<Registration>), StartError> {
     let (db, readers, identity, own) = open_current(settings, manifest, log, wait).await?;
     let mut registrations = wait.limit(manifest.registrations().err_into()).await?;
-    if manifest.newest().as_ref().is_some_and(rests_on_disks) && lost_registrations::lacks(&registrations, &own) {
-        let cached = own_cache(&settings.config).await?.map(|cache| cache.registrations).unwrap_or_default();
-        lost_registrations::add_lacking(&mut registrations, [own].into_iter().chain(cached));
+    if manifest.newest().as_ref().is_some_and(rests_on_disks) && add_lacking(&mut registrations, [own]) {
         manifest.guard.suspected.notify_one();
     }
     Ok((load_local(settings, db, readers, identity).await?, registrations))
@@ -304,7 +313,9 @@ mod tests {
         let slow = netsy_objects::open(&slow).await.expect("a bucket");
         let (store, me) = (ManifestStore::new(plain.control.clone()), &settings.config.node_id);
         let lose = async {
-            while store.registration(me).await.expect("read").is_some_and(|(own, _)| own.boot == 1) {}
+            while store.registration(me).await.expect("read").is_some_and(|(own, _)| own.boot == 1) {
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
             plain.control.delete(&keys::node(me)).await.expect("deleted");
         };
         let (opened, ()) = tokio::join!(async { Opened::open_registered(&settings, slow).await.expect("opens") }, lose);
