@@ -56,7 +56,7 @@ pub enum Unavailable {
 pub enum ChangeError {
     #[error(
         "{feature} needs feature level {needed}, and the cluster is at level {level}: upgrade every node and unset \
-         NETSY_FEATURE_LEVEL_MAX"
+         NETSY_FEATURE_LEVEL_MAX, or its flag"
     )]
     FeatureLevel { feature: &'static str, needed: FeatureLevel, level: FeatureLevel },
     #[error("this node is no longer Primary: see `netsy status`, and try again")]

@@ -43,7 +43,7 @@ pub enum AuthError {
     /// Some node may still run a release that cannot read system records.
     #[error(
         "netsy: users and roles need feature level 2, and the cluster is at level 1: upgrade every node and unset \
-         NETSY_FEATURE_LEVEL_MAX"
+         NETSY_FEATURE_LEVEL_MAX, or its flag"
     )]
     FeatureLevel,
 }

@@ -72,7 +72,7 @@ pub(crate) async fn begin(store: &ManifestStore, bucket: &dyn Bucket) -> Result<
 pub(crate) fn check_level(store: &ManifestStore, is_new: bool) -> Result<(), StartError> {
     if is_new && !store.keyring.settings().is_empty() && store.initial_feature_level < LEVEL {
         return Err(StartError::Config(format!(
-            "storage.encryption_keys needs feature level {LEVEL}: upgrade every node and unset NETSY_FEATURE_LEVEL_MAX"
+            "storage.encryption_keys needs feature level {LEVEL}: upgrade every node and unset NETSY_FEATURE_LEVEL_MAX, or its flag"
         )));
     }
     Ok(())

@@ -49,7 +49,7 @@ pub(crate) async fn admit(
     if needs_level_2 && common == FeatureLevel::MIN {
         return Err(StartError::Config(format!(
             "node id {:?} needs feature level 2, and the cluster is at level 1: upgrade every node and unset \
-             NETSY_FEATURE_LEVEL_MAX, or use up to 32 lower-case letters, digits and single hyphens",
+             NETSY_FEATURE_LEVEL_MAX or its flag, or use up to 32 lower-case letters, digits and single hyphens",
             config.node_id.as_str()
         )));
     }

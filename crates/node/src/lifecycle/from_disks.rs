@@ -58,8 +58,8 @@ pub(super) async fn run(Node(node): Node) {
             },
             (true, false) => "if it was stopped gracefully, the member that stopped last starts it".to_owned(),
             (false, _) => "if it was stopped gracefully and has not run on other disks since, set \
-                           replication.keep_vote_on_stop on every member, in the cluster file that NETSY_CONFIG names, \
-                           and restart them"
+                           replication.keep_vote_on_stop on every member, in its cluster file, and restart them. If \
+                           there is no such file, create one and name it in NETSY_CONFIG"
                 .to_owned(),
         };
         if polls >= POLLS_BEFORE_REPORT && remedy != reported {
