@@ -216,6 +216,13 @@ impl Index {
         Ok(())
     }
 
+    /// Returns a test of whether a key has a record after `revision`.
+    pub(super) fn changed_after(&self, revision: Revision) -> io::Result<impl Fn(&Key) -> bool + use<>> {
+        let mut first_later = 0;
+        self.each_until(revision, |number, _| first_later = number + 1)?;
+        Ok(move |key: &Key| key.newest >= first_later)
+    }
+
     /// One item for each key of the span. `None`: it does not exist at that revision.
     pub(super) fn live_at(&self, span: &Span, revision: Revision) -> io::Result<Vec<Option<Live>>> {
         let mut live: Vec<Option<Live>> = vec![None; span.end - span.start];

@@ -1,6 +1,6 @@
 //! Plans a revert or an undelete without the cluster: the end of an [`Index`] stands in for its keys and leases.
 
-use super::index::{Index, Record};
+use super::index::{Index, Key, Record};
 use super::kubernetes::{CRDS, Layout, NAMESPACES, Object};
 use super::plan::Plan;
 use super::planner::Planner;
@@ -14,6 +14,9 @@ use netsy_api::log::{Mutation, Row};
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeSet, HashMap};
 use std::io;
+
+/// Selects the keys whose records and values are read, which is what takes the time.
+type Filter<'a> = &'a dyn Fn(&Key) -> bool;
 
 /// What a command would do to a cluster that has had no write since the index was read.
 pub struct Preview {
@@ -42,19 +45,23 @@ impl Undelete {
 
 impl Index {
     pub fn preview_revert(&self, scope: &Scope, at: Moment, progress: &Progress) -> io::Result<Preview> {
-        let mut planner = Planner::new(self.state(scope, at, progress)?);
-        self.each_current(scope, progress, |current| planner.compare(current))?;
+        let has_changed = self.changed_after(at.revision)?;
+        let mut planner = Planner::new(self.state(scope, &has_changed, at, progress)?);
+        self.each_current(scope, &has_changed, progress, |_, current| planner.compare(current))?;
         Ok(Preview { plan: self.plan_of(planner), review: Review::default(), before_deletions: None })
     }
 
     pub fn preview_undelete(&self, request: &Undelete, at: Moment, progress: &Progress) -> io::Result<Preview> {
         let scope = Scope::Prefix(request.state_prefix());
-        let mut earlier = self.state(&scope, at, progress)?;
+        let has_changed = self.changed_after(at.revision)?;
+        // A namespace's unchanged keys show where the surviving owners are.
+        let is_compared = |key: &Key| has_changed(key) || request.path_in_namespaces(&key.name).is_some();
+        let mut earlier = self.state(&scope, &is_compared, at, progress)?;
         let (mut undeleter, read) = Undeleter::new(request.clone(), &mut earlier);
         let mut planner = Planner::new(earlier);
-        self.each_current(&scope, progress, |current| {
-            if read.contains(&current.key) {
-                undeleter.observe(current);
+        self.each_current(&scope, &|key| read.contains(&key.name), progress, |key, current| {
+            undeleter.observe(current);
+            if is_compared(key) {
                 planner.compare(current);
             }
         })?;
@@ -80,10 +87,11 @@ impl Index {
     }
 
     /// Its versions' positions are the numbers of their records.
-    fn state(&self, scope: &Scope, at: Moment, progress: &Progress) -> io::Result<State> {
+    fn state(&self, scope: &Scope, wants: Filter<'_>, at: Moment, progress: &Progress) -> io::Result<State> {
         progress.begin("reading the earlier keys");
         let mut state = State { at, ..State::default() };
-        self.each_live(scope, at.revision, progress, |number, record, key, value| {
+        self.each_live(scope, wants, at.revision, progress, |number, record, key, value| {
+            let key = Bytes::copy_from_slice(&key.name);
             let Record { revision, time, create_revision, version, lease, .. } = record;
             let mutation = Mutation::Put { key, value, create_revision, version, lease };
             let (position, index, term) = (Position(number), LogIndex(0), Term(0));
@@ -92,17 +100,26 @@ impl Index {
         Ok(state)
     }
 
-    fn each_current(&self, scope: &Scope, progress: &Progress, mut visit: impl FnMut(&KeyValue)) -> io::Result<()> {
+    fn each_current(
+        &self,
+        scope: &Scope,
+        wants: Filter<'_>,
+        progress: &Progress,
+        mut visit: impl FnMut(&Key, &KeyValue),
+    ) -> io::Result<()> {
         progress.begin("comparing the latest keys");
-        self.each_live(scope, self.range.last.revision, progress, |_, record, key, value| {
-            visit(&KeyValue {
+        self.each_live(scope, wants, self.range.last.revision, progress, |_, record, key, value| {
+            visit(
                 key,
-                create_revision: record.create_revision.0,
-                mod_revision: record.revision.0,
-                version: record.version,
-                value,
-                lease: record.lease.0,
-            });
+                &KeyValue {
+                    key: Bytes::copy_from_slice(&key.name),
+                    create_revision: record.create_revision.0,
+                    mod_revision: record.revision.0,
+                    version: record.version,
+                    value,
+                    lease: record.lease.0,
+                },
+            );
         })
     }
 
@@ -110,17 +127,18 @@ impl Index {
     fn each_live(
         &self,
         scope: &Scope,
+        wants: Filter<'_>,
         revision: Revision,
         progress: &Progress,
-        mut visit: impl FnMut(u64, Record, Bytes, Bytes),
+        mut visit: impl FnMut(u64, Record, &Key, Bytes),
     ) -> io::Result<()> {
         let span = self.span(scope);
         let live = self.live_at(&span, revision)?;
         for (key, put) in self.keys[span].iter().zip(live) {
-            let Some(put) = put else { continue };
+            let Some(put) = put.filter(|_| wants(key)) else { continue };
             let record = self.record(put.number)?;
             progress.add(key.name.len() + record.length);
-            visit(put.number, record, Bytes::copy_from_slice(&key.name), Bytes::from(self.value(&record)?));
+            visit(put.number, record, key, Bytes::from(self.value(&record)?));
         }
         Ok(())
     }

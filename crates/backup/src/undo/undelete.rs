@@ -1,6 +1,6 @@
 //! Narrows a revert to the keys that existed at the earlier point and are absent now.
 
-use super::kubernetes::{CRDS, IP_ADDRESSES, Layout, NAMESPACES, Object, Owner, PODS, SERVICES};
+use super::kubernetes::{CRDS, IP_ADDRESSES, KeyPath, Layout, NAMESPACES, Object, Owner, PODS, SERVICES};
 use super::plan::{Action, Plan, Step};
 use super::selection::{Scope, Selection};
 use crate::history::{Cause, scan_changes};
@@ -22,6 +22,11 @@ pub struct Undelete {
 }
 
 impl Undelete {
+    /// The parts of a key that lies in one of the selected namespaces.
+    pub(super) fn path_in_namespaces<'a>(&self, key: &'a [u8]) -> Option<KeyPath<'a>> {
+        self.layout.path(key).filter(|path| self.namespaces.iter().any(|name| Some(name.as_str()) == path.namespace))
+    }
+
     /// The scopes that were named. One without a key at the earlier point is a mistake.
     pub fn named_scopes(&self) -> Vec<Scope> {
         let namespaces = self.namespaces.iter().map(|name| Scope::Key(self.layout.key(NAMESPACES, name)));
@@ -113,9 +118,7 @@ impl Undeleter {
         let mut scopes: BTreeSet<Scope> = direct.scopes.iter().cloned().chain(request.context()).collect();
         let mut selected: BTreeMap<Box<[u8]>, Revision> = BTreeMap::new();
         for (key, version) in &earlier.keys {
-            let path = request.layout.path(key).filter(|path| {
-                path.namespace.is_some_and(|namespace| request.namespaces.iter().any(|name| name == namespace))
-            });
+            let path = request.path_in_namespaces(key);
             if let Some(path) = path {
                 scopes.insert(Scope::Prefix(key[..key.len() - path.name.len()].to_vec()));
             }
