@@ -182,6 +182,7 @@ async fn a_burst_stops_at_the_quota() {
         // Metadata about uploads and the applied index sometimes takes a few extra pages.
         assert!(in_use <= QUOTA + 4 * 4096, "{in_use} bytes in use");
         assert!(in_use > QUOTA - (QUOTA / 8) && written > QUOTA / 4, "{in_use} bytes in use, {written} written");
+        netsy_e2e::logged(&server, 60, &["nospace_raised", "k/", "of them history"]).await;
     }
 }
 

@@ -253,6 +253,9 @@ async fn top_reads_every_node_with_one_login() {
     for prefix in ["rw/0/", "rw/1/", "rw/2/"] {
         assert!(output.lines().any(|line| line.contains("  alice  ") && line.ends_with(prefix)), "{output}");
     }
-    let refused = top("alice", ALICE_PASSWORD).expect_err("alice may not read every key");
-    assert!(refused.contains("permission"), "{refused}");
+    let usage = cluster.nodes.command(1, &["usage", "--user", "alice", "--password", ALICE_PASSWORD]);
+    for output in [top("alice", ALICE_PASSWORD), usage] {
+        let refused = output.expect_err("alice may not read every key");
+        assert!(refused.contains("permission"), "{refused}");
+    }
 }

@@ -65,6 +65,32 @@ async fn undelete_restores_a_namespace_and_a_definition_with_owners_first() {
 }
 
 #[tokio::test]
+async fn both_commands_order_a_namespace_below_another_etcd_prefix() {
+    let (nodes, client) = started(1, "").await;
+    let managers = [("first", 1), ("newest", 3), ("second", 2)]
+        .map(|(name, hour)| json!({ "manager": name, "time": format!("2027-01-05T0{hour}:00:00Z") }));
+    let inside = json!({ "namespace": "shop", "managedFields": managers });
+    let (config, namespace) = ("/k8s/configmaps/shop/web", "/k8s/namespaces/shop");
+    client.put(config, object("ConfigMap", inside.clone())).await;
+    client.put("/k8s/persistentvolumeclaims/shop/data", object("PersistentVolumeClaim", inside.clone())).await;
+    client.put("/k8s/services/specs/shop/web", object("Service", inside)).await;
+    let good = client.put(namespace, object("Namespace", json!({}))).await.to_string();
+    let history = on(&nodes, &["history", config]).unwrap();
+    assert!(history.contains("ConfigMap, manager newest"), "{history}");
+
+    for (command, selection, expected) in [
+        ("undelete", "--namespace=shop", &["Undeleted 4 keys.", "a volume's data does not come back", "node port"][..]),
+        ("revert", "--prefix=/k8s/", &["Reverted 4 keys."]),
+    ] {
+        client.delete_range(delete_range("/", "0")).await.unwrap();
+        let output = on(&nodes, &[command, selection, "--etcd-prefix=/k8s", "--yes", "--to", &good]).unwrap();
+        assert!(expected.iter().all(|text| output.contains(text)), "{output}");
+        let (namespace, config) = (client.get(namespace).await.unwrap(), client.get(config).await.unwrap());
+        assert!(namespace.mod_revision < config.mod_revision, "{command}");
+    }
+}
+
+#[tokio::test]
 async fn history_get_and_revert_select_keys_and_points() {
     let (nodes, client) = started(1, "").await;
     let document = |timeout: &str| json!({ "padding": "x".repeat(200), "timeout": timeout }).to_string();
