@@ -37,6 +37,8 @@ type topology struct {
 	settings map[string]any
 	// More variables for the nodes, as NAME=value.
 	environment []string
+	// Those that only the baseline gets.
+	baselineEnvironment []string
 }
 
 type node struct {
@@ -46,16 +48,18 @@ type node struct {
 
 // A cluster is a running netsy-harness. Its exported fields are the harness's first line of output.
 type cluster struct {
-	Nodes []node
-	TLS   struct{ CA, Cert, Key string }
+	Nodes   []node
+	TLS     struct{ CA, Cert, Key string }
+	Storage struct{ Path string }
 
 	product
-	urls       []string
-	pids       []int
-	harnessPID int
-	commands   io.Writer
-	responses  *json.Decoder
-	cleanups   []func()
+	urls        []string
+	dialOptions []grpc.DialOption
+	pids        []int
+	harnessPID  int
+	commands    io.Writer
+	responses   *json.Decoder
+	cleanups    []func()
 }
 
 func startCluster(p product, t topology) (*cluster, error) {
@@ -77,6 +81,7 @@ func startCluster(p product, t topology) (*cluster, error) {
 			return nil, fmt.Errorf("-config: %w", err)
 		}
 		if p.name == "baseline" {
+			t.environment = slices.Concat(t.environment, t.baselineEnvironment)
 			if err := json.Unmarshal([]byte(*baseConfig), &settings); err != nil {
 				return nil, fmt.Errorf("-baseline-config: %w", err)
 			}
@@ -159,7 +164,7 @@ func (c *cluster) connectToEach() (connections []*grpc.ClientConn, err error) {
 }
 
 func (c *cluster) connectTo(urls ...string) (client *clientv3.Client, err error) {
-	settings := clientv3.Config{Endpoints: urls, MaxUnaryRetries: 1, Logger: zap.NewNop()}
+	settings := clientv3.Config{Endpoints: urls, MaxUnaryRetries: 1, Logger: zap.NewNop(), DialOptions: c.dialOptions}
 	if c.TLS.CA != "" {
 		files := transport.TLSInfo{TrustedCAFile: c.TLS.CA, CertFile: c.TLS.Cert, KeyFile: c.TLS.Key}
 		if settings.TLS, err = files.ClientConfig(); err != nil {

@@ -27,6 +27,9 @@ var (
 	sizes        = flag.String("sizes", "", "instead of the rows, measure one netsy node at these sizes in `GiB`, such as 2,20")
 	pageCacheMiB = flag.Uint64("page-cache-mib", 0, "with -sizes, evict the node's files from the page cache above this size; 0 is no limit")
 	_            = flag.Bool("snapshot-cost", false, "instead of the rows, measure what netsy's snapshots cost per change")
+	_            = flag.Bool("usage", false, "instead of the rows, measure netsy usage on -keys keys")
+	_            = flag.Bool("ui", false, "instead of the rows, measure netsy ui on -keys keys")
+	_            = flag.Bool("writer-cost", false, "instead of the rows, measure what recording the writers costs")
 	bucketMs     = flag.String("bucket-ms", "", "instead of the rows, measure commits through a bucket with these `delays`, such as 30,100")
 	fillURL      = flag.String("fill", "", "instead of the rows, put -keys values of 4 KiB into the server at this `URL`")
 	overwriteURL = flag.String("overwrite", "", "instead of the rows, overwrite 1 % of what -fill put into the server at this `URL`")
@@ -34,7 +37,7 @@ var (
 	fromURL      = flag.String("from", "", "with -cutover, the `URL` of etcd")
 	writeRate    = flag.Int("rate", 1000, "with -cutover, writes per second")
 	leaseTotal   = flag.Int("leases", 10_000, "with -cutover, leases that are kept alive")
-	keyTotal     = flag.Int("keys", 1_000_000, "keys of the memory row, -fill and -overwrite")
+	keyTotal     = flag.Int("keys", 1_000_000, "keys of the memory row, -usage, -ui, -fill and -overwrite")
 	config       = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
 	etcdFlags    = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
 	jsonFile     = flag.String("json", "", "save the results of every round to this `file`")
@@ -51,6 +54,9 @@ var modes = []mode{
 	{[]string{"sizes", "seconds", "memory-mib", "page-cache-mib", "random-bytes", "idle-snapshot", "config"}, reportSizes},
 	{[]string{"snapshot-cost", "config"}, reportSnapshotCost},
 	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
+	{[]string{"usage", "keys", "rounds", "seconds", "config"}, reportUsage},
+	{[]string{"ui", "keys"}, reportUI},
+	{[]string{"writer-cost", "rounds", "seconds", "config"}, reportWriterCost},
 	{[]string{"fill", "keys"}, fillServer},
 	{[]string{"overwrite", "keys"}, overwriteServer},
 	{[]string{"cutover", "from", "rate", "leases", "seconds"}, reportCutover},

@@ -46,6 +46,8 @@ var rows = []row{
 		prepare: puts(1), targets: []target{{throughput, 1.8}, {p99, 0.5}}},
 	{name: "put-leader", title: "put 256 B, 1 client at the leader", topology: threeNodes,
 		prepare: putsAtLeader, targets: []target{{throughput, 1.8}, {switches, 0}}},
+	{name: "put-many", title: "put 256 B, 100 clients", topology: threeNodes,
+		prepare: puts(100), targets: []target{{cpu, 0}, {throughput, 0}}},
 	{name: "txn-paced", title: "compare-and-put 4 KiB, 500/s", topology: threeNodes,
 		prepare: compareAndPuts(500), targets: []target{{cpu, 0.5}, {p99, 0}, {switches, 0}}},
 	{name: "txn", title: "compare-and-put 4 KiB, 100 clients", topology: threeNodes,

@@ -1,0 +1,127 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// A uiResponse has the fields of all routes that the benchmark checks.
+type uiResponse struct {
+	Phase, Error string
+	Keys, Create int
+	Rows         []struct{}
+	Columns      []struct{ Deletes int }
+}
+
+func (r uiResponse) deletes() (total int) {
+	for _, column := range r.Columns {
+		total += column.Deletes
+	}
+	return total
+}
+
+// reportUI deletes a tenth of -keys small values, and times the requests with which `netsy ui` leads to their undo.
+func reportUI(netsy product) error {
+	c, err := startCluster(netsy, oneNode)
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	deleted := *keyTotal / 10
+	before, err := fillAndDelete(c, deleted)
+	if err != nil {
+		return err
+	}
+	start := time.Now()
+	address, process, err := startUI(c)
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("| measure | %d keys |\n|---|---|\n| Reading the history, s | %s |\n", *keyTotal, number(time.Since(start).Seconds()))
+	for _, query := range []struct {
+		title, path string
+		count       func(uiResponse) int
+		expected    int
+	}{
+		{"The tree's root", "tree", func(r uiResponse) int { return r.Keys }, *keyTotal - deleted},
+		{"A prefix with every key directly below it", fmt.Sprint("tree?prefix=/registry/objects/&at=", before),
+			func(r uiResponse) int { return r.Keys }, *keyTotal},
+		{"The timeline", "timeline", uiResponse.deletes, deleted},
+		{"A key's versions", "versions?key=" + key(0), func(r uiResponse) int { return len(r.Rows) }, 2},
+		{"The plan to undelete one key", fmt.Sprint("plan?command=undelete&key=", key(0), "&at=", before),
+			func(r uiResponse) int { return r.Create }, 1},
+		{"The plan to undelete a tenth", fmt.Sprint("plan?command=undelete&prefix=/registry/&at=", before),
+			func(r uiResponse) int { return r.Create }, deleted},
+	} {
+		start := time.Now()
+		response, err := requestUI(address, query.path)
+		if err == nil && query.count(response) != query.expected {
+			err = fmt.Errorf("it counted %d instead of %d", query.count(response), query.expected)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", query.path, err)
+		}
+		text += fmt.Sprintf("| %s, ms | %s |\n", query.title, number(time.Since(start).Seconds()*1e3))
+	}
+	peakKiB, err := process.proc("status", "VmHWM")
+	fmt.Printf("%s| Peak memory, MiB | %s |\n", text, number(peakKiB/1024))
+	return err
+}
+
+// fillAndDelete returns the revision before the delete. It stops the node, so that the bucket has everything.
+func fillAndDelete(c *cluster, count int) (int64, error) {
+	data, fillErr := populate(c, *keyTotal, func() []byte { return randomBytes(smallValueBytes) })
+	client, connectErr := c.connect()
+	if err := errors.Join(fillErr, connectErr); err != nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
+	defer cancel()
+	_, deleteErr := client.Delete(ctx, key(0), clientv3.WithRange(key(count)))
+	_, stopErr := c.command("stop", c.Nodes[0].Name)
+	return slices.Max(data.revisions), errors.Join(deleteErr, stopErr)
+}
+
+// startUI returns the address that the command printed, once it has read the history.
+func startUI(c *cluster) (address string, process node, err error) {
+	command := exec.Command(c.program, "ui", "--bucket", c.Storage.Path)
+	command.Stderr = os.Stderr
+	output, pipeErr := command.StdoutPipe()
+	if err := errors.Join(pipeErr, command.Start()); err != nil {
+		return "", node{}, err
+	}
+	c.onClose(func() { command.Process.Kill(); command.Wait() })
+	_, err = fmt.Fscanln(output, &address)
+	for status := (uiResponse{}); err == nil && status.Phase != "ready"; time.Sleep(20 * time.Millisecond) {
+		status, err = requestUI(address, "status")
+	}
+	return address, node{PID: command.Process.Pid}, err
+}
+
+func requestUI(address, path string) (decoded uiResponse, err error) {
+	url, token, _ := strings.Cut(address, "#")
+	request, err := http.NewRequest(http.MethodGet, url+"api/"+path, nil)
+	if err != nil {
+		return decoded, err
+	}
+	request.Header.Set("Authorization", "Bearer "+token)
+	response, err := (&http.Client{Timeout: startTimeout}).Do(request)
+	if err != nil {
+		return decoded, err
+	}
+	defer response.Body.Close()
+	if err = json.NewDecoder(response.Body).Decode(&decoded); err == nil && decoded.Error != "" {
+		err = errors.New(decoded.Error)
+	}
+	return decoded, err
+}
