@@ -85,7 +85,10 @@ pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<()
             // On the last connection to close, this setting would truncate the WAL to zero. The writer's connection is
             // never the last.
             set(conn, path, "journal_size_limit", &WAL_BYTES_LIMIT.to_string(), None)?;
-            set(conn, path, "cache_size", "-16384", None)?;
+            // Rows are appended, so a full page is not needed again. A small cache reuses memory that the CPU still caches.
+            set(conn, path, "cache_size", "-512", None)?;
+            // A transaction may still keep this many pages, so that it writes each to the WAL once.
+            set(conn, path, "cache_spill", "4000", Some("4000"))?;
             keep_wal(conn, path)?;
         }
         Role::Checkpointer | Role::Reader => {

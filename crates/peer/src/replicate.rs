@@ -131,11 +131,12 @@ pub struct EncodedEntries(Bytes);
 impl EncodedEntries {
     /// Encodes `entries`.
     pub fn encode<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Self {
-        let mut out = BytesMut::new();
-        for entry in entries {
-            let message = file::Entry::from(entry);
-            let length = message.encoded_len();
-            out.reserve(key_len(ENTRIES_FIELD) + encoded_len_varint(length as u64) + length);
+        let messages: Vec<_> =
+            entries.into_iter().map(file::Entry::from).map(|message| (message.encoded_len(), message)).collect();
+        // A buffer that grows would copy the values again.
+        let field_len = |length: usize| key_len(ENTRIES_FIELD) + encoded_len_varint(length as u64) + length;
+        let mut out = BytesMut::with_capacity(messages.iter().map(|(length, _)| field_len(*length)).sum());
+        for (length, message) in messages {
             encode_key(ENTRIES_FIELD, WireType::LengthDelimited, &mut out);
             encode_varint(length as u64, &mut out);
             message.encode_raw(&mut out);
@@ -169,14 +170,12 @@ impl EncodedEntries {
 ///
 /// Keys and values are slices of the received frame and keep all of it in memory, so copy any that are long-lived.
 pub fn decode_entries(append: &Append) -> Result<Vec<Entry>, Lost> {
-    append
-        .entries
-        .iter()
-        .map(|bytes| {
-            let message = file::Entry::decode(bytes.clone()).map_err(|e| Lost::Malformed(e.to_string()))?;
-            Entry::try_from(message).map_err(|e| Lost::Malformed(e.to_string()))
-        })
-        .collect()
+    let mut entries = Vec::with_capacity(append.entries.len());
+    for bytes in &append.entries {
+        let message = file::Entry::decode(bytes.clone()).map_err(|e| Lost::Malformed(e.to_string()))?;
+        entries.push(Entry::try_from(message).map_err(|e| Lost::Malformed(e.to_string()))?);
+    }
+    Ok(entries)
 }
 
 /// Wraps an append in a frame.

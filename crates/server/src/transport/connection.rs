@@ -173,6 +173,8 @@ where
             driver.wire.begin_turn();
         } else if driver.yielded {
             return Poll::Pending;
+        } else {
+            driver.wire.continue_turn();
         }
         if !driver.draining && drained.as_mut().poll(cx).is_ready() {
             driver.draining = true;

@@ -50,6 +50,8 @@ struct Inner<S> {
     at_boundary: bool,
     /// Whether every flush goes to the socket, as HTTP/1 needs.
     through: bool,
+    /// The socket had nothing to read in this turn, and will wake the task. `h2` reads again for every call that it accepts.
+    is_drained: bool,
     meter: FrameMeter,
     authority: AuthorityFilter,
     /// The client's address and its detector; HTTP/2 only.
@@ -67,6 +69,7 @@ impl<S> Wire<S> {
             turn: TURN_BYTES,
             at_boundary: true,
             through: false,
+            is_drained: false,
             meter: FrameMeter::new(),
             authority: AuthorityFilter::new(),
             refusals: None,
@@ -87,7 +90,13 @@ impl<S> Wire<S> {
 
     /// Resets the write allowance, at the start of each poll of the connection's task.
     pub(crate) fn begin_turn(&self) {
-        self.0.lock().turn = TURN_BYTES;
+        let mut inner = self.0.lock();
+        (inner.turn, inner.is_drained) = (TURN_BYTES, false);
+    }
+
+    /// Must be called if the task is polled again within a turn, because the socket may have woken it.
+    pub(crate) fn continue_turn(&self) {
+        self.0.lock().is_drained = false;
     }
 
     /// Whether there is something to write out.
@@ -205,10 +214,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
         if inner.through {
             return inner.poll_read_unfiltered(cx, buf);
         }
+        if inner.is_drained {
+            return Poll::Pending;
+        }
         let before = buf.filled().len();
         // The filter may hold back a whole read. Returning no bytes would signal end of file, so read again.
         while !inner.authority.pop(buf.remaining(), |bytes| buf.put_slice(bytes)) {
-            ready!(inner.poll_read_unfiltered(cx, buf))?;
+            let read = inner.poll_read_unfiltered(cx, buf);
+            inner.is_drained = read.is_pending();
+            ready!(read)?;
             let received = &mut buf.filled_mut()[before..];
             if received.is_empty() {
                 break;

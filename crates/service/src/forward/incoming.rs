@@ -17,6 +17,7 @@ use netsy_mvcc::auth::Caller;
 use netsy_node::trace::within;
 use netsy_node::{Forwarded, Node};
 use netsy_peer::{ForwardReply, ForwardRequest, Remote};
+use std::fmt::Write;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -105,6 +106,14 @@ fn decode_origin(text: &str) -> Origin {
 fn decode_token_caller(text: &str) -> Option<Caller> {
     let (revision, user) = text.split_once(':')?;
     Some(Caller::Token { user: user.into(), revision: revision.parse().ok()? })
+}
+
+/// Unlike `to_string`, it allocates once for a name of usual length.
+pub(super) fn encode_certificate(certificate: &Certificate) -> String {
+    let mut text = String::with_capacity(64);
+    // Writing to a string cannot fail.
+    let _ = write!(text, "{certificate}");
+    text
 }
 
 /// The certificate that the client presented to the forwarding node.

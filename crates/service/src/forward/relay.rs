@@ -1,9 +1,8 @@
 //! Sends a request to the Primary, and adopts its response.
 
-use super::incoming::encode_client;
+use super::incoming::{encode_certificate, encode_client};
 use super::is_operator_rpc;
 use crate::Service;
-use crate::auth::certificate::Certificate;
 use crate::body::{Body, PREFIX_BYTES, put_prefix};
 use crate::context::RequestContext;
 use crate::deadline::until;
@@ -116,7 +115,7 @@ async fn send(
         path: rpc.path().to_owned(),
         body,
         deadline: cx.deadline,
-        client: cx.connection.certificate.as_ref().map(Certificate::to_string).unwrap_or_default(),
+        client: cx.connection.certificate.as_ref().map(encode_certificate).unwrap_or_default(),
         require_leader: cx.require_leader,
         token: encode_client(&cx.caller, cx.origin),
         trace: span.as_ref().map(Span::headers).unwrap_or_default(),
