@@ -102,7 +102,7 @@ fn last_commit(round_trip_ms: u64, writes_per_ms: u64, clients: usize) -> (usize
 fn the_window_fills_a_slow_bucket_and_stays_short_on_a_busy_disk() {
     assert_eq!(last_commit(100, 1_000, 4_000).0, 4_000);
     let (writes, millis) = last_commit(1, 15, 100_000);
-    assert!(millis < 100, "{writes} writes in {millis} ms");
+    assert!(millis < 50, "{writes} writes in {millis} ms");
 }
 
 proptest! {

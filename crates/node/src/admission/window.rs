@@ -4,11 +4,11 @@
 //! in flight. So the window is the commit rate times the latency without a backlog, with a margin.
 
 /// The window always has space for this many bytes,
-const BYTES_MIN: u64 = 512 << 10;
+const BYTES_MIN: u64 = 256 << 10;
 /// and for this many writes of any size, so that their transfers and syncs overlap.
 pub(super) const WRITES_MIN: u64 = 4;
 /// The backlog that keeps group commits large.
-const BACKLOG_MS: u64 = 25;
+const BACKLOG_MS: u64 = 10;
 /// The shortest time over which the rate is measured.
 const PERIOD_MS_MIN: u64 = 250;
 
