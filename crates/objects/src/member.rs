@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The incarnation of a member that was added and has not started yet.
 pub const UNSTARTED: Incarnation = Incarnation(0);
+/// How many of its node's earlier databases a registration names.
+const REPLACED_MAX: usize = 16;
 
 /// A member that stays listed until it is removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +54,22 @@ impl Registration {
         if !self.extra.contains_key(extras::REMOVED_AT_MS.name) {
             extras::REMOVED_AT_MS.set(&mut self.extra, &now);
         }
+    }
+
+    /// Records that this registration overwrites `earlier`.
+    pub fn set_replaced(&mut self, earlier: &Self) {
+        if earlier.incarnation != self.incarnation {
+            let before = extras::REPLACED.get(&earlier.extra).unwrap_or_default();
+            let replaced = [earlier.incarnation].into_iter().chain(before).take(REPLACED_MAX).collect();
+            extras::REPLACED.set(&mut self.extra, &replaced);
+        }
+    }
+
+    /// Whether `other` is that of an earlier database of this node.
+    pub fn has_replaced(&self, other: &Self) -> bool {
+        self.node_id == other.node_id
+            && self.incarnation != other.incarnation
+            && extras::REPLACED.get(&self.extra).is_some_and(|replaced| replaced.contains(&other.incarnation))
     }
 
     /// Whether a recovery declared the node lost, and it has not run since.

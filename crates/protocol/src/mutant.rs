@@ -184,6 +184,7 @@ mutants! {
     ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
     OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";
     StartForgetsVoters "R19: a starting node forgets the voters whose registrations the bucket has lost";
+    ReplacedDatabaseReturns "R19: a rolled-back registration of a replaced database counts as a later one";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";

@@ -91,12 +91,6 @@ async fn main(process: Arc<Process>) {
         Err(error) if error.is_failed_request() && world.scenario.loses_objects() => {
             world.journal.count("start refused by the store");
         }
-        // A rollback has undone the registration of a replacement that has no vote yet. Its next process registers again.
-        Ok(Exit::Failed(why))
-            if world.scenario.loses_objects() && why.contains("another process") && !World::has_vote(&process) =>
-        {
-            world.journal.count("registration rolled back");
-        }
         // A partition can hide from it that its earlier process is gone.
         Err(StartError::Config(why)) if world.scenario.new_machines && why.contains("will not replace it") => {
             world.journal.count("replacement refused");

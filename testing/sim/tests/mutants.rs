@@ -167,6 +167,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::ReusedTermTrusted,
     Mutant::OlderDiskAdmitted,
     Mutant::StartForgetsVoters,
+    Mutant::ReplacedDatabaseReturns,
 ];
 
 #[test]

@@ -5,6 +5,7 @@ use crate::cluster::convert::to_stored;
 use crate::cluster::convert::{elections_of, from_stored, registered};
 use crate::cluster::encryption;
 use crate::cluster::founding;
+use crate::cluster::lost_registrations::is_rolled_back;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::peers::PeerLinks;
 use crate::error::StartError;
@@ -315,13 +316,14 @@ impl ControlCalls {
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
         let began = Instant::now();
         let found = self.registry.store.registrations().await?;
+        let own = found.iter().find(|r| r.node_id == self.registry.me.node_id);
         if let Some(why) =
             displaced(&self.registry.me.node_id, self.registry.me.incarnation, self.registry.boot(), &found)
+            && !own.is_some_and(|own| is_rolled_back(&self.registry, own))
         {
             driver.displaced(why);
         }
         let nodes = found.iter().map(registered).collect();
-        let own = found.iter().find(|r| r.node_id == self.registry.me.node_id);
         // Do not register again while cut off from all peers: they would deregister this node again.
         let connected = self.peers.any_connected();
         if own.is_some_and(|own| own.stopped) && connected && !driver.is_leaving() {

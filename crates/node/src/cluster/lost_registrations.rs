@@ -7,6 +7,7 @@ use super::peers::PeerLinks;
 use crate::error::StartError;
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_objects::manifest::Registration;
+use netsy_runtime::simulation::is_mutant;
 
 /// The database with which `node` runs, or else votes.
 fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Option<Incarnation> {
@@ -16,10 +17,23 @@ fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Opt
     own.or_else(connected).or_else(voting)
 }
 
-/// Whether a listing has nothing of that node, or only an earlier start of its database.
+/// R19: whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced.
+/// Two new databases that register at once can replace each other, and then the stored one wins.
+fn is_outdated(stored: &Registration, known: &Registration) -> bool {
+    stored.incarnation == known.incarnation && stored.boot < known.boot
+        || known.has_replaced(stored) && !stored.has_replaced(known) && !is_mutant("ReplacedDatabaseReturns")
+}
+
+/// Whether a rollback has brought back `stored` in place of a registration that this node keeps.
+pub(crate) fn is_rolled_back(registry: &Registry, stored: &Registration) -> bool {
+    let is_later = |known: &Registration| known.node_id == stored.node_id && is_outdated(stored, known);
+    registry.store.known().is_some() && registry.registrations().iter().any(is_later)
+}
+
+/// Whether a listing has nothing of that node, or only something earlier.
 fn lacks(found: &[Registration], known: &Registration) -> bool {
     let listed = found.iter().find(|r| r.node_id == known.node_id);
-    listed.is_none_or(|listed| listed.incarnation == known.incarnation && listed.boot < known.boot)
+    listed.is_none_or(|listed| is_outdated(listed, known))
 }
 
 /// Adds to a listing those of `known` that it [`lacks`]. Returns whether there were any.
@@ -58,8 +72,9 @@ fn is_newer(known: &Registration, stored: Option<&Registration>, in_use: Option<
     match stored {
         _ if in_use.is_some_and(|database| database != known.incarnation) => false,
         None => is_refill || !known.is_removed(),
+        Some(stored) if is_outdated(stored, known) => true,
         Some(stored) if stored.incarnation != known.incarnation => is_refill && in_use.is_some(),
-        Some(stored) if stored.boot != known.boot => stored.boot < known.boot,
+        Some(stored) if stored.boot != known.boot => false,
         Some(stored) => is_refill && (stored.membership(), &stored.peer_urls) != (known.membership(), &known.peer_urls),
     }
 }
@@ -116,6 +131,21 @@ mod tests {
             registry.observe_start(registration(started.0, started.1));
             assert_eq!(*registry.registrations(), [registration(known.0, known.1)]);
         }
+    }
+
+    #[test]
+    fn a_registration_outdates_the_last_sixteen_databases_and_no_later_one() {
+        let mut all = vec![registration(0, 1)];
+        for incarnation in 1..20 {
+            let mut next = registration(incarnation, 1);
+            next.set_replaced(all.last().expect("one"));
+            all.push(next);
+        }
+        let outdated = all.iter().filter(|stored| is_newer(&all[18], Some(stored), None, false));
+        assert_eq!(outdated.map(|stored| stored.incarnation.0).collect::<Vec<_>>(), (2..18).collect::<Vec<_>>());
+        let mut retried = all[17].clone();
+        retried.set_replaced(&all[18]);
+        assert!(!is_outdated(&retried, &all[18]), "both would keep running");
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl Opened {
                 Ok(Some(opened)) => Ok(opened),
                 // Only the bucket can tell what becomes of this database, however long that takes.
                 Ok(None) | Err(StartError::Database(localdb::Error::Damaged { .. })) => match disk_first {
-                    true => Self::open_registered(settings, buckets).await,
+                    true => Ok(Self::open_registered(settings, buckets).await?.with_cached_voters(cache)),
                     false => Err(cause),
                 },
                 Err(error) => Err(error),

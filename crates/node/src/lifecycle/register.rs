@@ -113,6 +113,9 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             nonce: nonce()?,
             extra: earlier.unwrap_or_default(),
         };
+        if let Some((found, _)) = &found {
+            registration.set_replaced(found);
+        }
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);
         registration.set_probed(&store.describe());

@@ -13,7 +13,7 @@ use crate::manifest::Extra;
 use crate::member::Membership;
 use crate::process::{Place, Process, WrappingKeys};
 use crate::reach::LogReach;
-use netsy_api::ids::{ClusterUid, Nonce, UnixMillis};
+use netsy_api::ids::{ClusterUid, Incarnation, Nonce, UnixMillis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -40,6 +40,7 @@ pub(crate) const WRAPPING_KEYS: Field<WrappingKeys> = Field::new("wrapping_keys"
 pub(crate) const MEMBER: Field<Membership> = Field::new("member");
 pub(crate) const REMOVED_AT_MS: Field<UnixMillis> = Field::new("removed_at_ms");
 pub(crate) const LOST: Field<String> = Field::new("lost");
+pub(crate) const REPLACED: Field<Vec<Incarnation>> = Field::new("replaced");
 
 // Of all three objects.
 pub(crate) const LOG_REACH: Field<LogReach> = Field::new("log_reach");

@@ -39,6 +39,16 @@ fn text(extra: &Extra) -> String {
 }
 
 #[test]
+fn a_registration_names_the_database_that_it_replaced() {
+    let (earlier, _) = fixture::<Registration>("registration-v3");
+    let mut later = Registration { incarnation: Incarnation(earlier.incarnation.0 ^ 1), ..earlier.clone() };
+    later.set_replaced(&earlier);
+    let stored = Registration::from_json(&later.to_json().unwrap()).unwrap();
+    assert_eq!(stored.extra["replaced"], json!([earlier.incarnation.to_string()]));
+    assert!(stored.has_replaced(&earlier) && !earlier.has_replaced(&stored));
+}
+
+#[test]
 fn the_fixtures_round_trip_through_the_typed_fields() {
     let manifests = ["cluster-v3", "cluster-level3-v3", "cluster-voters-v3", "cluster-imported-v3"];
     check_round_trip::<ClusterManifest>(&manifests, |manifest| &mut manifest.extra);

@@ -97,14 +97,16 @@ impl Join {
         let is_founder = !self.has_data && !self.existing && !has_formed(manifest.as_ref());
         // As in etcd, a database stays the same member when its host is renamed.
         let uid = manifest.as_ref().and_then(|manifest| manifest.cluster_uid());
-        let owner = cache.filter(|cache| cache.manifest.cluster_uid() == uid).and_then(ClusterCache::own);
+        let cache = cache.filter(|cache| cache.manifest.cluster_uid() == uid);
+        let owner = cache.and_then(ClusterCache::own);
         let is_owner =
             |r: &&Registration| owner.is_some_and(|own| (&own.node_id, own.incarnation) == (&r.node_id, r.incarnation));
         let renamed = members.iter().find(is_owner).filter(|owner| !has_name(owner));
-        if let Some((owner, other)) =
-            renamed.zip(by_name.or(by_url)).filter(|(owner, other)| owner.node_id != other.node_id)
-        {
-            return Err(swapped(owner, other));
+        if let Some((owner, cache)) = renamed.zip(cache) {
+            // The bucket may have lost the other member's registration (R19).
+            let is_unlisted =
+                |known: &&Registration| members.iter().chain(&removed).all(|r| r.node_id != known.node_id);
+            self.check_not_swapped(owner, members.iter().chain(cache.registrations.iter().filter(is_unlisted)))?;
         }
         // Without a database, the name may be reused from a member that is gone, as after the loss of every machine.
         if let Some(found) = if self.has_data { renamed.or(by_name).or(by_url) } else { by_url.or(by_name) } {
@@ -156,12 +158,24 @@ impl Join {
         members: &[Registration],
         urls_are_set: bool,
     ) -> Result<Joined, StartError> {
-        let is_meant = |r: &&Registration| name_of(r) == self.name || share_a_url(&r.peer_urls, &self.peer_urls);
-        let other = members.iter().filter(|r| r.node_id != own.node_id && !r.is_removed()).find(is_meant);
-        match other.filter(|_| name_of(own) != self.name) {
-            Some(other) => Err(swapped(own, other)),
-            None => Ok(self.resume(own, urls_are_set && self.has_moved(own).await, urls_are_set)),
+        if name_of(own) != self.name {
+            self.check_not_swapped(own, members.iter())?;
         }
+        Ok(self.resume(own, urls_are_set && self.has_moved(own).await, urls_are_set))
+    }
+
+    /// The database of `owner` may start under a new name, but not under another member's name or URL.
+    fn check_not_swapped<'a>(
+        &self,
+        owner: &Registration,
+        members: impl Iterator<Item = &'a Registration>,
+    ) -> Result<(), StartError> {
+        let is_meant = |r: &&Registration| {
+            name_of(r) == self.name
+                || share_a_url(&r.peer_urls, &self.peer_urls) && !share_a_url(&owner.peer_urls, &self.peer_urls)
+        };
+        let other = members.filter(|r| r.node_id != owner.node_id && !r.is_removed()).find(is_meant);
+        other.map_or(Ok(()), |other| Err(swapped(owner, other)))
     }
 
     async fn reserve_initial_cluster(
