@@ -16,6 +16,7 @@ const (
 	objectBytes          = 4096
 	smallValueBytes      = 256
 	listKeys             = 5000
+	cachedListMiB        = 40
 	clientsPerConnection = 10
 	loaders              = 4
 	keysPerLoad          = 100
@@ -157,14 +158,17 @@ func gets(c *cluster) (workload, error) {
 	})
 }
 
-func lists(c *cluster) (workload, error) {
-	keys := *listMiB << 20 / objectBytes
-	return kvWorkload(c, keys, objectBytes, 1, 0, func(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
-		first := rand.N(keys - listKeys + 1)
-		response, err := kv.Get(ctx, key(first), clientv3.WithRange(key(first+listKeys)))
-		if err != nil {
-			return err
-		}
-		return data.verify(response.Kvs, first, listKeys)
-	})
+// lists reads random ranges of count keys. The size is a pointer, because the flags are parsed later.
+func lists(count int, storedMiB *int) func(*cluster) (workload, error) {
+	return func(c *cluster) (workload, error) {
+		keys := *storedMiB << 20 / objectBytes
+		return kvWorkload(c, keys, objectBytes, 1, 0, func(ctx context.Context, kv clientv3.KV, data dataset, _ int) error {
+			first := rand.N(keys - count + 1)
+			response, err := kv.Get(ctx, key(first), clientv3.WithRange(key(first+count)))
+			if err != nil {
+				return err
+			}
+			return data.verify(response.Kvs, first, count)
+		})
+	}
 }

@@ -34,7 +34,8 @@ var (
 	fillURL      = flag.String("fill", "", "instead of the rows, put -keys values of 4 KiB into the server at this `URL`")
 	overwriteURL = flag.String("overwrite", "", "instead of the rows, overwrite 1 % of what -fill put into the server at this `URL`")
 	cutoverURL   = flag.String("cutover", "", "instead of the rows, measure writes while the empty netsy at this `URL` takes over from etcd")
-	fromURL      = flag.String("from", "", "with -cutover, the `URL` of etcd")
+	fromURL      = flag.String("from", "", "with -cutover, the `URL` of etcd; with -neighbour, that of its server")
+	noiseName    = flag.String("neighbour", "", "instead of the rows, be the neighbour of the row beside-`name` until standard input ends")
 	writeRate    = flag.Int("rate", 1000, "with -cutover, writes per second")
 	leaseTotal   = flag.Int("leases", 10_000, "with -cutover, leases that are kept alive")
 	keyTotal     = flag.Int("keys", 1_000_000, "keys of the memory row, -usage, -ui, -fill and -overwrite")
@@ -59,6 +60,7 @@ var modes = []mode{
 	{[]string{"writer-cost", "rounds", "seconds", "config"}, reportWriterCost},
 	{[]string{"fill", "keys"}, fillServer},
 	{[]string{"overwrite", "keys"}, overwriteServer},
+	{[]string{"neighbour", "from"}, runNeighbour},
 	{[]string{"cutover", "from", "rate", "leases", "seconds"}, reportCutover},
 }
 

@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
 	"runtime/debug"
 	"slices"
 	"sync/atomic"
@@ -25,9 +29,20 @@ const (
 // A noise is one request of the neighbour's client with this index.
 type noise func(ctx context.Context, connection *grpc.ClientConn, client int) error
 
+// The neighbours by name, each with its number of concurrent requests.
+var neighbours = map[string]struct {
+	clients int
+	send    noise
+}{
+	"lists":      {32, listAll},
+	"watches":    {2000, watchHistory},
+	"puts":       {4000, floodPuts(700)},
+	"large-puts": {64, floodPuts(1_000_000)},
+}
+
 // besideNeighbour measures a quiet client's compare-and-puts while a neighbour loads the same follower. With valueBytes,
 // the store first gets keyCount values of that size.
-func besideNeighbour(clients, valueBytes int, send noise) func(*cluster) (workload, error) {
+func besideNeighbour(name string, valueBytes int) func(*cluster) (workload, error) {
 	return func(c *cluster) (workload, error) {
 		if valueBytes > 0 {
 			if _, err := populate(c, keyCount, func() []byte { return randomBytes(valueBytes) }); err != nil {
@@ -37,46 +52,73 @@ func besideNeighbour(clients, valueBytes int, send noise) func(*cluster) (worklo
 		if err := c.useOnlyFollower(); err != nil {
 			return workload{}, err
 		}
-		// The last one is the quiet client's.
-		var connections []*grpc.ClientConn
-		for range (clients-1)/streamsPerConnection + 2 {
-			client, err := c.connect()
-			if err != nil {
-				return workload{}, err
-			}
-			connections = append(connections, client.ActiveConnection())
+		client, err := c.connect()
+		if err != nil {
+			return workload{}, err
 		}
 		quiet := workload{rate: quietRate}
 		for i := range quietRate {
-			quiet.clients = append(quiet.clients, quietWriter(connections[len(connections)-1], i))
+			quiet.clients = append(quiet.clients, quietWriter(client.ActiveConnection(), i))
 		}
-		return workload{takeSample: func() (sample, error) {
-			defer debug.SetMemoryLimit(debug.SetMemoryLimit(noiseMemoryBytes))
-			ctx, cancel := context.WithCancel(context.Background())
-			defer cancel()
-			var completed atomic.Int64
-			start, ended := time.Now(), make(chan error, 1)
-			go func() {
-				ended <- parallel(ctx, clients, func(ctx context.Context, client int) error {
-					for ctx.Err() == nil {
-						if err := send(ctx, connections[client/streamsPerConnection], client); err == nil {
-							completed.Add(1)
-						} else if !isOverload(err) {
-							return err
-						}
-					}
-					return nil
-				})
-			}()
-			s, err := takeSample(c, quiet, sampleDuration())
-			s.NeighbourPerSecond = float64(completed.Load()) / time.Since(start).Seconds()
-			cancel()
-			if noiseErr := <-ended; !errors.Is(noiseErr, context.Canceled) {
-				err = errors.Join(err, noiseErr)
-			}
-			return s, err
-		}}, nil
+		return workload{takeSample: func() (sample, error) { return sampleBeside(c, quiet, name) }}, nil
 	}
+}
+
+// sampleBeside runs the neighbour in its own process. Otherwise the quiet client would wait for its goroutines and its
+// garbage collection.
+func sampleBeside(c *cluster, quiet workload, name string) (sample, error) {
+	command := exec.Command("/proc/self/exe", "-neighbour", name, "-from", c.urls[0])
+	command.Stderr = os.Stderr
+	input, inputErr := command.StdinPipe()
+	output, outputErr := command.StdoutPipe()
+	if err := errors.Join(inputErr, outputErr, command.Start()); err != nil {
+		return sample{}, err
+	}
+	quiet.helpers = []int{command.Process.Pid}
+	var s sample
+	_, err := fmt.Fscanln(output, new(string))
+	if err == nil {
+		s, err = takeSample(c, quiet, sampleDuration())
+	}
+	input.Close()
+	_, rateErr := fmt.Fscanln(output, &s.NeighbourPerSecond)
+	return s, errors.Join(err, rateErr, command.Wait())
+}
+
+// runNeighbour prints a line when it starts, and its rate of successful requests when its standard input ends.
+func runNeighbour(product) error {
+	neighbour, isKnown := neighbours[*noiseName]
+	if !isKnown || *fromURL == "" {
+		return fmt.Errorf("-neighbour is %q: choose from %v, and give -from", *noiseName, slices.Sorted(maps.Keys(neighbours)))
+	}
+	debug.SetGCPercent(200)
+	debug.SetMemoryLimit(noiseMemoryBytes)
+	server := cluster{urls: slices.Repeat([]string{*fromURL}, (neighbour.clients-1)/streamsPerConnection+1)}
+	connections, err := server.connectToEach()
+	if err != nil {
+		return err
+	}
+	var completed atomic.Int64
+	start, ended := time.Now(), make(chan error, 2)
+	fmt.Println("started")
+	go func() {
+		_, err := io.Copy(io.Discard, os.Stdin)
+		ended <- err
+	}()
+	go func() {
+		ended <- parallel(context.Background(), neighbour.clients, func(ctx context.Context, client int) error {
+			for {
+				if err := neighbour.send(ctx, connections[client/streamsPerConnection], client); err == nil {
+					completed.Add(1)
+				} else if !isOverload(err) {
+					return err
+				}
+			}
+		})
+	}()
+	err = <-ended
+	fmt.Println(float64(completed.Load()) / time.Since(start).Seconds())
+	return err
 }
 
 // isOverload reports whether the server refused a request or timed out.
