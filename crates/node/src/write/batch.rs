@@ -12,7 +12,6 @@ use crate::log::entries::entry_cost;
 use crate::telemetry::alarm_causes::Cause;
 use crate::telemetry::quota;
 use crate::telemetry::trace::Span;
-use crate::write::pacing::Pause;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
 use crate::write::publisher::{PendingEvents, PendingResponse};
@@ -228,7 +227,7 @@ impl LogWorker {
     async fn finish(&mut self, primary: &Primary, batch: Batch) -> Result<(), NotStored> {
         failpoint::hit("write.evaluated");
         simulation::delay(Work::Preemption).await;
-        let Batch { entries, waiting, events, traced, bytes, .. } = batch;
+        let Batch { entries, waiting, events, traced, .. } = batch;
         let last = entries.last().map(|(first, entry)| (entry.index, end_position(*first, entry)));
         let Some((last_index, last_position)) = last else {
             primary.publisher.enqueue(waiting, events);
@@ -250,16 +249,10 @@ impl LogWorker {
         let count = entries.len() as i64;
         let commit = |span: &Span| span.child_span("local commit", [("netsy.entries", count.into())]);
         let commits: Vec<Span> = traced.iter().map(commit).collect();
-        let began = Instant::now();
         if let Err(failure) = self.commit(&entries).await {
             return rules::after_failed_commit(failure);
         }
         drop(commits);
-        // Uploads have their own batching. A simulator cannot block this thread, and delays it at random anyway.
-        if !primary.uploads.is_immediate() && !simulation::is_active() {
-            let ended = Instant::now();
-            self.progress.pause = Pause::after(last_index, bytes, ended - began, ended);
-        }
         failpoint::hit("write.after-local-commit");
         self.state.store.write().written_through(last_position);
         self.changed();

@@ -7,7 +7,6 @@
 mod batch;
 mod no_op;
 mod nospace;
-mod pacing;
 pub(crate) mod primary;
 pub(crate) mod proposal;
 pub(crate) mod publisher;

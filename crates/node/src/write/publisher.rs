@@ -6,13 +6,12 @@ use crate::host::failpoint;
 use crate::host::observation::Observation;
 use crate::telemetry::metrics::WritePath;
 use crate::telemetry::trace::Span;
-use crate::write::pacing::Pause;
 use crate::write::proposal::{Responder, Response};
 use crate::write::rules;
 use netsy_api::ids::LogIndex;
 use netsy_mvcc::Event;
 use netsy_runtime::simulation::observe;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -40,14 +39,13 @@ struct State {
 /// One per term.
 pub(crate) struct Publisher {
     state: Mutex<State>,
-    advanced: Condvar,
     applied: Arc<AppliedState>,
 }
 
 impl Publisher {
     pub(super) fn new(applied: Arc<AppliedState>) -> Self {
         let state = State { committed: LogIndex(0), waiting: VecDeque::new(), events: VecDeque::new(), closed: None };
-        Self { state: Mutex::new(state), advanced: Condvar::new(), applied }
+        Self { state: Mutex::new(state), applied }
     }
 
     /// Queues one batch's responses and events, in log order. Responses that wait for nothing are sent immediately.
@@ -102,13 +100,6 @@ impl Publisher {
             }
         }
         failpoint::hit("write.answered");
-        self.advanced.notify_one();
-    }
-
-    /// Blocks the thread until the pause ends.
-    pub(super) fn wait(&self, pause: Pause) {
-        let is_pending = |state: &mut State| state.committed < pause.until_committed;
-        self.advanced.wait_while_until(&mut self.state.lock(), is_pending, pause.deadline.into_std());
     }
 
     /// Fails all pending responses when this node steps down or stops. Clients do not learn the outcome of those

@@ -18,7 +18,6 @@ use crate::log::LocalLog;
 use crate::log::entries::entry_cost;
 use crate::log::progress::{contains, supersedes, to_uploaded};
 use crate::telemetry::metrics::Metrics;
-use crate::write::pacing::Pause;
 use crate::write::primary::Primary;
 use crate::write::queue::{Op, QueueItem};
 use crate::write::{LogEvents, LogThread, rules};
@@ -69,7 +68,6 @@ pub(crate) struct WorkerProgress {
     pub(super) leading: Option<Arc<Primary>>,
     /// Becomes the first entry of the term.
     pub(super) revision_bump: Option<Revision>,
-    pub(super) pause: Option<Pause>,
     /// The newest term from which this process has stepped down.
     retired_term: Term,
     /// The last incomplete entry, as reported to the engine.
@@ -90,11 +88,6 @@ impl LogWorker {
         self.changed();
         let mut requests = Vec::with_capacity(BATCH_REQUESTS_MAX);
         while let Some(first) = commands.recv().await {
-            if let (Command::Write { .. }, Some(primary)) = (&first, &self.progress.leading)
-                && let Some(pause) = self.progress.pause.take()
-            {
-                primary.publisher.wait(pause);
-            }
             let mut next = Some(first);
             while let Some(command) = next.take() {
                 match command {
