@@ -29,6 +29,8 @@ pub struct Rules {
     /// How long a node waits to apply a forwarded write before it responds anyway, in time units. Also covers
     /// transactions that could have written. `None` means that it always waits.
     pub catch_up_max: Option<u64>,
+    /// The operations, as client and time of invocation, whose node could not apply when it responded. It then waits no longer.
+    pub stalled: Vec<(u32, u64)>,
 }
 
 /// Everything recorded in one run.

@@ -100,8 +100,9 @@ pub fn check_monotonic(ops: &[Op], rules: &Rules, report: &mut Report) {
         let mut by_sent = list.clone();
         by_sent.sort_unstable_by_key(|at| ops[*at].invoked);
         let mut answered = list;
+        let timed_out = |op: &Op| rules.catch_up_max.is_some_and(|max| op.returned - op.invoked >= max);
         let unshown =
-            |op: &Op| op.request.may_write() && rules.catch_up_max.is_some_and(|max| op.returned - op.invoked >= max);
+            |op: &Op| op.request.may_write() && (timed_out(op) || rules.stalled.contains(&(op.client, op.invoked)));
         answered.retain(|at| !unshown(&ops[*at]));
         answered.sort_unstable_by_key(|at| ops[*at].returned);
         let mut answered = answered.into_iter().peekable();

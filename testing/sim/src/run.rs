@@ -41,6 +41,8 @@ pub struct RunResult {
     pub halted: bool,
     /// When puts were acknowledged, ascending.
     pub puts: Vec<u64>,
+    /// Their keys, in the same order.
+    pub put_keys: Vec<bytes::Bytes>,
     /// Milliseconds from the end of the faults until every node followed one Primary.
     pub settled_ms: Option<u64>,
     /// The final `cluster.json`.
@@ -152,10 +154,13 @@ async fn direct(world: &Arc<World>) -> RunResult {
     replicas::check_restore(world).await;
     wait_until(QUIET_MAX, || world.clients.lock().in_flight == 0).await;
 
-    let is_put = |op: &&Op| matches!(op.request, Request::Put(_)) && op.done().is_some();
-    let puts = world.clients.lock().ops.iter().filter(is_put).map(|op| op.returned).collect();
+    let acknowledged = |op: &Op| match &op.request {
+        Request::Put(put) => op.done().map(|_| (op.returned, put.key.clone())),
+        _ => None,
+    };
+    let (puts, put_keys) = world.clients.lock().ops.iter().filter_map(acknowledged).unzip();
     history::check(world, states);
-    RunResult { halted, puts, settled_ms, ..RunResult::default() }
+    RunResult { halted, puts, put_keys, settled_ms, ..RunResult::default() }
 }
 
 /// Lasts until the scenario's end, and longer while there have been too few operations or faults.

@@ -4,6 +4,7 @@ mod bucket_use;
 mod determinism;
 mod disks_first;
 mod encryption;
+mod fairness;
 mod guarantees;
 mod mistakes;
 mod mutants;

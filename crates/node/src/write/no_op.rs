@@ -1,11 +1,13 @@
 //! Entries that change nothing. One in a Primary's own term commits those before it (R17), and lets it delegate (R15).
 
 use crate::host::clock::unix_millis;
+use crate::host::observation::Observation;
 use crate::write::primary::Primary;
 use crate::write::worker::{LogWorker, NotStored};
 use netsy_api::ids::{LogIndex, Revision, Term};
 use netsy_api::log::{Entry, Record};
 use netsy_protocol::delegation::NoOp;
+use netsy_runtime::simulation::observe;
 use std::sync::Arc;
 
 pub(super) fn entry(index: LogIndex, term: Term, revision: Revision) -> Arc<Entry> {
@@ -19,6 +21,7 @@ impl LogWorker {
         let end = self.db.end();
         let entry = entry(no_op.index, no_op.term, end.revision);
         let positioned = [(end.position.next(), entry.clone())];
+        observe(|| Observation::Created(positioned.to_vec()));
         // Replicate in parallel with the local sync.
         primary.window.push(&positioned);
         let backlog = self.local.readers.entries_from(self.local.uploaded().last_index.next(), 1).unwrap_or_default();

@@ -28,6 +28,7 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
         compactions_wait_for_watches: world.scenario.always_connected,
         monotonic_across_restarts: false,
         catch_up_max: Some(CATCH_UP_MS),
+        stalled: world.clients.lock().stalled.clone(),
     };
     let mut log = world.log.lock();
     log.finish();

@@ -98,7 +98,9 @@ impl CommittedLog {
         match observation {
             Observation::Leads { term, runs, end } => {
                 *led = term;
-                self.leads(&node, term, runs.iter().map(|run| (run.first_index, run.term)).collect(), end);
+                let runs: Vec<_> = runs.iter().map(|run| (run.first_index, run.term)).collect();
+                self.leads(&node, term, runs.clone(), end);
+                self.commit_loaded(&node, (term, end), &runs);
             }
             Observation::Created(entries) => {
                 self.created.extend(entries.into_iter().map(|(_, entry)| ((entry.term, entry.index), entry)));
@@ -218,6 +220,21 @@ impl CommittedLog {
         }
         self.branches.push(branch);
         undecided.into_iter().for_each(|entry| self.commit(node, entry));
+    }
+
+    /// A Primary's whole log is committed. A node that crashed between committing and applying an entry loads it unobserved.
+    fn commit_loaded(&mut self, node: &str, (term, end): (Term, LogIndex), runs: &[(LogIndex, Term)]) {
+        // The term's no-op, which has been applied.
+        self.created.remove(&(term, end));
+        if self.recovery_requested {
+            return;
+        }
+        let term_at = |index: LogIndex| runs.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term);
+        let is_unobserved = |entry: &&Arc<Entry>| {
+            entry.index <= end && term_at(entry.index) == Some(entry.term) && !self.entries.contains_key(&entry.index)
+        };
+        let loaded: Vec<_> = self.created.values().filter(is_unobserved).cloned().collect();
+        loaded.into_iter().for_each(|entry| self.commit(node, entry));
     }
 
     fn commit(&mut self, by: &str, entry: Arc<Entry>) {

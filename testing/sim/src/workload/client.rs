@@ -55,6 +55,9 @@ pub(crate) async fn send(world: &World, client: u32, process: &Process, request:
         call(&connection, sent).await
     });
     let outcome = within(TIMEOUT_MS, call).await.flatten().map_or(Outcome::Unknown, outcome);
+    if process.node().is_some_and(|node| node.stall().is_some()) {
+        world.clients.lock().stalled.push((client, invoked));
+    }
     sleep(world.between((0, 2))).await;
 
     let op =

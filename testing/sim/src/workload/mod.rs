@@ -18,6 +18,8 @@ pub(crate) struct Clients {
     pub(crate) in_flight: usize,
     /// When a write (`true`) and a linearizable read last succeeded through each machine.
     pub(crate) served: BTreeMap<(usize, bool), u64>,
+    /// See [`netsy_history::Rules::stalled`].
+    pub(crate) stalled: Vec<(u32, u64)>,
     pub(crate) watchers: Vec<watcher::Watcher>,
     /// Faults have ended.
     pub(crate) calm: bool,
