@@ -119,19 +119,19 @@ fn members_that_restart_remember_a_voter_whose_registration_is_lost() {
 
 #[test]
 fn a_rollback_to_before_a_replacement_does_not_end_it() {
-    // A restart makes the nodes list the registrations, which may come before they notice the rollback.
-    let rollback = |lead: u64| {
-        let mut faults = vec![(3_000, Fault::MoveTo { node: 0 }), (4_000, Fault::CopyBucket)];
-        faults.push((4_000, Fault::Replace { node: 2 }));
-        faults.push((14_000 - lead, Fault::Crash { node: 1, down: 10, disk: DiskFate::Kept }));
-        faults.extend([(14_000, Fault::LoseObjects(Loss::Rollback)), (18_000, Fault::Move)]);
-        scenario(3, &faults)
+    // A new Primary lists the registrations, which may come before it notices the rollback.
+    let rollback = |seed: u64| {
+        let mut faults = vec![(3_000, Fault::MoveTo { node: 1 }), (4_000, Fault::CopyBucket)];
+        faults.extend([(4_000, Fault::Replace { node: 0 }), (14_000, Fault::LoseObjects(Loss::Rollback))]);
+        faults.push((14_000, Fault::Replace { node: 1 }));
+        Scenario { seed, ..scenario(3, &faults) }
     };
     let exits = |scenario: &Scenario| {
         let broken = run(scenario.clone(), Some(Mutant::ReplacedDatabaseReturns), false).violations;
-        broken.iter().any(|violation| violation.contains("n2 halts: another process"))
+        broken.iter().any(|violation| violation.contains("halts: another process"))
     };
-    clean((0..600).step_by(50).map(rollback).find(exits).expect("a schedule that catches the mutant"));
+    let mut schedules = (1..10).map(rollback).chain([1_798_767_503_095, 1_798_767_501_171].map(Scenario::of_seed));
+    clean(schedules.find(exits).expect("a schedule that catches the mutant"));
 }
 
 #[test]

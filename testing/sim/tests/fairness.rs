@@ -18,11 +18,12 @@ fn flood(node: usize, fault: Option<Fault>) -> RunResult {
     let mut faults = vec![(4_000, Fault::MoveTo { node: 0 })];
     faults.extend(fault.map(|fault| (AT + 10, fault)));
     let mut scenario = Scenario::scripted(7, 3, -1, 10_000, &faults);
-    (scenario.elections, scenario.clients, scenario.watchers) = (Elections::Voters, 0, 0);
+    (scenario.elections, scenario.clients_from, scenario.watchers) = (Elections::Voters, 10_000, 0);
     for (at, prefix, count) in [(AT, "first", FLOOD), (AT + 3, "second", FLOOD), (AT + 6, "quiet", 1)] {
         scenario.requests.extend((0..count).map(|number| put(at, format!("/{prefix}/{number}"))));
     }
-    let result = run(scenario, None, false);
+    let mut result = run(scenario, None, false);
+    result.put_keys.retain(|key| key.starts_with(b"/"));
     assert!(result.violations.is_empty(), "n{node}: {:?}", result.violations);
     result
 }
