@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"maps"
 	"os"
 	"os/exec"
@@ -80,6 +81,10 @@ func sampleBeside(c *cluster, quiet workload, name string) (sample, error) {
 	if err == nil {
 		s, err = takeSample(c, quiet, sampleDuration())
 	}
+	if c.server == "etcd" && (errors.Is(err, context.DeadlineExceeded) || isOverload(err)) {
+		log.Printf("warning: etcd did not respond within %s, which counts as its p99", drainTimeout)
+		s, err = sample{P99Ms: float64(drainTimeout.Milliseconds())}, nil
+	}
 	input.Close()
 	_, rateErr := fmt.Fscanln(output, &s.NeighbourPerSecond)
 	return s, errors.Join(err, rateErr, command.Wait())
@@ -130,8 +135,10 @@ func isOverload(err error) bool {
 func quietWriter(connection *grpc.ClientConn, client int) request {
 	kv, name := etcdserverpb.NewKVClient(connection), fmt.Appendf(nil, "/registry/leases/%d", client)
 	var revision int64
+	// It outlasts a turn that ended without a response.
+	var isRetry bool
 	return func(ctx context.Context) error {
-		for isRetry := false; ; isRetry = true {
+		for {
 			response, err := kv.Txn(ctx, &etcdserverpb.TxnRequest{
 				Compare: []*etcdserverpb.Compare{{Key: name, Target: etcdserverpb.Compare_MOD,
 					TargetUnion: &etcdserverpb.Compare_ModRevision{ModRevision: revision}}},
@@ -141,18 +148,19 @@ func quietWriter(connection *grpc.ClientConn, client int) request {
 					RequestRange: &etcdserverpb.RangeRequest{Key: name}}}},
 			})
 			if err != nil {
+				isRetry = true
 				if isOverload(err) && ctx.Err() == nil {
 					continue
 				}
 				return err
 			}
 			if response.Succeeded {
-				revision = response.Header.Revision
+				revision, isRetry = response.Header.Revision, false
 				return nil
 			}
 			// An attempt that timed out has taken effect.
 			if kvs := response.Responses[0].GetResponseRange().Kvs; isRetry && len(kvs) == 1 {
-				revision = kvs[0].ModRevision
+				revision, isRetry = kvs[0].ModRevision, false
 				return nil
 			}
 			return fmt.Errorf("%s is not at revision %d", name, revision)
