@@ -59,7 +59,7 @@ var rows = []row{
 	{name: "list-cached", title: "list 5,000 × 4 KiB, one node, plain text", topology: oneNode,
 		prepare: lists(listKeys, new(cachedListMiB)), targets: []target{{throughput, 0}, {cpu, 0.4}}},
 	{name: "list", title: "the same from a store beyond the cache", topology: oneNode,
-		prepare: lists(listKeys, listMiB), targets: []target{{throughput, 0}, {cpu, 0.4}}},
+		prepare: lists(listKeys, listMiB), targets: []target{{throughput, 2.5}, {cpu, 0.3}}},
 	{name: "watch", title: "put to 1,000 watchers on 1,000 streams", topology: threeNodes,
 		prepare: fanOut(watchers), targets: []target{{cpu, 0}, {p99, 0}}},
 	{name: "watch-shared", title: "put to 1,000 watchers on 3 streams", topology: threeNodes,
