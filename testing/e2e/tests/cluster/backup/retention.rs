@@ -42,6 +42,19 @@ async fn a_retention_deletes_old_points_and_is_remembered() {
 }
 
 #[tokio::test]
+async fn a_lost_part_is_copied_again_although_the_log_covers_it() {
+    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let to = source.directory().join("backup");
+    take_snapshot(&source, &client).await;
+    backup_with(&source, &to, &["--retention", "1h"]).unwrap();
+    let part = files(&to.join("snapshots")).into_iter().find(|file| !file.ends_with("manifest.json")).unwrap();
+    std::fs::remove_file(part).unwrap();
+    run(&["verify", &text(&to)]).unwrap_err();
+    backup(&source, &to).unwrap();
+    assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
+}
+
+#[tokio::test]
 async fn a_damaged_snapshot_keeps_the_points_before_it() {
     let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
