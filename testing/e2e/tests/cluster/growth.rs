@@ -160,19 +160,48 @@ async fn assert_history_follows_the_quota(server: &mut Server, store: &Path) {
     assert!(copy.node(1).client().await.get("key").await.expect("the key").value == last);
 }
 
+fn etcd_mode_with_4_mib() -> Options {
+    let flags = "etcd\n--data-dir={data}\n--listen-client-urls=http://{client}\n--advertise-client-urls=http://{client}\n\
+                 --listen-peer-urls=http://{peer}\n--initial-advertise-peer-urls=http://{peer}\n--quota-backend-bytes=4194304";
+    Options { template: Some((flags, String::new())), ..Options::default() }
+}
+
+/// Exceeds a quota of 4 MiB, and then frees all of it.
+async fn fill_and_free(server: &Server) -> Client {
+    let client = server.client().await;
+    for key in 0..100 {
+        let _ = client.try_put(ops::put(format!("live/{key}"), noise(key))).await;
+    }
+    until(server, "the alarm", |found| found[NOSPACE] == 1.0).await;
+    let deleted = client.delete_range(ops::delete_range("live/", "live0")).await.unwrap();
+    client.compact(deleted.header.unwrap().revision, false).await.unwrap();
+    until(server, "free quota", |found| found[IN_USE] < MIB).await;
+    client
+}
+
+#[tokio::test]
+async fn nospace_clears_itself_by_default_except_in_etcd_mode() {
+    netsy_only!();
+    let etcd_mode = Server::start_with(etcd_mode_with_4_mib()).await;
+    let refused = fill_and_free(&etcd_mode).await;
+    let mut nodes = Nodes::new(1, r#""limits": { "db_bytes_max": "4 MiB" }, "replication": { "copies_min": 1 },"#);
+    nodes.start().await;
+    let client = fill_and_free(nodes.node(1)).await;
+    retry(30, async || client.try_put(ops::put("key", "v")).await.map_err(|status| status.to_string())).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(refused.try_put(ops::put("key", "v")).await.unwrap_err().message().contains("database space exceeded"));
+}
+
 #[tokio::test]
 async fn a_store_on_the_nodes_disk_keeps_as_much_history_as_the_quota() {
     netsy_only!();
-    let flags = "etcd\n--data-dir={data}\n--listen-client-urls=http://{client}\n--advertise-client-urls=http://{client}\n\
-                 --listen-peer-urls=http://{peer}\n--initial-advertise-peer-urls=http://{peer}\n--quota-backend-bytes=4194304";
-    let etcd = Options { template: Some((flags, String::new())), ..Options::default() };
     let dev = Options {
         quota_bytes: Some(4 << 20),
         copies_min: Some(1),
         snapshot_retention: Some("24h"),
         ..Options::default()
     };
-    for options in [etcd, dev] {
+    for options in [etcd_mode_with_4_mib(), dev] {
         let mut server = Server::start_with(options).await;
         let store = server.data_dir().join("store");
         assert_history_follows_the_quota(&mut server, &store).await;
