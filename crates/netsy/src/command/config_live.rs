@@ -87,6 +87,7 @@ fn line(name: &str, took: Duration, problem: Option<&str>, missing: Option<&str>
     let verdict = if problem.is_some() { "FAILED" } else { "ok" };
     let mut text = format!("  {verdict:6}  {:8.1} ms  {name}\n", took.as_secs_f64() * 1000.0);
     if let Some(permission) = missing {
+        let permission = problem.and_then(kms_action).unwrap_or(permission);
         text.push_str(&format!("          missing permission: {permission}\n"));
     }
     if let Some(problem) = problem {
@@ -94,6 +95,11 @@ fn line(name: &str, took: Duration, problem: Option<&str>, missing: Option<&str>
         text.push_str(&format!("          {}\n", printable::line(problem)));
     }
     text
+}
+
+/// With SSE-KMS, S3 also denies a request for lack of a permission on the bucket's key, which its response names.
+fn kms_action(response: &str) -> Option<&str> {
+    response.split_whitespace().find(|word| word.starts_with("kms:"))
 }
 
 /// The monthly cost of three nodes that upload one chunk in every `interval`.
@@ -121,6 +127,15 @@ fn cost(config: &ClusterConfig, write: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_denial_by_the_buckets_key_names_that_permission() {
+        let denied = |response| line("write", Duration::ZERO, Some(response), Some("s3:PutObject"));
+        let by_key =
+            denied("not authorized to perform: kms:GenerateDataKey on resource: arn:aws:kms:eu-west-1:1:key/k");
+        assert!(by_key.contains("missing permission: kms:GenerateDataKey\n"), "{by_key}");
+        assert!(denied("Access Denied").contains("missing permission: s3:PutObject\n"));
+    }
 
     #[test]
     fn the_estimate_agrees_with_the_capacity_page() {
