@@ -206,4 +206,5 @@ async fn one_node_logs_no_module_paths_and_no_warning_at_ctrl_c() {
     let text = logged();
     let ended = text.lines().rfind(|line| line.contains("event=primary_ended")).expect("it steps down");
     assert!(ended.contains(" INFO ") && !text.contains("netsy_node::"), "{text}");
+    assert!(!text.split_once("event=ready").expect("it was ready").1.contains(" WARN "), "{text}");
 }
