@@ -87,7 +87,7 @@ fn line(name: &str, took: Duration, problem: Option<&str>, missing: Option<&str>
     let verdict = if problem.is_some() { "FAILED" } else { "ok" };
     let mut text = format!("  {verdict:6}  {:8.1} ms  {name}\n", took.as_secs_f64() * 1000.0);
     if let Some(permission) = missing {
-        let permission = problem.and_then(kms_action).unwrap_or(permission);
+        let permission = printable::line(problem.and_then(kms_action).unwrap_or(permission));
         text.push_str(&format!("          missing permission: {permission}\n"));
     }
     if let Some(problem) = problem {
@@ -134,6 +134,7 @@ mod tests {
         let by_key =
             denied("not authorized to perform: kms:GenerateDataKey on resource: arn:aws:kms:eu-west-1:1:key/k");
         assert!(by_key.contains("missing permission: kms:GenerateDataKey\n"), "{by_key}");
+        assert!(!denied("kms:\x1b[2J").contains('\x1b'));
         assert!(denied("Access Denied").contains("missing permission: s3:PutObject\n"));
     }
 
