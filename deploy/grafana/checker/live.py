@@ -31,7 +31,7 @@ DISK_MIB = 256
 FILL_BYTES = 240_000
 SETTINGS = {
     # Small enough to be filled, and compacted soon.
-    "limits": {"db_bytes_max": "16 MiB"},
+    "limits": {"db_bytes_max": "16 MiB", "prefix_bytes_max": {"tenants/*/": "1 MiB"}},
     "compaction_interval": "2s",
     "compaction_retention": "1s",
     "snapshot": {"threshold_records": 100},
@@ -192,7 +192,8 @@ class Live:
     def check_bucket_away(self):
         self.cluster.run("pause store")
         expected = [("NetsyBucketDown", None), ("NetsyUnarchived", None)]
-        yield from self.provoke(expected, lambda: self.cluster.run("resume store"), {"NetsyBackgroundWorkFails"})
+        # Two nodes share the machine's disk, which other programs may be filling.
+        yield from self.provoke(expected, lambda: self.cluster.run("resume store"), {"NetsyBackgroundWorkFails", "NetsyBacklogFillsDisk"})
 
     def check_disk_nearly_full(self):
         if not self.disk:
@@ -215,6 +216,12 @@ class Live:
             time.sleep(0.5)
         expected = [("NetsyDatabaseNearlyFull", node) for node in self.cluster.nodes]
         yield from self.provoke(expected, lambda: self.client.run(address, "del", "--prefix", "fill/"))
+
+    def check_prefix_nearly_full(self):
+        address = self.primary().client
+        for number in range(2**20 // FILL_BYTES):
+            self.client.run(address, "put", f"tenants/a/{number}", stdin="x" * FILL_BYTES)
+        yield from self.provoke([("NetsyPrefixNearlyFull", None)], lambda: self.client.run(address, "del", "--prefix", "tenants/"))
 
     def check_every_series_was_there(self):
         """With the labels that are asked for; last, as some are there only once something went wrong."""
