@@ -164,7 +164,10 @@ impl Host for Process<'_> {
             return;
         }
         let started = Started { client: server.client_addr(), survives: node.first_durability() };
-        tracing::info!(event = "durability", "durability: {}", started.survives);
+        // A node that does not know it yet logs it once it does.
+        if !started.survives.is_empty() {
+            tracing::info!(event = "durability", "durability: {}", started.survives);
+        }
         (self.welcome)(&started);
         tracing::info!(
             event = "ready",
