@@ -2,10 +2,11 @@
 
 use crate::cluster::Registry;
 use crate::cluster::guard::{Known, rests_on_disks};
+use crate::cluster::lost_registrations::is_outdated;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::host::blocking;
-use netsy_api::ids::NodeId;
+use netsy_api::ids::{Incarnation, NodeId};
 use netsy_localdb::LocalDb;
 use netsy_objects::encryption::KeyObject;
 use netsy_objects::feature_level::FeatureLevel;
@@ -50,6 +51,14 @@ impl ClusterCache {
     /// The registration of the node that wrote the file.
     pub fn own(&self) -> Option<&Registration> {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
+    }
+
+    /// R19: whether `stored` is a registration that the one of `database` had replaced, and so counts as lost.
+    pub(crate) fn outdates(&self, stored: &Registration, database: Incarnation) -> bool {
+        rests_on_disks(&self.manifest)
+            && stored.incarnation != database
+            && !stored.is_removed()
+            && self.own().is_some_and(|own| own.incarnation == database && is_outdated(stored, own))
     }
 
     /// Whether the voters elected without the bucket, and that bucket was the one at `location`. A failed request is then no

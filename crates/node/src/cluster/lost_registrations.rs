@@ -19,7 +19,7 @@ fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Opt
 
 /// R19: whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced.
 /// Two new databases that register at once can replace each other, and then the stored one wins.
-fn is_outdated(stored: &Registration, known: &Registration) -> bool {
+pub(super) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
     stored.incarnation == known.incarnation && stored.boot < known.boot
         || known.has_replaced(stored) && !stored.has_replaced(known) && !is_mutant("ReplacedDatabaseReturns")
 }

@@ -6,6 +6,7 @@
 use super::rules;
 use crate::cluster::Registry;
 use crate::cluster::description::{Description, survey};
+use crate::cluster::lost_registrations::is_rolled_back;
 use crate::cluster::peers::PeerLinks;
 use netsy_api::ids::{NodeId, Session};
 use netsy_objects::manifest::Registration;
@@ -53,7 +54,14 @@ impl Admission {
                 read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)) => (read.ok(), None),
                 Some(peer) = reports_outage(registry, peers, known, remote), if is_delegated => (None, Some(peer)),
             };
-            match read.and_then(Result::ok).flatten() {
+            // R19: the registration of a replaced database says nothing about its successor.
+            let has_returned = |stored: &Registration| {
+                stored.incarnation != remote.incarnation
+                    && !stored.is_removed()
+                    && known.is_some_and(|known| known.incarnation == remote.incarnation)
+                    && is_rolled_back(registry, stored)
+            };
+            match read.and_then(Result::ok).flatten().filter(|(stored, _)| !has_returned(stored)) {
                 Some((stored, _)) if names_it(&stored) => {
                     // A bucket that was rolled back too lets an older disk register, with the counter after its own.
                     let known = known.filter(|_| registry.store.known().is_some());

@@ -3,6 +3,7 @@
 use super::identity::Binding;
 use super::register::{Boot, boot_state};
 use super::settings::NodeSettings;
+use crate::cluster::cache::ClusterCache;
 use crate::cluster::guard::{Known, Mismatch};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
@@ -67,10 +68,11 @@ impl Evidence {
     }
 
     /// Whether the database is another cluster's, a backup, or a removed member's.
-    pub(super) fn contradicts(&self, binding: Binding, identity: &localdb::Identity) -> bool {
+    pub(super) fn contradicts(&self, cache: &ClusterCache, binding: Binding, identity: &localdb::Identity) -> bool {
         // R19: a bucket that is not this cluster's current one can still show that this very database has run since.
         let is_about_it = |found: &&Registration| self.mismatch.is_none() || found.incarnation == identity.incarnation;
-        let registration = self.registration.as_ref().filter(is_about_it);
+        let registration =
+            self.registration.as_ref().filter(is_about_it).filter(|found| !cache.outdates(found, identity.incarnation));
         self.mismatch == Some(Mismatch::Replaced)
             || self.mismatch.is_none() && binding.uid.zip(self.uid).is_some_and(|(own, found)| own != found)
             || registration.is_some_and(Registration::is_removed)

@@ -5,9 +5,11 @@ use super::settings::NodeSettings;
 use super::unregistered::own_cache;
 use super::{former_vote, rules, takeover};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::failpoint;
 use crate::host::random::nonce;
+use netsy_api::ids::Incarnation;
 use netsy_localdb as localdb;
 use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
 use netsy_objects::member::Membership;
@@ -37,6 +39,17 @@ pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::
         Some(r) if r.incarnation != identity.incarnation && !identity.created => Boot::Behind,
         _ => Boot::Current,
     }
+}
+
+/// R19: whether a rollback or a late write has brought back `stored` in place of the registration of a voting `database`.
+async fn has_returned(
+    store: &ManifestStore,
+    config: &NodeConfig,
+    stored: &Registration,
+    database: Incarnation,
+) -> Result<bool, StartError> {
+    Ok(own_cache(config).await?.is_some_and(|cache| cache.outdates(stored, database))
+        && store.read().await?.is_some_and(|manifest| manifest.voters.iter().any(|v| v.incarnation == database)))
 }
 
 /// Compares the boot counter with the registration, then raises it, in the database first (R11). Returns what it wrote.
@@ -71,11 +84,16 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
     }
     let wrapping_keys = settings.keys.stored_names().await;
     loop {
-        let found = store.registration(&config.node_id).await?;
+        let (mut found, version) = store.registration(&config.node_id).await?.unzip();
+        if let Some(other) = found.as_ref().filter(|r| !identity.created && r.incarnation != identity.incarnation)
+            && has_returned(store, config, other, identity.incarnation).await?
+        {
+            found = None;
+        }
         if found.is_none() && has_entries {
             check_known(store, config, identity.incarnation).await?;
         }
-        if found.as_ref().is_some_and(|(r, _)| r.is_removed()) {
+        if found.as_ref().is_some_and(Registration::is_removed) {
             return Err(StartError::Config(format!(
                 "node {}: the member has been permanently removed from the cluster: to join again, run `etcdctl member add` \
                  and empty the data directory",
@@ -83,9 +101,9 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             )));
         }
         // An earlier attempt may have succeeded without a response, and been marked as stopped before it was read back.
-        let is_own = found.as_ref().is_some_and(|(r, _)| rules::is_own_registration(r.nonce, tried));
+        let is_own = found.as_ref().is_some_and(|r| rules::is_own_registration(r.nonce, tried));
         // Check again after a lost swap: a process started on a copy of the database may have registered meanwhile.
-        if !is_own && boot_state(found.as_ref().map(|(r, _)| r), identity) == Boot::Behind {
+        if !is_own && boot_state(found.as_ref(), identity) == Boot::Behind {
             return Err(StartError::Behind);
         }
         let boot = match counted {
@@ -94,9 +112,11 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         };
         failpoint::hit("start.counted");
         let earlier = match &found {
-            Some((found, _)) => Some(found.extra.clone()),
+            Some(found) => Some(found.extra.clone()),
             // The bucket has lost it, but the node is still the same member.
-            None if has_entries => own_cache(config).await?.and_then(|cache| Some(cache.own()?.extra.clone())),
+            None if has_entries || version.is_some() => {
+                own_cache(config).await?.and_then(|cache| Some(cache.own()?.extra.clone()))
+            }
             None => None,
         };
         let is_member = earlier.is_some();
@@ -113,7 +133,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             nonce: nonce()?,
             extra: earlier.unwrap_or_default(),
         };
-        if let Some((found, _)) = &found {
+        if let Some(found) = &found {
             registration.set_replaced(found);
         }
         registration.set_feature_level_max(store.feature_level_max);
@@ -128,7 +148,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             registration.set_membership(&Membership { name, ..registration.membership().unwrap_or_default() });
         }
         tried = Some(registration.nonce);
-        if let Swapped::Won(_) = store.swap_registration(found.as_ref().map(|(_, v)| v), &registration).await? {
+        if let Swapped::Won(_) = store.swap_registration(version.as_ref(), &registration).await? {
             failpoint::hit("start.registered");
             return Ok(registration);
         }
@@ -139,8 +159,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
 mod tests {
     use super::*;
     use crate::cluster::control::mark_stopped;
-    use crate::config::NodeConfig;
-    use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
+    use netsy_api::ids::{LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
     use netsy_api::log::{Entry, Mutation};
     use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
     use netsy_objects::manifest::{ClusterManifest, Extra, PrimaryId, VoterId};

@@ -61,7 +61,7 @@ pub(super) async fn open_unregistered(
         Some(Mismatch::Unrelated(_) | Mismatch::Replaced) => false,
     };
     if cache.own().is_none_or(|own| own.incarnation != identity.incarnation)
-        || evidence.contradicts(binding, &identity)
+        || evidence.contradicts(&cache, binding, &identity)
         || !(may_wait || holds_delegation(&db)?)
     {
         return Ok(None);

@@ -8,6 +8,7 @@ use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::ops::{prefix, put};
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually, retry};
+use netsy_fakestore::{Calls, Fault, FaultKind, Op};
 use netsy_harness::Store;
 use netsy_harness::proxy::Mode;
 use serde_json::{Value, json};
@@ -89,6 +90,37 @@ async fn a_prefix_that_is_deleted_under_load_is_refilled() {
     }
     start_together(servers).await;
     assert_eq!(keys(&servers[0], "load/").await, live);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_keep_their_databases_when_the_registrations_that_they_replaced_return() {
+    let mut cluster = Cluster::start(3).await;
+    let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
+    for refuses_writes in [false, true] {
+        cluster.members.servers.iter_mut().for_each(Server::kill);
+        let registrations: Vec<_> = store.keys().into_iter().filter(|key| key.contains("nodes/")).collect();
+        assert_eq!(registrations.len(), 3);
+        for key in &registrations {
+            // What the founders reserved before the member's first start.
+            let mut reserved: Value = serde_json::from_slice(&store.object(key).unwrap()).unwrap();
+            reserved["incarnation"] = reserved.as_object_mut().unwrap().remove("replaced").unwrap()[0].take();
+            (reserved["boot"], reserved["stopped"]) = (json!(1), json!(true));
+            reserved["schema_version"] = json!(2);
+            reserved.as_object_mut().unwrap().remove("checksum");
+            store.put_object(key, reserved.to_string());
+        }
+        if refuses_writes {
+            store.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(403, "QuotaExceeded")));
+        }
+        cluster.members.servers.iter_mut().for_each(Server::spawn);
+        for (at, server) in cluster.members.servers.iter().enumerate() {
+            cluster.serves(at, "key").await;
+            assert!(!has_logged(server, "database_set_aside"));
+        }
+    }
+    store.clear_faults();
+    let servers = &cluster.members.servers;
+    eventually("all have registered", || servers.iter().all(|server| has_logged(server, "registered_late"))).await;
 }
 
 #[tokio::test]
