@@ -2,7 +2,7 @@
 
 use crate::cluster::Registry;
 use crate::cluster::guard::{Known, rests_on_disks};
-use crate::cluster::lost_registrations::is_outdated;
+use crate::cluster::lost_registrations::is_predecessor;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::host::blocking;
@@ -55,10 +55,7 @@ impl ClusterCache {
 
     /// R19: whether `stored` is a registration that the one of `database` had replaced, and so counts as lost.
     pub(crate) fn outdates(&self, stored: &Registration, database: Incarnation) -> bool {
-        rests_on_disks(&self.manifest)
-            && stored.incarnation != database
-            && !stored.is_removed()
-            && self.own().is_some_and(|own| own.incarnation == database && is_outdated(stored, own))
+        rests_on_disks(&self.manifest) && self.own().is_some_and(|own| is_predecessor(stored, own, database))
     }
 
     /// Whether the voters elected without the bucket, and that bucket was the one at `location`. A failed request is then no
@@ -75,7 +72,8 @@ impl ClusterCache {
     pub async fn check_bucket(&self, buckets: &Buckets) -> Result<(), StartError> {
         let store =
             ManifestStore::new(buckets.control.clone()).guarded(Arc::default(), Known::of(&self.manifest, None));
-        let (_, own) = futures::try_join!(store.read(), store.registration(&self.node_id))?;
+        let (_, stored) = futures::try_join!(store.read(), store.registration(&self.node_id))?;
+        let own = stored.filter(|(stored, _)| self.own().is_none_or(|own| !self.outdates(stored, own.incarnation)));
         // A member that was removed long ago has no registration either, and is refused when it registers.
         own.map(drop).ok_or_else(|| StoreError::unavailable("get", keys::node(&self.node_id), "it is missing").into())
     }

@@ -19,9 +19,18 @@ fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Opt
 
 /// R19: whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced.
 /// Two new databases that register at once can replace each other, and then the stored one wins.
-pub(super) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
+fn is_outdated(stored: &Registration, known: &Registration) -> bool {
     stored.incarnation == known.incarnation && stored.boot < known.boot
         || known.has_replaced(stored) && !stored.has_replaced(known) && !is_mutant("ReplacedDatabaseReturns")
+}
+
+/// R19: whether `known` is the registration of `database`, and `stored` that of a database which it replaced. A removal
+/// still counts.
+pub(crate) fn is_predecessor(stored: &Registration, known: &Registration, database: Incarnation) -> bool {
+    known.incarnation == database
+        && stored.incarnation != database
+        && !stored.is_removed()
+        && is_outdated(stored, known)
 }
 
 /// Whether a rollback has brought back `stored` in place of a registration that this node keeps.
@@ -103,6 +112,7 @@ pub(crate) async fn restore(
 mod tests {
     use super::*;
     use netsy_api::ids::Nonce;
+    use netsy_objects::member::Membership;
 
     fn registration(incarnation: u128, boot: u64) -> Registration {
         Registration {
@@ -146,6 +156,19 @@ mod tests {
         let mut retried = all[17].clone();
         retried.set_replaced(&all[18]);
         assert!(!is_outdated(&retried, &all[18]), "both would keep running");
+    }
+
+    #[test]
+    fn only_a_replaced_database_that_was_not_removed_is_a_predecessor() {
+        let (mut older, mut newer) = (registration(1, 3), registration(2, 5));
+        newer.set_replaced(&older);
+        assert!(is_predecessor(&older, &newer, newer.incarnation));
+        assert!(!is_predecessor(&newer, &older, older.incarnation), "the older disk has returned");
+        assert!(!is_predecessor(&older, &newer, Incarnation(3)), "the cache is another database's");
+        assert!(!is_predecessor(&registration(3, 1), &newer, newer.incarnation), "it may be a successor");
+        assert!(!is_predecessor(&registration(2, 4), &newer, newer.incarnation), "its boot counter is evidence");
+        older.set_membership(&Membership { removed: true, ..Default::default() });
+        assert!(!is_predecessor(&older, &newer, newer.incarnation));
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use super::rules;
 use crate::cluster::Registry;
 use crate::cluster::description::{Description, survey};
-use crate::cluster::lost_registrations::is_rolled_back;
+use crate::cluster::lost_registrations::is_predecessor;
 use crate::cluster::peers::PeerLinks;
 use netsy_api::ids::{NodeId, Session};
 use netsy_objects::manifest::Registration;
@@ -56,10 +56,8 @@ impl Admission {
             };
             // R19: the registration of a replaced database says nothing about its successor.
             let has_returned = |stored: &Registration| {
-                stored.incarnation != remote.incarnation
-                    && !stored.is_removed()
-                    && known.is_some_and(|known| known.incarnation == remote.incarnation)
-                    && is_rolled_back(registry, stored)
+                registry.store.known().is_some()
+                    && known.is_some_and(|known| is_predecessor(stored, known, remote.incarnation))
             };
             match read.and_then(Result::ok).flatten().filter(|(stored, _)| !has_returned(stored)) {
                 Some((stored, _)) if names_it(&stored) => {

@@ -96,18 +96,27 @@ async fn a_prefix_that_is_deleted_under_load_is_refilled() {
 async fn members_keep_their_databases_when_the_registrations_that_they_replaced_return() {
     let mut cluster = Cluster::start(3).await;
     let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
+    // What the founders reserved before each member's first start.
+    let reservation = |key: String| {
+        let mut reserved: Value = serde_json::from_slice(&store.object(&key).unwrap()).unwrap();
+        reserved["incarnation"] = reserved.as_object_mut().unwrap().remove("replaced").unwrap()[0].take();
+        (reserved["boot"], reserved["stopped"]) = (json!(1), json!(true));
+        reserved["schema_version"] = json!(2);
+        reserved.as_object_mut().unwrap().remove("checksum");
+        (key, reserved.to_string())
+    };
+    let reservations: Vec<_> = store.keys().into_iter().filter(|key| key.contains("nodes/")).map(reservation).collect();
+    assert_eq!(reservations.len(), 3);
+    let (id, url) = rename_host(&mut cluster.members.servers[2]).await;
+    let knows_url = |server: &Server| {
+        std::fs::read_to_string(server.data_dir().join("cluster-cache.json")).is_ok_and(|cache| cache.contains(&url))
+    };
+    eventually("all have saved the new URL", || cluster.members.servers.iter().all(knows_url)).await;
+
     for refuses_writes in [false, true] {
         cluster.members.servers.iter_mut().for_each(Server::kill);
-        let registrations: Vec<_> = store.keys().into_iter().filter(|key| key.contains("nodes/")).collect();
-        assert_eq!(registrations.len(), 3);
-        for key in &registrations {
-            // What the founders reserved before the member's first start.
-            let mut reserved: Value = serde_json::from_slice(&store.object(key).unwrap()).unwrap();
-            reserved["incarnation"] = reserved.as_object_mut().unwrap().remove("replaced").unwrap()[0].take();
-            (reserved["boot"], reserved["stopped"]) = (json!(1), json!(true));
-            reserved["schema_version"] = json!(2);
-            reserved.as_object_mut().unwrap().remove("checksum");
-            store.put_object(key, reserved.to_string());
+        for (key, reserved) in &reservations {
+            store.put_object(key, reserved.clone());
         }
         if refuses_writes {
             store.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(403, "QuotaExceeded")));
@@ -121,6 +130,7 @@ async fn members_keep_their_databases_when_the_registrations_that_they_replaced_
     store.clear_faults();
     let servers = &cluster.members.servers;
     eventually("all have registered", || servers.iter().all(|server| has_logged(server, "registered_late"))).await;
+    await_renamed(&servers[2], id, &url).await;
 }
 
 #[tokio::test]
