@@ -2,7 +2,7 @@
 
 use crate::cluster::Registry;
 use crate::cluster::guard::{Known, rests_on_disks};
-use crate::cluster::lost_registrations::is_predecessor;
+use crate::cluster::lost_registrations::{is_earlier_start, is_predecessor};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::host::blocking;
@@ -56,6 +56,14 @@ impl ClusterCache {
     /// R19: whether `stored` is a registration that the one of `database` had replaced, and so counts as lost.
     pub(crate) fn outdates(&self, stored: &Registration, database: Incarnation) -> bool {
         rests_on_disks(&self.manifest) && self.own().is_some_and(|own| is_predecessor(stored, own, database))
+    }
+
+    /// R19: the registration that has the member's name, role and URLs. It is `stored`, unless the cache has a later start
+    /// of that database. A removal still counts.
+    pub(crate) fn latest<'a>(&'a self, stored: &'a Registration) -> &'a Registration {
+        let is_later = |known: &&Registration| known.node_id == stored.node_id && is_earlier_start(stored, known);
+        let later = self.registrations.iter().find(is_later);
+        later.filter(|_| rests_on_disks(&self.manifest) && !stored.is_removed()).unwrap_or(stored)
     }
 
     /// Whether the voters elected without the bucket, and that bucket was the one at `location`. A failed request is then no

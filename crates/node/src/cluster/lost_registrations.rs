@@ -17,10 +17,14 @@ fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Opt
     own.or_else(connected).or_else(voting)
 }
 
+pub(super) fn is_earlier_start(stored: &Registration, known: &Registration) -> bool {
+    stored.incarnation == known.incarnation && stored.boot < known.boot
+}
+
 /// R19: whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced.
 /// Two new databases that register at once can replace each other, and then the stored one wins.
 fn is_outdated(stored: &Registration, known: &Registration) -> bool {
-    stored.incarnation == known.incarnation && stored.boot < known.boot
+    is_earlier_start(stored, known)
         || known.has_replaced(stored) && !stored.has_replaced(known) && !is_mutant("ReplacedDatabaseReturns")
 }
 

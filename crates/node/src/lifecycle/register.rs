@@ -4,8 +4,8 @@ use super::identity::check_known;
 use super::settings::NodeSettings;
 use super::unregistered::own_cache;
 use super::{former_vote, rules, takeover};
+use crate::cluster::cache::ClusterCache;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
-use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::failpoint;
 use crate::host::random::nonce;
@@ -44,11 +44,11 @@ pub(crate) fn boot_state(registered: Option<&Registration>, identity: &localdb::
 /// R19: whether a rollback or a late write has brought back `stored` in place of the registration of a voting `database`.
 async fn has_returned(
     store: &ManifestStore,
-    config: &NodeConfig,
+    cache: Option<&ClusterCache>,
     stored: &Registration,
     database: Incarnation,
 ) -> Result<bool, StartError> {
-    Ok(own_cache(config).await?.is_some_and(|cache| cache.outdates(stored, database))
+    Ok(cache.is_some_and(|cache| cache.outdates(stored, database))
         && store.read().await?.is_some_and(|manifest| manifest.voters.iter().any(|v| v.incarnation == database)))
 }
 
@@ -83,10 +83,11 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         former_vote::check_renamed(settings, store, identity.incarnation).await?;
     }
     let wrapping_keys = settings.keys.stored_names().await;
+    let cache = own_cache(config).await?;
     loop {
         let (mut found, version) = store.registration(&config.node_id).await?.unzip();
         if let Some(other) = found.as_ref().filter(|r| !identity.created && r.incarnation != identity.incarnation)
-            && has_returned(store, config, other, identity.incarnation).await?
+            && has_returned(store, cache.as_ref(), other, identity.incarnation).await?
         {
             found = None;
         }
@@ -112,11 +113,9 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
         };
         failpoint::hit("start.counted");
         let earlier = match &found {
-            Some(found) => Some(found.extra.clone()),
+            Some(found) => Some(cache.as_ref().map_or(found, |cache| cache.latest(found))),
             // The bucket has lost it, but the node is still the same member.
-            None if has_entries || version.is_some() => {
-                own_cache(config).await?.and_then(|cache| Some(cache.own()?.extra.clone()))
-            }
+            None if has_entries || version.is_some() => cache.as_ref().and_then(ClusterCache::own),
             None => None,
         };
         let is_member = earlier.is_some();
@@ -131,7 +130,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
             peer_urls: config.advertise_peer.clone(),
             version: env!("CARGO_PKG_VERSION").to_string(),
             nonce: nonce()?,
-            extra: earlier.unwrap_or_default(),
+            extra: earlier.map(|earlier| earlier.extra.clone()).unwrap_or_default(),
         };
         if let Some(found) = &found {
             registration.set_replaced(found);
@@ -159,6 +158,7 @@ pub(super) async fn register_with<F: Future<Output = Result<u64, StartError>>>(
 mod tests {
     use super::*;
     use crate::cluster::control::mark_stopped;
+    use crate::config::NodeConfig;
     use netsy_api::ids::{LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
     use netsy_api::log::{Entry, Mutation};
     use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};

@@ -86,8 +86,11 @@ impl Join {
         if manifest.as_ref().is_some_and(|manifest| manifest.cluster_id != self.cluster_id) {
             return Ok(own);
         }
+        let uid = manifest.as_ref().and_then(|manifest| manifest.cluster_uid());
+        let cache = cache.filter(|cache| cache.manifest.cluster_uid() == uid);
+        let latest = |stored: &Registration| cache.map_or(stored, |cache| cache.latest(stored)).clone();
         let (removed, mut members): (Vec<_>, Vec<_>) =
-            store.registrations().await?.into_iter().partition(Registration::is_removed);
+            store.registrations().await?.iter().map(latest).partition(Registration::is_removed);
         // A member that replaced a lost one may have its name.
         members.sort_by_key(Registration::is_lost);
         let has_name = |r: &&Registration| r.membership().map_or(r.node_id == own.node_id, |m| m.name == self.name);
@@ -96,8 +99,6 @@ impl Join {
         let (by_name, by_url) = (members.iter().find(has_name), listed.or_else(|| at(&self.peer_urls)));
         let is_founder = !self.has_data && !self.existing && !has_formed(manifest.as_ref());
         // As in etcd, a database stays the same member when its host is renamed.
-        let uid = manifest.as_ref().and_then(|manifest| manifest.cluster_uid());
-        let cache = cache.filter(|cache| cache.manifest.cluster_uid() == uid);
         let owner = cache.and_then(ClusterCache::own);
         let is_owner =
             |r: &&Registration| owner.is_some_and(|own| (&own.node_id, own.incarnation) == (&r.node_id, r.incarnation));

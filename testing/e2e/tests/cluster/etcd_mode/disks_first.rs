@@ -3,7 +3,7 @@
 use super::members::{Members, assert_refused};
 use super::mistakes::use_store;
 use super::outages::{Cluster, cached_voters};
-use netsy_api::etcdserverpb::MemberListRequest;
+use netsy_api::etcdserverpb::{MemberListRequest, MemberUpdateRequest};
 use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::ops::{prefix, put};
 use netsy_e2e::ports::free_address;
@@ -108,10 +108,7 @@ async fn members_keep_their_databases_when_the_registrations_that_they_replaced_
     let reservations: Vec<_> = store.keys().into_iter().filter(|key| key.contains("nodes/")).map(reservation).collect();
     assert_eq!(reservations.len(), 3);
     let (id, url) = rename_host(&mut cluster.members.servers[2]).await;
-    let knows_url = |server: &Server| {
-        std::fs::read_to_string(server.data_dir().join("cluster-cache.json")).is_ok_and(|cache| cache.contains(&url))
-    };
-    eventually("all have saved the new URL", || cluster.members.servers.iter().all(knows_url)).await;
+    await_cached(&cluster.members.servers, &url).await;
 
     for refuses_writes in [false, true] {
         cluster.members.servers.iter_mut().for_each(Server::kill);
@@ -131,6 +128,40 @@ async fn members_keep_their_databases_when_the_registrations_that_they_replaced_
     let servers = &cluster.members.servers;
     eventually("all have registered", || servers.iter().all(|server| has_logged(server, "registered_late"))).await;
     await_renamed(&servers[2], id, &url).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_update_survives_when_the_registrations_of_an_earlier_start_return() {
+    let mut cluster = Cluster::start(3).await;
+    let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
+    let registrations = store.keys().into_iter().filter(|key| key.contains("nodes/"));
+    let earlier: Vec<_> = registrations.map(|key| (store.object(&key).unwrap(), key)).collect();
+    let servers = &mut cluster.members.servers;
+    let (id, url) = rename_host(&mut servers[2]).await;
+    await_renamed(&servers[2], id, &url).await;
+    let url = url.replace("127.0.0.1", "localhost");
+    let update = MemberUpdateRequest { id, peer_ur_ls: vec![url.clone()] };
+    servers[2].client().await.cluster().member_update(update).await.unwrap();
+    await_cached(servers, &url).await;
+
+    servers.iter_mut().for_each(Server::kill);
+    for (registration, key) in &earlier {
+        store.put_object(key, registration.clone());
+    }
+    start_together(servers).await;
+    await_renamed(&servers[2], id, &url).await;
+    let is_updated = |key: &str| {
+        let stored: Value = serde_json::from_slice(&store.object(key).unwrap()).unwrap();
+        stored["peer_urls"] == json!([url]) && stored["member"]["peer_urls_updated"] == true
+    };
+    eventually("the bucket has the update", || earlier.iter().any(|(_, key)| is_updated(key))).await;
+}
+
+async fn await_cached(servers: &[Server], url: &str) {
+    let knows_url = |server: &Server| {
+        std::fs::read_to_string(server.data_dir().join("cluster-cache.json")).is_ok_and(|cache| cache.contains(url))
+    };
+    eventually("all have saved the new URL", || servers.iter().all(knows_url)).await;
 }
 
 #[tokio::test]
