@@ -146,8 +146,14 @@ async fn a_thousand_leases_expire() {
     let grants = (0..1000).map(|at| {
         let client = client.clone();
         async move {
-            let id = client.grant(2, 0).await;
-            client.try_put(with(id, &format!("k/{at}"))).await.expect("put");
+            for _ in 0..10 {
+                let asked = Instant::now();
+                let id = client.grant(2, 0).await;
+                let Err(status) = client.try_put(with(id, &format!("k/{at}"))).await else { return };
+                // On a busy machine, a lease may expire before its put arrives.
+                assert!(status.code() == Code::NotFound && asked.elapsed() >= Duration::from_secs(2), "{status:?}");
+            }
+            panic!("ten leases expired before the put of k/{at}");
         }
     });
     futures::future::join_all(grants).await;
