@@ -70,6 +70,11 @@ impl World {
                 store.objects = copy;
                 vec![]
             }
+            Loss::RegistrationRollback => {
+                let Some(copy) = self.bucket_copy.lock().clone() else { return false };
+                store.objects.extend(copy.into_iter().filter(|(key, _)| key.starts_with(keys::NODES)));
+                vec![]
+            }
         };
         store.objects.retain(|key, _| !lost.contains(key));
         store.checks.iter_mut().for_each(|checks| checks.has_gaps = true);

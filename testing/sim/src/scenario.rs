@@ -49,6 +49,8 @@ pub enum Loss {
     Oldest(usize),
     /// The bucket returns to the last [`Fault::CopyBucket`].
     Rollback,
+    /// Only the registrations return to that copy, so the manifest gives no warning.
+    RegistrationRollback,
 }
 
 /// A fault or an operator's request.

@@ -119,19 +119,15 @@ fn members_that_restart_remember_a_voter_whose_registration_is_lost() {
 
 #[test]
 fn a_rollback_to_before_a_replacement_does_not_end_it() {
-    // A new Primary lists the registrations, which may come before it notices the rollback.
-    let rollback = |seed: u64| {
+    // A new Primary lists the registrations.
+    let rollback = |loss| {
         let mut faults = vec![(3_000, Fault::MoveTo { node: 1 }), (4_000, Fault::CopyBucket)];
-        faults.extend([(4_000, Fault::Replace { node: 0 }), (14_000, Fault::LoseObjects(Loss::Rollback))]);
-        faults.push((14_000, Fault::Replace { node: 1 }));
-        Scenario { seed, ..scenario(3, &faults) }
+        faults.extend([(4_000, Fault::Replace { node: 0 }), (14_000, Fault::LoseObjects(loss))]);
+        faults.push((14_000, Fault::MoveTo { node: 0 }));
+        scenario(3, &faults)
     };
-    let exits = |scenario: &Scenario| {
-        let broken = run(scenario.clone(), Some(Mutant::ReplacedDatabaseReturns), false).violations;
-        broken.iter().any(|violation| violation.contains("halts: another process"))
-    };
-    let mut schedules = (1..10).map(rollback).chain([1_798_767_503_095, 1_798_767_501_171].map(Scenario::of_seed));
-    clean(schedules.find(exits).expect("a schedule that catches the mutant"));
+    holds(Mutant::ReplacedDatabaseReturns, "halts: another process", rollback(Loss::RegistrationRollback));
+    clean(rollback(Loss::Rollback));
 }
 
 #[test]
