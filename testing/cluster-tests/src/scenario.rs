@@ -96,6 +96,9 @@ pub enum Build {
     /// The third release, at feature level 3.
     #[serde(rename = "1c7a8929")]
     Commit1c7a8929,
+    /// Version 0.3.0, at feature level 4.
+    #[serde(rename = "9b1246b1")]
+    Commit9b1246b1,
 }
 
 /// Clients and what they do.
