@@ -8,15 +8,20 @@ UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin
 
 class Surface:
     def __init__(self, workspace: Workspace, names: dict[Key, str]) -> None:
-        self._names = names
+        self.names = names
         self._crates = {path for _, path in workspace.public if "::" not in path}
         # Path to signature. Programs break if an entry disappears or changes.
         self.items: dict[str, str] = {}
         self.parents: dict[str, str] = {}
         # The fields, variants and required trait items that programs list in full. They break if a list grows.
         self.exhaustive: dict[str, tuple[str, set[str]]] = {}
+        # What modules export, by path.
+        self.exports: dict[str, Item] = {}
+        # The fields, variants and associated items, by path.
+        self.members: dict[str, Item] = {}
         for (namespace, path), item in workspace.public.items():
             suffix = {"macro": "!", "value": "()" if item.key[0] == "function" else ""}.get(namespace, "")
+            self.exports[path + suffix] = item
             self._add(path + suffix, path.rpartition("::")[0], item)
 
     def _record(self, path: str, parent: str, shape: str = "") -> None:
@@ -31,6 +36,8 @@ class Surface:
         kind, inner = item.kind, item.inner
         is_exhaustive = "non_exhaustive" not in item.data["attrs"]
         self._record(path, parent, self._shape(item))
+        if path not in self.exports:
+            self.members[path] = item
         match kind:
             case "struct" | "variant":
                 self._add_fields(path, item, is_exhaustive)
@@ -96,7 +103,7 @@ class Surface:
                 self._add(f"{name}: {member.name}", name, member)
 
     def _is_private(self, item: Item) -> bool:
-        return item.key not in self._names and item.key[1].partition("::")[0] in self._crates
+        return item.key not in self.names and item.key[1].partition("::")[0] in self._crates
 
     def _shape(self, item: Item) -> str:
         inner = item.inner
@@ -134,7 +141,7 @@ class Surface:
                     # A type without a public path may move, and one inside a function or constant has no path.
                     if kind == "unknown" or self._is_private(item.other(id)):
                         path = (written if kind == "unknown" else path).rpartition("::")[2]
-                    return self._names.get(key, path) + text(arguments)
+                    return self.names.get(key, path) + text(arguments)
                 case {"angle_bracketed": {"args": arguments, "constraints": constraints}}:
                     return f"<{text(arguments + constraints)}>" if arguments or constraints else ""
                 case {"params": parameters, "where_predicates": predicates}:

@@ -62,7 +62,8 @@ class Workspace:
         self.public: dict[tuple[str, str], Item] = {}
         for crate in crates:
             root = Item(crate, crate["root"])
-            self._add(root.name, root, ())
+            if not root.is_hidden:
+                self._add(root.name, root, ())
 
     def names(self) -> dict[Key, str]:
         """One public path for each item."""
