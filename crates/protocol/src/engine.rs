@@ -16,6 +16,7 @@ use crate::delegation::Delegations;
 use crate::disk::Disk;
 use crate::election::failover::Failover;
 use crate::election::steady::Steadiness;
+use crate::election::stop::BucketCheck;
 use crate::event::{CallId, Event, LocalSeq, StoreResult};
 use crate::invariants::Watermarks;
 use crate::lifecycle::Lifecycle;
@@ -219,8 +220,8 @@ impl Engine {
             Event::FromPrimary { stream, frame } => self.on_frame(stream, frame),
             Event::StreamClosed(stream) => self.on_stream_closed(stream),
             Event::Leading(term) => self.on_leading(term),
-            Event::Stop => self.on_stop(),
-            Event::Finish => self.lifecycle.on_finish(self.now, &self.failover, &self.config, &mut self.outbox),
+            Event::Stop => self.on_stop(BucketCheck::Disabled),
+            Event::Finish => self.on_finish(),
             Event::MovePrimary(to) => self.on_move_primary(to),
             Event::SetCluster { quorum, copies_min } => self.on_set_cluster(quorum, copies_min),
             Event::Recover { lost } => self.on_recover(lost),
@@ -300,7 +301,7 @@ impl Engine {
             Message::ReadIndex { id, term, index } => self.on_read_index(id, index, term),
             Message::ReadIndexRefused { id } => self.reads.on_refused(self.now, id),
             Message::Leave { process } => self.on_leave(from, process),
-            Message::Left { process } => self.lifecycle.on_left(process, &self.config, &mut self.outbox),
+            Message::Left { process } => self.on_left(process),
         }
     }
 

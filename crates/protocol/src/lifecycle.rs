@@ -1,10 +1,11 @@
 //! Where this process is in its life: the terms it led, a leadership transfer or shutdown in progress, and its exit.
 //!
-//! `election::transfer` has the handlers of transfers and shutdowns.
+//! `election::transfer` and `election::stop` have the handlers.
 
 use crate::command::Command;
 use crate::config::Stored;
-use crate::election::transfer::{Stop, Transfer};
+use crate::election::stop::{Stop, StopPhase, Vote};
+use crate::election::transfer::Transfer;
 use crate::engine::Engine;
 use netsy_api::ids::{Session, Term};
 
@@ -38,17 +39,31 @@ impl Lifecycle {
     }
 
     pub(crate) fn writes_paused(&self) -> bool {
-        self.transfer.as_ref().is_some_and(|h| h.paused) || self.stop.as_ref().is_some_and(|stop| stop.paused)
+        self.transfer.as_ref().is_some_and(|h| h.paused) || self.stop.as_ref().is_some_and(|s| s.final_flush.is_some())
     }
 
     /// Whether this process is shutting down and the cluster no longer needs it.
     pub(crate) fn has_left(&self) -> bool {
-        self.stop.as_ref().is_some_and(|stop| stop.left)
+        self.stop.as_ref().is_some_and(|stop| stop.phase != StopPhase::Leaving)
     }
 
     /// Whether this process has drained its requests and only has to mark its registration as stopped.
     pub(crate) fn is_finishing(&self) -> bool {
-        self.stop.as_ref().is_some_and(|stop| stop.finishing)
+        self.stop.as_ref().is_some_and(|stop| matches!(stop.phase, StopPhase::Finishing(_) | StopPhase::Marking))
+    }
+
+    /// Whether this process will exit as a voter.
+    pub(crate) fn keeps_vote(&self) -> bool {
+        let phase = self.stop.as_ref().map(|stop| stop.phase);
+        matches!(phase, Some(StopPhase::Draining(vote) | StopPhase::Finishing(vote)) if vote != Vote::GivenUp)
+    }
+
+    /// Clears the state of a transfer after this process has stepped down.
+    pub(crate) fn clear_transfer(&mut self) {
+        self.transfer = None;
+        if let Some(stop) = &mut self.stop {
+            stop.final_flush = None;
+        }
     }
 }
 

@@ -92,6 +92,6 @@ impl Engine {
 
     /// Whether this node is stopping without having left the voters.
     pub fn stops_as_voter(&self) -> bool {
-        self.lifecycle.stop.as_ref().is_some_and(|stop| stop.keeps_vote)
+        self.lifecycle.keeps_vote()
     }
 }

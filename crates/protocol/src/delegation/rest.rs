@@ -4,6 +4,7 @@
 
 use super::DelegationMessage;
 use super::rules::{others_suffice, votes_needed};
+use crate::election::stop::Vote;
 use crate::engine::Engine;
 use crate::manifest::ProcessId;
 use crate::quorum::Voter;
@@ -69,7 +70,7 @@ impl Engine {
 
     pub(super) fn on_rests(&mut self, process: ProcessId) {
         if process == self.config.me {
-            self.lifecycle.rest(&mut self.outbox);
+            self.begin_drain(Vote::Kept);
         } else if process.node_id != self.config.me.node_id {
             self.nodes.resting.insert(process.node_id);
         }

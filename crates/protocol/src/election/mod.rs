@@ -1,7 +1,7 @@
 //! Elections (R6, R17), the creation of the first manifest (R1), and recovery from quorum loss (R12).
 //!
 //! `choice` and `rules` have the decisions. The other submodules cover the rest of a change of Primary: the elector
-//! lock, failure detection, promises (R2), the takeover (R4) and leadership transfers.
+//! lock, failure detection, promises (R2), the takeover (R4), leadership transfers and the graceful stop.
 
 mod choice;
 pub(crate) mod failover;
@@ -10,6 +10,7 @@ pub(crate) mod lock;
 mod promise;
 pub(crate) mod rules;
 pub(crate) mod steady;
+pub(crate) mod stop;
 mod take_over;
 pub(crate) mod transfer;
 

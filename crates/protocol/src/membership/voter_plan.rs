@@ -101,7 +101,7 @@ impl ChangeHandler<'_> {
             return;
         }
         self.primary.next_plan = now + PLAN_INTERVAL;
-        if self.lifecycle.transfer.is_some() || self.lifecycle.stop.as_ref().is_some_and(|stop| stop.paused) {
+        if self.lifecycle.transfer.is_some() || self.lifecycle.writes_paused() {
             return; // A transfer or shutdown has priority.
         }
         let wanted = self.primary.wanted;
