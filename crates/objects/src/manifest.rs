@@ -39,6 +39,43 @@ impl fmt::Display for ManifestError {
 
 impl std::error::Error for ManifestError {}
 
+fn unreadable(what: &str, error: serde_json::Error) -> ManifestError {
+    ManifestError::Invalid(format!("{what} cannot be read: {error}"))
+}
+
+/// Checks an object's size, version and checksum. Returns its other fields, or `None` if it needs no checksum and has none.
+fn verified_fields(what: &str, bytes: &[u8]) -> Result<Option<serde_json::Value>, ManifestError> {
+    if bytes.len() > JSON_BYTES_MAX {
+        let size = bytes.len();
+        return Err(ManifestError::Invalid(format!("{what} has {size} bytes, at most {JSON_BYTES_MAX} are read")));
+    }
+    // Check the version first: this binary cannot validate the fields of a newer schema.
+    #[derive(Deserialize)]
+    struct Versioned {
+        schema_version: u32,
+        checksum: Option<serde::de::IgnoredAny>,
+    }
+    let bad = |error| unreadable(what, error);
+    let Versioned { schema_version: version, checksum } = serde_json::from_slice(bytes).map_err(bad)?;
+    if !(SCHEMA_VERSION..=CHECKSUMMED_SCHEMA_VERSION).contains(&version) {
+        return Err(ManifestError::Unsupported(format!(
+            "{what} has schema_version {version}, this binary reads {SCHEMA_VERSION} and {CHECKSUMMED_SCHEMA_VERSION}: \
+             use a newer netsy"
+        )));
+    }
+    // One flipped bit turns version 3 into 2, so a checksum is verified wherever there is one.
+    if version != CHECKSUMMED_SCHEMA_VERSION && checksum.is_none() {
+        return Ok(None);
+    }
+    let mut fields: Extra = serde_json::from_slice(bytes).map_err(bad)?;
+    let stored = fields.shift_remove(CHECKSUM_FIELD);
+    let content = serde_json::Value::Object(fields);
+    if stored != Some(checksum_of(&content)) {
+        return Err(ManifestError::Invalid(format!("{what} does not match its checksum: it is damaged or was edited")));
+    }
+    Ok(Some(content))
+}
+
 /// Encoding, decoding and validation shared by all JSON objects.
 pub trait JsonObject: Serialize + DeserializeOwned {
     /// Its name in errors.
@@ -57,42 +94,10 @@ pub trait JsonObject: Serialize + DeserializeOwned {
 
     /// Decodes and validates the object.
     fn from_json(bytes: &[u8]) -> Result<Self, ManifestError> {
-        if bytes.len() > JSON_BYTES_MAX {
-            return Err(ManifestError::Invalid(format!(
-                "{} has {} bytes, at most {JSON_BYTES_MAX} are read",
-                Self::WHAT,
-                bytes.len()
-            )));
-        }
-        // Check the version first: this binary cannot validate the fields of a newer schema.
-        #[derive(Deserialize)]
-        struct Versioned {
-            schema_version: u32,
-            checksum: Option<serde::de::IgnoredAny>,
-        }
-        let bad = |e: serde_json::Error| ManifestError::Invalid(format!("{} cannot be read: {e}", Self::WHAT));
-        let Versioned { schema_version: version, checksum } = serde_json::from_slice(bytes).map_err(bad)?;
-        if !(SCHEMA_VERSION..=CHECKSUMMED_SCHEMA_VERSION).contains(&version) {
-            return Err(ManifestError::Unsupported(format!(
-                "{} has schema_version {version}, this binary reads {SCHEMA_VERSION} and {CHECKSUMMED_SCHEMA_VERSION}: \
-                 use a newer netsy",
-                Self::WHAT
-            )));
-        }
-        // One flipped bit turns version 3 into 2, so a checksum is verified wherever there is one.
-        let object: Self = if version == CHECKSUMMED_SCHEMA_VERSION || checksum.is_some() {
-            let mut fields: Extra = serde_json::from_slice(bytes).map_err(bad)?;
-            let stored = fields.shift_remove(CHECKSUM_FIELD);
-            let content = serde_json::Value::Object(fields);
-            if stored != Some(checksum_of(&content)) {
-                return Err(ManifestError::Invalid(format!(
-                    "{} does not match its checksum: it is damaged or was edited",
-                    Self::WHAT
-                )));
-            }
-            serde_json::from_value(content).map_err(|error| Self::other_kind(bytes).unwrap_or_else(|| bad(error)))?
-        } else {
-            serde_json::from_slice(bytes).map_err(bad)?
+        let object: Self = match verified_fields(Self::WHAT, bytes)? {
+            Some(fields) => serde_json::from_value(fields)
+                .map_err(|error| Self::other_kind(bytes).unwrap_or_else(|| unreadable(Self::WHAT, error)))?,
+            None => serde_json::from_slice(bytes).map_err(|error| unreadable(Self::WHAT, error))?,
         };
         object.check()?;
         Ok(object)

@@ -13,6 +13,7 @@ use crate::read::ReadError;
 use crate::snapshot::{first_readable, list_snapshots, load_snapshot, read_snapshot_manifest};
 use async_trait::async_trait;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use netsy_api::ids::{ChunkSeq, LogIndex};
 use netsy_api::log::{Entry, Row};
 use std::collections::{HashMap, HashSet};
@@ -84,6 +85,18 @@ impl From<StoreError> for RestoreError {
 
 /// Restores the whole state into `sink`, from the newest snapshot that has a usable log after it.
 pub async fn restore(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Restored, RestoreError> {
+    restore_boxed(log, sink).await
+}
+
+/// A plain function, so that the crates that await a restore do not each compile it.
+fn restore_boxed<'a>(
+    log: &'a ObjectLog,
+    sink: &'a mut dyn RestoreSink,
+) -> BoxFuture<'a, Result<Restored, RestoreError>> {
+    Box::pin(follow_paths(log, sink))
+}
+
+async fn follow_paths(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Restored, RestoreError> {
     let mut search = Search::new(log);
     let mut followed: Option<RestorePath> = None;
     for _ in 0..PATHS_MAX {

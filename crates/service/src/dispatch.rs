@@ -14,6 +14,7 @@ use crate::traffic::Observed;
 use crate::{Service, cluster, forward, health, kv, lease, maintenance, migration, operator, snapshot, watch};
 use futures::future::BoxFuture;
 use prost::Message;
+use std::future::ready;
 use std::net::SocketAddr;
 
 impl Service {
@@ -71,14 +72,27 @@ impl Service {
         if rpc == Rpc::Watch {
             return watch::watch(self, addr, metadata, requests, responses).await;
         }
-        let cx = &self.admit(Origin::of(addr), metadata, rpc).await?;
+        let cx = self.admit(Origin::of(addr), metadata, rpc).await?;
+        self.run_stream(&cx, addr, rpc, requests, responses).await
+    }
+
+    fn run_stream<'a>(
+        &'a self,
+        cx: &'a RequestContext,
+        addr: Option<SocketAddr>,
+        rpc: Rpc,
+        requests: &'a mut dyn Requests,
+        responses: &'a mut dyn Responses,
+    ) -> BoxFuture<'a, Result<(), Status>> {
         match rpc {
-            Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive::keep_alive(self, cx, requests, responses)).await,
-            Rpc::RangeStream => Box::pin(kv::range_stream::range_stream(self, cx, addr, requests, responses)).await,
-            Rpc::Observe => Box::pin(election::observe(self, cx, requests, responses)).await,
-            Rpc::HealthWatch => Box::pin(health::watch(self, requests, responses)).await,
-            Rpc::Snapshot => Box::pin(snapshot::snapshot(self, cx, requests, responses)).await,
-            _ => Err(Status::unimplemented(format!("netsy: {} is not a streaming call", rpc.method()))),
+            Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive::keep_alive(self, cx, requests, responses)),
+            Rpc::RangeStream => Box::pin(kv::range_stream::range_stream(self, cx, addr, requests, responses)),
+            Rpc::Observe => Box::pin(election::observe(self, cx, requests, responses)),
+            Rpc::HealthWatch => Box::pin(health::watch(self, requests, responses)),
+            Rpc::Snapshot => Box::pin(snapshot::snapshot(self, cx, requests, responses)),
+            _ => {
+                Box::pin(ready(Err(Status::unimplemented(format!("netsy: {} is not a streaming call", rpc.method())))))
+            }
         }
     }
 
@@ -166,7 +180,7 @@ impl Service {
         }
         let copies = self.node.migration_copies();
         if self.node.is_migrating()
-            && let Some(response) = Box::pin(migration::proxy::intercept(self, cx, &request)).await?
+            && let Some(response) = migration::proxy::intercept(self, cx, &request).await?
         {
             return Ok(response);
         }
@@ -175,14 +189,23 @@ impl Service {
             Request::Put(request) => kv::put(self, cx, request).await,
             Request::DeleteRange(request) => kv::delete_range(self, cx, request).await,
             Request::Txn(request) => kv::txn(self, cx, request).await,
-            // Boxed, so that the futures of the frequent requests stay small.
-            other => Box::pin(self.execute_other(cx, other)).await,
+            other => self.execute_other_boxed(cx, other).await,
         }?;
         if reads && self.node.auth_generation() != generation {
             self.check_not_copied(copies)?;
             self.reauthorize(cx, access.as_ref())?;
         }
         Ok(response)
+    }
+
+    /// Keeps the futures of the frequent requests small. As a plain function it is also compiled only here, whereas an
+    /// `async fn` is compiled again in each crate that awaits it.
+    fn execute_other_boxed<'a>(
+        &'a self,
+        cx: &'a RequestContext,
+        request: Request,
+    ) -> BoxFuture<'a, Result<Body, Status>> {
+        Box::pin(self.execute_other(cx, request))
     }
 
     async fn execute_other(&self, cx: &RequestContext, request: Request) -> Result<Body, Status> {

@@ -2,6 +2,7 @@
 
 use crate::api::Node;
 use crate::error::{Ended, StartError, Unavailable};
+use futures::future::BoxFuture;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ impl Node {
         if self.damage().is_some() {
             // The next start decides whether the database can be quarantined.
             stop_serving.await;
-            self.close_damaged().await?;
+            self.closing_damaged().await?;
             return Ok(Exit::Restart);
         }
         Ok(match self.0.host.ended() {
@@ -85,8 +86,7 @@ impl Node {
             Some(Ended::Rebuild(why)) => {
                 tracing::error!(event = "database_unusable", %why, "this node cannot use its local database");
                 stop_serving.await;
-                self.finish().await;
-                self.quarantine().await?;
+                self.finishing_in_quarantine().await?;
                 Exit::Restart
             }
             // Clients must go elsewhere at once. What was promised is in the bucket or on disk.
@@ -102,16 +102,15 @@ impl Node {
         };
         tracing::info!(event = "drain_begun", "stopping: {how}");
         let drained = if has_peers {
-            let drained = self.drain().await;
+            let drained = self.draining().await;
             // Until the last response this node still follows, or is the last Primary.
             stop_serving.await;
             drained
         } else {
             stop_serving.await;
-            self.drain().await
+            self.draining().await
         };
-        let departed = self.depart().await;
-        self.finish_in_time().await;
+        let departed = self.departing().await;
         if let Err(undone) = drained.and(departed) {
             tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
             return Exit::Incomplete(undone);
@@ -123,6 +122,31 @@ impl Node {
         let what = if has_peers { "the cluster no longer needs this node" } else { "object storage has everything" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
+    }
+
+    // `close` is generic, so every caller compiles it. Its steps are boxed here, so that they are compiled once.
+
+    fn closing_damaged(&self) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(self.close_damaged())
+    }
+
+    fn finishing_in_quarantine(&self) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async {
+            self.finish().await;
+            self.quarantine().await
+        })
+    }
+
+    fn draining(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(self.drain())
+    }
+
+    fn departing(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            let departed = self.depart().await;
+            self.finish_in_time().await;
+            departed
+        })
     }
 
     /// Ends the node, and releases its data directory once the log thread has closed the database. That needs no

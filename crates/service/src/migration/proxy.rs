@@ -14,6 +14,7 @@ use crate::operator::declined;
 use crate::request::Request;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
+use futures::future::BoxFuture;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::ids::{LeaseId, Revision};
 use netsy_api::operator::{MigrationBarrierRequest, MigrationBarrierResponse};
@@ -30,13 +31,13 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns `None` if this node must execute the request as usual.
-pub(crate) async fn intercept(
-    service: &Service,
-    cx: &RequestContext,
-    request: &Request,
-) -> Result<Option<Body>, Status> {
+pub(crate) fn intercept<'a>(
+    service: &'a Service,
+    cx: &'a RequestContext,
+    request: &'a Request,
+) -> BoxFuture<'a, Result<Option<Body>, Status>> {
     let proxy = Proxy { service, cx, rpc: request.rpc() };
-    until(cx.deadline, timed_out, proxy.serve(request)).await?
+    Box::pin(async move { until(cx.deadline, timed_out, proxy.serve(request)).await? })
 }
 
 /// Afterwards, a read index includes every write that etcd had acknowledged. `revision` is the one to be read, or 0.
