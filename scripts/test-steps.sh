@@ -12,6 +12,7 @@ failures=()
 panics=()
 untested=()
 timings=()
+slowest=()
 log="$(mktemp)"
 trap 'rm -f "$log"' EXIT
 
@@ -73,9 +74,10 @@ tests() {
   passed=$((passed + p))
   failed=$((failed + f))
   local names
-  mapfile -t names < <(sed -nE "s/^test (.*) \.\.\. FAILED$/\1/p; s/^went wrong: //p
+  mapfile -t names < <(sed -nE "s/^test (.*) \.\.\. FAILED( <.*>)?$/\1/p; s/^went wrong: //p
     s/^ *process didn't exit successfully: .*\/([^/]*)-[0-9a-f]+\`.* \((signal: .*)\)$/\1: ended by a \2/p" "$log" | sort -u)
   failures+=("${names[@]}")
+  mapfile -t -O "${#slowest[@]}" slowest < <(sed -nE 's/^test (.*) \.\.\. \w+ <([0-9]+)\.[0-9]+s>$/\2 s  \1/p' "$log" | sort -rn | head -n 20)
   # The summary repeats these, because a long log may be cut to its tail.
   if [[ $f -gt 0 ]]; then
     mapfile -t -O "${#panics[@]}" -n 20 panics < <(grep -aA3 "^thread '.* panicked at " "$log" | cut -c1-400)
@@ -96,6 +98,7 @@ tests() {
 
 # Prints the summary and exits with the verdict.
 finish() {
+  [[ ${#slowest[@]} -eq 0 ]] || printf '%s\n' "" "The slowest tests:" "${slowest[@]/#/  }"
   printf '%s\n' "" "${timings[@]}" "$(duration $SECONDS)  total" "${panics[@]}"
   [[ ${#untested[@]} -eq 0 ]] || printf 'not tested: %s\n' "${untested[@]}" | sort -u
   [[ ${#failures[@]} -eq 0 ]] || printf 'FAILED: %s\n' "${failures[@]}"

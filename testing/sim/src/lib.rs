@@ -15,5 +15,6 @@ pub mod rare;
 pub mod rng;
 pub mod run;
 pub mod scenario;
+pub mod staged;
 mod workload;
 mod world;

@@ -11,3 +11,4 @@ mod mutants;
 mod outages;
 mod rules;
 mod scenarios;
+mod staged;

@@ -131,7 +131,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::CountsEarlierTerms,
     Mutant::LearnerPromiseIgnored,
     Mutant::LearnerPromiseUnreported,
-    // In the unit test of `checks/objects.rs`.
+    // In `staged.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.
     Mutant::BlindFirstManifest,
@@ -191,8 +191,7 @@ fn scripts() -> String {
     all += &read(directory.join("tests/scenarios.rs"));
     all += &read(directory.join("tests/mistakes.rs"));
     all += &read(directory.join("tests/disks_first.rs"));
-    let checks = read(directory.join("src/checks/objects.rs"));
-    all += checks.split_once("mod tests").expect("its tests").1;
+    all += &read(directory.join("tests/staged.rs"));
     all
 }
 

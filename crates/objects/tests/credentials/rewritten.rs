@@ -31,7 +31,11 @@ async fn assert_reread(case: Case, file: &str, text: &str) {
 
 /// The token that a service issues for the proof in a request's line or body.
 fn issued(line: &str, body: &str) -> &'static str {
-    if line.contains("new-proof") || body.contains("new-proof") { "SECOND" } else { "FIRST" }
+    match [line, body].concat() {
+        request if request.contains("new-proof") => "SECOND",
+        request if request.contains("proof") => "FIRST",
+        _ => "UNPROVEN",
+    }
 }
 
 fn oauth_service() -> TokenServer {

@@ -268,19 +268,3 @@ impl CommittedLog {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_watch_floor_without_a_compaction_is_a_violation() {
-        let journal = Journal::new(false);
-        let mut log = CommittedLog::new(journal.clone());
-        log.observe(0, &mut Term(0), Observation::CompactionRequested(Revision(30)));
-        log.observe(1, &mut Term(0), Observation::WatchFloor(Revision(30)));
-        assert!(!journal.has_failed());
-        log.observe(1, &mut Term(0), Observation::WatchFloor(Revision(31)));
-        assert!(journal.has_failed());
-    }
-}
