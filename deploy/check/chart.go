@@ -10,7 +10,9 @@ import (
 	"slices"
 	"strings"
 
+	apps "k8s.io/api/apps/v1"
 	core "k8s.io/api/core/v1"
+	networking "k8s.io/api/networking/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
 	"sigs.k8s.io/yaml"
 )
@@ -31,6 +33,7 @@ var refused = []struct{ set, why string }{
 	{"config.storage.encryption_required=true", "needs a wrapping key"},
 	{"encryption.keySecret=netsy-keys", "has no effect alone"},
 	{"advertisePeer=name", "/advertisePeer"},
+	{"listPeers=off", "/listPeers"},
 	{"tls.source=none", "/tls/source"},
 	{"tls.source=secret", "tls.secret.name is empty"},
 	{"tls.certManager.issuer.name=", "tls.certManager.issuer.name is empty"},
@@ -80,6 +83,8 @@ func chartChecks(at places) ([]check, error) {
 		check{"chart::every_value_does_something", func() error { return at.everyValue(files) }},
 		check{"chart::a_machine_can_be_drained", at.drained},
 		check{"chart::peers_are_dialed_by_ip_unless_dns_is_chosen", at.peerURL},
+		check{"chart::the_peer_list_names_every_pod", at.peerList},
+		check{"chart::pods_find_each_other_before_they_are_ready", at.reachableBeforeReady},
 	), nil
 }
 
@@ -240,6 +245,73 @@ func (at places) peerURL() error {
 		if !slices.Contains(made.pods.Spec.Template.Spec.Containers[0].Env, core.EnvVar{Name: "NETSY_ADVERTISE_PEER", Value: want}) {
 			return fmt.Errorf("advertisePeer=%s: NETSY_ADVERTISE_PEER is not %s", setting, want)
 		}
+	}
+	return nil
+}
+
+// NETSY_PEERS for each setting that affects it. listPeers is null after `helm upgrade --reuse-values` from a chart that lacked it.
+func (at places) peerList() error {
+	values, err := readValues(at.set("default"))
+	if err != nil {
+		return err
+	}
+	list := func(name, domain string, replicas int) []string {
+		var urls []string
+		for number := range replicas {
+			urls = append(urls, fmt.Sprintf("https://%s-%d.%s-peer.default.svc.%s:2380", name, number, name, domain))
+		}
+		return []string{strings.Join(urls, ",")}
+	}
+	for setting, want := range map[string][]string{
+		"replicas=1":                    nil,
+		"replicas=2":                    list("netsy", "cluster.local", 2),
+		"replicas=5":                    list("netsy", "cluster.local", 5),
+		"listPeers=false":               nil,
+		"listPeers=null":                list("netsy", "cluster.local", 3),
+		"advertisePeer=dns":             list("netsy", "cluster.local", 3),
+		"fullnameOverride=etcd":         list("etcd", "cluster.local", 3),
+		"clusterDomain=k8s.example.org": list("netsy", "k8s.example.org", 3),
+
+		"env[0].name=AWS_REGION,env[0].value=eu-central-1":    list("netsy", "cluster.local", 3),
+		"env[0].name=NETSY_PEERS,env[0].value=https://a:2380": {"https://a:2380"},
+	} {
+		text, err := at.render(values, "--set", setting)
+		if err != nil {
+			return err
+		}
+		made, err := decode(text)
+		if err != nil {
+			return err
+		}
+		var found []string
+		for _, variable := range made.pods.Spec.Template.Spec.Containers[0].Env {
+			if variable.Name == "NETSY_PEERS" {
+				found = append(found, variable.Value)
+			}
+		}
+		if !slices.Equal(found, want) {
+			return fmt.Errorf("%s: NETSY_PEERS is %q, not %q", setting, found, want)
+		}
+	}
+	return nil
+}
+
+// No pod of a new cluster is ready before a majority is connected, so nothing on the way there may wait for readiness.
+func (at places) reachableBeforeReady() error {
+	made, err := at.manifests(at.set("all"))
+	if err != nil {
+		return err
+	}
+	if made.pods.Spec.PodManagementPolicy != apps.ParallelPodManagement {
+		return errors.New("the second pod starts only once the first is ready")
+	}
+	if !slices.ContainsFunc(made.services, func(s *core.Service) bool {
+		return s.Name == made.pods.Spec.ServiceName && s.Spec.ClusterIP == core.ClusterIPNone && s.Spec.PublishNotReadyAddresses
+	}) {
+		return errors.New("no headless Service publishes the names of pods that are not ready")
+	}
+	if made.network == nil || slices.Contains(made.network.Spec.PolicyTypes, networking.PolicyTypeEgress) {
+		return errors.New("the NetworkPolicy is missing, or restricts egress, which DNS lookups need")
 	}
 	return nil
 }

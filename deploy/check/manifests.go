@@ -21,6 +21,7 @@ type manifests struct {
 	pods     *apps.StatefulSet
 	budget   *policy.PodDisruptionBudget
 	services []*core.Service
+	network  *networking.NetworkPolicy
 	monitor  *monitoring.ServiceMonitor
 	// What is selected by labels, with who selects it.
 	selectors map[string]map[string]string
@@ -67,9 +68,9 @@ func decode(text string) (*manifests, error) {
 			err = strict(all.budget)
 			all.selectors["PodDisruptionBudget"] = all.budget.Spec.Selector.MatchLabels
 		case "networking.k8s.io/v1 NetworkPolicy":
-			network := new(networking.NetworkPolicy)
-			err = strict(network)
-			all.selectors["NetworkPolicy"] = network.Spec.PodSelector.MatchLabels
+			all.network = new(networking.NetworkPolicy)
+			err = strict(all.network)
+			all.selectors["NetworkPolicy"] = all.network.Spec.PodSelector.MatchLabels
 		case "monitoring.coreos.com/v1 ServiceMonitor":
 			all.monitor = new(monitoring.ServiceMonitor)
 			err = strict(all.monitor)

@@ -184,6 +184,9 @@ func (p *pod) mount(config []byte) error {
 
 var reference = regexp.MustCompile(`\$\(([A-Z_]+)\)`)
 
+// A pod's DNS name in NETSY_PEERS, with the pod's number.
+var peerName = regexp.MustCompile(`netsy-([0-9])\.[a-z.-]+`)
+
 // A container's environment, in which $(NAME) stands for a variable above.
 func (p *pod) environment() []string {
 	fields := map[string]string{"metadata.name": p.name, "status.podIP": p.ip()}
@@ -197,6 +200,10 @@ func (p *pod) environment() []string {
 		})
 		if variable.ValueFrom != nil {
 			value = fields[variable.ValueFrom.FieldRef.FieldPath]
+		}
+		// There is no cluster DNS here. Unused loopback addresses keep the pods from asking this machine's resolver.
+		if variable.Name == "NETSY_PEERS" {
+			value = peerName.ReplaceAllString(value, "127.78.0.1${1}")
 		}
 		values[variable.Name] = value
 		env = append(env, variable.Name+"="+listen.Replace(p.here.Replace(value)))

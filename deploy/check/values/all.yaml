@@ -84,6 +84,7 @@ tls:
     caSecret: clients-ca
 clusterDomain: k8s.example.org
 advertisePeer: dns
+listPeers: false
 listenAddress: "[::]"
 service:
   type: LoadBalancer

@@ -80,6 +80,11 @@ listenAddress: 0.0.0.0
 # unreachable until cached DNS records expire, which can stall writes during a rolling update.
 advertisePeer: ip
 
+# Lists the pods' DNS names in NETSY_PEERS, so that pods with new IPs find each other during a bucket outage, and pods with
+# empty volumes start a cluster only with a majority of `replicas`. Changing `replicas` then restarts the pods. Set it to
+# false if something other than Helm sets the number of pods.
+listPeers: true
+
 # The Service for clients.
 service:
   type: ClusterIP
@@ -97,7 +102,8 @@ serviceAccount:
 
 # Environment of netsy, where credentials do not come by workload identity: AWS_REGION, AWS_ACCESS_KEY_ID,
 # GOOGLE_APPLICATION_CREDENTIALS, SSL_CERT_FILE, HTTPS_PROXY, … NETSY_… and TMPDIR are the chart's, except for
-# NETSY_FEATURE_LEVEL_MAX (docs/upgrades.md), NETSY_MIGRATE_* (docs/live-migration.md) and NETSY_RESUME_CLUSTER (docs/troubleshooting.md).
+# NETSY_FEATURE_LEVEL_MAX (docs/upgrades.md), NETSY_MIGRATE_* (docs/live-migration.md), NETSY_RESUME_CLUSTER (docs/troubleshooting.md)
+# and NETSY_PEERS, which replaces the chart's list (listPeers).
 env: []
 # The same from whole Secrets or ConfigMaps.
 envFrom: []

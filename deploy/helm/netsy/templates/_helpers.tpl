@@ -12,6 +12,27 @@
 {{ include "netsy.fullname" . }}-peer
 {{- end -}}
 
+{{- /* A pod's DNS name is its own name, a dot and this. */ -}}
+{{- define "netsy.podDomain" -}}
+{{ include "netsy.peerService" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{- /* The chart's NETSY_PEERS, or nothing. A single pod has no peer to find or wait for. `listPeers` is absent after
+`helm upgrade --reuse-values` from a chart without it, and then has its default. */ -}}
+{{- define "netsy.peers" -}}
+{{- $isWanted := and (ne (toString .Values.listPeers) "false") (gt (int .Values.replicas) 1) -}}
+{{- range .Values.env -}}
+{{- $isWanted = and $isWanted (ne .name "NETSY_PEERS") -}}
+{{- end -}}
+{{- if $isWanted -}}
+{{- $urls := list -}}
+{{- range until (int .Values.replicas) -}}
+{{- $urls = append $urls (printf "https://%s-%d.%s:2380" (include "netsy.fullname" $) . (include "netsy.podDomain" $)) -}}
+{{- end -}}
+{{- join "," $urls -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "netsy.serviceAccount" -}}
 {{- if .Values.serviceAccount.create -}}
 {{- .Values.serviceAccount.name | default (include "netsy.fullname" .) -}}
@@ -73,7 +94,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
 {{- /* A stop takes at most drain_timeout to leave the cluster and as long for requests under way, and 15 s for what is
-beside them (crates/node/src/lifecycle/stop.rs). Killed before that, the node would still count as a voter. */ -}}
+beside them (crates/node/src/lifecycle/stop/mod.rs). Killed before that, the node would still count as a voter. */ -}}
 {{- define "netsy.gracePeriod" -}}
 {{- add .Values.preStopSeconds (mul 2 (include "netsy.seconds" .Values.config.drain_timeout)) 15 -}}
 {{- end -}}

@@ -18,7 +18,7 @@ spec:
       port: 2379
       targetPort: client
 ---
-# Gives each node its DNS name. With `advertisePeer: dns`, nodes must resolve each other before any of them can be ready.
+# Gives each node its DNS name. With `listPeers` or `advertisePeer: dns`, nodes must resolve each other before any of them can be ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
 {{- include "netsy.check" . -}}
 {{- $cluster := .Values.config.cluster_id -}}
-{{- $peers := printf "%s.%s.svc.%s" (include "netsy.peerService" .) .Release.Namespace .Values.clusterDomain -}}
+{{- $peers := include "netsy.podDomain" . -}}
 {{- $clients := printf "%s.%s.svc" (include "netsy.fullname" .) .Release.Namespace -}}
 {{- /* Absent after `helm upgrade --reuse-values` from a chart without it. */ -}}
 {{- $plainCerts := .Values.tls.plainCerts | default dict -}}
@@ -17,7 +17,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "netsy.peerService" . }}
-  # A cluster that was stopped needs a majority before any node is ready. Updates go one by one all the same.
+  # A new or stopped cluster needs a majority before any node is ready. Updates go one by one all the same.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -120,6 +120,10 @@ spec:
             {{- else }}
             - name: NETSY_ADVERTISE_PEER
               value: https://$(NETSY_NODE_ID).{{ $peers }}:2380
+            {{- end }}
+            {{- with include "netsy.peers" . }}
+            - name: NETSY_PEERS
+              value: {{ . | quote }}
             {{- end }}
             {{- if eq .Values.tls.source "secret" }}
             - name: NETSY_TLS_CA_CERT
