@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `config` | Settings |
 //! | `error` | Errors |
+//! | `refusal` | Why a process may not start |
 //! | `admission` | Fair turns for writes |
 //! | `host` | Tasks, clocks, randomness and shutdown signals |
 //! | `telemetry` | Metrics, traces and the bucket's health |
@@ -49,6 +50,7 @@ mod lifecycle;
 mod log;
 mod propose;
 mod read;
+mod refusal;
 mod replication;
 mod snapshot;
 mod telemetry;
@@ -73,12 +75,13 @@ pub use error::{Ended, ManifestStoreError, NodeError, StartError, Unavailable};
 pub use host::{failpoint, open_files};
 pub use integrity::IntegrityStatus;
 pub use lease::LeaseInfo;
-pub use lifecycle::identity::has_joined;
-pub use lifecycle::open::Opened;
-pub use lifecycle::peer_handler::{PeerEndpoint, PeerListen};
-pub use lifecycle::replacement::{check_replaceable, refusal_if_running};
+pub use lifecycle::peers::handler::{PeerEndpoint, PeerListen};
 pub use lifecycle::settings::NodeSettings;
-pub use lifecycle::supervise::{Exit, wait_for_storage};
+pub use lifecycle::start::Opened;
+pub use lifecycle::start::database::has_joined;
+pub use lifecycle::start::etcd_restore::{check_replaceable, refusal_if_running};
+pub use lifecycle::start::wait_for_storage;
+pub use lifecycle::stop::close::Exit;
 pub use propose::WAITING_BYTES_MAX;
 pub use read::KEYS_PER_STEP;
 pub use read::budget::{Reservation, ResponseBudget};
@@ -94,10 +97,11 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,
-    lifecycle::newcomer::Newcomer,
+    lifecycle::start::ask_members::ask_members,
     netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,
     read::budget::SHORT_BYTES_MAX,
+    refusal::{Refusal, StartFailure},
     snapshot::verdict::{Restorability, RestoreState},
 };
 

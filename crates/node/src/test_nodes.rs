@@ -4,7 +4,7 @@ use crate::api::Node;
 use crate::config::NodeConfig;
 use crate::config::tests::config;
 use crate::error::LogStopped;
-use crate::lifecycle::peer_handler::PeerListen;
+use crate::lifecycle::peers::handler::PeerListen;
 use netsy_api::ids::NodeId;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;

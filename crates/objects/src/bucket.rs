@@ -278,6 +278,12 @@ pub trait Bucket: Send + Sync + fmt::Debug {
 
     /// For log lines and errors: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///path`.
     fn describe(&self) -> String;
+
+    /// The URL of the service that has the bucket. Empty if [`describe`](Self::describe) implies it.
+    #[doc(hidden)]
+    fn endpoint(&self) -> String {
+        String::new()
+    }
 }
 
 /// Longest key with its prefix, in bytes. S3 and GCS allow 1,024.

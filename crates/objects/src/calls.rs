@@ -381,6 +381,10 @@ impl Bucket for CountedBucket {
     fn describe(&self) -> String {
         self.inner.describe()
     }
+
+    fn endpoint(&self) -> String {
+        self.inner.endpoint()
+    }
 }
 
 /// A streamed write whose outcome is counted.

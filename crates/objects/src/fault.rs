@@ -245,4 +245,8 @@ impl Bucket for FaultBucket {
     fn describe(&self) -> String {
         self.inner.describe()
     }
+
+    fn endpoint(&self) -> String {
+        self.inner.endpoint()
+    }
 }

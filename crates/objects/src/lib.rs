@@ -41,7 +41,8 @@ pub mod object_log;
 pub mod outage;
 pub mod placeholder;
 pub mod probe;
-mod process;
+#[doc(hidden)]
+pub mod process;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod provider;
 pub mod reach;

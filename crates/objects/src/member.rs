@@ -1,7 +1,7 @@
 //! etcd-style membership, kept in the registrations of nodes that run in etcd mode.
 
 use crate::extras;
-use crate::manifest::Registration;
+use crate::manifest::{Registration, VoterId};
 use netsy_api::ids::{Incarnation, UnixMillis};
 use serde::{Deserialize, Serialize};
 
@@ -56,13 +56,36 @@ impl Registration {
         }
     }
 
-    /// Records that this registration overwrites `earlier`.
-    pub fn set_replaced(&mut self, earlier: &Self) {
-        if earlier.incarnation != self.incarnation {
-            let before = extras::REPLACED.get(&earlier.extra).unwrap_or_default();
-            let replaced = [earlier.incarnation].into_iter().chain(before).take(REPLACED_MAX).collect();
-            extras::REPLACED.set(&mut self.extra, &replaced);
+    /// Records that this registration overwrites `earlier`, and keeps the boot counters of the other databases. No number of
+    /// starts pushes out that of one of the `voters`.
+    pub fn set_replaced(&mut self, earlier: &Self, voters: &[VoterId]) {
+        if earlier.incarnation == self.incarnation {
+            return;
         }
+        let before = extras::REPLACED.get(&earlier.extra).unwrap_or_default();
+        let others = [earlier.incarnation].into_iter().chain(before).filter(|other| *other != self.incarnation);
+        let is_kept =
+            |(age, other): &(usize, Incarnation)| *age < REPLACED_MAX || voters.iter().any(|v| v.incarnation == *other);
+        let replaced: Vec<_> = others.enumerate().filter(is_kept).map(|(_, other)| other).collect();
+        let known = replaced.iter().filter_map(|other| Some((*other, earlier.boot_of(*other)?)));
+        extras::REPLACED_BOOTS.set(&mut self.extra, &known.filter(|(_, boot)| *boot != u64::MAX).collect());
+        extras::REPLACED.set(&mut self.extra, &replaced);
+    }
+
+    /// The last boot counter of `database`, if this registration is its own or has replaced it. An older release keeps no
+    /// counter when it replaces one, and then every disk of that database must count as a backup.
+    pub fn boot_of(&self, database: Incarnation) -> Option<u64> {
+        if database == self.incarnation {
+            return Some(self.boot);
+        }
+        let boots = extras::REPLACED_BOOTS.get(&self.extra).unwrap_or_default();
+        let boot = boots.into_iter().find(|(other, _)| *other == database).map_or(u64::MAX, |(_, boot)| boot);
+        extras::REPLACED.get(&self.extra)?.contains(&database).then_some(boot)
+    }
+
+    /// Whether a release that keeps those counters wrote this registration, or no process did.
+    pub fn keeps_boots(&self) -> bool {
+        self.incarnation == UNSTARTED || self.probed_endpoint().is_some()
     }
 
     /// Whether `other` is that of an earlier database of this node.

@@ -1,7 +1,7 @@
-//! Which process a registration belongs to.
+//! Which process a registration or a lock belongs to.
 
 use crate::extras;
-use crate::manifest::Registration;
+use crate::manifest::{ElectorLock, Registration};
 use netsy_api::ids::{Incarnation, Session};
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +19,41 @@ pub(crate) struct WrappingKeys {
     start: String,
 }
 
+/// The store's endpoint at one start of a database.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Endpoint {
+    url: String,
+    start: String,
+}
+
 /// Where one start of a database ran. A record with other fields matches no place.
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Place {
     lock: String,
     start: String,
+}
+
+/// A store's URL and endpoint, for messages.
+#[doc(hidden)]
+pub fn store_location(url: String, endpoint: &str) -> String {
+    if endpoint.is_empty() { url } else { format!("{url} (at {endpoint})") }
+}
+
+#[doc(hidden)]
+impl ElectorLock {
+    /// Whether the holder had known no Primary for seconds when it wrote this renewal.
+    pub fn is_leaderless(&self) -> bool {
+        extras::LEADERLESS_AT.get(&self.extra) == Some(self.counter)
+    }
+
+    /// The record names the renewal, because an older release copies it into its own.
+    pub fn set_leaderless(&mut self, is_leaderless: bool) {
+        match is_leaderless {
+            true => extras::LEADERLESS_AT.set(&mut self.extra, &self.counter),
+            false => drop(self.extra.shift_remove(extras::LEADERLESS_AT.name)),
+        }
+    }
 }
 
 impl Registration {
@@ -64,9 +93,19 @@ impl Registration {
         extras::PROBED_STORE.get(&self.extra).is_some_and(|probed| probed == store)
     }
 
-    /// The URL of the store that the node last registered in.
-    pub fn probed(&self) -> Option<String> {
-        extras::PROBED_STORE.get(&self.extra)
+    /// The [location](store_location) of the store that the node last registered in.
+    pub fn probed_location(&self) -> Option<String> {
+        Some(store_location(extras::PROBED_STORE.get(&self.extra)?, &self.probed_endpoint().unwrap_or_default()))
+    }
+
+    /// That store's [endpoint](crate::Bucket::endpoint). `None` from an older release.
+    pub fn probed_endpoint(&self) -> Option<String> {
+        extras::PROBED_ENDPOINT.get(&self.extra).filter(|probed| probed.start == self.start()).map(|probed| probed.url)
+    }
+
+    pub fn set_probed_endpoint(&mut self, endpoint: &str) {
+        let probed = Endpoint { url: endpoint.to_owned(), start: self.start() };
+        extras::PROBED_ENDPOINT.set(&mut self.extra, &probed);
     }
 
     /// See [`Self::has_probed`].

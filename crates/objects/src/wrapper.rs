@@ -100,6 +100,10 @@ macro_rules! forward_requests {
                 fn describe(&self) -> String {
                     self.inner().describe()
                 }
+
+                fn endpoint(&self) -> String {
+                    self.inner().endpoint()
+                }
             }
         };
     };

@@ -29,42 +29,48 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The reason reported for a connection whose task panicked.
 const PANICKED: &str = "a panic in its task, which is a bug: please report it";
 
-/// Maintains the connection until the slot loses its address or this node stops.
+/// Maintains the connection until the slot loses its addresses or this node stops.
 pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
-    let mut addresses = slot.address.subscribe();
+    let mut addresses = slot.addresses.subscribe();
     let mut stopping = hub.stopping.subscribe();
     let mut failures = 0u32;
     // Counts consecutive short-lived connections.
     let mut short_lived = 0u32;
     let mut last_error: Option<DialError> = None;
+    // The address that worked last comes first in each round.
+    let mut preferred = String::new();
     loop {
-        let Some(address) = addresses.borrow_and_update().clone() else {
+        let mut round = addresses.borrow_and_update().clone();
+        if round.is_empty() {
             let mut is_dialing = slot.is_dialing.lock();
-            if slot.address.borrow().is_none() {
+            if slot.addresses.borrow().is_empty() {
                 *is_dialing = false;
                 return;
             }
             continue;
-        };
+        }
+        round.sort_by_key(|address| *address != preferred);
+        let is_other = |now: &[String]| now.len() != round.len() || now.iter().any(|one| !round.contains(one));
         let dialled = tokio::select! {
             biased;
             _ = stopping.wait_for(Option::is_some) => return,
-            () = address_changed(&mut addresses, &address) => {
+            () = addresses_become(&mut addresses, is_other) => {
                 failures = 0;
                 continue;
             }
-            dialled = dial(&hub, &slot, &address) => dialled,
+            dialled = dial_any(&hub, &slot, &round) => dialled,
         };
         let was_up = dialled.is_ok();
         match dialled {
-            Ok((link, mut connection)) => {
+            Ok((address, link, mut connection)) => {
+                preferred.clone_from(address);
                 let Remote { node_id, version, software, .. } = &*link.remote;
                 // This is etcd's message, which startup scripts wait for.
                 tracing::info!(event = "peer_outgoing_begun", peer = %node_id, address, version, software, "established TCP streaming connection with remote peer");
@@ -73,7 +79,7 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
                 let lost = tokio::select! {
                     biased;
                     lost = &mut connection => lost,
-                    () = address_changed(&mut addresses, &address) => {
+                    () = addresses_become(&mut addresses, |now| !now.contains(address)) => {
                         link.tasks.end(Lost::Closed("it is not to be called there any more".into()));
                         connection.await
                     }
@@ -106,15 +112,32 @@ pub(crate) async fn maintain(hub: Arc<Hub>, slot: Arc<Slot>) {
             () = tokio::time::sleep(backoff(&hub, failures)) => {}
             // A nudge does not shorten the backoff after a short-lived connection.
             () = slot.nudge.notified(), if !was_up => {}
-            () = address_changed(&mut addresses, &address) => failures = 0,
+            () = addresses_become(&mut addresses, is_other) => failures = 0,
             _ = stopping.wait_for(Option::is_some) => return,
         }
     }
 }
 
-async fn address_changed(addresses: &mut tokio::sync::watch::Receiver<Option<String>>, address: &str) {
+async fn addresses_become(addresses: &mut watch::Receiver<Vec<String>>, condition: impl Fn(&[String]) -> bool) {
     // An error means that the slot was dropped, which also ends the loop.
-    let _ = addresses.wait_for(|now| now.as_deref() != Some(address)).await;
+    let _ = addresses.wait_for(|now| condition(now)).await;
+}
+
+/// Dials the addresses in turn. A refused connection makes the peer count as down, so any other error takes precedence.
+async fn dial_any<'a>(
+    hub: &Arc<Hub>,
+    slot: &Arc<Slot>,
+    addresses: &'a [String],
+) -> Result<(&'a String, Arc<Link>, JoinHandle<Lost>), DialError> {
+    let mut errors = vec![];
+    for address in addresses {
+        match dial(hub, slot, address).await {
+            Ok((link, connection)) => return Ok((address, link, connection)),
+            Err(error) => errors.push(error),
+        }
+    }
+    errors.sort_by_key(|error| matches!(error, DialError::ConnectionRefused { .. }));
+    Err(errors.swap_remove(0))
 }
 
 /// Exponential backoff, with jitter so that nodes do not reconnect in lockstep.

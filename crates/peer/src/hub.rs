@@ -39,8 +39,8 @@ pub(crate) struct Slot {
     /// follow the next one's `Up`.
     event_order: Mutex<()>,
     pub(crate) traffic: Arc<Traffic>,
-    /// The address to dial. With `None` the peer is not dialed, but may still connect.
-    pub(crate) address: watch::Sender<Option<String>>,
+    /// The addresses to dial. With none, the peer is not dialed, but may still connect.
+    pub(crate) addresses: watch::Sender<Vec<String>>,
     /// Whether a task is maintaining the outgoing connection.
     pub(crate) is_dialing: Mutex<bool>,
     /// Interrupts the backoff between connection attempts.
@@ -73,7 +73,7 @@ impl Slot {
             links: Mutex::new(Links::default()),
             event_order: Mutex::new(()),
             traffic: Arc::default(),
-            address: watch::channel(None).0,
+            addresses: watch::channel(vec![]).0,
             is_dialing: Mutex::new(false),
             nudge: Notify::new(),
         })

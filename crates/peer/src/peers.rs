@@ -87,25 +87,27 @@ impl Peers {
     /// A connection is maintained to each, and outgoing connections to all other nodes are closed. This node's own ID
     /// is ignored. May be called from any thread.
     pub fn set_addresses(&self, nodes: impl IntoIterator<Item = (NodeId, String)>) {
+        self.set_address_lists(nodes.into_iter().map(|(node_id, address)| (node_id, vec![address])));
+    }
+
+    /// Like [`set_addresses`](Self::set_addresses), with several addresses for a peer. They are tried in turn.
+    #[doc(hidden)]
+    pub fn set_address_lists(&self, nodes: impl IntoIterator<Item = (NodeId, Vec<String>)>) {
         let hub = &self.0.hub;
-        let mut named: BTreeMap<NodeId, String> = nodes.into_iter().collect();
+        let mut named: BTreeMap<NodeId, Vec<String>> = nodes.into_iter().collect();
         named.remove(&hub.local.node_id);
         for slot in hub.slots() {
-            if !named.contains_key(&slot.node_id) && slot.address.send_replace(None).is_some() {
+            if !named.contains_key(&slot.node_id) && !slot.addresses.send_replace(vec![]).is_empty() {
                 // The dialing task closes the connection.
                 tracing::debug!(peer = %slot.node_id, "no longer dialing the peer");
             }
         }
-        for (node_id, address) in named {
+        for (node_id, addresses) in named {
             let Some(slot) = hub.slot_or_new(&node_id) else {
                 tracing::error!(event = "peer_not_called", peer = %node_id, "not dialing the peer: too many node IDs are known");
                 continue;
             };
-            slot.address.send_if_modified(|now| {
-                let other = now.as_ref() != Some(&address);
-                *now = Some(address);
-                other
-            });
+            slot.addresses.send_if_modified(|now| std::mem::replace(now, addresses.clone()) != addresses);
             let mut is_dialing = slot.is_dialing.lock();
             if !std::mem::replace(&mut *is_dialing, true) {
                 drop(is_dialing);
@@ -130,7 +132,7 @@ impl Peers {
     /// The traffic counters of each peer that is dialed or connected.
     pub fn traffic(&self) -> Vec<(NodeId, Arc<Traffic>)> {
         let slots = self.0.hub.slots();
-        let known = slots.iter().filter(|slot| slot.address.borrow().is_some() || slot.newest().is_some());
+        let known = slots.iter().filter(|slot| !slot.addresses.borrow().is_empty() || slot.newest().is_some());
         known.map(|slot| (slot.node_id.clone(), slot.traffic.clone())).collect()
     }
 

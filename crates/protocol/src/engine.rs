@@ -98,6 +98,7 @@ impl Engine {
             keeps_vote,
             may_rest,
             tests_bucket,
+            log_end,
             unregistered,
             mutant,
         } = boot;
@@ -121,7 +122,7 @@ impl Engine {
             reads,
             watches: WatchFloor::default(),
             witness: Witness::new(stamps, unregistered, mutant),
-            delegations: Delegations::new(delegation),
+            delegations: Delegations::new(delegation, log_end),
             watermarks: Watermarks::default(),
             released: ReleasedOutputs::default(),
             config: Config {

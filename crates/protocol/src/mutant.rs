@@ -171,7 +171,7 @@ mutants! {
     ReadAcrossInstall "race: a range or read-only transaction continues in the new state when a snapshot is applied between two of its steps";
     OwnRegistrationLooksNewer "race: a starting node mistakes its own registration, marked as stopped meanwhile, for that of a later start";
     IgnoreClusterIdentity "R13: a database runs on the bucket of any cluster with its cluster's name";
-    TakeOverLiveMember "R13: a starting process replaces the registration of a live one";
+    TakeOverLiveMember "R23: a starting process replaces the registration of a live one";
     FormWithoutMajority "R13: a new cluster forms without a majority of its listed members";
     DefaultPeerUrlWins "R13: a member that restarts without its initial flags advertises the default peer URL";
     IgnoreReach "R14: a Primary-elect seals an object log that ends before its known reach";
@@ -184,7 +184,13 @@ mutants! {
     ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
     OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";
     StartForgetsVoters "R19: a starting node forgets the voters whose registrations the bucket has lost";
-    ReplacedDatabaseReturns "R19: a rolled-back registration of a replaced database counts as a later one";
+    EndpointIgnored "R19: a bucket of the same name at another endpoint counts as the node's own";
+    NewPlaceUnchecked "R23: a process on another machine registers without hearing from the cluster, if its name is free";
+    CopiesVouch "R23: the response of an unregistered node shows that the prefix has no other owner";
+    LeaderlessElectorOwns "R23: an isolated Elector keeps the other voters from registering";
+    RegistrationUnseatsVoter "R24: the registration of another database takes a voter's name";
+    DamagedRegistrationStops "R24: a registration that cannot be decoded is an error";
+    OlderDisksLead "R25: the voters' Primary serves although the object log has entries that it lacks";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";

@@ -28,6 +28,8 @@ pub struct Boot {
     pub may_rest: bool,
     /// The driver responds to [`Output::TestBucket`], which then precedes every revocation.
     pub tests_bucket: bool,
+    /// An entry that the object log held when this process started. The voters' disks cannot lead without it (R25).
+    pub log_end: LogIndex,
     /// The boot counter of a process that has not registered (R11). Every store call must then fail until
     /// [`Input::Registered`].
     pub unregistered: Option<u64>,
@@ -45,6 +47,7 @@ impl From<Start> for Boot {
             keeps_vote: false,
             may_rest: false,
             tests_bucket: false,
+            log_end: LogIndex(0),
             unregistered: None,
             mutant: None,
         }

@@ -21,6 +21,11 @@ pub trait Simulator: Send + Sync {
     fn duration(&self, work: Work) -> Duration;
     /// Opens a connection to a peer's URL.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
+    /// Changes when the machine restarts.
+    #[doc(hidden)]
+    fn boot_id(&self) -> u64 {
+        0
+    }
     /// See [`is_contended`].
     fn is_contended(&self) -> bool;
     /// See [`disk_error`].

@@ -4,6 +4,7 @@ use crate::checks::log::quorum_rule;
 use crate::environment::machine::{Backup, Faults};
 use crate::environment::process::Process;
 use crate::environment::{bucket, key_service};
+use crate::images;
 use crate::losses;
 use crate::mistakes::{self, Mistake, Turn};
 use crate::node::{boot_after, node_id, terminate};
@@ -121,6 +122,7 @@ impl World {
                     return false;
                 }
                 self.machine(node).off_until = until(down);
+                self.machine(node).boot_id += u64::from(self.scenario.reboots);
                 self.crash(node, down, DiskFate::Kept);
                 self.machine(node).lose_unsynced_files().expect("a writable directory");
             }
@@ -242,6 +244,24 @@ impl World {
                 self.crash(other, 1_000, DiskFate::Kept);
                 mistakes::swap_disks(self, turn, node, other);
             }
+            Fault::OtherEndpoint { node } => {
+                return self.has_every_vote() && self.restart_with(Mistake::OtherEndpoint, node, DiskFate::Kept);
+            }
+            Fault::MountLate { machines, length } => {
+                return self
+                    .turn_with_whole_bucket()
+                    .map(|turn| images::mount_late(self, turn, machines, length))
+                    .is_some();
+            }
+            Fault::Drill { machines, length } => {
+                return self.turn_with_whole_bucket().map(|turn| images::drill(self, turn, machines, length)).is_some();
+            }
+            Fault::RevertAll { age } => {
+                return self.turn_with_whole_bucket().map(|turn| images::revert_all(self, turn, age)).is_some();
+            }
+            Fault::SecondInstallation => {
+                return self.turn_with_whole_bucket().map(|turn| mistakes::install_again(self, turn)).is_some();
+            }
             Fault::KeepVotes => *self.keeps_votes.lock() = true,
             Fault::Recover => return self.recover(),
             Fault::Move
@@ -262,6 +282,13 @@ impl World {
             |machine| self.process(machine).and_then(|process| process.status()).is_some_and(|s| s.primary_ready);
         let is_ready = (0..self.scenario.nodes).all(serves) || self.journal.counted("start") == 0;
         is_ready.then(|| Turn::take(self)).flatten()
+    }
+
+    /// For a mistake that only the bucket exposes.
+    fn turn_with_whole_bucket(self: &Arc<Self>) -> Option<Turn> {
+        let holder = self.store.lock().read::<ElectorLock>(keys::ELECTOR).map(|lock| lock.node_id);
+        let is_whole = self.has_every_vote() && holder.is_some() && self.missing_control_object().is_none();
+        if is_whole { self.turn_for_mistake() } else { None }
     }
 
     /// Whether every node runs with the database that holds its vote.
@@ -320,10 +347,11 @@ impl World {
             // It fails if the node has no database yet.
             (DiskFate::BackedUp, _) => return drop(self.machine(node).back_up(Backup::Stopped)),
             (DiskFate::Wiped, _) => self.machine(node).wipe(registered.map(|(database, _)| database)),
-            (DiskFate::Old, Some(registered)) => {
+            (DiskFate::Old, Some(_)) => {
                 // A store that is only slow still exposes a backup.
                 let is_exposed = self.machine(node).faults.store_slow.0 > self.now();
-                self.machine(node).restore(registered, self.scenario.may_delegate() && !is_exposed)
+                let registered = self.store.lock().registration(&node_id(node)).expect("it is registered");
+                self.machine(node).restore(&registered, self.scenario.may_delegate() && !is_exposed)
             }
         };
         changed.expect("a writable directory");

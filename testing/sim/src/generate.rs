@@ -18,6 +18,7 @@ impl Scenario {
         match seed % 16 {
             3 | 11 if voters_elect => return scenario.losing_objects_amid_failures(&mut rng),
             7 if voters_elect => return scenario.losing_objects_amid_mistakes(&mut rng),
+            5 | 6 | 13 | 14 if voters_elect => return scenario.mistakes_with_machines(&mut rng),
             2 | 4 | 8 if voters_elect => scenario.focus_on_electing_without_the_bucket(&mut rng),
             0 | 8 => scenario.focus_on_catching_up(&mut rng),
             4 | 12 => scenario.focus_on_stalled_replicas(&mut rng),
@@ -66,7 +67,7 @@ impl Scenario {
         let nodes = self.nodes;
         self.settings.quorum = *rng.pick(&[-1, -1, -1, 1, 2]).unwrap_or(&-1);
         self.settings.copies_min = self.settings.copies_min.min(nodes);
-        self.listed = rng.chance(400);
+        (self.listed, self.reboots) = (rng.chance(400), rng.chance(500));
         self.upkeep.compaction_retention = self.upkeep.compaction_retention.min(1_000);
         self.replace_faults(rng, (500, 3_000), |rng| {
             let (node, length) = (rng.below(nodes as u64) as usize, rng.range(500, 4_000));
@@ -98,7 +99,7 @@ impl Scenario {
 
     /// A cluster whose members are all voters for good.
     fn rest_on_disks(&mut self, rng: &mut Rng) {
-        (self.elections, self.listed) = (Elections::Voters, rng.chance(500));
+        (self.elections, self.listed, self.reboots) = (Elections::Voters, rng.chance(500), rng.chance(500));
         let Settings { quorum, copies_min, voters_max, deregistration_timeout, .. } = &mut self.settings;
         (*quorum, *copies_min, *voters_max, *deregistration_timeout) = (-1, self.nodes.min(2), 5, 0);
         self.other_lease = None;
@@ -154,6 +155,31 @@ impl Scenario {
                 5 => vec![Fault::CopyBucket, Fault::OldPrefix { node }],
                 6 => vec![Fault::CopyBucket, Fault::OtherStore { node, disk: DiskFate::Kept }],
                 _ => vec![Fault::CopyBucket, Fault::Move],
+            }
+        });
+        self
+    }
+
+    /// An operator boots, reverts and mounts the wrong things, while nodes crash and registrations are damaged (R23 to R25).
+    fn mistakes_with_machines(mut self, rng: &mut Rng) -> Self {
+        let nodes = self.nodes.max(3);
+        self.rest_on_disks(rng);
+        // An owner that cannot reach the bucket during a challenge loses its prefix.
+        (self.nodes, self.started, self.weather) = (nodes, nodes, Weather::FAIR);
+        (self.settings.copies_min, self.keep_vote_on_stop) = (2, rng.chance(500));
+        self.replace_faults(rng, (1_500, 5_000), |rng| {
+            let (node, down) = (rng.below(nodes as u64) as usize, rng.range(20, 1_500));
+            let (machines, length) = (rng.range(1, (1 << nodes) - 1) as u8, rng.range(200, 9_000));
+            match rng.below(12) {
+                0 | 1 => vec![Fault::MountLate { machines, length }],
+                2 => vec![Fault::MountLate { machines, length }, Fault::CrashPrimary { down, disk: DiskFate::Kept }],
+                3 | 4 => vec![Fault::Drill { machines, length: length + 6_000 }],
+                5 => vec![Fault::RevertAll { age: down }],
+                6 => vec![Fault::SecondInstallation],
+                7 => vec![Fault::OtherEndpoint { node }],
+                8 => vec![Fault::LoseObjects(Loss::DamagedRegistration(node)), Fault::PowerLoss { node, down }],
+                9 => vec![Fault::Crash { node, down, disk: DiskFate::Kept }],
+                _ => vec![Fault::Move],
             }
         });
         self
@@ -353,6 +379,7 @@ impl Scenario {
             started: nodes,
             listed: false,
             new_machines: seed.is_multiple_of(3),
+            reboots: false,
             settings,
             elections: Elections::Bucket,
             keep_vote_on_stop: false,
@@ -382,7 +409,11 @@ impl Scenario {
 fn loss(rng: &mut Rng) -> Loss {
     let count = rng.range(1, 6) as usize;
     let all = [Loss::All, Loss::All, Loss::Control, Loss::Registrations, Loss::Newest(count), Loss::Oldest(count)];
-    if rng.chance(300) { Loss::Rollback } else { *rng.pick(&all).unwrap_or(&Loss::All) }
+    match rng.below(10) {
+        0..=2 => Loss::Rollback,
+        3 => Loss::DamagedRegistration(0),
+        _ => *rng.pick(&all).unwrap_or(&Loss::All),
+    }
 }
 
 fn store_fault(rng: &mut Rng, length: u64) -> Fault {

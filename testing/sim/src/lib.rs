@@ -7,6 +7,7 @@ mod checks;
 mod environment;
 mod faults;
 mod generate;
+mod images;
 mod journal;
 mod losses;
 mod mistakes;

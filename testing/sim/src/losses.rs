@@ -6,7 +6,7 @@ use crate::node::node_id;
 use crate::scenario::Loss;
 use crate::world::{World, sleep};
 use netsy_node::ClusterCache;
-use netsy_objects::keys;
+use netsy_objects::{Version, keys};
 use netsy_protocol::status::Status;
 use std::sync::Arc;
 
@@ -68,6 +68,11 @@ impl World {
             Loss::Rollback => {
                 let Some(copy) = self.bucket_copy.lock().clone() else { return false };
                 store.objects = copy;
+                vec![]
+            }
+            Loss::DamagedRegistration(node) => {
+                let Some(object) = store.objects.get_mut(&keys::node(&node_id(node))) else { return false };
+                (object.bytes, object.version) = ("{".into(), Version::new("damaged".to_owned()));
                 vec![]
             }
             Loss::RegistrationRollback => {

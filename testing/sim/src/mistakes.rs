@@ -7,7 +7,7 @@ use crate::node::{self, node_id};
 use crate::world::{World, sleep, within};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_mvcc::WriteRequest;
-use netsy_node::{Exit, Node, NodeConfig, NodeSettings, Opened, StartError};
+use netsy_node::{Exit, Node, NodeConfig, NodeSettings, Opened, Refusal, StartFailure};
 use std::sync::Arc;
 
 /// The peer URL of a process that was given none. It reaches no simulated machine.
@@ -21,12 +21,16 @@ pub(crate) enum Mistake {
     OtherStore,
     /// Another store, which holds an earlier cluster with this node's name.
     OldPrefix,
+    /// Another store, whose empty bucket has the same name.
+    OtherEndpoint,
     DroppedFlags,
+    /// It runs on an image of a machine, in a network of such copies.
+    Copy,
 }
 
 impl Mistake {
     pub(crate) fn uses_other_store(self) -> bool {
-        self != Self::DroppedFlags
+        !matches!(self, Self::DroppedFlags | Self::Copy)
     }
 }
 
@@ -51,11 +55,31 @@ impl Drop for Turn {
 }
 
 /// Makes the checks of a start, and closes the database again.
-async fn open(process: Arc<Process>, config: NodeConfig) -> Result<(), StartError> {
+async fn open(process: Arc<Process>, config: NodeConfig, is_member: bool) -> Result<(), StartFailure> {
+    let member = is_member.then(|| node::member_flags(&process.world, &config, true));
     let mut settings = NodeSettings::new(config);
     // As in the binary.
-    settings.peer_tls = Some(None);
-    node::open(&settings, bucket::buckets(&process)).await.map(drop)
+    (settings.peer_tls, settings.member) = (Some(None), member);
+    node::open(&process, settings, || ()).await.map(drop)
+}
+
+fn refusal(opened: &Option<Result<(), StartFailure>>) -> Option<&Refusal> {
+    opened.as_ref()?.as_ref().err()?.refusal()
+}
+
+/// A new node on the spare machine starts on this cluster's bucket, and reaches none of its nodes.
+pub(crate) fn install_again(world: &Arc<World>, turn: Turn) {
+    world.spawn(|world| async move {
+        let (spare, _turn) = (world.scenario.nodes, turn);
+        let process = Process::new(&world, spare);
+        world.machine(spare).faults.cut.fill(u64::from(u32::MAX));
+        let opened = process.run(open(process.clone(), foreign_config(&world, spare), false)).await;
+        match refusal(&opened) {
+            Some(Refusal::PrefixInUse { .. }) => world.journal.count("second installation refused"),
+            _ => world.journal.violation(format!("a second installation was not refused: {opened:?}")),
+        }
+        process.kill();
+    });
 }
 
 /// A process on the spare machine starts on this cluster's bucket under the name of `machine`'s node. With `has_database`, it
@@ -68,13 +92,13 @@ pub(crate) fn intrude(world: &Arc<World>, turn: Turn, machine: usize, has_databa
         }
         let process = Process::new(&world, world.scenario.nodes);
         world.machine(process.machine).faults.cut.fill(if reaches_peers { 0 } else { u64::from(u32::MAX) });
-        match process.run(open(process.clone(), config)).await {
-            Some(Err(StartError::Config(why))) if why.contains("another cluster") == has_database => {
-                world.journal.count(if has_database { "foreign database refused" } else { "foreign node refused" });
-            }
-            other => {
-                world.journal.violation(format!("a foreign process was not refused as {}: {other:?}", node_id(machine)))
-            }
+        let opened = process.run(open(process.clone(), config, false)).await;
+        match (refusal(&opened), has_database) {
+            (Some(Refusal::OtherCluster { .. }), true) => world.journal.count("foreign database refused"),
+            (Some(Refusal::NameInUse { .. }), false) => world.journal.count("foreign node refused"),
+            _ => world
+                .journal
+                .violation(format!("a foreign process was not refused as {}: {opened:?}", node_id(machine))),
         }
         process.kill();
     });
@@ -91,8 +115,9 @@ pub(crate) fn clone_disk(world: &Arc<World>, turn: Turn, machine: usize, renamed
         }
         let process = Process::new(&world, world.scenario.nodes);
         world.machine(process.machine).faults.cut.fill(0);
-        let opened = process.run(open(process.clone(), config)).await;
-        let is_refused = matches!(opened, Some(Err(StartError::Config(_)))) && !process.state.lock().has_written;
+        let opened = process.run(open(process.clone(), config, false)).await;
+        let is_refused =
+            matches!(refusal(&opened), Some(Refusal::OriginalRuns { .. })) && !process.state.lock().has_written;
         if is_refused {
             world.journal.count("clone refused");
         } else if original.is_some_and(|original| original.is_alive()) {
@@ -110,16 +135,12 @@ pub(crate) fn swap_disks(world: &Arc<World>, turn: Turn, machine: usize, owner: 
     world.spawn(|world| async move {
         let (process, _turn) = (Process::new(&world, world.scenario.nodes), turn);
         world.machine(process.machine).faults = Faults::none(world.scenario.nodes);
-        let starting = process.clone();
-        let opened = process.run(async move {
-            node::join(&starting, &config).await?;
-            open(starting, config).await
-        });
-        match opened.await {
-            Some(Err(StartError::Config(_))) if !process.state.lock().has_written => {
+        let opened = process.run(open(process.clone(), config, true)).await;
+        match refusal(&opened) {
+            Some(Refusal::SwappedDirectory { .. }) if !process.state.lock().has_written => {
                 world.journal.count("swapped disk refused");
             }
-            other => world.journal.violation(format!("{} ran on a swapped disk: {other:?}", node_id(machine))),
+            _ => world.journal.violation(format!("{} ran on a swapped disk: {opened:?}", node_id(machine))),
         }
         process.kill();
     });
@@ -142,7 +163,7 @@ pub(crate) fn await_vote(world: &Arc<World>, turn: Turn, machine: usize) {
 pub(crate) async fn start_on_other_store(process: &Arc<Process>, mistake: Mistake) {
     let (world, name) = (&process.world, node_id(process.machine));
     let has_database = netsy_localdb::LocalDb::is_in(&world.machine(process.machine).data_dir());
-    if has_database || mistake == Mistake::OldPrefix {
+    if has_database && mistake != Mistake::OtherEndpoint || mistake == Mistake::OldPrefix {
         run_other_cluster(world, foreign_config(world, process.machine)).await;
     }
     let serves = async {
@@ -154,13 +175,13 @@ pub(crate) async fn start_on_other_store(process: &Arc<Process>, mistake: Mistak
         };
         node.finish().await;
         node.release();
-        Ok::<_, StartError>(serves)
+        Ok::<_, StartFailure>(serves)
     };
     match within(STOP_MAX, serves).await {
         Some(Ok(false) | Err(_)) if mistake == Mistake::OldPrefix && process.state.lock().has_written => {
             world.journal.violation(format!("{name} wrote to an old prefix"));
         }
-        Some(Ok(false) | Err(StartError::Config(_))) => world.journal.count("stopped on another store"),
+        Some(Ok(false) | Err(StartFailure::Refused(_))) => world.journal.count("stopped on another store"),
         Some(Ok(true)) => world.journal.violation(format!("{name} serves another store")),
         other => world.journal.violation(format!("{name} did not stop on another store: {other:?}")),
     }

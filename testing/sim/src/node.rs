@@ -7,11 +7,11 @@ use crate::mistakes::{self, DEFAULT_PEER_URL, Mistake};
 use crate::scenario::Encryption;
 use crate::world::{World, sleep, within};
 use netsy_api::ids::NodeId;
-use netsy_node::membership::Join;
+use netsy_node::membership::{Join, MemberFlags};
 use netsy_node::{
-    ClusterCache, Exit, Newcomer, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, StartError,
+    Exit, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, Refusal, StartError, StartFailure,
+    wait_for_storage,
 };
-use netsy_objects::Buckets;
 use netsy_peer::net::Listener;
 use netsy_runtime::simulation::Simulator;
 use netsy_service::auth::AuthOptions;
@@ -83,17 +83,26 @@ async fn main(process: Arc<Process>) {
         let state = process.state.lock();
         (state.disk_failed, state.lacks_key, state.stop)
     };
+    let (was_refused, is_voter) = (process.state.lock().was_refused, world.has_voters_disk(process.machine));
     match exit {
         Ok(Exit::Stopped | Exit::Restart | Exit::Incomplete(_)) => {}
         Ok(Exit::Failed(_)) | Err(_) if disk_failed => world.journal.count("exit after a disk error"),
-        Err(StartError::Database(error)) if error.is_disk_full() => world.journal.count("start on a full disk"),
-        // Without a delegation, a refusal may mean wrong settings. A node may have crashed between two of them.
-        Err(error) if error.is_failed_request() && world.scenario.loses_objects() => {
+        Err(StartFailure::Error(StartError::Database(error))) if error.is_disk_full() => {
+            world.journal.count("start on a full disk");
+        }
+        // For a node that depends on the bucket, a refusal may mean wrong settings.
+        Err(StartFailure::Error(error)) if error.is_failed_request() && was_refused && !is_voter => {
             world.journal.count("start refused by the store");
         }
-        // A partition can hide from it that its earlier process is gone.
-        Err(StartError::Config(why)) if world.scenario.new_machines && why.contains("will not replace it") => {
+        // A partition can hide from a new machine that its earlier process is gone, or that the cluster is its own.
+        Err(failure) if !is_voter && failure.refusal().is_some_and(|refusal| is_unsure(world, refusal)) => {
             world.journal.count("replacement refused");
+        }
+        Err(failure)
+            if matches!(failure.refusal(), Some(Refusal::DeclaredLost { .. }))
+                && world.log.lock().recovery_requested =>
+        {
+            world.journal.count("lost voter refused");
         }
         // The first rotation overtook a slow start. The next process has the key.
         Err(error) if lacks_key && error.to_string().contains("needs the wrapping key") => {
@@ -120,48 +129,19 @@ pub(crate) fn settings(process: &Process) -> NodeSettings {
     settings
 }
 
-/// Opens a node as soon as the bucket or its own disk allows.
-pub(crate) async fn open(settings: &NodeSettings, buckets: Buckets) -> Result<Opened, StartError> {
-    netsy_node::wait_for_storage(|| Opened::with_settings(settings, buckets.clone()), StartError::storage_is_out).await
-}
-
-/// Opens and starts the process's node.
-pub(crate) async fn start(process: &Arc<Process>, mut settings: NodeSettings) -> Result<Node, StartError> {
-    let world = &process.world;
-    world.journal.count("start");
-    if world.scenario.listed {
-        ask_members(process, &settings.config).await?;
-        settings.has_asked_members = true;
+fn is_unsure(world: &World, refusal: &Refusal) -> bool {
+    match refusal {
+        Refusal::NameInUse { .. } => world.scenario.new_machines || world.scenario.reboots,
+        Refusal::PrefixInUse { .. } => world.scenario.may_delegate(),
+        _ => false,
     }
-    let (listener, incoming) = mpsc::channel(64);
-    process.state.lock().listener = Some(listener);
-    let location = bucket::buckets(process).control.describe();
-    let keeps_vote = settings.keep_vote_on_stop;
-    let cache =
-        ClusterCache::read(&settings.config.data_dir).filter(|cache| cache.can_do_without(&location, keeps_vote));
-    if world.scenario.listed && cache.is_none() {
-        settings.config.advertise_peer = join(process, &settings.config).await?;
-    }
-    let opened = open(&settings, bucket::buckets(process)).await?;
-    let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
-    Node::start_on(opened, Some(peers))
 }
 
-/// As `netsy etcd` does before it listens.
-async fn ask_members(process: &Arc<Process>, config: &NodeConfig) -> Result<(), StartError> {
-    let listed =
-        (0..process.world.scenario.nodes).filter(|other| *other != process.machine).map(network::url).collect();
-    let (data_dir, peer_urls, buckets) = (&config.data_dir, &config.advertise_peer, bucket::buckets(process));
-    let newcomer = Newcomer { data_dir, peer_urls, listed, tls: None, is_listening: false };
-    netsy_node::wait_for_storage(|| newcomer.ask_members(&buckets), StartError::storage_is_out).await
-}
-
-/// Finds the member's peer URLs, as `netsy etcd` does.
-pub(crate) async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<Vec<String>, StartError> {
-    let (name, has_flags) = (config.node_id.to_string(), process.state.lock().mistake != Some(Mistake::DroppedFlags));
+/// The flags of `netsy etcd` for the member that `config` describes. Without `has_flags`, the `--initial-*` ones are missing.
+pub(crate) fn member_flags(world: &World, config: &NodeConfig, has_flags: bool) -> MemberFlags {
+    let name = config.node_id.to_string();
     let peer_urls = if has_flags { config.advertise_peer.clone() } else { vec![DEFAULT_PEER_URL.to_owned()] };
-    let all =
-        (0..process.world.scenario.nodes).map(|machine| (node_id(machine).to_string(), vec![network::url(machine)]));
+    let all = (0..world.scenario.nodes).map(|machine| (node_id(machine).to_string(), vec![network::url(machine)]));
     let join = Join {
         cluster_id: config.cluster_id.clone(),
         initial_cluster: if has_flags { all.collect() } else { vec![(name.clone(), peer_urls.clone())] },
@@ -170,25 +150,52 @@ pub(crate) async fn join(process: &Arc<Process>, config: &NodeConfig) -> Result<
         name,
         peer_urls,
     };
-    let (buckets, cache) = (bucket::buckets(process), ClusterCache::read(&config.data_dir));
-    if let Some(cache) = cache.as_ref().filter(|cache| cache.can_do_without(&buckets.control.describe(), false))
-        && let Some(own) = cache.own()
-        && cache.check_bucket(&buckets).await.is_err()
-    {
-        return Ok(join.resolve_from_disk(own, &cache.registrations, has_flags).await?.peer_urls);
+    MemberFlags {
+        join,
+        sets_peer_urls: has_flags,
+        sets_cluster_id: false,
+        sets_replication: true,
+        is_imported: false,
+        unused_local_store: None,
     }
-    let joined = netsy_node::wait_for_storage(
-        || join.resolve_with(&buckets, has_flags, cache.as_ref()),
-        StartError::storage_is_out,
-    )
-    .await?;
-    if joined.peer_urls != config.advertise_peer {
-        process.world.journal.violation(format!("{} advertises {:?}", config.node_id, joined.peer_urls));
-    }
-    Ok(joined.peer_urls)
 }
 
-async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
+/// Opens a node as soon as the bucket or its own disk allows, by the same calls as the binary. `listen` opens its peer port.
+pub(crate) async fn open(
+    process: &Arc<Process>,
+    mut settings: NodeSettings,
+    listen: impl FnOnce(),
+) -> Result<Opened, StartFailure> {
+    let (buckets, is_outage) = (bucket::buckets(process), StartFailure::storage_is_out);
+    if settings.member.is_some() {
+        wait_for_storage(|| netsy_node::ask_members(&settings, &buckets, false), is_outage).await?;
+        settings.has_asked_members = true;
+    }
+    listen();
+    wait_for_storage(|| Opened::attempt(&settings, buckets.clone()), is_outage).await
+}
+
+/// Opens and starts the process's node.
+pub(crate) async fn start(process: &Arc<Process>, mut settings: NodeSettings) -> Result<Node, StartFailure> {
+    let (world, has_flags) = (&process.world, process.state.lock().mistake != Some(Mistake::DroppedFlags));
+    world.journal.count("start");
+    let urls = settings.config.advertise_peer.clone();
+    if world.scenario.listed {
+        let flags = member_flags(world, &settings.config, has_flags);
+        settings.config.advertise_peer.clone_from(&flags.join.peer_urls);
+        settings.member = Some(flags);
+    }
+    let (listener, incoming) = mpsc::channel(64);
+    let opened = open(process, settings, || process.state.lock().listener = Some(listener)).await?;
+    let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
+    let node = Node::start_on(opened, Some(peers))?;
+    if node.config().advertise_peer != urls {
+        world.journal.violation(format!("{} advertises {:?}", node.config().node_id, node.config().advertise_peer));
+    }
+    Ok(node)
+}
+
+async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
     let world = &process.world;
     let mut settings = settings(process);
     // The wait for a claim would only shorten the part of a run that has faults.
@@ -204,6 +211,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
     }
     let start = world.journal.counted("start") + 1;
     let node = self::start(process, settings).await?;
+    world.check_returned_disk(process.machine);
 
     let (drain, draining) = watch::channel(false);
     let limits =
@@ -238,7 +246,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartError> {
         };
         within(world.scenario.settings.drain_timeout, finished).await;
     };
-    node.close(stop_serving).await
+    Ok(node.close(stop_serving).await?)
 }
 
 pub(crate) fn config(world: &World, machine: usize, start: u64) -> NodeConfig {

@@ -71,6 +71,13 @@ pub const RARE: &[&str] = &[
     "swapped disk refused",
     "older disk replaced",
     "drain_vote_kept",
+    // Mistakes with whole machines (R23 to R25).
+    "prefix_in_use",
+    "second installation refused",
+    "returned disk kept",
+    "returned disk was replaced",
+    "registration_ignored",
+    "machines reverted",
     // Catching up and garbage collection (sections 5 and 6).
     "follower_far_behind",
     "follower_too_far_behind",

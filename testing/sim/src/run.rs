@@ -96,6 +96,7 @@ pub(crate) fn simulate<F: Future<Output = RunResult> + Send + 'static>(
         let (ops, faults) = (journal.counted(OPS), journal.counted(FAULTS));
         let record = std::mem::take(&mut *journal.record.lock());
         (0..world.scenario.nodes).filter_map(|index| world.process(index)).for_each(|process| process.kill());
+        std::mem::take(&mut *world.copies.lock()).values().for_each(Process::kill);
         world.scheduler.cancel(None);
         let (violations, counters, steps, digest) =
             (record.violations, record.counters, record.steps, record.digest.finish());
@@ -131,6 +132,8 @@ async fn direct(world: &Arc<World>) -> RunResult {
         serve_without_store(world, fault).await;
     }
 
+    // A mistake with whole machines ends by itself.
+    wait_until(SETTLE_MAX, || !*world.mistake_in_progress.lock()).await;
     let settled_ms = settle(world).await;
     let halted = settled_ms.is_none() && world.is_quorum_lost();
     if settled_ms.is_none() && !halted {
@@ -148,7 +151,10 @@ async fn direct(world: &Arc<World>) -> RunResult {
         replicas::states(world).await
     };
     let backups = ["database_is_backup", "peer_forgetful"].map(|event| world.journal.counted(event));
-    if backups != [0, 0] && world.journal.counted("backup restored") == 0 {
+    let replaced = world.journal.counted("returned disk was replaced");
+    if (backups[0] > replaced || backups[1] > 0)
+        && ["backup restored", "machines reverted"].iter().all(|event| world.journal.counted(event) == 0)
+    {
         world.journal.violation("a node took its intact database for a backup".to_owned());
     }
     replicas::check_restore(world).await;

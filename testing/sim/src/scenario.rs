@@ -51,6 +51,8 @@ pub enum Loss {
     Rollback,
     /// Only the registrations return to that copy, so the manifest gives no warning.
     RegistrationRollback,
+    /// This node's registration is overwritten with garbage.
+    DamagedRegistration(usize),
 }
 
 /// A fault or an operator's request.
@@ -159,6 +161,16 @@ pub enum Fault {
     TrustedImage { node: usize, down: u64 },
     /// Two listed members crash, and one is first started with the other's data directory.
     SwappedDisks { node: usize },
+    /// A member crashes and starts once with the endpoint of another store, which has an empty bucket of the same name.
+    OtherEndpoint { node: usize },
+    /// The machines whose bits are set crash, and run on empty directories for `length` before their volumes return.
+    MountLate { machines: u8, length: u64 },
+    /// Images of the machines whose bits are set run for `length` in an isolated network that reaches the bucket.
+    Drill { machines: u8, length: u64 },
+    /// All machines are reverted to images of this `age`, when the bucket has every write.
+    RevertAll { age: u64 },
+    /// A node with a new name starts on this store, in a network that reaches no other node.
+    SecondInstallation,
     /// Processes that start from now on have `keep_vote_on_stop`. In scripts.
     KeepVotes,
 }
@@ -238,6 +250,8 @@ pub struct Scenario {
     pub listed: bool,
     /// A node that loses its disk returns on another machine, so it must find out whether its earlier process is gone.
     pub new_machines: bool,
+    /// So must a node after a [`Fault::PowerLoss`], because its machine has a new boot ID.
+    pub reboots: bool,
     /// All but `stream_bytes_max`, which follows `upkeep.small_limits`.
     pub settings: Settings,
     /// Who elects when the cluster is created.
@@ -297,6 +311,7 @@ impl Scenario {
             started: nodes,
             listed: false,
             new_machines: false,
+            reboots: false,
             settings,
             elections: Elections::Bucket,
             keep_vote_on_stop: false,

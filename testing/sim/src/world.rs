@@ -27,6 +27,8 @@ pub(crate) struct World {
     /// Where a mistyped URL leads.
     pub(crate) other_store: Mutex<Store>,
     pub(crate) bucket_copy: Mutex<Option<BTreeMap<String, Object>>>,
+    /// The processes of a drill, by the machine that each is a copy of.
+    pub(crate) copies: Mutex<BTreeMap<usize, Arc<Process>>>,
     pub(crate) keeps_votes: Mutex<bool>,
     pub(crate) mistake_in_progress: Mutex<bool>,
     pub(crate) key_service_down_until: Mutex<u64>,
@@ -55,6 +57,7 @@ impl World {
             store: Mutex::new(Store::new(Some(journal.clone()))),
             other_store: Mutex::new(Store::new(None)),
             bucket_copy: Mutex::default(),
+            copies: Mutex::default(),
             keeps_votes: Mutex::new(scenario.keep_vote_on_stop),
             mistake_in_progress: Mutex::default(),
             key_service_down_until: Mutex::default(),

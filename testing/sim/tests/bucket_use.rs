@@ -26,6 +26,8 @@ fn pause(at: u64, fault: Fault, seed: u64) -> f64 {
     let mut scenario = idle(3, at - 1_500, at + 3_000, &[(at, fault)]);
     (scenario.seed, scenario.clients, scenario.think_time_max) = (seed, 12, 2);
     (scenario.weather.store_ms, scenario.weather.sync_ms) = ((CALL_MS, CALL_MS), (1, 1));
+    // An upload that happens to be in flight would add a part of a call.
+    scenario.upkeep.chunk_age = 5_000;
     let finding = clean(scenario);
     assert_eq!(finding.count("primary_begun"), 2);
     let puts: Vec<_> = finding.puts.into_iter().filter(|put| (at - 500..at + 3_000).contains(put)).collect();

@@ -1,4 +1,4 @@
-//! Where the voters elect, nothing in the bucket and no starting process stops a healthy majority (R19 to R21). Each run also
+//! Where the voters elect, nothing in the bucket and no starting process stops a healthy majority (R19 to R25). Each run also
 //! checks that the bucket alone restores the cluster afterwards.
 
 use netsy_protocol::delegation::Elections;
@@ -126,7 +126,7 @@ fn a_rollback_to_before_a_replacement_does_not_end_it() {
         faults.push((14_000, Fault::MoveTo { node: 0 }));
         scenario(3, &faults)
     };
-    holds(Mutant::ReplacedDatabaseReturns, "halts: another process", rollback(Loss::RegistrationRollback));
+    clean(rollback(Loss::RegistrationRollback));
     clean(rollback(Loss::Rollback));
 }
 
@@ -254,4 +254,82 @@ fn a_cluster_that_a_member_has_resumed_from_the_bucket_does_not_start_from_its_d
     );
     let result = clean(scenario);
     assert!(writes_between(&result, 10_000, 17_000) && !writes_between(&result, 17_100, 40_000));
+}
+
+#[test]
+fn volumes_that_are_mounted_late_keep_their_votes() {
+    for (listed, machines) in [(true, 0b011), (false, 0b110), (true, 0b111)] {
+        let scenario = Scenario { listed, ..scenario(3, &[(AT, Fault::MountLate { machines, length: 7_000 })]) };
+        let result = holds(Mutant::RegistrationUnseatsVoter, "quarantined the intact database", scenario);
+        assert_eq!(result.count("returned disk kept"), u64::from(machines.count_ones()));
+        assert!(writes_between(&result, AT + 7_000, AT + 10_000), "{machines:b}");
+    }
+}
+
+#[test]
+fn a_volume_that_returns_after_its_replacement_is_quarantined() {
+    let result = clean(scenario(3, &[(AT, Fault::MountLate { machines: 0b010, length: 7_000 })]));
+    assert_eq!((result.count("returned disk was replaced"), result.count("database_set_aside")), (1, 1));
+}
+
+#[test]
+fn copies_of_the_machines_leave_the_prefix_to_the_running_cluster() {
+    let drill = |machines| scenario(3, &[(AT, Fault::Drill { machines, length: 15_000 })]);
+    let result = holds(Mutant::CopiesVouch, "", drill(0b111));
+    assert!(result.count("prefix_in_use") >= 3);
+    for result in [result, clean(drill(0b001)), clean(drill(0b110))] {
+        assert_eq!(["drill ended", "registered_late", "op failed"].map(|event| result.count(event)), [1, 0, 0]);
+    }
+}
+
+#[test]
+fn a_second_installation_on_the_prefix_is_refused() {
+    let result = holds(Mutant::NewPlaceUnchecked, "was not refused", scenario(3, &[(AT, Fault::SecondInstallation)]));
+    assert_eq!(result.count("second installation refused"), 1);
+}
+
+/// Node 0 holds the lock and reaches the bucket, but not the other two, whose machines restart.
+#[test]
+fn an_isolated_elector_does_not_keep_the_majority_from_uploading() {
+    let mut faults = vec![(1_000, Fault::Crash { node: 1, down: 0, disk: DiskFate::Kept })];
+    faults.push((1_000, Fault::Crash { node: 2, down: 0, disk: DiskFate::Kept }));
+    faults.push((AT, Fault::Isolate { node: 0, length: FOR_GOOD }));
+    faults.extend([1, 2].map(|node| (AT, Fault::PowerLoss { node, down: 500 })));
+    let scenario = Scenario { started: 1, reboots: true, ..scenario(3, &faults) };
+    let result = clean(scenario.clone());
+    assert!(writes_between(&result, AT + 500, AT + 3_000), "the challenge does not delay service");
+    assert_eq!(["registered_late", "prefix_in_use"].map(|event| result.count(event)), [2, 0]);
+    assert!(run(scenario, Some(Mutant::LeaderlessElectorOwns), false).count("prefix_in_use") > 0);
+}
+
+#[test]
+fn a_damaged_registration_keeps_no_member_from_starting() {
+    let restarts = (0..3).map(|node| (AT, Fault::PowerLoss { node, down: 500 }));
+    let faults: Vec<_> = [lose(Loss::DamagedRegistration(2))].into_iter().chain(restarts).collect();
+    let result = holds(Mutant::DamagedRegistrationStops, "cannot start", scenario(3, &faults));
+    assert!(writes_between(&result, AT + 500, AT + 2_500));
+}
+
+#[test]
+fn reverted_machines_continue_from_the_bucket() {
+    let result = holds(Mutant::OlderDisksLead, "", scenario(3, &[(AT, Fault::RevertAll { age: 2_000 })]));
+    assert_eq!(["machines reverted", "database_set_aside"].map(|event| result.count(event)), [1, 0]);
+}
+
+#[test]
+fn a_member_with_another_endpoint_stops() {
+    let result =
+        holds(Mutant::EndpointIgnored, "another store", scenario(3, &[(AT, Fault::OtherEndpoint { node: 1 })]));
+    assert_eq!(result.count("stopped on another store"), 1);
+}
+
+/// Nodes 1 and 2 return after a recovery on node 0. They reach the bucket and each other, but not node 0.
+#[test]
+fn voters_that_were_declared_lost_do_not_serve_after_a_reboot() {
+    let mut faults = vec![(4_000, Fault::MoveTo { node: 0 }), (AT, Fault::Isolate { node: 0, length: FOR_GOOD })];
+    faults.extend([1, 2].map(|node| (AT, Fault::PowerLoss { node, down: 25_000 })));
+    faults.push((AT + 15_000, Fault::Recover));
+    let result = clean(Scenario { reboots: true, calm_at: AT + 35_000, ..scenario(3, &faults) });
+    assert_eq!(["recovered", "start_without_bucket"].map(|event| result.count(event).min(1)), [1, 0]);
+    assert!(result.count("lost voter refused") >= 2);
 }

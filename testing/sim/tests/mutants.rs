@@ -3,6 +3,8 @@
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::run::run;
 use netsy_sim::scenario::Scenario;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 
 /// How many seeds are tried for a mutant whose own seed no longer catches it.
 const SEARCHED: u64 = 400;
@@ -12,17 +14,25 @@ const SEARCHED: u64 = 400;
 fn each_seeded_mutant_is_caught() {
     let fails = |mutant, seed| !run(Scenario::of_seed(seed), mutant, false).violations.is_empty();
     // Any change to the simulated crates shifts all schedules.
-    let is_missed = |&&(mutant, named): &&(Mutant, u64)| {
-        let found = [named].into_iter().chain(1..=SEARCHED).find(|seed| fails(Some(mutant), *seed));
-        if let Some(seed) = found {
-            assert!(!fails(None, seed), "seed {seed} fails without a mutant");
+    let catching_seed = |mutant, named| [named].into_iter().chain(1..=SEARCHED).find(|seed| fails(Some(mutant), *seed));
+    let (queue, passed, missed) = (Mutex::new(SEEDS.iter()), Mutex::new(BTreeSet::new()), Mutex::new(vec![]));
+    let next = || queue.lock().next().copied();
+    let work = || {
+        while let Some((mutant, named)) = next() {
+            let Some(seed) = catching_seed(mutant, named) else {
+                missed.lock().push(mutant);
+                continue;
+            };
+            let is_new = passed.lock().insert(seed);
+            assert!(!is_new || !fails(None, seed), "seed {seed} fails without a mutant");
             if seed != named {
                 println!("{mutant:?} is now caught by seed {seed}, not {named}");
             }
         }
-        found.is_none()
     };
-    let missed: Vec<_> = SEEDS.iter().filter(is_missed).collect();
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    let missed = missed.into_inner();
     assert!(missed.is_empty(), "not caught: {missed:?}; look for other seeds with --mutants");
 }
 
@@ -167,7 +177,13 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::ReusedTermTrusted,
     Mutant::OlderDiskAdmitted,
     Mutant::StartForgetsVoters,
-    Mutant::ReplacedDatabaseReturns,
+    Mutant::EndpointIgnored,
+    Mutant::NewPlaceUnchecked,
+    Mutant::CopiesVouch,
+    Mutant::LeaderlessElectorOwns,
+    Mutant::RegistrationUnseatsVoter,
+    Mutant::DamagedRegistrationStops,
+    Mutant::OlderDisksLead,
 ];
 
 #[test]

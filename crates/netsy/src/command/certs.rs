@@ -2,7 +2,7 @@
 //!
 //! Certificates from an organization's own CA work too. Only their URI SAN matters (`netsy_net::Identity`).
 
-use super::node_client::{quoted, say};
+use super::terminal::{quoted, say};
 use crate::{config, input};
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, Subcommand};

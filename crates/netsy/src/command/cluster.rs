@@ -1,6 +1,7 @@
 //! `netsy cluster`: displays or changes the replication settings of a running cluster.
 
-use super::node_client::{NodeArgs, describe_cluster, say};
+use super::node_client::{NodeArgs, describe_cluster};
+use super::terminal::say;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use netsy_api::operator::{

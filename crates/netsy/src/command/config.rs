@@ -2,7 +2,7 @@
 
 use super::cluster_args::ClusterArgs;
 use super::config_live;
-use super::node_client::say;
+use super::terminal::say;
 use crate::config::{self, Effective, Source};
 use crate::{etcd, logs};
 use anyhow::Context;

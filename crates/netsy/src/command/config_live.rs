@@ -1,7 +1,7 @@
 //! `netsy config check --live`: tests the bucket and the wrapping keys, and estimates the cost of the requests.
 
 use super::keys::StoredKey;
-use super::node_client::say;
+use super::terminal::say;
 use crate::config::ClusterConfig;
 use anyhow::{Context, ensure};
 use netsy_api::printable;

@@ -3,8 +3,8 @@
 use super::dev_log;
 use super::dev_nodes::{self, Cluster};
 use super::listen::NetsyMode;
-use super::node_client::say;
 use super::run_node::{self, Started};
+use super::terminal::say;
 use crate::config::{self, document};
 use crate::logs::{self, LogArgs};
 use anyhow::{Context, anyhow, ensure};

@@ -4,7 +4,8 @@
 
 #![allow(unsafe_code, reason = "runs code between fork and exec")]
 
-use super::node_client::{NodeArgs, say};
+use super::node_client::NodeArgs;
+use super::terminal::say;
 use crate::logs::LogArgs;
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::operator::{ClusterRequest, ClusterView};

@@ -1,8 +1,9 @@
 //! `netsy export`: writes the keys of a running etcd or netsy to a bootstrap file for a new cluster.
 
-use super::node_client::{NodeArgs, say};
+use super::node_client::NodeArgs;
 use super::node_connection::{Cause, Connected};
 use super::range_pages::RangePages;
+use super::terminal::say;
 use crate::logs::on_stderr;
 use anyhow::{Context, ensure};
 use clap::Args;

@@ -1,7 +1,7 @@
 //! `netsy inspect`: prints a file in any of netsy's formats.
 
 use super::backup::location;
-use super::node_client::quoted;
+use super::terminal::quoted;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use netsy_objects::encryption::{DataKey, KeyId, Keyring, key_id_of};

@@ -3,7 +3,8 @@
 use super::backup::location::{BucketArgs, Location};
 use super::backup::output::{count, size};
 use super::backup::progress;
-use super::node_client::{NodeArgs, say};
+use super::node_client::NodeArgs;
+use super::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};

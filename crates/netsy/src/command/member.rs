@@ -1,7 +1,8 @@
 //! `netsy member`: lists and removes members, and transfers leadership.
 
 use super::member_names::MemberNames;
-use super::node_client::{NodeArgs, describe_cluster, say, short};
+use super::node_client::{NodeArgs, describe_cluster, short};
+use super::terminal::say;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use netsy_api::operator::{ClusterRequest, ClusterView, MovePrimaryRequest, NodeView, RemoveNodeRequest};

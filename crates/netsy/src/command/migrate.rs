@@ -1,7 +1,8 @@
 //! `netsy migrate`: moves from a running etcd. The Primary does the work, so a step outlives its command.
 
 use super::backup::output::{count, size};
-use super::node_client::{NodeArgs, say};
+use super::node_client::NodeArgs;
+use super::terminal::say;
 use crate::{input, logs};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};

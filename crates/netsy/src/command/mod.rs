@@ -28,16 +28,17 @@ pub mod run_node;
 pub mod server;
 pub mod status;
 mod systemd;
+pub mod terminal;
 pub mod tls;
 pub mod top;
 pub mod usage;
 
-pub use node_client::say;
+pub use terminal::say;
 
 /// `netsy failpoints`
 pub fn failpoints() -> anyhow::Result<()> {
     netsy_node::failpoint::require_built_in().map_err(anyhow::Error::msg)?;
-    node_client::say(&format!("{}\n", netsy_node::failpoint::NAMES.join("\n")))
+    terminal::say(&format!("{}\n", netsy_node::failpoint::NAMES.join("\n")))
 }
 
 /// `netsy completions`
@@ -45,5 +46,5 @@ pub fn completions(shell: clap_complete::Shell, mut cli: clap::Command) -> anyho
     // Buffered, because the generator panics if standard output is closed.
     let mut script = vec![];
     clap_complete::generate(shell, &mut cli, "netsy", &mut script);
-    node_client::say_verbatim(&String::from_utf8_lossy(&script))
+    terminal::say_verbatim(&String::from_utf8_lossy(&script))
 }

@@ -1,6 +1,7 @@
 //! `netsy recover`: recovery from permanent quorum loss (R12).
 
-use super::node_client::{NodeArgs, RECOVER, describe_cluster, log_end, say, short};
+use super::node_client::{NodeArgs, RECOVER, describe_cluster, log_end, short};
+use super::terminal::say;
 use crate::input;
 use anyhow::{Context, ensure};
 use clap::Args;

@@ -37,6 +37,21 @@ pub struct Started {
     pub survives: String,
 }
 
+/// Parses the list of `NETSY_PEERS`. An entry without a scheme gets `scheme`.
+pub fn peer_urls(what: &str, list: &str, scheme: &str) -> anyhow::Result<Vec<String>> {
+    let mut urls = vec![];
+    for entry in crate::input::list(list) {
+        let url = if entry.contains("://") { entry.to_owned() } else { format!("{scheme}://{entry}") };
+        let url = url.parse::<netsy_net::Url>().ok().filter(|_| !entry.contains('='));
+        let url =
+            url.ok_or_else(|| anyhow::anyhow!("{what} has {entry:?}: write {scheme}://HOST:PORT for each node"))?;
+        // The number of entries decides what a majority is.
+        anyhow::ensure!(!urls.contains(&url.to_string()), "{what} has {entry:?} twice: give one address for each node");
+        urls.push(url.to_string());
+    }
+    Ok(urls)
+}
+
 /// Reads a cluster identity as netsy prints it.
 pub fn cluster_uid(text: &str) -> Result<ClusterUid, String> {
     text.trim()
@@ -186,6 +201,21 @@ impl Host for Process<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peers_are_urls_or_addresses_with_a_port() {
+        let parse = |list| peer_urls("NETSY_PEERS", list, "https").map_err(|error| error.to_string());
+        assert_eq!(parse(""), Ok(vec![]));
+        assert_eq!(
+            parse(" a:1, http://b:2 ,[::1]:3,").expect("valid"),
+            ["https://a:1", "http://b:2", "https://[::1]:3"]
+        );
+        for (list, wrong) in
+            [("a:1,b", "\"b\": write https://HOST:PORT"), ("a=https://a:1", "write"), ("a:1,https://a:1", "twice")]
+        {
+            assert!(parse(list).is_err_and(|error| error.contains(wrong)), "{list}: {:?}", parse(list));
+        }
+    }
 
     #[tokio::test]
     async fn a_signal_that_comes_while_a_node_is_closed_reaches_the_next_one() {

@@ -2,8 +2,8 @@
 
 use super::auth::AuthArgs;
 use super::listen::NetsyMode;
-use super::node_client::say;
 use super::run_node;
+use super::terminal::say;
 use super::tls::TlsArgs;
 use crate::logs::{self, LogArgs};
 use crate::{config, input};
@@ -38,6 +38,9 @@ pub struct ServerArgs {
     /// Peer URL to advertise; derived from --bind-peer by default.
     #[arg(long, env = "NETSY_ADVERTISE_PEER", value_name = "URL")]
     advertise_peer: Option<String>,
+    /// Addresses of all nodes, this one included, that stay valid when a node moves; comma-separated.
+    #[arg(long, env = "NETSY_PEERS", value_name = "URL")]
+    peers: Option<String>,
     /// Listen address for health checks, metrics and the status page.
     #[arg(long, env = "NETSY_BIND_HEALTH", default_value = ":8080", value_name = "HOST:PORT")]
     bind_health: String,
@@ -193,6 +196,8 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     logs::config_warnings(&loaded.warnings);
     let node_id = NodeId::new(input::node_name(&args.node_id)).context("--node-id (NETSY_NODE_ID)")?;
     let listen = listen(&args, &loaded.config.cluster_id, &node_id)?;
+    let scheme = if args.insecure_loopback_only { "http" } else { "https" };
+    let peers = run_node::peer_urls("--peers (NETSY_PEERS)", args.peers.as_deref().unwrap_or_default(), scheme)?;
     let options = Options { auth: args.auth.options()?, ..Options::default() };
     if args.check {
         super::keys::check(&loaded.config.storage, &loaded.config.encryption)?;
@@ -204,6 +209,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let launch = Launch {
         feature_level_max: FeatureLevel(args.feature_level_max),
         resume_cluster: args.resume_cluster,
+        peers,
         options,
         ..Launch::new(loaded.config, args.data_dir, listen.endpoints())
     };

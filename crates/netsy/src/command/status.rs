@@ -2,8 +2,9 @@
 
 use super::backup::output::escaped;
 use super::member_names::MemberNames;
-use super::node_client::{NodeArgs, format_time, say};
+use super::node_client::NodeArgs;
 use super::node_connection::CallError;
+use super::terminal::{format_time, say};
 use super::usage;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;

@@ -2,9 +2,10 @@
 
 use super::backup::output::{base64, escaped};
 use super::backup::revert_identity::running_identity;
-use super::node_client::{NodeArgs, say};
+use super::node_client::NodeArgs;
 use super::node_connection::Connected;
 use super::status::{aligned, binary_size, seconds};
+use super::terminal::say;
 use super::usage::explain_unknown_call;
 use anyhow::{Context, ensure};
 use clap::Args;

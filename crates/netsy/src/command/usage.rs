@@ -2,9 +2,10 @@
 
 use super::backup::output::{base64, escaped};
 use super::backup::progress;
-use super::node_client::{NodeArgs, say};
+use super::node_client::NodeArgs;
 use super::node_connection::CallError;
 use super::status::{aligned, binary_size};
+use super::terminal::say;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use netsy_api::operator::{PrefixSize, UsageRequest, UsageResponse};

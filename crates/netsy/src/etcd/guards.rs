@@ -6,8 +6,6 @@ use anyhow::{Context, bail, ensure};
 use netsy_localdb::LocalDb;
 use netsy_net::tls::EtcdTls;
 use netsy_net::{Socket, Stream, Url};
-use netsy_node::StartError;
-use netsy_objects::{Bucket, keys};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,32 +24,6 @@ pub fn check_directories(member: &Member, cluster: &Cluster) -> anyhow::Result<(
         !cluster.uses_local_store || !LocalDb::is_in(data_dir) || local_store(data_dir).exists(),
         "{} belongs to a cluster with a bucket, and NETSY_STORAGE_URL is not set: set it to that bucket",
         data_dir.display()
-    );
-    Ok(())
-}
-
-/// Checks that a new cluster may be created, given that the bucket has none.
-pub async fn check_new_cluster(member: &Member, cluster: &Cluster, bucket: &dyn Bucket) -> anyhow::Result<()> {
-    ensure!(
-        bucket.list(keys::IMPORT, None, 1).await.map_err(StartError::Store)?.is_empty(),
-        "members have begun to import etcd's data into {0}, and {1} has none: correct --data-dir, or restore a snapshot \
-         there with etcdutl. For an empty cluster, use another prefix or delete {0}/{2}",
-        bucket.describe(),
-        member.data_dir.display(),
-        keys::IMPORT
-    );
-    ensure!(
-        !member.existing,
-        "--initial-cluster-state is existing, and the bucket has no cluster: set NETSY_STORAGE_URL to the bucket that \
-         the other members use. A member that was started without one cannot be joined (docs/replace-etcd.md). If the \
-         bucket was emptied, follow \"When the bucket is gone\" in docs/troubleshooting.md. If the others run etcd, {MIGRATE}"
-    );
-    let store = local_store(&member.data_dir);
-    ensure!(
-        cluster.uses_local_store || !store.join(keys::CLUSTER).exists(),
-        "the bucket has no cluster, and this member's data is in {}: copy that directory's contents to the bucket \
-         while the member is stopped (docs/replace-etcd.md), or unset NETSY_STORAGE_URL",
-        store.display()
     );
     Ok(())
 }

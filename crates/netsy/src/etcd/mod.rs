@@ -34,8 +34,8 @@ use std::ffi::OsString;
 use std::path::Path;
 
 /// The variables of `netsy server` that apply in this mode too.
-const SHARED_VARIABLES: [&str; 5] =
-    ["NETSY_CONFIG", "NETSY_FEATURE_LEVEL_MAX", "NETSY_LOG", "NETSY_LOG_FORMAT", "NETSY_RESUME_CLUSTER"];
+const SHARED_VARIABLES: [&str; 6] =
+    ["NETSY_PEERS", "NETSY_CONFIG", "NETSY_FEATURE_LEVEL_MAX", "NETSY_LOG", "NETSY_LOG_FORMAT", "NETSY_RESUME_CLUSTER"];
 const SECURITY_VARIABLE_PREFIXES: [&str; 3] = ["NETSY_TLS_", "NETSY_AUTH_", "NETSY_BCRYPT_"];
 
 /// etcd's arguments, if the command line is `etcd …` or `netsy etcd …`. Either may be a path, because container
@@ -73,6 +73,8 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     let feature_level_max = feature_level_max()?;
     let resume_cluster = std::env::var("NETSY_RESUME_CLUSTER").ok().map(|text| run_node::cluster_uid(&text));
     let resume_cluster = resume_cluster.transpose().map_err(|e| anyhow!("NETSY_RESUME_CLUSTER: {e}"))?;
+    let scheme = if member.advertise_peer.iter().any(netsy_net::Url::is_tls) { "https" } else { "http" };
+    let peers = run_node::peer_urls("NETSY_PEERS", &std::env::var("NETSY_PEERS").unwrap_or_default(), scheme)?;
     guards::check_directories(&member, &cluster)?;
 
     logging::start(&flags)?;
@@ -83,6 +85,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     let launch = Launch {
         feature_level_max,
         resume_cluster,
+        peers,
         options,
         gateway: GatewayOptions {
             enabled: !flags.is_false("enable-grpc-gateway"),

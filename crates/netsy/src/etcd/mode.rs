@@ -1,22 +1,20 @@
 //! The parts of a node's life that differ under etcd's command line.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, local_store};
 use super::import::Import;
 use super::member::Member;
 use super::{endpoints, guards};
 use crate::command::run_node::NodeCommand;
-use anyhow::ensure;
 use async_trait::async_trait;
 use netsy::launch::{Launch, Mode, Prepared, StartStatus};
+use netsy_api::ids::NodeId;
 use netsy_net::Url;
 use netsy_net::tls::{EtcdTls, PeerTls, RELOAD_INTERVAL};
-use netsy_node::membership::{self, Join, Joined};
-use netsy_node::{ClusterCache, Elections, Newcomer, Node, NodeSettings, StartError};
-use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
-use netsy_objects::{Buckets, StoreError, keys};
+use netsy_node::membership::{Join, MemberFlags};
+use netsy_node::{Elections, Node, NodeSettings, StartFailure};
+use netsy_objects::Buckets;
 use std::sync::Arc;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 #[derive(Clone)]
 pub struct EtcdMode {
@@ -43,66 +41,45 @@ impl EtcdMode {
         task.join_all().await.remove(0)
     }
 
-    /// `has_data` includes etcd's.
-    async fn cluster_id(&self, buckets: &Buckets, member: &Member, has_data: bool) -> anyhow::Result<String> {
-        let cluster = &self.cluster;
-        let own = &cluster.config.cluster_id;
-        let Some(found) = membership::cluster_id(buckets).await? else {
-            guards::check_new_cluster(member, cluster, &*buckets.control).await?;
-            return Ok(own.clone());
-        };
-        if cluster.has_explicit_id {
-            // A mismatch is reported when the node opens the bucket.
-            return Ok(own.clone());
-        }
-        // etcd reads the token only when it creates a cluster, so `kubeadm join` and restarts may omit it.
-        ensure!(
-            found == *own || member.existing || has_data || cluster.uses_local_store,
-            "the bucket holds the cluster {found:?}, and --initial-cluster-token names a new one, {own:?}: use another \
-             prefix in NETSY_STORAGE_URL, or join with `etcdctl member add` and --initial-cluster-state=existing"
-        );
-        Ok(found)
-    }
-
-    /// Takes the member's identity from its data directory, if the bucket cannot supply it. The member must be listening.
-    async fn settings_from_cache(
-        &self,
-        launch: &Launch,
-        cache: &ClusterCache,
-        own: &Registration,
-    ) -> anyhow::Result<NodeSettings> {
-        let Self { member, cluster, .. } = self;
-        let cluster_id = if cluster.has_explicit_id { &cluster.config.cluster_id } else { &cache.manifest.cluster_id };
-        let join = join_of(member, cluster_id, true);
-        let joined = join.resolve_from_disk(own, &cache.registrations, member.sets_advertise_peer).await?;
-        Ok(self.settings(launch, join.cluster_id, joined, Some(&cache.manifest)))
-    }
-
+    /// The start replaces the node's ID, and may replace the cluster's name and the peer URLs.
     fn settings(
         &self,
         launch: &Launch,
-        cluster_id: String,
-        joined: Joined,
-        manifest: Option<&ClusterManifest>,
-    ) -> NodeSettings {
-        let Self { member, cluster, client_tls, peer_tls } = self;
-        let mut settings = launch.settings(joined.node_id);
-        let config = &mut settings.config;
-        config.cluster_id = cluster_id;
-        (config.advertise_client, config.advertise_peer) = (texts(&member.advertise_client), joined.peer_urls);
-        // The defaults depend on the size of --initial-cluster, which says nothing about a cluster that exists.
-        if let Some(manifest) = manifest.filter(|_| !cluster.has_explicit_replication) {
-            (config.quorum, config.copies_min) = (manifest.quorum as i32, manifest.copies_min as usize);
-        }
+        member: &Member,
+        has_data: bool,
+        is_imported: bool,
+    ) -> anyhow::Result<NodeSettings> {
+        let Self { cluster, client_tls, peer_tls, .. } = self;
+        let mut settings = launch.settings(NodeId::new("member")?);
+        settings.config.advertise_client = texts(&self.member.advertise_client);
+        settings.config.advertise_peer = texts(&member.advertise_peer);
+        settings.member = Some(MemberFlags {
+            join: Join {
+                cluster_id: cluster.config.cluster_id.clone(),
+                name: member.name.clone(),
+                peer_urls: texts(&member.advertise_peer),
+                initial_cluster: member
+                    .initial_cluster
+                    .iter()
+                    .map(|(name, urls)| (name.clone(), texts(urls)))
+                    .collect(),
+                existing: member.existing,
+                has_data,
+            },
+            sets_peer_urls: member.sets_advertise_peer,
+            sets_cluster_id: cluster.has_explicit_id,
+            sets_replication: cluster.has_explicit_replication,
+            is_imported,
+            unused_local_store: (!cluster.uses_local_store).then(|| local_store(&member.data_dir)),
+        });
+        settings.peer_tls = Some(Some(PeerTls::by_url(vec![], peer_tls.clone())?.1));
         settings.configures_replication = cluster.has_explicit_replication;
         settings.default_elections = Elections::Voters;
         settings.trusted_cas = client_tls.iter().chain(peer_tls).flat_map(|tls| tls.ca_fingerprints()).collect();
         settings.trusted_cas.dedup();
-        settings.has_asked_members = true;
-        settings.member_name = Some(member.name.clone());
         settings.learners_max = member.learners_max;
         settings.revisions_kept = cluster.revisions_kept;
-        settings
+        Ok(settings)
     }
 }
 
@@ -136,75 +113,20 @@ impl Mode for EtcdMode {
             // Before this member listens: members that start together would wait for each other's response.
             guards::check_peers(member, self.peer_tls.as_ref()).await?;
         }
-        let began = Instant::now();
+        let mut settings = self.settings(launch, member, has_data, imported.is_some())?;
         if imported.is_none() {
-            let (_, tls) = PeerTls::by_url(vec![], self.peer_tls.clone())?;
-            let listed = member.other_peers().map(Url::to_string).collect();
-            let (data_dir, peer_urls) = (&member.data_dir, &texts(&member.advertise_peer));
-            Newcomer { data_dir, peer_urls, listed, tls: Some(&tls), is_listening: false }.ask_members(buckets).await?;
+            netsy_node::ask_members(&settings, buckets, false).await.map_err(StartFailure::into_error)?;
         }
-        let cache = ClusterCache::read(&member.data_dir).filter(|_| has_data);
-        let is_member = |own: &&Registration| own.membership().is_some_and(|known| !known.removed);
-        let cached = cache.as_ref().and_then(|cache| Some((cache, cache.own().filter(is_member)?)));
-        let own_disk = cached
-            .map(|(cache, own)| (cache, launch.settings(own.node_id.clone())))
-            .filter(|(cache, usual)| cache.can_do_without(&buckets.control.describe(), usual.keep_vote_on_stop));
-        let listen = || endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption);
-        let mut peers = None;
-        let from_bucket = async {
-            if let Some((cache, _)) = &own_disk {
-                cache.check_bucket(buckets).await?;
-            }
-            let cluster_id = self.cluster_id(buckets, member, has_data || imported.is_some()).await?;
-            // Before it joins, so that a port that is taken leaves no trace in the bucket.
-            peers = Some(listen()?);
-            let join = join_of(member, &cluster_id, has_data);
-            let joined = join.resolve_with(buckets, member.sets_advertise_peer, cache.as_ref()).await?;
-            let manifest = if cluster.has_explicit_replication { None } else { read_manifest(buckets).await };
-            anyhow::Ok(self.settings(launch, cluster_id, joined, manifest.as_ref()))
-        };
-        let found = match &own_disk {
-            // The other half is for the node's own checks.
-            Some((_, usual)) => {
-                let wait = (usual.bucket_wait / 2).saturating_sub(began.elapsed());
-                buckets.metrics.outage.limit(wait, from_bucket).await
-            }
-            None => Some(from_bucket.await),
-        };
-        let late = || StartError::Store(StoreError::unavailable("get", keys::CLUSTER, "no response in time")).into();
-        // At any step, because a store can serve reads while its listings fail.
-        let is_stores = |error: &StartError| error.storage_is_out() || own_disk.is_some() && error.is_failed_request();
-        let mut settings = match (found.unwrap_or_else(|| Err(late())), cached) {
-            (Err(error), Some((cache, own))) if error.downcast_ref().is_some_and(is_stores) => {
-                peers = Some(peers.map_or_else(listen, Ok)?);
-                self.settings_from_cache(launch, cache, own).await?
-            }
-            (settings, _) => settings?,
-        };
-        settings.bucket_wait -= began.elapsed().min(settings.bucket_wait / 2);
-        Ok(Prepared { settings, peers })
+        // Before it joins, so that a port that is taken leaves no trace in the bucket.
+        let peers = endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption)?;
+        (settings.has_asked_members, settings.peer_tls) = (true, Some(peers.tls.clone()));
+        Ok(Prepared { settings, peers: Some(peers) })
     }
 
     async fn supervise(&self, node: &Node) {
         node.removed().await;
         tracing::warn!(event = "member_removed", "the member has been permanently removed from the cluster");
     }
-}
-
-fn join_of(member: &Member, cluster_id: &str, has_data: bool) -> Join {
-    Join {
-        cluster_id: cluster_id.to_owned(),
-        name: member.name.clone(),
-        peer_urls: texts(&member.advertise_peer),
-        initial_cluster: member.initial_cluster.iter().map(|(name, urls)| (name.clone(), texts(urls))).collect(),
-        existing: member.existing,
-        has_data,
-    }
-}
-
-/// Errors are left for the node to report when it opens the bucket.
-async fn read_manifest(buckets: &Buckets) -> Option<ClusterManifest> {
-    ClusterManifest::from_json(&buckets.control.get(keys::CLUSTER).await.ok()??.bytes).ok()
 }
 
 fn texts(urls: &[Url]) -> Vec<String> {

@@ -30,6 +30,8 @@ pub struct Launch {
     pub endpoints: Endpoints,
     pub feature_level_max: FeatureLevel,
     pub resume_cluster: Option<ClusterUid>,
+    /// `NETSY_PEERS`.
+    pub peers: Vec<String>,
     pub options: Options,
     pub gateway: GatewayOptions,
     /// The process outlives the node. It must survive the node's panics, and get its ports, threads and files back.
@@ -45,6 +47,7 @@ impl Launch {
             endpoints,
             feature_level_max: FeatureLevel::MAX,
             resume_cluster: None,
+            peers: vec![],
             options: Options::default(),
             gateway: GatewayOptions::default(),
             is_embedded: false,
@@ -56,6 +59,7 @@ impl Launch {
         let mut settings = self.cluster.node_settings(node_id, self.data_dir.clone());
         settings.feature_level_max = self.feature_level_max;
         settings.resume_cluster = self.resume_cluster;
+        settings.peers.clone_from(&self.peers);
         settings.contains_panics = self.is_embedded;
         settings
     }

@@ -72,10 +72,10 @@ impl Node {
             found = read => found.map(Some).or_else(|error| if may_use_cache() { Ok(None) } else { Err(error) })?,
             () = outage => None,
         };
-        let Some(found) = found else { return Ok(self.members_of(&self.0.registry.registrations())) };
-        let members = self.members_of(&found);
-        self.0.driver.observe_registrations(began, found);
-        Ok(members)
+        if let Some(found) = found {
+            self.0.driver.observe_registrations(began, found);
+        }
+        Ok(self.members_of(&self.0.registry.registrations()))
     }
 
     async fn members_as_of(&self, age_max: Duration) -> Vec<MemberInfo> {

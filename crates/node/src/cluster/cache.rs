@@ -1,17 +1,15 @@
 //! A copy of the manifest and the registrations in the data directory, from which a node starts during a bucket outage.
 
 use crate::cluster::Registry;
-use crate::cluster::guard::{Known, rests_on_disks};
-use crate::cluster::lost_registrations::{is_earlier_start, is_predecessor};
-use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::guard::rests_on_disks;
+use crate::cluster::lost_registrations::is_outdated;
 use crate::error::StartError;
 use crate::host::blocking;
-use netsy_api::ids::{Incarnation, NodeId};
+use netsy_api::ids::NodeId;
 use netsy_localdb::LocalDb;
 use netsy_objects::encryption::KeyObject;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
-use netsy_objects::{Buckets, StoreError, keys};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
@@ -53,37 +51,15 @@ impl ClusterCache {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
     }
 
-    /// R19: whether `stored` is a registration that the one of `database` had replaced, and so counts as lost.
-    pub(crate) fn outdates(&self, stored: &Registration, database: Incarnation) -> bool {
-        rests_on_disks(&self.manifest) && self.own().is_some_and(|own| is_predecessor(stored, own, database))
-    }
-
-    /// R19: the registration that has the member's name, role and URLs. It is `stored`, unless the cache has a later start
-    /// of that database. A removal still counts.
+    /// R19: the registration that has the member's name, role and URLs. It is `stored`, unless the cache has a later one.
     pub(crate) fn latest<'a>(&'a self, stored: &'a Registration) -> &'a Registration {
-        let is_later = |known: &&Registration| known.node_id == stored.node_id && is_earlier_start(stored, known);
-        let later = self.registrations.iter().find(is_later);
-        later.filter(|_| rests_on_disks(&self.manifest) && !stored.is_removed()).unwrap_or(stored)
-    }
-
-    /// Whether the voters elected without the bucket, and that bucket was the one at `location`. A failed request is then no
-    /// sign of wrong settings. With `keeps_vote`, a cluster that was stopped can do without it too (R21).
-    #[doc(hidden)]
-    pub fn can_do_without(&self, location: &str, keeps_vote: bool) -> bool {
-        let is_stopped = self.manifest.voters_elect() && self.manifest.voters.is_empty();
-        (rests_on_disks(&self.manifest) || keeps_vote && is_stopped)
-            && self.own().is_some_and(|own| own.has_probed(location))
-    }
-
-    /// Fails as in an outage if the bucket has lost the manifest or this node's registration, or holds another cluster (R19).
-    #[doc(hidden)]
-    pub async fn check_bucket(&self, buckets: &Buckets) -> Result<(), StartError> {
-        let store =
-            ManifestStore::new(buckets.control.clone()).guarded(Arc::default(), Known::of(&self.manifest, None));
-        let (_, stored) = futures::try_join!(store.read(), store.registration(&self.node_id))?;
-        let own = stored.filter(|(stored, _)| self.own().is_none_or(|own| !self.outdates(stored, own.incarnation)));
-        // A member that was removed long ago has no registration either, and is refused when it registers.
-        own.map(drop).ok_or_else(|| StoreError::unavailable("get", keys::node(&self.node_id), "it is missing").into())
+        if !rests_on_disks(&self.manifest) {
+            return stored;
+        }
+        self.registrations
+            .iter()
+            .find(|known| known.node_id == stored.node_id && is_outdated(stored, known))
+            .unwrap_or(stored)
     }
 
     /// The wrapped data key that the file has beside these fields.

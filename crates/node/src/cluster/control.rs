@@ -5,7 +5,8 @@ use crate::cluster::convert::to_stored;
 use crate::cluster::convert::{elections_of, from_stored, registered};
 use crate::cluster::encryption;
 use crate::cluster::founding;
-use crate::cluster::lost_registrations::is_rolled_back;
+use crate::cluster::guard::position;
+use crate::cluster::lost_registrations::{is_rolled_back, keeps_name};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::peers::PeerLinks;
 use crate::error::StartError;
@@ -28,6 +29,7 @@ use netsy_protocol::step::ClusterState;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::time::Instant;
 
 /// Versions to cache. The engine swaps from the one that it last read or wrote.
@@ -37,6 +39,8 @@ const CACHED_VERSIONS_MAX: usize = 8;
 pub(crate) trait ControlEvents: Sync {
     /// Whether the local log has any entry.
     fn has_entries(&self) -> bool;
+    /// Whether this node has known no Primary for longer than a failover takes.
+    fn is_leaderless(&self) -> bool;
     /// Whether this node is stopping, or draining before a stop.
     fn is_leaving(&self) -> bool;
     fn registrations_read(&self, began: Instant, found: Vec<Registration>);
@@ -84,6 +88,9 @@ pub(crate) struct ControlCalls {
     pub(crate) local: Arc<LocalLog>,
     /// A node without peers creates no cluster before this time.
     pub(crate) create_after: Instant,
+    /// How many nodes `NETSY_PEERS` names.
+    pub(crate) named_peers: usize,
+    pub(crate) has_reported_wait: AtomicBool,
     /// `replication.keep_vote_on_stop`.
     pub(crate) keeps_vote: bool,
     pub(crate) manifests: Remembered<stored::ClusterManifest>,
@@ -115,7 +122,7 @@ impl ControlCalls {
             },
             StoreCall::SwapManifest { expected, manifest } => self.swap_manifest(expected, *manifest, elections).await,
             StoreCall::ReadLock => self.read_lock().await,
-            StoreCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock).await,
+            StoreCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock, driver).await,
             StoreCall::ListNodes => self.list_nodes(driver).await,
             StoreCall::MarkStopped { node_id, incarnation } => {
                 mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| StoreResult::Done)
@@ -156,13 +163,19 @@ impl ControlCalls {
     async fn may_elect(&self, wanted: &Manifest, driver: &dyn ControlEvents) -> bool {
         let current = self.registry.store.newest();
         if !founding::has_formed(current.as_ref()) {
-            return founding::may_form(&self.registry, &self.peers, self.create_after).await;
+            return founding::has_named_majority(&self.peers, self.named_peers, &self.has_reported_wait).await
+                && founding::may_form(&self.registry, &self.peers, self.create_after).await;
         }
         // A term that was resumed from the disks brings its voters (R21).
         if !wanted.voters.is_empty()
             || !current.is_some_and(|current| current.voters.is_empty() && wanted.term > current.term)
         {
             return true;
+        }
+        if !driver.has_entries()
+            && !founding::has_named_majority(&self.peers, self.named_peers, &self.has_reported_wait).await
+        {
+            return false;
         }
         founding::may_resume(&self.registry, &self.peers, self.keeps_vote && driver.has_entries()).await.unwrap_or_else(
             |why| {
@@ -278,10 +291,15 @@ impl ControlCalls {
         })))
     }
 
-    async fn swap_lock(&self, expected: Option<Nonce>, wanted: ElectorLock) -> Result<StoreResult, StartError> {
+    async fn swap_lock(
+        &self,
+        expected: Option<Nonce>,
+        wanted: ElectorLock,
+        driver: &dyn ControlEvents,
+    ) -> Result<StoreResult, StartError> {
         let remembered = &self.locks;
         let before = match expected {
-            None => None,
+            None => self.check_own_prefix().await.map(|()| None)?,
             Some(nonce) => match remembered.get(nonce) {
                 Some(found) => Some(found),
                 None => match self.registry.store.read_lock().await? {
@@ -294,7 +312,8 @@ impl ControlCalls {
         if let Some(complete_until) = self.registry.complete_until.lock().take() {
             complete_until.record(&mut extra);
         }
-        let next = stored::ElectorLock {
+        let is_renewal = wanted.session == self.registry.me.session;
+        let mut next = stored::ElectorLock {
             schema_version: stored::SCHEMA_VERSION,
             cluster_id: self.registry.identity.cluster_name.clone(),
             node_id: wanted.node_id,
@@ -304,6 +323,9 @@ impl ControlCalls {
             nonce: wanted.nonce,
             extra,
         };
+        if is_renewal {
+            next.set_leaderless(self.registry.elections() == Elections::Voters && driver.is_leaderless());
+        }
         Ok(match self.registry.store.swap_lock(before.as_ref().map(|(_, version)| version), &next).await? {
             Swapped::Won(version) => {
                 remembered.put(next.nonce, next, version);
@@ -313,9 +335,29 @@ impl ControlCalls {
         })
     }
 
+    /// R23: a missing lock may mean that the prefix was emptied for a restore, which a lock of this cluster would spoil.
+    async fn check_own_prefix(&self) -> Result<(), StartError> {
+        let store = &self.registry.store;
+        let Some(known) = store.newest() else { return Ok(()) };
+        if store.read().await?.is_some_and(|found| position(&found) >= position(&known)) {
+            return Ok(());
+        }
+        Err(StartError::Config(format!(
+            "objects {} and {} are missing or were replaced, but this node has a cluster's data: restore the bucket's objects, \
+             or correct the bucket and prefix",
+            keys::CLUSTER,
+            keys::ELECTOR
+        )))
+    }
+
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
         let began = Instant::now();
-        let found = self.registry.store.registrations().await?;
+        let (me, mut found) = (&self.registry.me, self.registry.store.registrations().await?);
+        if found.iter().all(|r| r.node_id != me.node_id || r.incarnation != me.incarnation)
+            && self.reclaim_name().await?
+        {
+            found = self.registry.store.registrations().await?;
+        }
         let own = found.iter().find(|r| r.node_id == self.registry.me.node_id);
         if let Some(why) =
             displaced(&self.registry.me.node_id, self.registry.me.incarnation, self.registry.boot(), &found)
@@ -331,6 +373,34 @@ impl ControlCalls {
         }
         driver.registrations_read(began, found);
         Ok(StoreResult::Nodes(nodes))
+    }
+
+    /// R24: a voter writes its registration again if the bucket has lost it, or has another database's. Returns whether it did.
+    async fn reclaim_name(&self) -> Result<bool, StartError> {
+        let Registry { me, store, .. } = &*self.registry;
+        let Some(mut own) = self.registry.own_registration() else { return Ok(false) };
+        loop {
+            let (stored, version) = store.registration(&me.node_id).await?.unzip();
+            // Read last, because the other database may have been given the vote meanwhile, or been elected.
+            let holds_vote = store.read().await?.is_some_and(|manifest| {
+                let has_lost = manifest.primary.node_id == me.node_id && manifest.primary.incarnation != me.incarnation;
+                keeps_name(&manifest, &me.node_id, me.incarnation) && !has_lost
+            });
+            match stored {
+                Some(stored) if stored.incarnation == me.incarnation => return Ok(true),
+                Some(stored) if stored.is_removed() => return Ok(false),
+                // A copy of this database has run since (R11).
+                Some(stored) if stored.boot_of(me.incarnation).is_some_and(|boot| boot > own.boot) => return Ok(false),
+                _ if !holds_vote => return Ok(false),
+                Some(stored) => own.set_replaced(&stored, &[]),
+                None => {}
+            }
+            own.nonce = nonce()?;
+            if let Swapped::Won(_) = store.swap_registration(version.as_ref(), &own).await? {
+                tracing::warn!(event = "registration_restored", node = %me.node_id, "a registration was lost; wrote it again");
+                return Ok(true);
+            }
+        }
     }
 
     /// Marks this node as running, as at startup, after it was deregistered while unreachable.
@@ -369,7 +439,7 @@ fn log_bootstrap(beginning: LogStart) {
     }
 }
 
-/// Detects that another process has since registered under this node's name; the newer registration wins (R11). If both
+/// Detects that another process has since registered under this node's name; unless this one holds the vote (R24), the newer registration wins. If both
 /// kept running, they would take the lock and leadership from each other forever, and on copies of one database they
 /// would vote twice.
 fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Registration]) -> Option<String> {
@@ -433,6 +503,23 @@ mod tests {
         assert!(reads() - before <= 8, "{} reads in a second", reads() - before);
         std::fs::remove_file(&file).expect("removed");
         node.serving().await.expect("serves");
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_lost_lock_is_created_again_only_beside_the_clusters_manifest() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = crate::test_nodes::alone(directory.path(), |config| config.copies_min = 1).await;
+        let [manifest, lock] = [keys::CLUSTER, keys::ELECTOR].map(|key| directory.path().join("store").join(key));
+        let aside = directory.path().join("aside");
+        std::fs::rename(&manifest, &aside).expect("moved");
+        std::fs::remove_file(&lock).expect("removed");
+        let reads = || node.0.metrics.store.of(ObjectKind::Elector).reads.count_of(CallOutcome::Missing);
+        let before = reads();
+        crate::test_nodes::eventually("two attempts", || lock.exists() || reads() >= before + 3).await;
+        assert!(!lock.exists());
+        std::fs::rename(&aside, &manifest).expect("moved back");
+        crate::test_nodes::eventually("a new lock", || lock.exists()).await;
         node.finish().await;
     }
 

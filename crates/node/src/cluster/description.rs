@@ -4,6 +4,8 @@ use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;
 use crate::cluster::guard::position;
 use crate::cluster::peers::PeerLinks;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_objects::manifest::Registration;
 use netsy_peer::tls::PeerTls;
@@ -96,7 +98,12 @@ pub(crate) async fn survey<'a>(tls: Option<&PeerTls>, nodes: Vec<&'a Registratio
 }
 
 async fn request<'a>(tls: Option<&PeerTls>, registration: &'a Registration) -> Option<Response<'a>> {
-    Some(Response { registration, description: request_at(tls, registration.peer_urls.first()?).await? })
+    let mut requests: FuturesUnordered<_> = registration.peer_urls.iter().map(|url| request_at(tls, url)).collect();
+    loop {
+        if let Some(description) = requests.next().await? {
+            return Some(Response { registration, description });
+        }
+    }
 }
 
 /// `Some(None)` from an older release.
@@ -117,7 +124,8 @@ pub(crate) async fn responding_voters(registry: &Registry, peers: &PeerLinks, vo
     let registrations = registry.registrations();
     let is_asked =
         |r: &&Registration| r.node_id != registry.me.node_id && voters.iter().any(|v| v.node_id == r.node_id);
-    let urls: Vec<_> = registrations.iter().filter(is_asked).filter_map(|r| r.peer_urls.first().cloned()).collect();
+    let urls: Vec<_> =
+        registrations.iter().filter(is_asked).flat_map(|r| peers.urls_of(&r.node_id, r.peer_urls.clone())).collect();
     let mut found = describe_all(peers.get().and_then(|peers| peers.tls()), &urls).await;
     found.retain(|other| voters.iter().any(|voter| voter.incarnation == other.incarnation));
     found

@@ -2,7 +2,6 @@
 
 use super::Registry;
 use super::broadcast::call_everywhere;
-use super::cache::ClusterCache;
 use super::manifest_store::ManifestStore;
 use super::peers::PeerLinks;
 use crate::cluster::peer_call::PeerCall;
@@ -12,16 +11,14 @@ use netsy_objects::encryption::{EncryptionState, KeyId, Keyring, LEVEL, usage};
 use netsy_objects::manifest::ClusterManifest;
 use netsy_objects::{Bucket, StoreError};
 use netsy_peer::ForwardReply;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Keeps encryption on if the data directory records it, and the manifest that `store` has read does not.
-pub(crate) fn recall(store: &ManifestStore, data_dir: &Path) {
+/// Keeps encryption on if the manifest `known` from the data directory records it, and the one that `store` has read does not.
+pub(crate) fn recall(store: &ManifestStore, known: &ClusterManifest) {
     let Some(current) = store.newest().filter(|current| current.encryption().is_none()) else { return };
-    let Some(known) = ClusterCache::read(data_dir).map(|cache| cache.manifest) else { return };
     let is_other = known.cluster_id != current.cluster_id
         || known.cluster_uid().zip(current.cluster_uid()).is_some_and(|(known, current)| known != current);
     if let Some(state) = known.encryption().filter(|_| !is_other) {

@@ -12,6 +12,7 @@ use netsy_objects::member::UNSTARTED;
 use netsy_peer::Remote;
 use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,6 +42,29 @@ fn attendance(registry: &Registry, peers: &PeerLinks) -> (Vec<Registration>, Vec
 /// R13: a cluster that lists its members forms only with a majority of them.
 fn has_majority(present: usize, missing: usize) -> bool {
     missing == 0 || present > missing || is_mutant("FormWithoutMajority")
+}
+
+/// R13: waits a moment until a majority of the `named` nodes is connected, counting this one.
+pub(crate) async fn has_named_majority(peers: &PeerLinks, named: usize, is_reported: &AtomicBool) -> bool {
+    let deadline = Instant::now() + ATTEMPT;
+    loop {
+        let present = peers.connected().len() + 1;
+        if has_majority(present, named.saturating_sub(present)) {
+            return true;
+        }
+        if Instant::now() >= deadline {
+            if !is_reported.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    event = "cluster_waits_for_peers",
+                    present,
+                    named,
+                    "a node without data starts a cluster only with a majority of the nodes in NETSY_PEERS"
+                );
+            }
+            return false;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Waits a moment for a majority of the listed members, and until `not_before`. Returns whether the cluster may form.

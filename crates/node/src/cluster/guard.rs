@@ -1,7 +1,7 @@
 //! Where the voters elect, a bucket that is not as this node left it counts as unavailable (R19).
 //!
 //! Every read of the manifest is compared with what the node knows. After a mismatch, all requests fail as in an outage, so
-//! nothing acts on what the bucket says or writes to it. Only `lifecycle::refill` bypasses the gate, and opens it again.
+//! nothing acts on what the bucket says or writes to it. Only `lifecycle::background::refill` bypasses the gate, and opens it again.
 
 use super::founding::has_formed;
 use netsy_api::ids::{ClusterUid, Nonce, Term};
@@ -26,7 +26,7 @@ pub(crate) fn position(manifest: &ClusterManifest) -> (Term, u64) {
 
 /// What a node knows the bucket to have held.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
+pub(crate) struct KnownBucket {
     pub(crate) uid: Option<ClusterUid>,
     pub(crate) restore_id: Option<Nonce>,
     /// The [`position`] of the newest manifest that it read.
@@ -48,7 +48,7 @@ pub(crate) enum Mismatch {
     Replaced,
 }
 
-impl Known {
+impl KnownBucket {
     /// `None` if the bucket is the authority for this cluster.
     pub(crate) fn of(manifest: &ClusterManifest, delegated: Option<(Term, u64)>) -> Option<Self> {
         let known = Self {
@@ -109,7 +109,7 @@ impl Mismatch {
 
 /// Decides whether a node's requests reach the bucket.
 #[derive(Default)]
-pub(crate) struct Guard {
+pub(crate) struct BucketGuard {
     gate: Arc<Gate>,
     state: Mutex<State>,
     /// The manifest or a registration may have to be written again.
@@ -126,7 +126,7 @@ struct State {
     delegated: Option<(Term, u64)>,
 }
 
-impl Guard {
+impl BucketGuard {
     /// Returns a bucket whose requests fail before [`admit`](Self::admit), and during a mismatch.
     pub(crate) fn attach(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
         self.gate.guard(bucket)
@@ -150,7 +150,7 @@ impl Guard {
         self.state.lock().mismatch.as_ref().map(|(_, problem)| problem.clone())
     }
 
-    /// See [`Known::delegated`].
+    /// See [`KnownBucket::delegated`].
     pub(crate) fn delegated(&self) -> Option<(Term, u64)> {
         self.state.lock().delegated
     }
@@ -182,7 +182,7 @@ mod tests {
         let base = node.0.registry.store.newest().expect("a manifest");
         node.finish().await;
         let at = |term, config_version| ClusterManifest { term: Term(term), config_version, ..base.clone() };
-        let known = Known {
+        let known = KnownBucket {
             uid: base.cluster_uid(),
             restore_id: None,
             manifest: (Term(5), 10),
@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(known.compare(Some(&unstarted)), Some(Mismatch::Replaced));
         let mut own_origin = unstarted;
         own_origin.set_restored();
-        let known = Known { restore_id: own_origin.restore_id(), ..known };
+        let known = KnownBucket { restore_id: own_origin.restore_id(), ..known };
         assert_eq!(known.compare(Some(&own_origin)), Some(Mismatch::RolledBack));
     }
 }

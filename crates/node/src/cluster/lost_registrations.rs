@@ -6,7 +6,7 @@ use super::manifest_store::ManifestStore;
 use super::peers::PeerLinks;
 use crate::error::StartError;
 use netsy_api::ids::{Incarnation, NodeId};
-use netsy_objects::manifest::Registration;
+use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_runtime::simulation::is_mutant;
 
 /// The database with which `node` runs, or else votes.
@@ -17,24 +17,21 @@ fn database_in_use(registry: &Registry, peers: &PeerLinks, node: &NodeId) -> Opt
     own.or_else(connected).or_else(voting)
 }
 
-pub(super) fn is_earlier_start(stored: &Registration, known: &Registration) -> bool {
-    stored.incarnation == known.incarnation && stored.boot < known.boot
-}
-
-/// R19: whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced.
+/// R19: whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced. Nothing
+/// undoes a removal, so that is always the later one.
 /// Two new databases that register at once can replace each other, and then the stored one wins.
-fn is_outdated(stored: &Registration, known: &Registration) -> bool {
-    is_earlier_start(stored, known)
-        || known.has_replaced(stored) && !stored.has_replaced(known) && !is_mutant("ReplacedDatabaseReturns")
+pub(super) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
+    if stored.is_removed() != known.is_removed() {
+        return known.is_removed();
+    }
+    stored.incarnation == known.incarnation && stored.boot < known.boot
+        || known.has_replaced(stored) && !stored.has_replaced(known)
 }
 
-/// R19: whether `known` is the registration of `database`, and `stored` that of a database which it replaced. A removal
-/// still counts.
-pub(crate) fn is_predecessor(stored: &Registration, known: &Registration, database: Incarnation) -> bool {
-    known.incarnation == database
-        && stored.incarnation != database
-        && !stored.is_removed()
-        && is_outdated(stored, known)
+/// R24: whether `database` holds the vote of `node`. No registration then takes that name from it.
+pub(crate) fn keeps_name(manifest: &ClusterManifest, node: &NodeId, database: Incarnation) -> bool {
+    manifest.voters.iter().chain(&manifest.kept).any(|voter| voter.node_id == *node && voter.incarnation == database)
+        && !is_mutant("RegistrationUnseatsVoter")
 }
 
 /// Whether a rollback has brought back `stored` in place of a registration that this node keeps.
@@ -116,7 +113,6 @@ pub(crate) async fn restore(
 mod tests {
     use super::*;
     use netsy_api::ids::Nonce;
-    use netsy_objects::member::Membership;
 
     fn registration(incarnation: u128, boot: u64) -> Registration {
         Registration {
@@ -152,27 +148,30 @@ mod tests {
         let mut all = vec![registration(0, 1)];
         for incarnation in 1..20 {
             let mut next = registration(incarnation, 1);
-            next.set_replaced(all.last().expect("one"));
+            next.set_replaced(all.last().expect("one"), &[]);
             all.push(next);
         }
         let outdated = all.iter().filter(|stored| is_newer(&all[18], Some(stored), None, false));
         assert_eq!(outdated.map(|stored| stored.incarnation.0).collect::<Vec<_>>(), (2..18).collect::<Vec<_>>());
         let mut retried = all[17].clone();
-        retried.set_replaced(&all[18]);
+        retried.set_replaced(&all[18], &[]);
         assert!(!is_outdated(&retried, &all[18]), "both would keep running");
     }
 
     #[test]
-    fn only_a_replaced_database_that_was_not_removed_is_a_predecessor() {
-        let (mut older, mut newer) = (registration(1, 3), registration(2, 5));
-        newer.set_replaced(&older);
-        assert!(is_predecessor(&older, &newer, newer.incarnation));
-        assert!(!is_predecessor(&newer, &older, older.incarnation), "the older disk has returned");
-        assert!(!is_predecessor(&older, &newer, Incarnation(3)), "the cache is another database's");
-        assert!(!is_predecessor(&registration(3, 1), &newer, newer.incarnation), "it may be a successor");
-        assert!(!is_predecessor(&registration(2, 4), &newer, newer.incarnation), "its boot counter is evidence");
-        older.set_membership(&Membership { removed: true, ..Default::default() });
-        assert!(!is_predecessor(&older, &newer, newer.incarnation));
+    fn a_registration_carries_the_boot_counters_of_the_databases_that_it_replaced() {
+        let (first, mut second, mut third) = (registration(1, 7), registration(2, 1), registration(3, 2));
+        second.set_replaced(&first, &[]);
+        third.set_replaced(&second, &[]);
+        let counters = |of: &Registration| [1, 2, 3, 4].map(|database| of.boot_of(Incarnation(database)));
+        assert_eq!(counters(&third), [Some(7), Some(1), Some(2), None]);
+        let mut returned = Registration { extra: third.extra.clone(), ..registration(1, 8) };
+        returned.set_replaced(&third, &[]);
+        assert_eq!(counters(&returned), [Some(8), Some(1), Some(2), None]);
+        // An older release names the database that it replaces, but keeps no counter for it.
+        let mut older = Registration { extra: returned.extra.clone(), ..registration(4, 1) };
+        older.extra.insert("replaced".to_owned(), serde_json::json!([Incarnation(1)]));
+        assert_eq!(older.boot_of(Incarnation(1)), Some(u64::MAX));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Reads and compare-and-swaps of `cluster.json` and the registrations (R1, R11).
 
-use super::guard::{Guard, Known, position};
+use super::guard::{BucketGuard, KnownBucket, position};
 use crate::error::{ManifestStoreError, StartError};
 use crate::host::random::nonce;
 use bytes::Bytes;
@@ -10,10 +10,13 @@ use netsy_objects::encryption::{EncryptionState, KeySettings, Keyring};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration};
+use netsy_objects::process::store_location;
 use netsy_objects::reach::LogReach;
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
-use netsy_objects::{Bucket, StoreError, Version, keys};
+use netsy_objects::{Bucket, Object, StoreError, Version, keys};
+use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -35,7 +38,7 @@ pub(crate) enum Swapped {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Expected {
     /// What an earlier process knew, if anything.
-    Fixed(Option<Known>),
+    Fixed(Option<KnownBucket>),
     /// What this process has learned.
     Newest,
 }
@@ -56,9 +59,11 @@ pub(crate) struct ManifestStore {
     newest: Mutex<Option<ClusterManifest>>,
     pub(crate) expected: Expected,
     /// Learns of every read that is not as `expected`.
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<BucketGuard>,
     /// The last listing of the registrations that came from the expected bucket.
     listed: Mutex<Vec<Registration>>,
+    /// The nodes whose registrations could not be decoded at the last read.
+    unreadable: Mutex<BTreeSet<NodeId>>,
     /// Once set, every manifest written carries it, and a manifest with another one is an error.
     cluster_uid: OnceLock<ClusterUid>,
     /// The furthest reach in any manifest, lock or registration read.
@@ -97,6 +102,7 @@ impl ManifestStore {
             expected: Expected::Fixed(None),
             guard: Arc::default(),
             listed: Mutex::default(),
+            unreadable: Mutex::default(),
             cluster_uid: OnceLock::new(),
             reach: Mutex::default(),
         }
@@ -123,18 +129,18 @@ impl ManifestStore {
     }
 
     /// Reports to `guard` a bucket that lacks what is `known`.
-    pub(crate) fn guarded(self, guard: Arc<Guard>, known: Option<Known>) -> Self {
+    pub(crate) fn guarded(self, guard: Arc<BucketGuard>, known: Option<KnownBucket>) -> Self {
         Self { guard, expected: Expected::Fixed(known), ..self }
     }
 
     /// `None` while the bucket is the authority.
-    pub(crate) fn known(&self) -> Option<Known> {
+    pub(crate) fn known(&self) -> Option<KnownBucket> {
         match self.expected {
             Expected::Fixed(known) => known,
             Expected::Newest => {
                 let delegated = self.guard.delegated();
-                Known::of(self.newest.lock().as_ref()?, delegated)
-                    .map(|known| Known { uid: self.cluster_uid(), ..known })
+                KnownBucket::of(self.newest.lock().as_ref()?, delegated)
+                    .map(|known| KnownBucket { uid: self.cluster_uid(), ..known })
             }
         }
     }
@@ -151,6 +157,24 @@ impl ManifestStore {
 
     pub(crate) fn describe(&self) -> String {
         self.bucket.describe()
+    }
+
+    /// Like [`Self::describe`], with the endpoint. Two services can have buckets of the same name.
+    pub(crate) fn location(&self) -> String {
+        store_location(self.describe(), &self.bucket.endpoint())
+    }
+
+    /// Whether the node last registered in this very store. One that recorded no endpoint matches any.
+    pub(crate) fn is_location_of(&self, registration: &Registration) -> bool {
+        registration.has_probed(&self.describe())
+            && registration
+                .probed_endpoint()
+                .is_none_or(|endpoint| is_same_endpoint(&endpoint, &self.bucket.endpoint()))
+    }
+
+    pub(crate) fn set_location_of(&self, registration: &mut Registration) {
+        registration.set_probed(&self.describe());
+        registration.set_probed_endpoint(&self.bucket.endpoint());
     }
 
     /// The identity that this node's database is bound to.
@@ -260,11 +284,23 @@ impl ManifestStore {
         Ok(Some((manifest, version)))
     }
 
+    /// R24: one that cannot be decoded counts as missing, so that no damaged object keeps a node from starting.
     pub(crate) async fn registration(
         &self,
         node: &NodeId,
     ) -> Result<Option<(Registration, Version)>, ManifestStoreError> {
-        Ok(self.get::<Registration>(&keys::node(node)).await?.inspect(|(found, _)| self.observe_reach(&found.extra)))
+        match self.get::<Registration>(&keys::node(node)).await {
+            Err(ManifestStoreError::Invalid(ManifestError::Invalid(error))) if skips_damaged_registration() => {
+                if self.unreadable.lock().insert(node.clone()) {
+                    tracing::warn!(event = "registration_ignored", %error, "ignoring a registration; its node will write it again");
+                }
+                Ok(None)
+            }
+            found => {
+                self.unreadable.lock().remove(node);
+                Ok(found?.inspect(|(found, _)| self.observe_reach(&found.extra)))
+            }
+        }
     }
 
     /// Writes `manifest` if the stored version is `expected`. With `None`, the write is create-only.
@@ -300,6 +336,7 @@ impl ManifestStore {
         Ok(swapped)
     }
 
+    /// Without an `expected` version, it also replaces an object that counts as missing.
     pub(crate) async fn swap_registration(
         &self,
         expected: Option<&Version>,
@@ -310,6 +347,11 @@ impl ManifestStore {
         let key = keys::node(&registration.node_id);
         let registration =
             Registration { schema_version: self.feature_level().schema_version(), ..registration.clone() };
+        let is_damaged =
+            |object: &Object| matches!(Registration::from_json(&object.bytes), Err(ManifestError::Invalid(_)));
+        let may_be_damaged = expected.is_none() && self.unreadable.lock().contains(&registration.node_id);
+        let damaged = if may_be_damaged { self.bucket.get(&key).await?.filter(is_damaged) } else { None };
+        let expected = expected.or(damaged.as_ref().map(|object| &object.version));
         self.put(&key, expected, &registration, move |r: &Registration| (r.nonce, r.stopped) == (nonce, stopped)).await
     }
 
@@ -415,6 +457,16 @@ impl ManifestStore {
             Settled::Theirs(_) | Settled::Missing => Swapped::Lost,
         })
     }
+}
+
+/// R24.
+fn skips_damaged_registration() -> bool {
+    !is_mutant("DamagedRegistrationStops")
+}
+
+/// R19: a location includes the endpoint.
+fn is_same_endpoint(recorded: &str, own: &str) -> bool {
+    recorded == own || is_mutant("EndpointIgnored")
 }
 
 /// Adds the object's key to an error.

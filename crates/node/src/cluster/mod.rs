@@ -58,6 +58,8 @@ pub(crate) struct Registry {
 #[derive(Default)]
 struct Registrations {
     known: Arc<Vec<Registration>>,
+    /// The last one of this node's own database, which `known` lacks while the bucket does.
+    own: Option<Registration>,
     read_at: Option<Instant>,
     failed_at: Option<Instant>,
 }
@@ -122,14 +124,23 @@ impl Registry {
         self.registrations.lock().known.clone()
     }
 
+    fn is_own(&self, registration: &Registration) -> bool {
+        registration.node_id == self.me.node_id && registration.incarnation == self.me.incarnation
+    }
+
+    pub(crate) fn own_registration(&self) -> Option<Registration> {
+        self.registrations.lock().own.clone()
+    }
+
     /// This node's membership, if it runs in etcd mode.
     pub(crate) fn membership(&self) -> Option<Membership> {
         self.registrations().iter().find(|r| r.node_id == self.me.node_id)?.membership()
     }
 
     pub(crate) fn set_registrations(&self, found: Vec<Registration>) {
+        let own = found.iter().find(|r| self.is_own(r)).cloned().or_else(|| self.own_registration());
         *self.registrations.lock() =
-            Registrations { known: Arc::new(found), read_at: Some(Instant::now()), failed_at: None };
+            Registrations { known: Arc::new(found), own, read_at: Some(Instant::now()), failed_at: None };
         if self.membership().is_some_and(|member| member.removed) {
             self.removed.send_replace(true);
         }
@@ -137,7 +148,10 @@ impl Registry {
 
     /// Records a known node's new process before the next listing, which a bucket that loses it would never show (R19).
     pub(crate) fn observe_start(&self, started: Registration) {
-        let known = &mut self.registrations.lock().known;
+        let Registrations { known, own, .. } = &mut *self.registrations.lock();
+        if self.is_own(&started) {
+            *own = Some(started.clone());
+        }
         let is_earlier = |r: &Registration| {
             r.node_id == started.node_id && (r.incarnation != started.incarnation || r.boot < started.boot)
         };

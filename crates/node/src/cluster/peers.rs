@@ -19,6 +19,8 @@ pub(crate) struct PeerLinks {
     peers: OnceLock<Peers>,
     connected_since: Mutex<BTreeMap<NodeId, Instant>>,
     failures: Mutex<BTreeMap<NodeId, LinkFailures>>,
+    /// The node that last responded at each stable peer URL of the settings.
+    found: Mutex<BTreeMap<String, NodeId>>,
 }
 
 /// What went wrong with one peer since this node started.
@@ -97,12 +99,39 @@ impl PeerLinks {
         }
     }
 
-    /// Connects to the nodes that have not stopped.
-    pub(crate) fn set_nodes(&self, nodes: Vec<RegisteredNode>) {
-        if let Some(peers) = self.get() {
-            let running = nodes.into_iter().filter(|node| !node.stopped && !node.address.is_empty());
-            peers.set_addresses(running.map(|node| (node.node_id, node.address)));
-        }
+    /// Whether the outgoing connection to `peer` is up.
+    pub(crate) fn can_request(&self, peer: &NodeId) -> bool {
+        self.get().and_then(|peers| peers.peer(peer)).is_some_and(|peer| peer.can_request())
+    }
+
+    pub(crate) fn found_at(&self, url: &str) -> Option<NodeId> {
+        self.found.lock().get(url).cloned()
+    }
+
+    /// Returns whether that is news.
+    pub(crate) fn set_found(&self, url: &str, node: NodeId) -> bool {
+        self.found.lock().insert(url.to_owned(), node.clone()) != Some(node)
+    }
+
+    /// The `advertised` URLs of `node`, followed by the others at which it was found.
+    pub(crate) fn urls_of(&self, node: &NodeId, mut advertised: Vec<String>) -> Vec<String> {
+        let found = self.found.lock();
+        let others = found.iter().filter(|(url, found)| *found == node && !advertised.contains(url));
+        let others: Vec<_> = others.map(|(url, _)| url.clone()).collect();
+        advertised.extend(others);
+        advertised
+    }
+
+    /// Connects to the nodes that have not stopped. The engine knows only the first URL of each.
+    pub(crate) fn set_nodes(&self, nodes: Vec<RegisteredNode>, registry: &Registry) {
+        let (Some(peers), registrations) = (self.get(), registry.registrations()) else { return };
+        let running = nodes.into_iter().filter(|node| !node.stopped && !node.address.is_empty());
+        peers.set_address_lists(running.map(|RegisteredNode { node_id, address, .. }| {
+            let registered =
+                registrations.iter().find(|r| r.node_id == node_id && r.peer_urls.first() == Some(&address));
+            let urls = self.urls_of(&node_id, registered.map_or_else(|| vec![address], |r| r.peer_urls.clone()));
+            (node_id, urls)
+        }));
     }
 
     /// Makes a request on this node's own behalf. `None` if `to` is unreachable or refuses it.

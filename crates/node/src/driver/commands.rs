@@ -38,7 +38,7 @@ impl Driver {
         match command {
             Command::Local { .. } => {}
             Command::Send { to, message } => self.execute(Output::Send(to, message.into())),
-            Command::Nodes(nodes) => peers.set_nodes(nodes),
+            Command::Nodes(nodes) => peers.set_nodes(nodes, &self.context.registry),
             Command::Store { call, what } => self.begin_call(call, what, None),
             Command::Abandon(call) => self.cancel_call(call),
             Command::ListAhead => loader.list_ahead(self.query(|engine, _| engine.transfer_source())),

@@ -199,6 +199,10 @@ impl ControlEvents for Driver {
         self.status().end > LogIndex(0)
     }
 
+    fn is_leaderless(&self) -> bool {
+        self.context.state.hub.is_leaderless()
+    }
+
     fn is_leaving(&self) -> bool {
         self.context.host.is_stopping() || self.status().stopping
     }

@@ -27,7 +27,16 @@ impl Driver {
         for (node_id, member) in found.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
             self.handle(Input::HoldLearner { node: node_id.clone(), held: member.learner || member.removed });
         }
+        // The engine notices a change of the first URL only.
+        let before = self.context.registry.registrations();
+        let has_other_urls = |now: &Registration| {
+            before.iter().all(|r| r.node_id != now.node_id || r.peer_urls.get(1..) != now.peer_urls.get(1..))
+        };
+        let must_dial = found.iter().any(|now| now.peer_urls.len() > 1 && has_other_urls(now));
         self.context.registry.set_registrations(found);
+        if must_dial {
+            self.dial_peers();
+        }
     }
 
     /// The registrations, read again if they are older than `age_max` and the bucket responds promptly.

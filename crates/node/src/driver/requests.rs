@@ -113,7 +113,7 @@ impl Driver {
     }
 
     /// Connects to the nodes that the engine announced before this node listened.
-    pub(crate) fn peers_started(&self) {
+    pub(crate) fn dial_peers(&self) {
         self.handle(Input::PublishNodes);
     }
 

@@ -1,7 +1,7 @@
 //! Finds damage to the local database that no request has met yet, and recovers from it. See docs/reference/integrity.md.
 //!
 //! `scrub` reads cold rows, `compare` checks the state digest against other sources, and `snapshot_check` does so before a
-//! snapshot is published. Damage from any source is recorded by `localdb`; `lifecycle::rebuild` decides what follows.
+//! snapshot is published. Damage from any source is recorded by `localdb`; `lifecycle::start::damaged` decides what follows.
 
 mod bucket_digest;
 mod compare;

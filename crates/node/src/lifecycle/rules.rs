@@ -1,13 +1,13 @@
-//! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R19 to R21).
+//! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R19 to R21, R23).
 
-use crate::cluster::description::DiskState;
+use crate::cluster::description::{Description, DiskState};
 use netsy_api::ids::{Nonce, Term};
-use netsy_objects::manifest::{Registration, VoterId};
+use netsy_objects::manifest::{ElectorLock, Registration, VoterId};
 use netsy_runtime::simulation::is_mutant;
 
 /// R11: a database whose boot counter is lower than the `registered` one is a restored backup.
 pub(super) fn is_backup(boot_counter: u64, registered: u64) -> bool {
-    boot_counter < registered && !is_mutant("ForgetBootCounter")
+    compared_boot(boot_counter) < registered && !is_mutant("ForgetBootCounter")
 }
 
 /// R11: so is a peer's, if it is lower than the one that this node `knows`.
@@ -16,8 +16,8 @@ pub(super) fn is_older_disk(boot_counter: u64, knows: u64) -> bool {
 }
 
 /// R11: the boot counter is compared before it is raised, or a backup would catch up through failed starts.
-pub(super) fn compares_boot_first() -> bool {
-    !is_mutant("RaiseBootFirst")
+fn compared_boot(boot_counter: u64) -> u64 {
+    boot_counter + u64::from(is_mutant("RaiseBootFirst"))
 }
 
 /// R11: a registration with the nonce that this process `tried` is its own, and no sign of a later start.
@@ -30,9 +30,24 @@ pub(super) fn fits_any_cluster(is_unused: bool) -> bool {
     is_unused || is_mutant("IgnoreClusterIdentity")
 }
 
-/// R13: a process does not replace the registration of one that is still running.
+/// R23: a process does not replace the registration of one that is still running.
 pub(super) fn must_check_for_live_member() -> bool {
     !is_mutant("TakeOverLiveMember")
+}
+
+/// R23: where the voters elect, a process that has not run here before must hear from the cluster, or challenge it.
+pub(super) fn must_hear_cluster(voters_elect: bool, has_run_here: bool) -> bool {
+    voters_elect && !has_run_here && !is_mutant("NewPlaceUnchecked")
+}
+
+/// R23: only a registered node shows that a process reaches the prefix's owner. An unregistered one may be a copy too.
+pub(super) fn vouches(node: Option<&Description>) -> bool {
+    node.is_none_or(|node| !node.unregistered) || is_mutant("CopiesVouch")
+}
+
+/// R23: an Elector that has known no Primary for seconds does not keep the voters out. They may have elected one without it.
+pub(super) fn holds_prefix(renewed: &ElectorLock, against_voter: bool) -> bool {
+    !(against_voter && renewed.is_leaderless()) || is_mutant("LeaderlessElectorOwns")
 }
 
 /// R19: a Primary refills the bucket only after the voters have confirmed its term.

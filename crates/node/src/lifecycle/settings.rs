@@ -1,5 +1,6 @@
 //! Everything that a node starts with.
 
+use crate::api::membership::MemberFlags;
 use crate::config::NodeConfig;
 use netsy_api::ids::ClusterUid;
 use netsy_mvcc::PrefixQuota;
@@ -53,10 +54,12 @@ pub struct NodeSettings {
     pub clears_nospace: bool,
     /// A panic in the node's threads and tasks ends the node, instead of aborting the process.
     pub contains_panics: bool,
-    /// The caller has run [`Newcomer::ask_members`](crate::Newcomer::ask_members), because it writes to the bucket itself.
+    /// The caller has run [`ask_members`](crate::ask_members), before it began to listen for peers.
     pub has_asked_members: bool,
-    /// etcd's `--name`.
-    pub member_name: Option<String>,
+    /// In etcd mode, the start derives the node's ID, its peer URLs and the cluster's name from these.
+    pub member: Option<MemberFlags>,
+    /// `NETSY_PEERS`: a URL for each node, this one included, that stays valid when the node moves.
+    pub peers: Vec<String>,
     /// etcd's `--max-learners`.
     pub learners_max: Option<usize>,
     /// How many revisions etcd's `--auto-compaction-mode=revision` keeps.
@@ -89,7 +92,8 @@ impl NodeSettings {
             clears_nospace: false,
             contains_panics: false,
             has_asked_members: false,
-            member_name: None,
+            member: None,
+            peers: vec![],
             learners_max: None,
             revisions_kept: None,
             slow_request_threshold: Self::SLOW_REQUEST_THRESHOLD,
@@ -99,6 +103,16 @@ impl NodeSettings {
     /// The elections of a cluster that this node creates.
     pub fn initial_elections(&self) -> Elections {
         self.elections.unwrap_or(self.default_elections)
+    }
+
+    /// The URLs at which the settings expect other nodes.
+    pub(super) fn stable_peer_urls(&self) -> Vec<String> {
+        let mut urls = self.peers.clone();
+        if let Some(MemberFlags { join, .. }) = &self.member {
+            let others = join.initial_cluster.iter().filter(|(name, _)| *name != join.name);
+            urls.extend(others.flat_map(|(_, urls)| urls).cloned());
+        }
+        urls
     }
 
     pub(super) fn tls(&self) -> Option<&PeerTls> {

@@ -1,7 +1,7 @@
 use super::wire;
 use crate::api::Node;
-use crate::lifecycle::peer_handler::PeerHandler;
-use crate::lifecycle::peer_handler::PeerListen;
+use crate::lifecycle::peers::handler::PeerHandler;
+use crate::lifecycle::peers::handler::PeerListen;
 use crate::telemetry::metrics::ObjectKind;
 use crate::test_nodes::{HungDisk, alone, buckets, member};
 use crate::write::window::{LARGE_BYTES, WINDOW_BYTES_MAX};

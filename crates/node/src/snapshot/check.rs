@@ -205,9 +205,6 @@ impl BucketChecker {
         if with_control || awaits_repair || has_control_fault {
             self.check_control_objects().await?;
         }
-        if self.are_registrations_due() {
-            self.check_registrations().await?;
-        }
         if awaits_repair {
             self.check_keys(&mut UnwrapCheck::default(), Tried::Any).await;
         }

@@ -16,10 +16,6 @@ pub(super) struct Findings {
     pub(super) is_inconclusive: bool,
     /// What is wrong with the manifest or a registration.
     pub(super) control: Option<String>,
-    /// The registration, of any node, that cannot be decoded.
-    pub(super) bad_registration: Option<String>,
-    /// When all registrations were last read.
-    pub(super) registrations_at: Option<Instant>,
     /// The last node has begun its check before it stops.
     pub(super) is_last_stop: bool,
     pub(super) keys: KeyFindings,
@@ -83,7 +79,7 @@ impl BucketChecker {
         Evidence {
             node: self.config.node_id.as_str(),
             damage: findings.status.damage.as_deref(),
-            control: mismatch.or(findings.control.as_deref()).or(findings.bad_registration.as_deref()),
+            control: mismatch.or(findings.control.as_deref()),
             conditions_ignored: findings.status.conditions_ignored.as_deref(),
             keys: Some(&findings.keys),
             age: oldest.map(|at| at.elapsed()),

@@ -41,9 +41,6 @@ impl BucketChecker {
                 Verdict::Inconclusive(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
-        while self.check_registrations().await.is_err() {
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
         while !self.check_keys(&mut UnwrapCheck::default(), Tried::Any).await {
             tokio::time::sleep(RETRY_PAUSE).await;
         }

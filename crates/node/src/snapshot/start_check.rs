@@ -5,11 +5,7 @@ use crate::snapshot::check::{BucketChecker, INTERVAL_MAX, INTERVAL_MIN};
 use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::{ErrorKind, StoreError, keys};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// How often the registrations of all nodes are read. Those of the voters are read with the manifest.
-const REGISTRATIONS_INTERVAL: Duration = Duration::from_secs(1_800);
 
 impl BucketChecker {
     /// Fails if the bucket does not respond.
@@ -21,26 +17,6 @@ impl BucketChecker {
         };
         self.audit.findings.lock().control = found;
         Ok(())
-    }
-
-    /// A starting node reads every registration, also those of nodes that are long gone. Fails if the bucket does not
-    /// respond.
-    pub(super) async fn check_registrations(&self) -> Result<(), StoreError> {
-        let found = match self.snapshotter.registry.store.registrations().await {
-            Ok(_) => None,
-            Err(ManifestStoreError::Invalid(error)) => Some(error.to_string()),
-            Err(ManifestStoreError::Store(error)) => return Err(error),
-        };
-        let mut findings = self.audit.findings.lock();
-        (findings.bad_registration, findings.registrations_at) = (found, Some(Instant::now()));
-        Ok(())
-    }
-
-    pub(super) fn are_registrations_due(&self) -> bool {
-        let mut findings = self.audit.findings.lock();
-        // A start reads them too. A new term does not restart the interval.
-        let read_at = *findings.registrations_at.get_or_insert_with(Instant::now);
-        findings.bad_registration.is_some() || read_at.elapsed() >= REGISTRATIONS_INTERVAL
     }
 
     async fn find_control_fault(&self) -> Result<Option<String>, ManifestStoreError> {

@@ -2,8 +2,8 @@
 
 use super::verdict::RestoreState;
 use crate::api::Node;
-use crate::lifecycle::open::Opened;
 use crate::lifecycle::settings::NodeSettings;
+use crate::lifecycle::start::Opened;
 use crate::test_nodes::{alone, buckets, eventually, member};
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_mvcc::WriteRequest;
@@ -181,20 +181,20 @@ async fn a_missing_registration_prevents_neither_the_last_stop_nor_a_restore() {
 }
 
 #[tokio::test]
-async fn another_nodes_corrupt_registration_fails_the_verdict_and_the_last_stop() {
+async fn another_nodes_corrupt_registration_keeps_no_cluster_from_being_restored() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     put(&node).await;
     eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
     let other = directory.path().join("store/nodes/other.json");
     fs::write(&other, "{").expect("written");
-    node.0.bucket_checker.check_registrations().await.expect("a response");
-    assert_eq!(check(&node).await, RestoreState::Unrestorable);
-    fs::remove_file(&other).expect("removed");
     assert_eq!(check(&node).await, RestoreState::Restorable);
-
-    fs::write(&other, "{").expect("written");
-    let undone = node.drain().await.expect_err("no node could start");
-    assert!(undone.contains("nodes/other.json"), "{undone}");
+    node.drain().await.expect("the bucket has everything");
     node.finish().await;
+    node.release();
+
+    fs::remove_dir_all(directory.path().join("node")).expect("removed");
+    let restored = alone(directory.path(), |config| config.copies_min = 1).await;
+    assert_eq!(restored.status().keys, 1);
+    restored.finish().await;
 }

@@ -11,7 +11,7 @@ use crate::feature_level::Support;
 use crate::import::ImportRecord;
 use crate::manifest::Extra;
 use crate::member::Membership;
-use crate::process::{Place, Process, WrappingKeys};
+use crate::process::{Endpoint, Place, Process, WrappingKeys};
 use crate::reach::LogReach;
 use netsy_api::ids::{ClusterUid, Incarnation, Nonce, UnixMillis};
 use serde::Serialize;
@@ -29,18 +29,21 @@ pub(crate) const RESTORED: Field<Nonce> = Field::new("restored");
 
 // Of `elector.json`.
 pub(crate) const LOG_COMPLETE_UNTIL: Field<UnixMillis> = Field::new("log_complete_until");
+pub(crate) const LEADERLESS_AT: Field<u64> = Field::new("leaderless_at");
 
 // Of `nodes/{node_id}.json`.
 pub(crate) const SUPPORTS: Field<Support> = Field::new("supports");
 pub(crate) const PROCESS: Field<Process> = Field::new("process");
 pub(crate) const PLACE: Field<Place> = Field::new("place");
 pub(crate) const PROBED_STORE: Field<String> = Field::new("probed_store");
+pub(crate) const PROBED_ENDPOINT: Field<Endpoint> = Field::new("probed_endpoint");
 pub(crate) const TRUSTED_CAS: Field<Vec<String>> = Field::new("trusted_cas");
 pub(crate) const WRAPPING_KEYS: Field<WrappingKeys> = Field::new("wrapping_keys");
 pub(crate) const MEMBER: Field<Membership> = Field::new("member");
 pub(crate) const REMOVED_AT_MS: Field<UnixMillis> = Field::new("removed_at_ms");
 pub(crate) const LOST: Field<String> = Field::new("lost");
 pub(crate) const REPLACED: Field<Vec<Incarnation>> = Field::new("replaced");
+pub(crate) const REPLACED_BOOTS: Field<Vec<(Incarnation, u64)>> = Field::new("replaced_boots");
 
 // Of all three objects.
 pub(crate) const LOG_REACH: Field<LogReach> = Field::new("log_reach");

@@ -19,6 +19,7 @@ fn rewrite(extra: &mut Extra) {
     }
     copy!(FEATURE_LEVEL, CLUSTER_UID, ELECTIONS, ENCRYPTION, ETCD_IMPORT, LOG_COMPLETE_UNTIL, LOG_REACH);
     copy!(SUPPORTS, PROCESS, PLACE, PROBED_STORE, TRUSTED_CAS, MEMBER, REMOVED_AT_MS, LOST);
+    copy!(PROBED_ENDPOINT, REPLACED, REPLACED_BOOTS, LEADERLESS_AT);
 }
 
 fn check_round_trip<T: JsonObject>(names: &[&str], extra: fn(&mut T) -> &mut Extra) {
@@ -42,7 +43,7 @@ fn text(extra: &Extra) -> String {
 fn a_registration_names_the_database_that_it_replaced() {
     let (earlier, _) = fixture::<Registration>("registration-v3");
     let mut later = Registration { incarnation: Incarnation(earlier.incarnation.0 ^ 1), ..earlier.clone() };
-    later.set_replaced(&earlier);
+    later.set_replaced(&earlier, &[]);
     let stored = Registration::from_json(&later.to_json().unwrap()).unwrap();
     assert_eq!(stored.extra["replaced"], json!([earlier.incarnation.to_string()]));
     assert!(stored.has_replaced(&earlier) && !earlier.has_replaced(&stored));
@@ -63,6 +64,10 @@ fn the_fields_without_a_fixture_round_trip() {
         "encryption": { "key": id, "plaintext_remains": true },
         "process": { "session": id, "start": format!("{id}/3") },
         "probed_store": "s3://bucket/prefix",
+        "probed_endpoint": { "url": "https://store.example", "start": format!("{id}/3") },
+        "replaced": [id],
+        "replaced_boots": [[id, 7]],
+        "leaderless_at": 12,
     });
     let mut fields = extra(&stored.to_string());
     rewrite(&mut fields);

@@ -216,13 +216,15 @@ pub(crate) struct Delegations {
     requester: Option<NodeId>,
     /// The greatest term that a peer has reported as promised.
     highest_term: Term,
+    /// See [`Boot::log_end`](crate::step::Boot::log_end).
+    log_end: LogIndex,
     /// The last election by the voters that got this process's promise: its node and ID.
     pub(crate) granted: Option<(NodeId, u64)>,
 }
 
 impl Delegations {
-    pub(crate) fn new(record: DelegationRecord) -> Self {
-        Self { record, ..Self::default() }
+    pub(crate) fn new(record: DelegationRecord, log_end: LogIndex) -> Self {
+        Self { record, log_end, ..Self::default() }
     }
 
     /// Whether a peer's promise of a later epoch voids the delegation, although this node has made no such promise.

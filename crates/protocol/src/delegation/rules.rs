@@ -121,6 +121,11 @@ pub(crate) fn same_epoch(one: Term, other: Term) -> bool {
     one.0 >> EPOCH_BITS == other.0 >> EPOCH_BITS
 }
 
+/// R25: the voters elected a log that ends before the object log, so their disks have lost committed entries.
+pub(crate) fn lacks_uploaded_entries(own_end: LogIndex, log_end: LogIndex, mutant: Option<Mutant>) -> bool {
+    own_end < log_end && !is_mutant!(mutant, OlderDisksLead)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,9 @@
 //! The first term after a resumption from the disks (R21) starts in the same way.
 
 use super::authority::Delegating;
-use super::rules::{follows_record, may_promise, same_epoch, upholds, voter_term, voters_can_pass};
+use super::rules::{
+    follows_record, lacks_uploaded_entries, may_promise, same_epoch, upholds, voter_term, voters_can_pass,
+};
 use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::command::ElectionEnd;
 use crate::election::INCOMPLETE_REASON;
@@ -109,6 +111,9 @@ impl Engine {
         primary.begin_with_no_op(inherited, self.log.applied(), &self.config);
         primary.announce_to_peers(&self.nodes, &self.config, &mut self.outbox);
         self.primary = Some(Box::new(primary));
+        if lacks_uploaded_entries(inherited, self.delegations.log_end, self.config.mutant) {
+            return self.abandon_delegation();
+        }
         self.announce_term();
     }
 

@@ -1,5 +1,6 @@
 //! `netsy etcd`: members started with etcd's flags and certificates.
 
+mod addresses;
 mod disks_first;
 mod guards;
 mod listeners;

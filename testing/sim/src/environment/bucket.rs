@@ -67,6 +67,7 @@ impl Client {
         let (world, weather) = (&self.process.world, self.process.world.weather());
         world.journal.count(if op == "delete" { "bucket DELETE" } else { "bucket PUT" });
         self.process.state.lock().has_written = true;
+        self.process.state.lock().has_registered |= key.starts_with(keys::NODES);
         self.check_accepted(op, key, true).await?;
         if self.is_cut() && world.chance(500) {
             sleep(5).await;
@@ -107,6 +108,7 @@ impl Client {
         if until <= self.process.world.now() || !(is_write || reads) {
             return Ok(());
         }
+        self.process.state.lock().was_refused = true;
         sleep(self.one_way()).await;
         Err(StoreError::refused(op, key, "status code: 403"))
     }
@@ -212,7 +214,11 @@ impl Bucket for Client {
     }
 
     fn describe(&self) -> String {
-        if self.uses_other_store() { "sim://other" } else { "sim://bucket" }.to_owned()
+        if self.uses_other_store() && self.endpoint().is_empty() { "sim://other" } else { "sim://bucket" }.to_owned()
+    }
+
+    fn endpoint(&self) -> String {
+        if self.process.state.lock().mistake == Some(Mistake::OtherEndpoint) { "http://other" } else { "" }.to_owned()
     }
 }
 

@@ -5,6 +5,7 @@ use crate::mistakes::{Mistake, Turn};
 use crate::rng::Rng;
 use crate::scenario::Scenario;
 use netsy_api::ids::Incarnation;
+use netsy_objects::manifest::Registration;
 use netsy_runtime::simulation::Work;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,9 @@ pub(crate) struct Machine {
     pub(crate) backup: Option<Backup>,
     /// Databases that were wiped or replaced with a backup.
     pub(crate) lost_databases: Vec<Incarnation>,
+    /// The database on a volume that was mounted late, until a start has decided what becomes of it.
+    pub(crate) returned: Option<Incarnation>,
+    pub(crate) boot_id: u64,
     /// Milliseconds by which the clocks are ahead.
     pub(crate) clock_offset: u64,
     pub(crate) clock_rate_ppm: u64,
@@ -73,6 +77,8 @@ impl Machine {
             generation: scenario.new_machines.then_some(0),
             backup: None,
             lost_databases: vec![],
+            returned: None,
+            boot_id: 0,
             clock_offset: rng.range(1, 1_000),
             clock_rate_ppm: 1_000_000 - scenario.drift_ppm / 2 + rng.below(scenario.drift_ppm + 1),
             off_until: 0,
@@ -96,6 +102,16 @@ impl Machine {
         Ok(())
     }
 
+    /// Takes the volume away from the data directory, or puts it back in place of whatever was written there meanwhile.
+    pub(crate) fn mount(&mut self, is_mounted: bool) -> io::Result<()> {
+        let (data, volume) = (self.data_dir(), self.directory.join("volume"));
+        if is_mounted {
+            ignore_missing(std::fs::remove_dir_all(&data))?;
+            return std::fs::rename(volume, data);
+        }
+        std::fs::rename(data, volume)
+    }
+
     pub(crate) fn back_up(&mut self, backup: Backup) -> io::Result<()> {
         self.backup = None;
         copy_database(&self.data_dir(), &self.directory.join("backup"))?;
@@ -103,13 +119,19 @@ impl Machine {
         Ok(())
     }
 
-    /// Restores the backup, unless it was made during the start that is `registered`: that is indistinguishable from a
-    /// crash (R11). Where the voters elect, a backup is trusted during an outage, so it `needs_bucket` to start.
-    pub(crate) fn restore(&mut self, registered: (Incarnation, u64), needs_bucket: bool) -> io::Result<()> {
-        if self.backup.is_none_or(|backup| backup == Backup::Running(registered)) {
+    /// Restores the backup, unless it was made during the last start of its database that is `registered`: that is
+    /// indistinguishable from a crash (R11). Where the voters elect, a backup is trusted during an outage, so it `needs_bucket`
+    /// to start.
+    pub(crate) fn restore(&mut self, registered: &Registration, needs_bucket: bool) -> io::Result<()> {
+        let is_exposed = match self.backup {
+            Some(Backup::Running((database, boot))) => registered.boot_of(database).is_some_and(|last| boot < last),
+            Some(Backup::Stopped) => true,
+            None => false,
+        };
+        if !is_exposed {
             return Ok(());
         }
-        self.restore_image(Some(registered.0))?;
+        self.restore_image(Some(registered.incarnation))?;
         if needs_bucket {
             ignore_missing(std::fs::remove_file(self.data_dir().join("cluster-cache.json")))?;
         }

@@ -25,9 +25,13 @@ pub(crate) fn url(machine: usize) -> String {
 
 pub(super) async fn connect(world: Arc<World>, from: usize, address: String) -> io::Result<Box<dyn Socket>> {
     let to = (0..world.scenario.nodes).find(|to| url(*to) == address).ok_or(io::ErrorKind::HostUnreachable)?;
+    // The copies of a drill all run on the spare machine, and reach only each other.
+    let is_drill = from == world.scenario.nodes && !world.copies.lock().is_empty();
+    let (addressed, to) = (to, if is_drill { from } else { to });
     world.sleep_until(arrival(&world, from, to)).await;
     world.sleep_until(arrival(&world, to, from)).await;
-    let listener = world.process(to).and_then(|process| process.state.lock().listener.clone());
+    let process = if is_drill { world.copies.lock().get(&addressed).cloned() } else { world.process(to) };
+    let listener = process.and_then(|process| process.state.lock().listener.clone());
     let capacity = if world.chance(world.weather().narrow_connections) { NARROW_BUFFER_BYTES } else { BUFFER_BYTES };
     let pipe = || Arc::new(Mutex::new(Pipe { capacity, ..Pipe::default() }));
     let (there, back) = (pipe(), pipe());

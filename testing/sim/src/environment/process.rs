@@ -46,6 +46,10 @@ pub(crate) struct State {
     pub(crate) mistake: Option<Mistake>,
     /// It has sent a write to a bucket.
     pub(crate) has_written: bool,
+    /// One of those writes was a registration.
+    pub(crate) has_registered: bool,
+    /// The store has rejected one of its requests.
+    pub(crate) was_refused: bool,
 }
 
 impl Process {
@@ -181,6 +185,10 @@ impl Simulator for Process {
         Box::pin(network::connect(self.world.clone(), self.machine, address.to_owned()))
     }
 
+    fn boot_id(&self) -> u64 {
+        self.world.machine(self.machine).boot_id
+    }
+
     fn is_contended(&self) -> bool {
         self.world.chance(self.world.weather().contention)
     }
@@ -205,7 +213,7 @@ impl Simulator for Process {
     fn observe(&self, fact: Box<dyn Any>) {
         let Ok(observation) = fact.downcast::<Observation>() else { return };
         let mut state = self.state.lock();
-        if !state.dead && !state.mistake.is_some_and(Mistake::uses_other_store) {
+        if !state.dead && state.mistake.is_none_or(|mistake| mistake == Mistake::DroppedFlags) {
             self.world.log.lock().observe(self.machine, &mut state.term, *observation);
         }
     }

@@ -3,7 +3,7 @@
 use super::location::{self, BucketArgs};
 use super::output::{count, size};
 use super::{follow, freshness, progress};
-use crate::command::node_client::say;
+use crate::command::terminal::say;
 use crate::config::values::{self, ValueError};
 use crate::{input, logs};
 use anyhow::ensure;

@@ -4,7 +4,7 @@ use super::output::{count, text};
 use super::revert_write::Left;
 use super::source::{self, Source, SourceArgs};
 use super::{point, progress, revert_identity, revert_read, revert_write};
-use crate::command::node_client::say;
+use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, ensure};
 use clap::Args;

@@ -4,7 +4,7 @@ use super::output::{count, escaped, text};
 use super::revert::{UndoArgs, describe};
 use super::revert_write::Left;
 use super::{progress, source};
-use crate::command::node_client::say;
+use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{bail, ensure};
 use clap::Args;

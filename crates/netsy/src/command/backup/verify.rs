@@ -3,7 +3,7 @@
 use super::location::Location;
 use super::output::count;
 use super::{freshness, location, progress};
-use crate::command::node_client::say;
+use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{bail, ensure};
 use clap::Args;

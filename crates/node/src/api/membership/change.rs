@@ -2,6 +2,7 @@
 
 use super::{amend, node_id_like, reserve, share_a_url};
 use crate::api::Node;
+use crate::cluster::lost_registrations;
 use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
@@ -178,7 +179,13 @@ impl Node {
     }
 
     async fn read_members(&self) -> Result<Members, StartError> {
-        let mut registrations = self.0.registry.store.registrations().await?;
+        let (registry, began) = (&self.0.registry, tokio::time::Instant::now());
+        self.0.driver.observe_registrations(began, registry.store.registrations().await?);
+        let mut registrations = registry.registrations().to_vec();
+        if registry.store.known().is_some() {
+            // A change amends the stored registration, so that must be there.
+            lost_registrations::restore(registry, &self.0.peers, &registry.store, None, false).await?;
+        }
         registrations.retain(|r| r.membership().map_or(!r.stopped, |member| !member.removed));
         let (lost, listed) = registrations.into_iter().partition(Registration::is_lost);
         Ok(Members(listed, lost))

@@ -6,9 +6,10 @@ use crate::cluster::founding::has_formed;
 use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
+use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::NodeId;
 use netsy_objects::Buckets;
-use netsy_objects::manifest::Registration;
+use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::member::{Membership, UNSTARTED};
 use netsy_objects::probe::probe_conditions;
 use netsy_peer::net::{Stream, Url};
@@ -56,15 +57,15 @@ impl Join {
     /// Finds or creates the member's registration. Fails if the member was removed, or was never added to an existing
     /// cluster. Idempotent.
     pub async fn resolve(&self, buckets: &Buckets) -> Result<Joined, StartError> {
-        let joined = self.resolve_with(buckets, true, None).await?;
+        let store = ManifestStore::new(buckets.control.clone());
+        let (manifest, registrations) = (store.read().await?, store.registrations().await?);
+        let joined = self.resolve_among(buckets, manifest.as_ref(), &registrations, None, true).await;
+        let joined = joined.map_err(StartFailure::into_error)?;
         let rename = |found: &mut Registration| {
             if found.stopped && found.cluster_id == self.cluster_id {
                 found.set_membership(&Membership { name: self.name.clone(), ..found.membership().unwrap_or_default() });
             }
         };
-        let store = ManifestStore::new(buckets.control.clone());
-        // Registrations are written at the manifest's feature level.
-        store.read().await?;
         store.amend(&joined.node_id, rename).await?;
         Ok(joined)
     }
@@ -72,111 +73,120 @@ impl Join {
     /// Like [`resolve`](Self::resolve), but changes no registration of a member that has run: the node records its name
     /// once it has passed its checks. Unless `urls_are_set`, `peer_urls` are only etcd's default. `cache` is that of the
     /// data directory.
-    #[doc(hidden)]
-    pub async fn resolve_with(
+    pub(super) async fn resolve_among(
         &self,
         buckets: &Buckets,
-        urls_are_set: bool,
+        manifest: Option<&ClusterManifest>,
+        listed: &[Registration],
         cache: Option<&ClusterCache>,
-    ) -> Result<Joined, StartError> {
-        let store = ManifestStore::new(buckets.control.clone());
-        let manifest = store.read().await?;
-        let own = Joined { node_id: node_id_of(&self.name)?, peer_urls: self.peer_urls.clone() };
-        // Opening the node reports the mismatch. Nothing may be written to another cluster's bucket.
-        if manifest.as_ref().is_some_and(|manifest| manifest.cluster_id != self.cluster_id) {
-            return Ok(own);
+        urls_are_set: bool,
+    ) -> Result<Joined, StartFailure> {
+        // The start reports the mismatch. Nothing may be written to another cluster's bucket.
+        if manifest.is_some_and(|manifest| manifest.cluster_id != self.cluster_id) {
+            return Ok(self.by_flags()?);
         }
-        let uid = manifest.as_ref().and_then(|manifest| manifest.cluster_uid());
-        let cache = cache.filter(|cache| cache.manifest.cluster_uid() == uid);
-        let latest = |stored: &Registration| cache.map_or(stored, |cache| cache.latest(stored)).clone();
-        let (removed, mut members): (Vec<_>, Vec<_>) =
-            store.registrations().await?.iter().map(latest).partition(Registration::is_removed);
-        // A member that replaced a lost one may have its name.
-        members.sort_by_key(Registration::is_lost);
-        let has_name = |r: &&Registration| r.membership().map_or(r.node_id == own.node_id, |m| m.name == self.name);
-        let at = |urls: &[String]| members.iter().find(|r| share_a_url(&r.peer_urls, urls));
-        let listed = at(self.listed_urls()).filter(|_| self.existing && !self.has_data);
-        let (by_name, by_url) = (members.iter().find(has_name), listed.or_else(|| at(&self.peer_urls)));
-        let is_founder = !self.has_data && !self.existing && !has_formed(manifest.as_ref());
+        if !self.has_data {
+            return self.resolve_empty(buckets, manifest, listed, urls_are_set).await;
+        }
+        // The bucket may have lost registrations, or have earlier ones (R19).
+        let latest = listed.iter().map(|stored| cache.map_or(stored, |cache| cache.latest(stored)));
+        let cached = cache.into_iter().flat_map(|cache| &cache.registrations);
+        let lost = cached.filter(|known| listed.iter().all(|r| r.node_id != known.node_id));
+        let all: Vec<_> = latest.chain(lost).cloned().collect();
+        self.resolve_database(&all, cache.and_then(ClusterCache::own), urls_are_set).await
+    }
+
+    /// Finds the member that has a database. `owner` is the registration that it last knew as its own.
+    pub(super) async fn resolve_database(
+        &self,
+        all: &[Registration],
+        owner: Option<&Registration>,
+        urls_are_set: bool,
+    ) -> Result<Joined, StartFailure> {
+        let members = members_among(all);
         // As in etcd, a database stays the same member when its host is renamed.
-        let owner = cache.and_then(ClusterCache::own);
         let is_owner =
-            |r: &&Registration| owner.is_some_and(|own| (&own.node_id, own.incarnation) == (&r.node_id, r.incarnation));
-        let renamed = members.iter().find(is_owner).filter(|owner| !has_name(owner));
-        if let Some((owner, cache)) = renamed.zip(cache) {
-            // The bucket may have lost the other member's registration (R19).
-            let is_unlisted =
-                |known: &&Registration| members.iter().chain(&removed).all(|r| r.node_id != known.node_id);
-            self.check_not_swapped(owner, members.iter().chain(cache.registrations.iter().filter(is_unlisted)))?;
+            |r: &&Registration| owner.is_some_and(|own| own.node_id == r.node_id && own.incarnation == r.incarnation);
+        let renamed = members.iter().find(is_owner).filter(|owner| !self.has_name(owner));
+        if let Some(owner) = renamed {
+            self.check_not_swapped(owner, &members)?;
         }
-        // Without a database, the name may be reused from a member that is gone, as after the loss of every machine.
-        if let Some(found) = if self.has_data { renamed.or(by_name).or(by_url) } else { by_url.or(by_name) } {
-            if is_founder {
-                // The member that reserved this one may not have finished.
-                self.reserve_initial_cluster(buckets, &store, &members).await?;
-            } else if found.incarnation == UNSTARTED && !self.has_data {
+        match renamed.or_else(|| members.iter().find(|r| self.has_name(r))).or_else(|| at(&members, &self.peer_urls)) {
+            Some(found) => Ok(self.resume(found, urls_are_set && self.has_moved(found).await, urls_are_set)),
+            // The start refuses a database that the bucket does not know.
+            None => self.unless_removed(all),
+        }
+    }
+
+    /// Finds the member that an empty disk is for, or reserves the members of a new cluster.
+    async fn resolve_empty(
+        &self,
+        buckets: &Buckets,
+        manifest: Option<&ClusterManifest>,
+        all: &[Registration],
+        urls_are_set: bool,
+    ) -> Result<Joined, StartFailure> {
+        let (members, is_founder) = (members_among(all), !self.existing && !has_formed(manifest));
+        let store = ManifestStore::new(buckets.control.clone());
+        // Registrations are written at the manifest's feature level.
+        manifest.into_iter().for_each(|manifest| store.observe(manifest));
+        let added = if self.existing { at(&members, self.listed_urls()) } else { None };
+        let by_url = added.or_else(|| at(&members, &self.peer_urls));
+        // The name may be reused from a member that is gone, as after the loss of every machine.
+        let Some(found) = by_url.or_else(|| members.iter().find(|r| self.has_name(r))) else {
+            let own = self.unless_removed(all)?;
+            let names: Vec<_> = members.iter().filter_map(Registration::membership).map(|member| member.name).collect();
+            let has_members = !names.is_empty() || members.iter().any(|r| !r.stopped);
+            if self.existing || !is_founder && has_members {
+                let (name, urls) = (self.cluster_id.clone(), self.peer_urls.join(","));
+                return Err(Refusal::NotAdded { name, urls, members: names }.into());
+            }
+            self.reserve_initial_cluster(buckets, &store, &members).await?;
+            return Ok(own);
+        };
+        if is_founder {
+            // The member that reserved this one may not have finished.
+            self.reserve_initial_cluster(buckets, &store, &members).await?;
+        } else {
+            if found.incarnation == UNSTARTED {
                 probe_conditions(&*buckets.data).await?;
                 amend(&store, &found.node_id, |member, _| member.name.clone_from(&self.name)).await?;
             }
-            if !self.has_data && !is_founder && by_url.is_none() {
+            if by_url.is_none() {
                 self.check_replacement(found, &members, urls_are_set).await?;
             }
-            let uses_flags = listed.is_none() && urls_are_set && (!self.has_data || self.has_moved(found).await);
-            return Ok(self.resume(found, uses_flags, urls_are_set));
         }
-        if removed.iter().any(|r| has_name(&r) || r.node_id == own.node_id) {
-            return Err(StartError::Config(format!(
-                "member {:?}: the member has been permanently removed from the cluster: to join again, run `etcdctl member \
-                 add`, empty the data directory and start with --initial-cluster-state=existing",
-                self.name
-            )));
-        }
-        if self.has_data {
-            // Registering refuses a database that this bucket does not know.
-            return Ok(own);
-        }
-        let listed: Vec<_> = members.iter().filter_map(Registration::membership).map(|member| member.name).collect();
-        let has_members = !listed.is_empty() || members.iter().any(|r| !r.stopped);
-        if self.existing || (!is_founder && has_members) {
-            return Err(StartError::Config(format!(
-                "the bucket holds cluster {:?}, and none of its members has the peer URL {:?}: to join it, run `etcdctl member \
-                 add` first; to replace a member that is gone, use its name ({listed:?}); for a new cluster, use another \
-                 NETSY_STORAGE_URL",
-                self.cluster_id,
-                self.peer_urls.join(",")
-            )));
-        }
-        self.reserve_initial_cluster(buckets, &store, &members).await?;
-        Ok(own)
+        Ok(self.resume(found, added.is_none() && urls_are_set, urls_are_set))
     }
 
-    /// Like [`resolve_with`](Self::resolve_with) for a member with data, by the member list on its disk. `own` is its entry
-    /// in `members`.
-    #[doc(hidden)]
-    pub async fn resolve_from_disk(
-        &self,
-        own: &Registration,
-        members: &[Registration],
-        urls_are_set: bool,
-    ) -> Result<Joined, StartError> {
-        if name_of(own) != self.name {
-            self.check_not_swapped(own, members.iter())?;
+    fn by_flags(&self) -> Result<Joined, StartError> {
+        Ok(Joined { node_id: node_id_of(&self.name)?, peer_urls: self.peer_urls.clone() })
+    }
+
+    /// The settings of a process that no member matches.
+    fn unless_removed(&self, all: &[Registration]) -> Result<Joined, StartFailure> {
+        let own = self.by_flags()?;
+        match all.iter().any(|r| r.is_removed() && (self.has_name(r) || r.node_id == own.node_id)) {
+            true => Err(Refusal::Removed(self.name.clone()).into()),
+            false => Ok(own),
         }
-        Ok(self.resume(own, urls_are_set && self.has_moved(own).await, urls_are_set))
+    }
+
+    fn has_name(&self, registration: &Registration) -> bool {
+        let has_id = || node_id_of(&self.name).is_ok_and(|id| id == registration.node_id);
+        registration.membership().map_or_else(has_id, |member| member.name == self.name)
     }
 
     /// The database of `owner` may start under a new name, but not under another member's name or URL.
-    fn check_not_swapped<'a>(
-        &self,
-        owner: &Registration,
-        members: impl Iterator<Item = &'a Registration>,
-    ) -> Result<(), StartError> {
+    fn check_not_swapped(&self, owner: &Registration, members: &[Registration]) -> Result<(), StartFailure> {
         let is_meant = |r: &&Registration| {
             name_of(r) == self.name
                 || share_a_url(&r.peer_urls, &self.peer_urls) && !share_a_url(&owner.peer_urls, &self.peer_urls)
         };
-        let other = members.filter(|r| r.node_id != owner.node_id && !r.is_removed()).find(is_meant);
-        other.map_or(Ok(()), |other| Err(swapped(owner, other)))
+        match members.iter().filter(|r| r.node_id != owner.node_id).find(is_meant) {
+            Some(other) => Err(Refusal::SwappedDirectory { owner: name_of(owner), other: name_of(other) }.into()),
+            None => Ok(()),
+        }
     }
 
     async fn reserve_initial_cluster(
@@ -214,7 +224,7 @@ impl Join {
         found: &Registration,
         members: &[Registration],
         urls_are_set: bool,
-    ) -> Result<(), StartError> {
+    ) -> Result<(), StartFailure> {
         let mut running = None;
         for other in members.iter().filter(|r| r.node_id != found.node_id && !r.stopped) {
             if running.is_none() && connect(&other.peer_urls).await.is_some() {
@@ -236,17 +246,14 @@ impl Join {
         if !urls_are_set && connect(&found.peer_urls).await.is_some() {
             return Ok(());
         }
-        Err(StartError::Config(format!(
-            "the bucket holds the running cluster {:?}, whose member {:?} has the peer URL {:?} and whose member {} runs at \
-             {:?}, but this process has {:?} and its --initial-cluster names none of them: for another cluster, use another \
-             NETSY_STORAGE_URL; to replace the member, list the running members in --initial-cluster",
-            self.cluster_id,
+        let members = format!(
+            "whose member {:?} has the peer URL {:?} and whose member {} runs at {:?}",
             self.name,
             found.peer_urls.join(","),
             running.node_id,
-            running.peer_urls.join(","),
-            self.peer_urls.join(",")
-        )))
+            running.peer_urls.join(",")
+        );
+        Err(Refusal::OnlyNameInCommon { name: self.cluster_id.clone(), members, urls: self.peer_urls.join(",") }.into())
     }
 
     fn resume(&self, found: &Registration, uses_flags: bool, urls_are_set: bool) -> Joined {
@@ -264,13 +271,15 @@ impl Join {
     }
 }
 
-fn swapped(owner: &Registration, other: &Registration) -> StartError {
-    StartError::Config(format!(
-        "--data-dir holds the data of member {:?}, but --name or --initial-advertise-peer-urls is that of member {:?}: give \
-         each member its own data directory",
-        name_of(owner),
-        name_of(other)
-    ))
+/// The members that were not removed. Lost ones come last, because their replacements may have their names.
+fn members_among(all: &[Registration]) -> Vec<Registration> {
+    let mut members: Vec<_> = all.iter().filter(|r| !r.is_removed()).cloned().collect();
+    members.sort_by_key(Registration::is_lost);
+    members
+}
+
+fn at<'a>(members: &'a [Registration], urls: &[String]) -> Option<&'a Registration> {
+    members.iter().find(|r| share_a_url(&r.peer_urls, urls))
 }
 
 async fn connect(peer_urls: &[String]) -> Option<Stream> {

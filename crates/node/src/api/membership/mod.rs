@@ -5,6 +5,7 @@
 //! caught up, unless it is a learner, and gives it up if its stop would cost the quorum.
 
 mod change;
+mod flags;
 mod join;
 mod removed;
 
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 pub(crate) use crate::cluster::founding::share_a_url;
 pub use change::MemberError;
+#[doc(hidden)]
+pub use flags::MemberFlags;
 pub use join::{Join, Joined, cluster_id};
 
 /// A node that misses the request learns of the change at its next periodic read.

@@ -91,6 +91,7 @@ fn bucket(
         prefix: prefix.to_string(),
         class: Some(class.into()),
         policy: limits.policy,
+        endpoint: endpoint.map(str::to_owned),
         name: format!("gs://{}/{prefix}", config.bucket).trim_end_matches('/').to_string(),
     })
 }

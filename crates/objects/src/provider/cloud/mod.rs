@@ -127,6 +127,8 @@ pub(crate) struct CloudBucket {
     class: Option<String>,
     policy: RetryPolicy,
     name: String,
+    /// `None` for the provider's own service.
+    endpoint: Option<String>,
 }
 
 impl CloudBucket {
@@ -351,6 +353,10 @@ impl Bucket for CloudBucket {
 
     fn describe(&self) -> String {
         self.name.clone()
+    }
+
+    fn endpoint(&self) -> String {
+        self.endpoint.as_deref().unwrap_or_default().trim_end_matches('/').to_owned()
     }
 }
 

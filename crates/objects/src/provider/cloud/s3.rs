@@ -230,6 +230,7 @@ impl<'a> Setup<'a> {
             prefix: self.prefix.clone(),
             class: class.or_else(|| self.standard_class()),
             policy: limits.policy,
+            endpoint: self.endpoint.clone(),
             name: format!("s3://{}/{}", self.config.bucket, self.prefix).trim_end_matches('/').to_string(),
         })
     }

@@ -3,7 +3,7 @@
 use super::members::{Members, assert_refused};
 use super::mistakes::use_store;
 use super::outages::{Cluster, cached_voters};
-use netsy_api::etcdserverpb::{MemberListRequest, MemberUpdateRequest};
+use netsy_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest, MemberUpdateRequest};
 use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::ops::{prefix, put};
 use netsy_e2e::ports::free_address;
@@ -155,6 +155,39 @@ async fn a_member_update_survives_when_the_registrations_of_an_earlier_start_ret
         stored["peer_urls"] == json!([url]) && stored["member"]["peer_urls_updated"] == true
     };
     eventually("the bucket has the update", || earlier.iter().any(|(_, key)| is_updated(key))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_calls_outlive_expired_and_rolled_back_registrations() {
+    let mut cluster = Cluster::start(3).await;
+    let (primary, gone) = (cluster.primary(), (cluster.primary() + 1) % 3);
+    let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
+    let servers = &mut cluster.members.servers;
+    let registrations = store.keys().into_iter().filter(|key| key.contains("nodes/"));
+    let earlier: Vec<_> = registrations.map(|key| (store.object(&key).unwrap(), key)).collect();
+    let expire = || earlier.iter().for_each(|(_, key)| store.remove_object(key));
+    let client = servers[primary].client().await;
+    let list = async || {
+        client.cluster().member_list(MemberListRequest { linearizable: true }).await.unwrap().into_inner().members
+    };
+
+    expire();
+    let members = list().await;
+    assert_eq!(members.len(), 3);
+    expire();
+    let again = MemberAddRequest { peer_ur_ls: members[0].peer_ur_ls.clone(), is_learner: true };
+    assert!(client.cluster().member_add(again).await.unwrap_err().message().contains("Peer URLs already exists"));
+
+    let id = servers[gone].client().await.status().await.unwrap().header.unwrap().member_id;
+    servers[gone].kill();
+    expire();
+    retry(60, async || client.cluster().member_remove(MemberRemoveRequest { id }).await.map_err(|e| e.to_string()))
+        .await;
+    earlier.iter().for_each(|(registration, key)| store.put_object(key, registration.clone()));
+    servers[gone].spawn();
+    assert_eq!(list().await.len(), 2);
+    servers[gone].wait_for_exit(Duration::from_secs(60)).await.expect("the removed member exits");
+    assert!(list().await.iter().all(|member| member.id != id));
 }
 
 async fn await_cached(servers: &[Server], url: &str) {

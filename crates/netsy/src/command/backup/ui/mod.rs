@@ -7,7 +7,7 @@ mod shell;
 
 use super::source::SourceArgs;
 use super::{freshness, point, progress};
-use crate::command::node_client::say;
+use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;

@@ -76,6 +76,7 @@ fn bucket(config: &StorageConfig, limits: Limits, client: AzureClient) -> Result
     Ok(CloudBucket {
         once: build(limits.once())?,
         retrying: build(limits.retrying())?,
+        endpoint: Some(client.account.url.clone()),
         dialect: Dialect::Azure(Box::new(client)),
         class: access_tier(config)?,
         policy: limits.policy,

@@ -1,6 +1,6 @@
 //! Applies `replication.elections` to a new cluster whose first manifest a restore or an import wrote.
 
-use super::open::Opened;
+use super::Opened;
 use crate::api::Node;
 use crate::cluster::convert::elections_of;
 use crate::cluster::founding::has_formed;

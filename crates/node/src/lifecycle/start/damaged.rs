@@ -3,6 +3,8 @@
 //! A running node leaves the voters as in a graceful stop; one that finds the damage at startup has its
 //! [vote removed](super::former_vote). Where the bucket alone commits, a trial restore is the proof.
 
+use super::database::quarantine_database;
+use super::former_vote::{Removal, bucket_has_all};
 use crate::api::Node;
 use crate::cluster::convert::from_stored;
 use crate::cluster::manifest_store::ManifestStore;
@@ -10,8 +12,6 @@ use crate::config::NodeConfig;
 use crate::error::StartError;
 use crate::host::{blocking, report_files};
 use crate::integrity::{DAMAGE_REPORTS, REBUILDS};
-use crate::lifecycle::former_vote::{Removal, bucket_has_all};
-use crate::lifecycle::open::quarantine_database;
 use async_trait::async_trait;
 use netsy_api::ids::{Incarnation, LogIndex};
 use netsy_api::log::{Entry, Row};

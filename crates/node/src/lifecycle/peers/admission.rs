@@ -3,11 +3,11 @@
 //! A copy of a bucket has the original's cluster id and peer addresses, and often its certificates. But every process
 //! registers before it connects, and the copy's processes register in the copy.
 
-use super::rules;
 use crate::cluster::Registry;
 use crate::cluster::description::{Description, survey};
-use crate::cluster::lost_registrations::is_predecessor;
+use crate::cluster::lost_registrations::keeps_name;
 use crate::cluster::peers::PeerLinks;
+use crate::lifecycle::rules;
 use netsy_api::ids::{NodeId, Session};
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
@@ -48,18 +48,19 @@ impl Admission {
         let known = registry.registrations();
         let known = known.iter().find(|registration| registration.node_id == remote.node_id);
         if !known.is_some_and(names_it) {
+            if known.is_some_and(Registration::is_removed) {
+                return Err(format!("{} has been permanently removed from the cluster", remote.node_id));
+            }
             let timeout = if is_delegated && is_outage { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
             let (read, described) = tokio::select! {
                 biased;
                 read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)) => (read.ok(), None),
                 Some(peer) = reports_outage(registry, peers, known, remote), if is_delegated => (None, Some(peer)),
             };
-            // R19: the registration of a replaced database says nothing about its successor.
-            let has_returned = |stored: &Registration| {
-                registry.store.known().is_some()
-                    && known.is_some_and(|known| is_predecessor(stored, known, remote.incarnation))
-            };
-            match read.and_then(Result::ok).flatten().filter(|(stored, _)| !has_returned(stored)) {
+            // R24: another database's registration says nothing against a voter, apart from the boot counter that it carries.
+            let holds_vote = registry.store.known().is_some()
+                && registry.store.newest().is_some_and(|m| keeps_name(&m, &remote.node_id, remote.incarnation));
+            match read.and_then(Result::ok).flatten() {
                 Some((stored, _)) if names_it(&stored) => {
                     // A bucket that was rolled back too lets an older disk register, with the counter after its own.
                     let known = known.filter(|_| registry.store.known().is_some());
@@ -68,7 +69,7 @@ impl Admission {
                     })?;
                     registry.observe_start(stored);
                 }
-                Some((stored, _)) => {
+                Some((stored, _)) if stored.incarnation == remote.incarnation || stored.is_removed() || !holds_vote => {
                     let Some(peer) = describe(registry, peers, &stored, remote).await.filter(|peer| peer.unregistered)
                     else {
                         return Err(format!(
@@ -85,11 +86,21 @@ impl Admission {
                         .try_for_each(|known| check_boot(registry, known, remote, peer.boot))?;
                     return without_registration(registry, peers, log, Some(&stored), remote, is_delegated);
                 }
-                None => {
-                    if let Some(known) = known {
-                        let asking = tokio::time::timeout(BOOT_TIMEOUT, describe(registry, peers, known, remote));
+                other => {
+                    let other =
+                        other.map(|(stored, _)| stored).filter(|stored| stored.boot_of(remote.incarnation).is_some());
+                    if let Some(listed) = known.or(other.as_ref()) {
+                        let asking = tokio::time::timeout(BOOT_TIMEOUT, describe(registry, peers, listed, remote));
                         let peer = if described.is_some() { described } else { asking.await.ok().flatten() };
-                        check_boot(registry, known, remote, peer.and_then(|peer| peer.boot))?;
+                        let boot = peer.and_then(|peer| peer.boot);
+                        if other.is_some() && boot.is_none() {
+                            return Err(format!(
+                                "another database has registered as {}, and this process does not respond at the registered \
+                                 address: let it reach the bucket",
+                                remote.node_id
+                            ));
+                        }
+                        other.iter().chain(known).try_for_each(|known| check_boot(registry, known, remote, boot))?;
                     }
                     return without_registration(registry, peers, log, known, remote, is_delegated);
                 }
@@ -111,7 +122,7 @@ async fn reports_outage(
     describe(registry, peers, known?, remote).await.filter(|peer| peer.unregistered)
 }
 
-/// The peer's description, if it is the registered database and the voters elect. The cluster may need the vote of a
+/// The peer's description, if its database has registered before and the voters elect. The cluster may need the vote of a
 /// process that runs without its bucket. One on a copy of the bucket has registered there, and says so.
 async fn describe(
     registry: &Registry,
@@ -119,20 +130,21 @@ async fn describe(
     known: &Registration,
     remote: &Remote,
 ) -> Option<Description> {
-    if registry.elections() != Elections::Voters || known.incarnation != remote.incarnation {
+    if registry.elections() != Elections::Voters || known.boot_of(remote.incarnation).is_none() {
         return None;
     }
-    let responses = survey(peers.get().and_then(|peers| peers.tls()), vec![known]).await;
+    let known = Registration { peer_urls: peers.urls_of(&known.node_id, known.peer_urls.clone()), ..known.clone() };
+    let responses = survey(peers.get().and_then(|peers| peers.tls()), vec![&known]).await;
     responses.into_iter().filter_map(|r| r.description).find(|own| own.session == remote.session)
 }
 
 /// R11: the members expose a backup that the bucket cannot.
 fn check_boot(registry: &Registry, known: &Registration, remote: &Remote, boot: Option<u64>) -> Result<(), String> {
-    match boot.filter(|boot| known.incarnation == remote.incarnation && rules::is_older_disk(*boot, known.boot)) {
-        Some(boot) => Err(format!(
-            "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of {}. Start it on its \
+    match boot.zip(known.boot_of(remote.incarnation)).filter(|(boot, last)| rules::is_older_disk(*boot, *last)) {
+        Some((boot, last)) => Err(format!(
+            "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of {last}. Start it on its \
              current disk, or move the data directory away so that it rebuilds once the bucket works",
-            remote.node_id, registry.me.node_id, known.boot
+            remote.node_id, registry.me.node_id
         )),
         None => Ok(()),
     }

@@ -1,13 +1,13 @@
 //! A cluster that comes back from its bucket with empty disks.
 
-use super::settings::NodeSettings;
-use super::takeover::survey_cluster;
+use super::facts::BucketView;
+use super::owner::survey_cluster;
 use crate::api::Node;
 use crate::api::operator::end_at;
 use crate::cluster::manifest_store::ManifestStore;
-use crate::error::StartError;
 use crate::host::clock::unix_millis;
-use netsy_api::ids::ClusterUid;
+use crate::lifecycle::settings::NodeSettings;
+use crate::refusal::{Refusal, StartFailure};
 use netsy_objects::import::ImportRecord;
 
 /// Keeps a node with an empty disk from reviving a cluster under CAs that none of its nodes trusted. That is what a
@@ -15,31 +15,25 @@ use netsy_objects::import::ImportRecord;
 pub(super) async fn check_cas(
     settings: &NodeSettings,
     store: &ManifestStore,
-    uid: ClusterUid,
-) -> Result<(), StartError> {
-    if settings.trusted_cas.is_empty() || store.newest().is_none() || settings.resume_cluster == Some(uid) {
+    view: &BucketView,
+) -> Result<(), StartFailure> {
+    let (Some(_), Some(uid)) = (&view.manifest, view.uid) else { return Ok(()) };
+    if settings.trusted_cas.is_empty() || settings.resume_cluster == Some(uid) {
         return Ok(());
     }
-    let registrations = store.registrations().await?;
-    let mut recorded: Vec<_> = registrations.iter().flat_map(|r| r.trusted_cas()).collect();
+    let mut recorded: Vec<_> = view.registrations.iter().flat_map(|r| r.trusted_cas()).collect();
     recorded.sort();
     recorded.dedup();
     // Running nodes may have reloaded their CAs since they registered.
     if recorded.is_empty()
         || recorded.iter().any(|ca| settings.trusted_cas.contains(ca))
-        || !survey_cluster(settings, Some(uid), &registrations).await.is_empty()
+        || !survey_cluster(settings, Some(uid), &view.registrations).await.is_empty()
     {
         return Ok(());
     }
-    Err(StartError::Config(format!(
-        "the data directory {} is empty, and {} holds the cluster {:?} (identity {uid}), whose nodes trusted other CAs: the \
-         keys with SHA-256 {recorded:?}, not {:?}. To resume that cluster with all its data, set NETSY_RESUME_CLUSTER={uid} \
-         (when embedding, call Builder::resume_cluster). To start a new, empty cluster, use another bucket or prefix",
-        settings.config.data_dir.display(),
-        store.describe(),
-        settings.config.cluster_id,
-        settings.trusted_cas
-    )))
+    let (data_dir, name) = (settings.config.data_dir.clone(), settings.config.cluster_id.clone());
+    Err(Refusal::OtherCas { data_dir, store: store.describe(), name, uid, recorded, own: settings.trusted_cas.clone() }
+        .into())
 }
 
 /// Logs what a node with an empty disk found in a used bucket, unless it only joined a running cluster or an import

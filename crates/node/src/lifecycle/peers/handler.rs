@@ -56,7 +56,7 @@ pub(crate) struct PeerHandler {
 }
 
 /// Listens for other nodes, and connects to them.
-pub(super) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), StartError> {
+pub(crate) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), StartError> {
     let ProcessId { node_id, incarnation, session } = node.registry.me.clone();
     let local = LocalNode { cluster_id: node.config.cluster_id.clone(), node_id, incarnation, session };
     let handler = Arc::new(PeerHandler { node: Arc::downgrade(node), admission: Arc::default() });
@@ -66,7 +66,7 @@ pub(super) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), Star
     if !node.peers.set(peers.map_err(|error| StartError::Peers(error.to_string()))?) {
         return Err(StartError::Local("peers were started twice".to_string()));
     }
-    node.driver.peers_started();
+    node.driver.dial_peers();
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs in every role, because a replica must have seen the full database to clear the alarm as Primary.
-pub(super) async fn clear_repeatedly(node: Node) {
+pub(crate) async fn clear_repeatedly(node: Node) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         node.0.state.store.writer_passed().await;
@@ -35,8 +35,8 @@ mod tests {
     use super::*;
     use crate::apply::load::{load_snapshot, store_config};
     use crate::error::NodeError;
-    use crate::lifecycle::open::Opened;
     use crate::lifecycle::settings::NodeSettings;
+    use crate::lifecycle::start::Opened;
     use crate::telemetry::alarm_causes::AlarmCauses;
     use crate::test_nodes::{buckets, eventually};
     use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};

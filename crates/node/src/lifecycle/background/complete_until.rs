@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// A read index covers every write that was acknowledged before it was requested. Once the object log has that index, it
 /// is complete until the time of the request.
-pub(super) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local: Arc<LocalLog>, driver: Arc<Driver>) {
+pub(crate) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local: Arc<LocalLog>, driver: Arc<Driver>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         // Where only the bucket commits, the manifest has the same information, and a read index would cost a request.

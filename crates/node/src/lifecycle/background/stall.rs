@@ -73,7 +73,7 @@ impl Detector {
     }
 }
 
-pub(super) async fn run(state: Arc<AppliedState>, driver: Arc<Driver>, registry: Arc<Registry>, metrics: Arc<Metrics>) {
+pub(crate) async fn run(state: Arc<AppliedState>, driver: Arc<Driver>, registry: Arc<Registry>, metrics: Arc<Metrics>) {
     let mut detector = Detector::default();
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;

@@ -34,7 +34,7 @@ const INDEX_CACHE_RETRY_PAUSE: Duration = Duration::from_secs(600);
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Measures the database and its disk, for the quota, the status and the metrics.
-pub(super) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, data_dir: PathBuf) {
+pub(crate) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, data_dir: PathBuf) {
     let mut warned = false;
     loop {
         local.measure_size().await;
@@ -59,7 +59,7 @@ pub(super) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, d
 
 /// Saves the applied index when no later entry does. Otherwise a replica that is killed after loading a snapshot or much of
 /// the log would restart behind all of it (R8).
-pub(super) async fn save_idle_progress(
+pub(crate) async fn save_idle_progress(
     state: Arc<AppliedState>,
     local: Arc<LocalLog>,
     log_thread: Arc<LogThread>,
@@ -83,7 +83,7 @@ pub(super) async fn save_idle_progress(
 }
 
 /// Copies new keys to the file from which the next start reads them.
-pub(super) async fn update_index_cache(local: Arc<LocalLog>) {
+pub(crate) async fn update_index_cache(local: Arc<LocalLog>) {
     loop {
         tokio::time::sleep(INDEX_CACHE_INTERVAL).await;
         while local.readers.is_index_cache_due() {
@@ -101,7 +101,7 @@ pub(super) async fn update_index_cache(local: Arc<LocalLog>) {
 }
 
 /// Logs what only the passing of time reveals: requests without a response, stalled uploads and overdue checks.
-pub(super) async fn log_outages(health: Arc<BucketHealth>, checker: Arc<BucketChecker>) {
+pub(crate) async fn log_outages(health: Arc<BucketHealth>, checker: Arc<BucketChecker>) {
     loop {
         health.log.log_if_new();
         health.control.log_if_new();
@@ -111,7 +111,7 @@ pub(super) async fn log_outages(health: Arc<BucketHealth>, checker: Arc<BucketCh
 }
 
 /// Ends the watch streams that require a leader when there has been none for too long, so that clients try another node.
-pub(super) async fn end_leaderless_watches(state: Arc<AppliedState>, driver: Arc<Driver>) {
+pub(crate) async fn end_leaderless_watches(state: Arc<AppliedState>, driver: Arc<Driver>) {
     loop {
         driver.role().leader_lost().await;
         state.hub.leader_lost();
@@ -121,7 +121,7 @@ pub(super) async fn end_leaderless_watches(state: Arc<AppliedState>, driver: Arc
 }
 
 /// While the quorum is lost, finds the missing voters that are running, so that nobody is advised to declare them lost (R20).
-pub(super) async fn ask_missing_voters(registry: Arc<Registry>, peers: Arc<PeerLinks>, driver: Arc<Driver>) {
+pub(crate) async fn ask_missing_voters(registry: Arc<Registry>, peers: Arc<PeerLinks>, driver: Arc<Driver>) {
     loop {
         tokio::time::sleep(MISSING_VOTERS_INTERVAL).await;
         let Status { quorum_lost, manifest, .. } = driver.status();

@@ -24,11 +24,12 @@ fn common_level<'a>(store: &ManifestStore, members: impl Iterator<Item = &'a Reg
     members.map(Registration::feature_level_max).fold(store.feature_level_max, Ord::min)
 }
 
-/// Applies the level's rules to a starting node, before it writes to its database or the bucket.
-pub(crate) async fn admit(
+/// Applies the level's rules to a starting node, before it registers.
+pub(crate) fn admit(
     store: &mut ManifestStore,
     config: &NodeConfig,
     current: Option<&ClusterManifest>,
+    registrations: &[Registration],
 ) -> Result<(), StartError> {
     let (level, max) = (store.feature_level(), store.feature_level_max);
     if level > max {
@@ -43,7 +44,6 @@ pub(crate) async fn admit(
     if level > FeatureLevel::MIN || (current.is_some() && !needs_level_2) {
         return Ok(());
     }
-    let registrations = store.registrations().await?;
     let others = registrations.iter().filter(|other| other.node_id != config.node_id && !other.stopped);
     let common = common_level(store, others);
     if needs_level_2 && common == FeatureLevel::MIN {
@@ -126,7 +126,7 @@ async fn rewrite_registration(registry: &Registry) -> Result<bool, StartError> {
 mod tests {
     use super::*;
     use crate::api::Node;
-    use crate::lifecycle::open::Opened;
+    use crate::lifecycle::start::Opened;
     use crate::test_nodes::{buckets, eventually};
     use netsy_api::ids::NodeId;
     use std::path::Path;

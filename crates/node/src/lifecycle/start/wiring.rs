@@ -1,10 +1,8 @@
 //! Connects the components of a node, and starts their threads and tasks.
 
-use super::open::Local;
-use super::refill::Refiller;
-use super::{
-    feature_level, first_elections, former_vote, from_disks, housekeeping, nospace, peer_handler, resume, stall,
-};
+use super::database::Local;
+use super::late::LateRegistration;
+use super::{Opened, empty_disks, first_elections, former_vote, stopped_cluster};
 use crate::api::status::StatusCache;
 use crate::api::{Components, Node};
 use crate::apply::AppliedState;
@@ -33,8 +31,9 @@ use crate::host::clock::boot_millis;
 use crate::host::random::random_128;
 use crate::integrity::{DAMAGE_REPORTS, Integrity};
 use crate::lease::Leases;
-use crate::lifecycle::open::Opened;
-use crate::lifecycle::peer_handler::PeerEndpoint;
+use crate::lifecycle::background::refill::Refiller;
+use crate::lifecycle::background::{complete_until, discovery, feature_level, housekeeping, nospace, stall};
+use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::log::LocalLog;
 use crate::log::entries::engine_runs;
 use crate::propose::Proposer;
@@ -71,19 +70,20 @@ use tokio::time::Instant;
 impl Node {
     /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without
     /// `peers` it runs alone. Must be called in a Tokio runtime.
-    pub fn start_on(mut opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
-        let pending = opened.pending_registration.take();
+    pub fn start_on(opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
+        let pending = (!opened.is_registered).then(|| (opened.local.identity.clone(), opened.settings.clone()));
+        let stable_peer_urls = opened.settings.stable_peer_urls();
         let resumes = opened.current.is_some() && opened.local.db.end() == localdb::LogEnd::EMPTY;
         let resumes = resumes && opened.local.point.seq.0 == 0;
         let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.settings.config.node_id);
         let (sets_elections, revisions_kept) = (first_elections::check(&opened), opened.settings.revisions_kept);
         let clears_nospace = opened.settings.clears_nospace;
         let buckets = opened.unguarded.clone();
-        let node = Self(Arc::new(assemble(opened, pending.is_none())?));
+        let node = Self(Arc::new(assemble(opened)?));
         if let Some(listen) = peers {
-            peer_handler::listen(&node, listen)?;
+            handler::listen(&node, listen)?;
         }
-        let Components { host, registry, object_log, log_thread, driver, .. } = &*node.0;
+        let Components { host, registry, object_log, peers, driver, .. } = &*node.0;
         tracing::info!(
             event = "node_started",
             node = %registry.me.node_id,
@@ -101,16 +101,22 @@ impl Node {
             host.spawn_until_stop("clearing NOSPACE", nospace::clear_repeatedly(node.clone()));
         }
         if resumes {
-            host.spawn_until_stop("resumption notice", resume::announce(node.clone(), is_alone));
+            host.spawn_until_stop("resumption notice", empty_disks::announce(node.clone(), is_alone));
         }
         if sets_elections {
             host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
         }
-        host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets }.run());
-        if let Some(pending) = pending {
-            host.spawn_until_stop("start from the disks", from_disks::run(node.clone()));
-            let registration = pending.complete(registry.clone(), log_thread.clone(), driver.clone());
-            host.spawn_until_stop("registration", registration);
+        if !stable_peer_urls.is_empty() {
+            let discovery = discovery::run(stable_peer_urls, registry.clone(), peers.clone(), driver.clone());
+            host.spawn_until_stop("discovery of peers", discovery);
+        }
+        host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets: buckets.clone() }.run());
+        if let Some((identity, settings)) = pending {
+            host.spawn_until_stop("start from the disks", stopped_cluster::run(node.clone()));
+            host.spawn_until_stop(
+                "registration",
+                LateRegistration { node: node.clone(), buckets, identity, settings }.run(),
+            );
         }
         // The node keeps serving its peers if the caller drops its handle.
         let running = node.clone();
@@ -132,8 +138,9 @@ macro_rules! wire {
 }
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
-fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartError> {
-    let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, .. } = opened;
+fn assemble(opened: Opened) -> Result<Components, StartError> {
+    let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, log_end, is_registered } =
+        opened;
     manifest.expected = Expected::Newest;
     let create_after = Instant::now() + if is_registered { settings.claim_wait() } else { Duration::ZERO };
     let config = settings.config.clone();
@@ -148,6 +155,7 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
         keeps_vote: settings.keep_vote_on_stop,
         may_rest: registrations.iter().any(|r| r.node_id == me.node_id && r.membership().is_some()),
         tests_bucket: true,
+        log_end,
         unregistered: (!is_registered).then_some(identity.boot_counter),
         ..stored_boot(&config, me.clone(), &db, store.visible_index(), &registrations)?
     };
@@ -172,8 +180,8 @@ fn assemble(opened: Opened, is_registered: bool) -> Result<Components, StartErro
     let loader = Arc::new(wire!(Loader { host, object_log, state, local, log_thread, registry, peers, health, metrics;
         data_dir: config.data_dir.clone(), progress: Default::default(), transfers: Default::default() }));
     let control = wire!(ControlCalls { registry, object_log, peers, health, local;
-        create_after: create_after, keeps_vote: settings.keep_vote_on_stop,
-        manifests: Default::default(), locks: Default::default() });
+        create_after: create_after, named_peers: settings.peers.len(), keeps_vote: settings.keep_vote_on_stop,
+        has_reported_wait: Default::default(), manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
     let context = wire!(Context { config, host, state, local, registry, health, metrics;
         configures_replication: settings.configures_replication });
@@ -253,7 +261,7 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
     host.spawn_until_stop("index cache", housekeeping::update_index_cache(local.clone()));
-    let complete_until = super::complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
+    let complete_until = complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
     host.spawn_until_stop("completeness of the bucket", complete_until);
     host.spawn_until_stop("cluster cache", node.cache.clone().save_changes());
     let missing = housekeeping::ask_missing_voters(registry.clone(), peers.clone(), driver.clone());
@@ -353,44 +361,4 @@ fn last_led_term(db: &localdb::Writer) -> Result<Option<(Session, Term)>, StartE
     let session = session.parse::<Session>().map_err(|e| bad(&e))?;
     let term = term.parse::<u64>().map_err(|e| bad(&e))?;
     Ok(Some((session, Term(term))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::lifecycle::open::open_current;
-    use crate::lifecycle::own_disk::BucketWait;
-    use crate::lifecycle::peer_handler::PeerListen;
-    use crate::lifecycle::settings::NodeSettings;
-    use crate::test_nodes::alone;
-    use netsy_api::ids::NodeId;
-    use tokio::net::TcpListener;
-    #[tokio::test]
-    async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let node = alone(directory.path(), |_| ()).await;
-        let mut config = crate::config::tests::config(&directory.path().join("other"));
-        config.node_id = NodeId::new("other").expect("a name");
-        config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
-        drop(
-            open_current(
-                &NodeSettings::new(config.clone()),
-                &node.0.registry.store,
-                &node.0.object_log,
-                &mut BucketWait(None),
-            )
-            .await
-            .expect("it registers"),
-        );
-        let other = &config.node_id;
-        // Makes the engine read the registrations.
-        node.0.driver.peer_up(other.clone());
-        while !node.0.registry.registrations().iter().any(|known| known.node_id == *other) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        peer_handler::listen(&node, PeerListen { listener, tls: None }.into()).expect("listens");
-        assert!(node.0.peers.get().is_some_and(|peers| peers.peer(other).is_some()));
-        node.finish().await;
-    }
 }

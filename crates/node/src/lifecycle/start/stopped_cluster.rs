@@ -3,11 +3,11 @@
 //! Such a cluster has no voters, and empty disks may have resumed it from the bucket. By setting `keep_vote_on_stop` on every
 //! member, the operator declares that none did.
 
-use super::rules;
 use crate::api::membership::name_of;
 use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::description::{Description, DiskState, survey};
+use crate::lifecycle::rules;
 use netsy_api::ids::Term;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::UNSTARTED;

@@ -3,8 +3,7 @@
 //! The node marks the voter's registration as stopped, and the Primary then removes the voter under R10. Once the manifest
 //! no longer names it, the remaining voters or the bucket hold everything that it acknowledged.
 
-use super::settings::NodeSettings;
-use super::takeover;
+use super::owner::OwnerCheck;
 use crate::cluster::Registry;
 use crate::cluster::control::mark_stopped;
 use crate::cluster::convert::from_stored;
@@ -14,6 +13,8 @@ use crate::config::NodeConfig;
 use crate::driver::Driver;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
+use crate::lifecycle::settings::NodeSettings;
+use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
@@ -64,10 +65,10 @@ pub(super) async fn check_renamed(
     settings: &NodeSettings,
     store: &ManifestStore,
     incarnation: Incarnation,
-) -> Result<(), StartError> {
+) -> Result<(), StartFailure> {
     let config = &settings.config;
     let mut removal = None;
-    while let Some(manifest) = store.read().await?.as_ref().map(from_stored) {
+    while let Some(manifest) = store.newest().as_ref().map(from_stored) {
         let is_former = |voter: &&Voter| voter.incarnation == incarnation && voter.node_id != config.node_id;
         let Some(former) = manifest.election_participants().find(is_former).filter(|_| !bucket_has_all(&manifest))
         else {
@@ -75,17 +76,13 @@ pub(super) async fn check_renamed(
         };
         if removal.is_none() {
             // The vote that it gives up must not be that of a running original.
-            takeover::check(settings, store, &former.node_id, store.cluster_uid(), false).await?;
+            OwnerCheck::for_name(settings, store, &former.node_id, store.cluster_uid()).challenge().await?;
         }
         if !removal.get_or_insert_with(|| Removal::new(config, store)).request(&former.node_id).await? {
-            return Err(StartError::Config(format!(
-                "the database in {} belongs to node {former}, whose vote the cluster needs, and this node is {}: start it \
-                 under its former name, as node {former}. To rename it, stop it gracefully first",
-                config.data_dir.display(),
-                config.node_id,
-                former = former.node_id
-            )));
+            let (data_dir, node) = (config.data_dir.clone(), config.node_id.clone());
+            return Err(Refusal::RenamedVoter { data_dir, former: former.node_id.clone(), node }.into());
         }
+        store.read().await?;
     }
     Ok(())
 }

@@ -1,9 +1,11 @@
 //! Graceful shutdown (docs/internals/protocol.md, section 4).
 
+pub(crate) mod close;
+
 use crate::api::{Components, Node};
 use crate::error::{Ended, StartError, Unavailable};
 use crate::host::{blocking, failpoint};
-use crate::lifecycle::open::quarantine_database;
+use crate::lifecycle::start::database::quarantine_database;
 use crate::log::progress::save_progress;
 use crate::telemetry::metrics::QUARANTINED;
 use std::sync::atomic::Ordering;

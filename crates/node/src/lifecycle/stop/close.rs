@@ -1,14 +1,8 @@
-//! What every program that runs a node does before it starts and after it ends.
+//! What every program that runs a node does when the node ends.
 
 use crate::api::Node;
 use crate::error::{Ended, StartError, Unavailable};
 use futures::future::BoxFuture;
-use std::fmt::Display;
-use std::time::Duration;
-
-/// The pause between attempts to reach object storage at startup doubles between these bounds.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The result of [`Node::close`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,28 +15,6 @@ pub enum Exit {
     Restart,
     /// The node cannot continue, for this reason. It is not closed: exit, or call [`Node::finish_in_time`].
     Failed(String),
-}
-
-/// Repeats `attempt` while `is_outage` accepts its error. Exiting would cause a restart loop, which tells an operator less.
-pub async fn wait_for_storage<T, E: Display, F: Future<Output = Result<T, E>>>(
-    attempt: impl Fn() -> F,
-    is_outage: impl Fn(&E) -> bool,
-) -> Result<T, E> {
-    let mut pause = RETRY_PAUSE_MIN;
-    loop {
-        match attempt().await {
-            Err(error) if is_outage(&error) => {
-                tracing::warn!(
-                    event = "start_waits",
-                    %error,
-                    "object storage is not responding; startup is waiting for it"
-                );
-            }
-            done => return done,
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_PAUSE_MAX);
-    }
 }
 
 impl Node {

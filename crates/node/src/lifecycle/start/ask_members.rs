@@ -2,19 +2,20 @@
 //!
 //! The bucket alone cannot show that it is the wrong one: an old prefix, a copy and an emptied one all look usable.
 
-use super::{rules, takeover};
+use super::owner;
 use crate::api::membership::share_a_url;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::description::{Description, describe_all};
 use crate::cluster::founding::has_formed;
 use crate::cluster::guard::position;
 use crate::cluster::manifest_store::ManifestStore;
-use crate::error::StartError;
+use crate::lifecycle::rules;
+use crate::lifecycle::settings::NodeSettings;
+use crate::refusal::{Refusal, StartFailure};
+use futures::future::BoxFuture;
 use netsy_api::ids::ClusterUid;
 use netsy_objects::manifest::Registration;
 use netsy_objects::{Buckets, StoreError, keys};
-use netsy_peer::tls::PeerTls;
-use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -22,55 +23,52 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Members that name this process's store get this long to notice that it has lost their objects.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Fails if the process's database is already running, or if it has none and its cluster runs on another store. The error is
+/// that of an outage while the members are refilling this one. A process that `is_listening` skips its own address, where
+/// nobody responds yet.
+pub fn ask_members<'a>(
+    settings: &'a NodeSettings,
+    buckets: &'a Buckets,
+    is_listening: bool,
+) -> BoxFuture<'a, Result<(), StartFailure>> {
+    let newcomer = Newcomer { settings, peer_urls: &settings.config.advertise_peer, is_listening };
+    Box::pin(async move {
+        match ClusterCache::beside_database(&settings.config.data_dir).await? {
+            _ if !rules::must_ask_members() => Ok(()),
+            Some(cache) => newcomer.check_not_cloned(&cache).await,
+            None => newcomer.check_store(buckets).await,
+        }
+    })
+}
+
 /// A process that has not written to the bucket yet.
-pub struct Newcomer<'a> {
-    pub data_dir: &'a Path,
-    pub peer_urls: &'a [String],
-    /// The peer URLs of the other members that its flags name.
-    pub listed: Vec<String>,
-    pub tls: Option<&'a PeerTls>,
-    /// It has bound its own address, where nobody responds yet.
-    pub is_listening: bool,
+struct Newcomer<'a> {
+    settings: &'a NodeSettings,
+    peer_urls: &'a [String],
+    is_listening: bool,
 }
 
 impl Newcomer<'_> {
-    /// Fails if its database is already running, or if it has none and its cluster runs on another store. The error is that of
-    /// an outage while the members are refilling this one.
-    pub async fn ask_members(&self, buckets: &Buckets) -> Result<(), StartError> {
-        if !rules::must_ask_members() {
-            return Ok(());
-        }
-        match ClusterCache::beside_database(self.data_dir).await? {
-            Some(cache) => self.check_not_cloned(&cache).await,
-            None => self.check_store(buckets).await,
-        }
-    }
-
     async fn ask(&self, registrations: &[Registration]) -> Vec<Description> {
-        let registered = registrations.iter().filter(|r| !r.is_removed()).filter_map(|r| r.peer_urls.first());
-        let mut urls: Vec<_> = registered.chain(&self.listed).cloned().collect();
+        let registered = registrations.iter().filter(|r| !r.is_removed()).flat_map(|r| &r.peer_urls);
+        let mut urls: Vec<_> = registered.cloned().chain(self.settings.stable_peer_urls()).collect();
         urls.retain(|url| !self.is_listening || !self.peer_urls.contains(url));
         urls.sort();
         urls.dedup();
-        describe_all(self.tls, &urls).await
+        describe_all(self.settings.tls(), &urls).await
     }
 
-    async fn check_not_cloned(&self, cache: &ClusterCache) -> Result<(), StartError> {
+    async fn check_not_cloned(&self, cache: &ClusterCache) -> Result<(), StartFailure> {
+        let data_dir = &self.settings.config.data_dir;
         // In its own place, the lock on the data directory excludes a second process.
-        let has_moved = |own: &&Registration| !takeover::place(self.data_dir).is_some_and(|place| own.is_at(place));
+        let has_moved = |own: &&Registration| !owner::place(data_dir).is_some_and(|place| own.is_at(place));
         let Some(own) = cache.own().filter(has_moved) else { return Ok(()) };
         let responses = self.ask(std::slice::from_ref(own)).await;
         let Some(original) = responses.iter().find(|other| other.incarnation == own.incarnation) else { return Ok(()) };
-        Err(StartError::Config(format!(
-            "{} is a copy of the data directory of node {}, which is running, so this process will not replace it. For a \
-             further member, add one to the cluster, with its own name and an empty data directory; to move that member, stop \
-             it first and copy the directory again",
-            self.data_dir.display(),
-            original.node_id
-        )))
+        Err(Refusal::OriginalRuns { data_dir: data_dir.clone(), node: original.node_id.clone() }.into())
     }
 
-    async fn check_store(&self, buckets: &Buckets) -> Result<(), StartError> {
+    async fn check_store(&self, buckets: &Buckets) -> Result<(), StartFailure> {
         let began = Instant::now();
         loop {
             let store = ManifestStore::new(buckets.control.clone());
@@ -105,7 +103,7 @@ impl Newcomer<'_> {
             let is_late = began.elapsed() >= if member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL };
             match (shares_store, is_late) {
                 (true, _) if is_late || !is_missing => return Ok(()),
-                (false, true) => return Err(refusal(&location, uid, member)),
+                (false, true) => return Err(refusal(&location, uid, member).into()),
                 _ => {}
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -119,16 +117,13 @@ fn names(registration: &Registration, member: &Description) -> bool {
         || member.unregistered && registration.incarnation == member.incarnation
 }
 
-fn refusal(location: &str, uid: Option<ClusterUid>, member: &Description) -> StartError {
+fn refusal(location: &str, uid: Option<ClusterUid>, member: &Description) -> Refusal {
     let holds = match uid {
         _ if uid == member.cluster_uid => "but its cluster runs on another copy of that bucket".to_owned(),
         Some(uid) => format!("which holds the cluster with identity {uid}, but its members run as another cluster"),
         None => "which holds no cluster, but its members are running".to_owned(),
     };
     let identity = member.cluster_uid.map(|uid| format!(", with identity {uid}")).unwrap_or_default();
-    StartError::Config(format!(
-        "this node uses {location}, {holds} ({} uses {:?}{identity}): set the same bucket and prefix on every member. A \
-         file:// path is not shared between machines. For a separate cluster, use other peer URLs",
-        member.node_id, member.store
-    ))
+    let member = format!("{} uses {:?}{identity}", member.node_id, member.store);
+    Refusal::MembersUseOtherStore { store: location.to_owned(), holds, member }
 }

@@ -1,6 +1,6 @@
 //! Decides whether a restored etcd data directory may replace the cluster in a bucket.
 
-use super::takeover::challenge_lock;
+use super::owner::challenge_lock;
 use crate::api::membership::{name_of, share_a_url};
 use crate::cluster::description::survey;
 use crate::cluster::manifest_store::ManifestStore;

@@ -3,7 +3,6 @@
 //! The manifest comes last, because it lets every node use the bucket again. Its reach (R14) keeps a new cluster from starting
 //! before the Primary's check of the bucket has added a snapshot.
 
-use super::rules;
 use crate::api::Node;
 use crate::archive::gap::Remains;
 use crate::cluster::convert::{from_stored, to_stored};
@@ -13,6 +12,7 @@ use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
 use crate::host::random::nonce;
+use crate::lifecycle::rules;
 use netsy_objects::manifest::ClusterManifest;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
@@ -25,14 +25,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// More than the versions of the manifest that a Primary can have missed. Older releases order manifests by version alone.
 const VERSION_GAP: u64 = 1_000;
 
-pub(super) struct Refiller {
-    pub(super) node: Node,
+pub(crate) struct Refiller {
+    pub(crate) node: Node,
     /// Unlike the node's own, these are not behind the gate.
-    pub(super) buckets: Buckets,
+    pub(crate) buckets: Buckets,
 }
 
 impl Refiller {
-    pub(super) async fn run(self) {
+    pub(crate) async fn run(self) {
         let guard = &self.node.0.registry.store.guard;
         let mut reported = None;
         loop {

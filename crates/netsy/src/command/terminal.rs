@@ -1,0 +1,58 @@
+//! Text for a terminal: output, shell words and times.
+
+use anyhow::Context;
+use std::io::Write;
+
+/// Prints text or JSON to standard output, with control and bidirectional characters other than newline escaped.
+pub fn say(text: &str) -> anyhow::Result<()> {
+    say_verbatim(&netsy_api::printable::lines(text))
+}
+
+/// Prints data to standard output, and ignores a closed pipe.
+pub fn say_verbatim(text: &str) -> anyhow::Result<()> {
+    let mut out = std::io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing the output"),
+        _ => Ok(()),
+    }
+}
+
+/// Quotes a word for the shell, for commands that users copy.
+pub fn quoted(word: &str) -> String {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(&byte);
+    if !word.is_empty() && word.bytes().all(plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+/// Formats a Unix time in milliseconds as UTC.
+pub fn format_time(time_ms: i64) -> String {
+    let at = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_ms) * 1_000_000);
+    match at {
+        Ok(at) => format!(
+            "{:04}-{:02}-{:02} {:02}:{:02}:{:02}.{:03} UTC",
+            at.year(),
+            u8::from(at.month()),
+            at.day(),
+            at.hour(),
+            at.minute(),
+            at.second(),
+            at.millisecond()
+        ),
+        Err(_) => format!("{time_ms} ms after 1970"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_formatted_in_utc() {
+        assert_eq!(format_time(0), "1970-01-01 00:00:00.000 UTC");
+        assert_eq!(format_time(1_764_077_696_123), "2025-11-25 13:34:56.123 UTC");
+        assert_eq!(format_time(i64::MAX), format!("{} ms after 1970", i64::MAX));
+    }
+}

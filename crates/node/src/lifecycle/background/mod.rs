@@ -1,0 +1,9 @@
+//! Tasks that run for as long as the node does.
+
+pub(super) mod complete_until;
+pub(super) mod discovery;
+pub(super) mod feature_level;
+pub(super) mod housekeeping;
+pub(super) mod nospace;
+pub(super) mod refill;
+pub(super) mod stall;

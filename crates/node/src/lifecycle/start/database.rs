@@ -1,0 +1,155 @@
+//! Opens, loads and quarantines the local database, and reads what it records about its cluster (R13).
+
+use crate::apply::load;
+use crate::cluster::cache::ClusterCache;
+use crate::config::NodeConfig;
+use crate::error::StartError;
+use crate::host::blocking;
+use crate::lifecycle::settings::NodeSettings;
+use crate::log::progress::known_point;
+use crate::log::term_starts::TermStarts;
+use crate::telemetry::metrics::QUARANTINED;
+use crate::write::worker::DELEGATION_NOTE;
+use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation};
+use netsy_localdb as localdb;
+use netsy_mvcc::Store;
+use netsy_objects::object_log::LogPoint;
+use netsy_peer::message_wire::decode_record;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+const UID_NOTE: &str = "cluster_uid";
+
+/// What a database records about its cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClusterBinding {
+    /// `None` in a database that is new, or that an older release wrote.
+    pub(super) uid: Option<ClusterUid>,
+    /// It has never seen a log, so it belongs to no cluster yet.
+    pub(super) is_unused: bool,
+    pub(super) has_entries: bool,
+    /// The last chunk that it knows to have been uploaded.
+    pub(super) uploaded: ChunkSeq,
+    /// Its newest record lets it vote without the bucket (R15).
+    pub(super) holds_delegation: bool,
+}
+
+impl ClusterBinding {
+    pub(super) fn of(db: &localdb::Writer) -> Result<Self, StartError> {
+        let parse = |note: Vec<u8>| String::from_utf8_lossy(&note).parse();
+        let uid = db.note(UID_NOTE)?.map(parse).transpose();
+        let uid = uid.map_err(|e| StartError::Local(format!("the note {UID_NOTE} in the local database: {e}")))?;
+        let has_entries = db.end() != localdb::LogEnd::EMPTY;
+        let uploaded = db.progress().uploaded.seq;
+        let record = decode_record(&db.note(DELEGATION_NOTE)?.unwrap_or_default());
+        let holds_delegation = record.is_ok_and(|record| record.delegation.is_some());
+        Ok(Self { uid, is_unused: !has_entries && uploaded.0 == 0, has_entries, uploaded, holds_delegation })
+    }
+
+    pub(super) fn record(db: &mut localdb::Writer, uid: ClusterUid) -> Result<(), StartError> {
+        Ok(db.set_note(UID_NOTE, uid.to_string().as_bytes())?)
+    }
+}
+
+/// A database that is open, and not loaded yet.
+pub(super) struct Database {
+    pub(super) db: localdb::Writer,
+    readers: localdb::Readers,
+    pub(super) identity: localdb::Identity,
+    pub(super) binding: ClusterBinding,
+}
+
+/// The local database and the state that was loaded from it.
+pub(super) struct Local {
+    pub(super) db: localdb::Writer,
+    pub(super) readers: localdb::Readers,
+    pub(super) identity: localdb::Identity,
+    pub(super) commit_mark: localdb::CommitMark,
+    pub(super) point: LogPoint,
+    pub(super) term_starts: TermStarts,
+    pub(super) store: Store,
+}
+
+impl Database {
+    /// Creates the database if there is none.
+    pub(super) async fn open(config: &NodeConfig) -> Result<Self, StartError> {
+        let (data_dir, mut options) = (config.data_dir.clone(), localdb::OpenOptions::new(config.cluster_id.clone()));
+        options.vfs.clone_from(&config.sqlite_vfs);
+        let (db, readers, identity) = blocking(move || localdb::LocalDb::open(&data_dir, &options)).await??;
+        if identity.created {
+            ClusterCache::remove(&config.data_dir)?;
+        }
+        Ok(Self { binding: ClusterBinding::of(&db)?, db, readers, identity })
+    }
+
+    pub(super) async fn load(self, settings: &NodeSettings) -> Result<Local, StartError> {
+        let Self { mut db, readers, identity, .. } = self;
+        let (config, quotas) = (&settings.config, &settings.prefix_quotas);
+        let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
+        let term_starts = TermStarts::read(&db, &readers)?;
+        let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
+        let migrated = db.is_migration_unconfirmed();
+        let (db, store) = load::load(db, readers.clone(), config, quotas).await.map_err(|error| match error {
+            // A migration gives valid checksums to rows that were already damaged.
+            StartError::Local(detail) if migrated => {
+                localdb::Error::Damaged { path: config.data_dir.clone(), detail }.into()
+            }
+            other => other,
+        })?;
+        Ok(Local { db, readers, identity, commit_mark, point, term_starts, store })
+    }
+
+    /// Makes way for a new database. A restored backup has lost its promises, so it must not vote again (R11).
+    pub(super) async fn discard(self, config: &NodeConfig) -> Result<(), StartError> {
+        let Self { db, readers, identity, binding } = self;
+        drop(db);
+        blocking(move || readers.close()).await?;
+        if binding.has_entries {
+            report_backup();
+            return quarantine_database(config, identity.incarnation).await;
+        }
+        // Left by a start that exited before it registered, which may happen repeatedly. It holds nothing worth keeping.
+        tracing::debug!("recreating an empty local database");
+        let data_dir = config.data_dir.clone();
+        Ok(blocking(move || localdb::LocalDb::remove(&data_dir)).await??)
+    }
+}
+
+pub(super) fn report_backup() {
+    tracing::warn!(event = "database_is_backup", "the local database is a restored backup");
+    QUARANTINED.backups.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Quarantines a database that must not be used again. It must have no readers or writers. The next start creates a new
+/// one, as a new incarnation (R11).
+pub(crate) async fn quarantine_database(config: &NodeConfig, incarnation: Incarnation) -> Result<(), StartError> {
+    let data_dir = config.data_dir.clone();
+    let mut aside = data_dir.join(format!("set-aside-{incarnation}"));
+    // A backup has the same incarnation as its original, which may already be quarantined and must not be overwritten.
+    let mut number = 1;
+    while localdb::LocalDb::is_in(&aside) {
+        number += 1;
+        aside = data_dir.join(format!("set-aside-{incarnation}-{number}"));
+    }
+    tracing::warn!(
+        event = "database_set_aside",
+        folder = %aside.display(),
+        "quarantined the local database; restoring from the bucket"
+    );
+    blocking(move || localdb::LocalDb::quarantine(&data_dir, &aside)).await?.map_err(Into::into)
+}
+
+/// Whether the data directory holds a database that has been part of a cluster. One that a refused or waiting start left
+/// behind does not count. Blocks.
+#[doc(hidden)]
+pub fn has_joined(data_dir: &Path, cluster_id: &str) -> bool {
+    // Opening a database takes long if it is large, so the cache is checked first.
+    let is_unused = || {
+        let (db, readers, _) = localdb::LocalDb::open(data_dir, &localdb::OpenOptions::new(cluster_id)).ok()?;
+        let binding = ClusterBinding::of(&db);
+        drop(db);
+        readers.close();
+        Some(binding.ok()?.is_unused)
+    };
+    localdb::LocalDb::is_in(data_dir) && (ClusterCache::read(data_dir).is_some() || is_unused() != Some(true))
+}

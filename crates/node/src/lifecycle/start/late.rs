@@ -1,0 +1,136 @@
+//! Registers a node that runs from its disk alone, once the plan of a start allows it (R11).
+
+use super::database::{ClusterBinding, report_backup};
+use super::facts::{BucketView, Findings, Inquiry};
+use super::owner::OwnerCheck;
+use super::plan::{Disk, Owner, Plan};
+use super::register::LocalWrites;
+use super::{RETRY_PAUSE_MAX, wait_for_storage};
+use crate::api::{Components, Node};
+use crate::cluster::cache::ClusterCache;
+use crate::cluster::encryption;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::error::{Ended, StartError, Unavailable};
+use crate::lifecycle::settings::NodeSettings;
+use crate::refusal::StartFailure;
+use async_trait::async_trait;
+use netsy_api::ids::ClusterUid;
+use netsy_localdb as localdb;
+use netsy_objects::Buckets;
+use netsy_objects::manifest::Registration;
+use netsy_objects::object_log::ObjectLog;
+use std::sync::atomic::Ordering;
+
+pub(super) struct LateRegistration {
+    pub(super) node: Node,
+    /// Unlike the node's own, these are not behind the gate.
+    pub(super) buckets: Buckets,
+    pub(super) identity: localdb::Identity,
+    pub(super) settings: NodeSettings,
+}
+
+/// How an attempt ended, unless it is to be repeated soon.
+enum Outcome {
+    Registered(Box<Registration>),
+    /// A live cluster that this node cannot reach has the prefix.
+    PrefixInUse(StartFailure),
+    Superseded,
+    Refused(StartFailure),
+}
+
+impl LateRegistration {
+    pub(super) async fn run(self) {
+        let Components { registry, driver, .. } = &*self.node.0;
+        // The node is serving, so it outlasts a store that refuses requests, as a registered node does.
+        let is_transient = |failure: &StartFailure| match failure {
+            StartFailure::Error(StartError::Database(error)) => error.is_transient(),
+            StartFailure::Error(error) => error.storage_is_out() || error.is_failed_request(),
+            StartFailure::Refused(_) => false,
+        };
+        loop {
+            match wait_for_storage(|| self.attempt(), is_transient).await {
+                Ok(Outcome::Registered(own)) => {
+                    registry.observe_start(*own);
+                    registry.store.guard.admit();
+                    driver.registered();
+                    tracing::info!(event = "registered_late", "this node has registered, and now uses object storage");
+                    return;
+                }
+                Ok(Outcome::PrefixInUse(problem)) => {
+                    tracing::warn!(event = "prefix_in_use", %problem, "this node uploads nothing, and will try again");
+                    tokio::time::sleep(RETRY_PAUSE_MAX).await;
+                }
+                Ok(Outcome::Superseded) => {
+                    report_backup();
+                    let why = "its boot counter is behind its registration".to_owned();
+                    return driver.end(Unavailable::LeaderChanged, Ended::Rebuild(why));
+                }
+                Ok(Outcome::Refused(failure)) | Err(failure) => return driver.halt(failure.to_string()),
+            }
+        }
+    }
+
+    async fn attempt(&self) -> Result<Outcome, StartFailure> {
+        let (Components { registry, log_thread, .. }, config) = (&*self.node.0, &self.settings.config);
+        let (node_id, registrations) = (config.node_id.clone(), registry.registrations().to_vec());
+        let cache = registry.store.newest().map(|manifest| ClusterCache { node_id, manifest, registrations });
+        // R19: at a new location, nothing is refilled, and a bucket that lacks anything is refused.
+        let has_stayed =
+            cache.as_ref().and_then(ClusterCache::own).is_some_and(|own| registry.store.is_location_of(own));
+        let known = if has_stayed { registry.store.known() } else { None };
+        let (session, level) = (registry.me.session, self.settings.feature_level_max);
+        let store = ManifestStore::for_process(self.buckets.control.clone(), session, level)
+            .guarded(registry.store.guard.clone(), known);
+        let log = ObjectLog::new(self.buckets.data.clone(), &config.cluster_id);
+        // It has followed its cluster from the cache, so it cannot change to another.
+        let binding = ClusterBinding { is_unused: false, ..log_thread.with(|db| ClusterBinding::of(db)).await?? };
+        // An earlier attempt may have raised the counter, and its write may have taken effect.
+        let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
+        let (settings, cache) = (&self.settings, cache.as_ref());
+        let inquiry = Inquiry { settings, store: &store, log, cache, identity: Some(identity), binding };
+
+        let view = BucketView::read(&store).await?;
+        let mut findings = Findings::new(Disk::Serving);
+        let mut step = inquiry.gather(&view, &mut findings.facts).await;
+        loop {
+            step.or_else(|failure| findings.record(failure, &store))?;
+            step = match findings.facts.plan() {
+                Plan::Register => match self.register(&inquiry, &view).await {
+                    Ok(own) => return Ok(Outcome::Registered(Box::new(own))),
+                    Err(failure) => Err(failure),
+                },
+                Plan::Challenge => {
+                    OwnerCheck::of(&inquiry, &view).challenge().await.map(|()| findings.facts.owner = Owner::Absent)
+                }
+                Plan::Rebuild => return Ok(Outcome::Superseded),
+                Plan::FromDisk if findings.facts.owner == Owner::Remote => {
+                    return Ok(Outcome::PrefixInUse(findings.into_obstacle()));
+                }
+                Plan::FromDisk | Plan::Wait => return Err(findings.into_obstacle()),
+                Plan::Refuse => return Ok(Outcome::Refused(findings.into_obstacle())),
+            };
+        }
+    }
+
+    async fn register(&self, inquiry: &Inquiry<'_>, view: &BucketView) -> Result<Registration, StartFailure> {
+        let own = &self.node.0.registry.store;
+        // After the identity was checked, so that a keyring in use never loads another cluster's key.
+        encryption::admit(&own.keyring, view.manifest.as_ref()).await?;
+        let registered = inquiry.register(view, &mut self.node.clone()).await;
+        inquiry.store.cluster_uid().into_iter().for_each(|uid| own.bind(uid));
+        registered
+    }
+}
+
+#[async_trait]
+impl LocalWrites for Node {
+    async fn record_uid(&mut self, uid: ClusterUid) -> Result<(), StartError> {
+        self.0.log_thread.with(move |db| ClusterBinding::record(db, uid)).await?
+    }
+
+    async fn count_start(&mut self) -> Result<u64, StartError> {
+        let boot = self.0.log_thread.with(localdb::Writer::count_start).await??;
+        self.0.registry.boot.store(boot, Ordering::Release);
+        Ok(boot)
+    }
+}

@@ -1,0 +1,113 @@
+//! From a data directory and a bucket to a running node.
+//!
+//! A process first asks the running members whether it is a copy or uses the wrong store, which the bucket alone cannot show
+//! ([`ask_members`]). It then reads its disk and the bucket ([`facts`]), and one function decides what to do ([`plan`]).
+//! [`attempt`] carries that out, and decides again whenever a step changes a fact. The usual outcome is a registration
+//! ([`register`]), by which peers admit the process. A node that cannot use its bucket may run from its disk instead, and
+//! then repeats the same decision in the background until it can register ([`late`]). Finally [`wiring`] builds the node.
+
+pub(crate) mod ask_members;
+mod attempt;
+mod damaged;
+pub(crate) mod database;
+mod empty_disks;
+pub(crate) mod etcd_restore;
+mod facts;
+mod first_elections;
+mod former_vote;
+mod late;
+mod owner;
+mod plan;
+mod register;
+mod stopped_cluster;
+#[cfg(test)]
+mod tests;
+mod wiring;
+
+use super::settings::NodeSettings;
+use crate::cluster::manifest_store::ManifestStore;
+use crate::error::StartError;
+use crate::refusal::StartFailure;
+use attempt::Attempt;
+use futures::TryFutureExt;
+use futures::future::BoxFuture;
+use netsy_api::ids::LogIndex;
+use netsy_objects::Buckets;
+use netsy_objects::bucket::Bucket;
+use netsy_objects::manifest::{ClusterManifest, Registration};
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between attempts to reach object storage at startup doubles between these bounds.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// What a node starts from: a local database and, except during an outage, a checked bucket in which it is registered.
+pub struct Opened {
+    pub(crate) settings: NodeSettings,
+    bucket: Arc<dyn Bucket>,
+    /// Unlike `bucket` and `manifest`, these are not behind the gate.
+    unguarded: Buckets,
+    manifest: ManifestStore,
+    current: Option<ClusterManifest>,
+    registrations: Vec<Registration>,
+    local: database::Local,
+    /// The last entry that the object log is known to hold.
+    log_end: LogIndex,
+    is_registered: bool,
+}
+
+#[doc(hidden)]
+impl Opened {
+    /// Makes one attempt to open. If the failure is [`StartFailure::storage_is_out`], it is safe to retry.
+    pub fn attempt(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartFailure>> {
+        Box::pin(async move {
+            if !settings.has_asked_members {
+                ask_members::ask_members(settings, &buckets, true).await?;
+            }
+            Attempt::new(settings, buckets, true).await?.run().await
+        })
+    }
+
+    /// Like [`attempt`](Self::attempt), with the released error type.
+    pub fn with_settings(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartError>> {
+        Box::pin(Self::attempt(settings, buckets).map_err(StartFailure::into_error))
+    }
+
+    /// False if the node starts from its disk alone.
+    pub fn is_registered(&self) -> bool {
+        self.is_registered
+    }
+
+    /// Never starts from the disk alone.
+    pub(crate) fn open_registered(
+        settings: &NodeSettings,
+        buckets: Buckets,
+    ) -> BoxFuture<'_, Result<Self, StartError>> {
+        let opening = async move { Attempt::new(settings, buckets, false).await?.run().await };
+        Box::pin(opening.map_err(StartFailure::into_error))
+    }
+}
+
+/// Repeats `attempt` while `is_outage` accepts its error. Exiting would cause a restart loop, which tells an operator less.
+pub async fn wait_for_storage<T, E: Display, F: Future<Output = Result<T, E>>>(
+    attempt: impl Fn() -> F,
+    is_outage: impl Fn(&E) -> bool,
+) -> Result<T, E> {
+    let mut pause = RETRY_PAUSE_MIN;
+    loop {
+        match attempt().await {
+            Err(error) if is_outage(&error) => {
+                tracing::warn!(
+                    event = "start_waits",
+                    %error,
+                    "object storage is not responding; startup is waiting for it"
+                );
+            }
+            done => return done,
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RETRY_PAUSE_MAX);
+    }
+}

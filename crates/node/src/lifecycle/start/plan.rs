@@ -1,0 +1,139 @@
+//! Decides what a starting process does next. docs/internals/protocol.md prints this function as a table.
+
+/// What the local database can do without the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disk {
+    /// It cannot be opened or loaded.
+    Damaged,
+    /// It is new, or has no record of its cluster.
+    Dependent,
+    /// It knows its cluster, and can follow a Primary during an outage.
+    Follower,
+    /// It belongs to a cluster that elects without the bucket, and has used this bucket before.
+    Voter,
+    /// The node is already running from it.
+    Serving,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Bucket {
+    Usable,
+    /// It is unreachable or too slow.
+    Silent,
+    /// It rejects requests, or its key service does.
+    Refusing,
+    /// It has lost the manifest that a voter knows, or another cluster has taken it (R19).
+    Changed,
+    /// It does not fit the database or the settings.
+    Wrong,
+}
+
+/// What the node's registration says about the database. One that is missing or unreadable says nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Registered {
+    Current,
+    /// The database is a backup, or another one has taken its place (R11).
+    Superseded,
+    Removed,
+}
+
+/// Whether the node's name, or the whole prefix, belongs to a live process (R23).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// There is none, or this process reaches that cluster.
+    Absent,
+    /// Only a challenge through the bucket can tell.
+    Unknown,
+    /// A member is connected with an earlier process, or has not noticed its end yet.
+    Suspected,
+    /// It responds to a challenge, and is out of reach.
+    Remote,
+    /// It responds at its peer URL, or a member stays connected with it.
+    Connected,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Facts {
+    pub(super) disk: Disk,
+    pub(super) bucket: Bucket,
+    pub(super) registered: Registered,
+    pub(super) owner: Owner,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Plan {
+    /// Register, and then found, join or rejoin the cluster.
+    Register,
+    /// Run unregistered, and decide again later.
+    FromDisk,
+    /// Find out whether there is an owner, and decide again.
+    Challenge,
+    /// Quarantine the database, and decide again with a new one.
+    Rebuild,
+    Wait,
+    Refuse,
+}
+
+impl Facts {
+    pub(super) fn plan(self) -> Plan {
+        let is_current = self.registered == Registered::Current;
+        match (self.bucket, self.disk) {
+            _ if self.registered == Registered::Removed => Plan::Refuse,
+            (Bucket::Wrong, _) => Plan::Refuse,
+            (Bucket::Usable, _) => self.plan_with_bucket(is_current),
+            (_, Disk::Voter | Disk::Serving) | (Bucket::Silent, Disk::Follower) if is_current => Plan::FromDisk,
+            // For a node that depends on the bucket, this is most likely a mistake in its settings.
+            (Bucket::Refusing, _) => Plan::Refuse,
+            (Bucket::Silent | Bucket::Changed, _) => Plan::Wait,
+        }
+    }
+
+    fn plan_with_bucket(self, is_current: bool) -> Plan {
+        match (self.owner, self.disk) {
+            // A challenge takes seconds. It delays the first upload, but not service from the disks.
+            (Owner::Unknown, Disk::Voter) | (Owner::Remote, Disk::Serving) if is_current => Plan::FromDisk,
+            (Owner::Unknown | Owner::Suspected, _) => Plan::Challenge,
+            (Owner::Remote | Owner::Connected, _) => Plan::Refuse,
+            (Owner::Absent, disk) if disk == Disk::Damaged || !is_current => Plan::Rebuild,
+            (Owner::Absent, _) => Plan::Register,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all_facts() -> Vec<Facts> {
+        let mut all = vec![];
+        for disk in [Disk::Damaged, Disk::Dependent, Disk::Follower, Disk::Voter, Disk::Serving] {
+            for bucket in [Bucket::Usable, Bucket::Silent, Bucket::Refusing, Bucket::Changed, Bucket::Wrong] {
+                for registered in [Registered::Current, Registered::Superseded, Registered::Removed] {
+                    let owners = [Owner::Absent, Owner::Unknown, Owner::Suspected, Owner::Remote, Owner::Connected];
+                    all.extend(owners.map(|owner| Facts { disk, bucket, registered, owner }));
+                }
+            }
+        }
+        all
+    }
+
+    fn word(value: &dyn std::fmt::Debug) -> String {
+        format!("{value:?}").to_lowercase()
+    }
+
+    #[test]
+    fn every_start_matches_one_row_of_the_manual() {
+        let page = include_str!("../../../../../docs/internals/protocol.md");
+        let table =
+            page.lines().skip_while(|line| !line.starts_with("| bucket | registration | owner | disk | plan |"));
+        let rows = table.skip(2).take_while(|line| line.starts_with('|'));
+        let rows: Vec<Vec<_>> = rows.map(|row| row.split('|').skip(1).map(str::trim).collect()).collect();
+        for facts in all_facts() {
+            let words = [word(&facts.bucket), word(&facts.registered), word(&facts.owner), word(&facts.disk)];
+            let fits = |(word, cell): (&String, &&str)| *cell == "any" || cell.split(", ").any(|one| one == word);
+            let matching = rows.iter().filter(|row| words.iter().zip(*row).all(fits));
+            let plans: Vec<_> = matching.map(|row| row[4].replace(' ', "")).collect();
+            assert_eq!(plans, [word(&facts.plan())], "{facts:?}");
+        }
+    }
+}
