@@ -381,11 +381,9 @@ impl ControlCalls {
         let Some(mut own) = self.registry.own_registration() else { return Ok(false) };
         loop {
             let (stored, version) = store.registration(&me.node_id).await?.unzip();
-            // Read last, because the other database may have been given the vote meanwhile, or been elected.
-            let holds_vote = store.read().await?.is_some_and(|manifest| {
-                let has_lost = manifest.primary.node_id == me.node_id && manifest.primary.incarnation != me.incarnation;
-                keeps_name(&manifest, &me.node_id, me.incarnation) && !has_lost
-            });
+            // Read last, because the other database may have been given the vote meanwhile.
+            let holds_vote =
+                store.read().await?.is_some_and(|manifest| keeps_name(&manifest, &me.node_id, me.incarnation));
             match stored {
                 Some(stored) if stored.incarnation == me.incarnation => return Ok(true),
                 Some(stored) if stored.is_removed() => return Ok(false),

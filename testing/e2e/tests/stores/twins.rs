@@ -2,8 +2,9 @@
 
 use crate::stores::setup::{Setting, server};
 use netsy_e2e::ops::put;
-use netsy_e2e::{Server, netsy_only};
+use netsy_e2e::{Server, eventually, netsy_only};
 use netsy_fakestore::{Dialect, FakeStore};
+use serde_json::Value;
 use std::time::Duration;
 
 const SETTING: Setting = Setting { prefix: "twins", quorum: -1, snapshot_records: 1_000 };
@@ -22,6 +23,12 @@ async fn a_node_id_is_taken_over_only_from_an_unresponsive_process() {
 
     first.signal(libc::SIGSTOP);
     second.start_again().await;
+    // Until then, the first one would keep its name (R24).
+    eventually("the second one has the vote", || {
+        let manifest: Value = serde_json::from_slice(&store.object("twins/cluster.json").expect("a manifest")).unwrap();
+        manifest["voters"][0]["incarnation"] == manifest["primary"]["incarnation"]
+    })
+    .await;
     first.signal(libc::SIGCONT);
     fails_with(&mut first, "another process has since started as node n1, with another database").await;
     // Its supervisor restarts it, which must not evict the second one in turn.

@@ -158,11 +158,9 @@ async fn a_restored_backup_is_still_detected_after_failed_starts() {
     copy_files(&machine.path("node"), &machine.path("backup"));
     machine.register().await.expect("the second start");
     machine.mount(Some("backup"));
-    let faulty = Arc::new(FaultBucket::new(machine.buckets.data.clone()));
-    machine.buckets.data = faulty.clone();
-    for write in [BucketOp::Create, BucketOp::Swap] {
-        faulty.inject(write, "", 0, u64::MAX, BucketFault::Refused);
-    }
+    let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
+    machine.buckets.control = faulty.clone();
+    faulty.inject(BucketOp::Get, "nodes/", 0, u64::MAX, BucketFault::Refused);
     for _ in 0..3 {
         assert!(machine.register().await.is_err());
     }
