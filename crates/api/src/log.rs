@@ -119,6 +119,10 @@ impl Record<'_> {
     /// Deletes a record that never exists, so that its entry changes nothing. Needs feature level 3.
     #[doc(hidden)]
     pub const NO_OP: Record<'static> = Record { name: b"no-op", value: b"" };
+
+    /// Precedes the node ID in the name of a member's record. Needs feature level 5.
+    #[doc(hidden)]
+    pub const MEMBER_PREFIX: &'static str = "member/";
 }
 
 impl From<Record<'_>> for Mutation {

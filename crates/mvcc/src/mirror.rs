@@ -3,7 +3,7 @@
 use crate::apply::Applied;
 use crate::error::ApplyError;
 use crate::store::Store;
-use crate::system_records::{RecordError, SystemRecords};
+use crate::system_records::RecordError;
 use netsy_api::ids::{LeaseId, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Record};
 use netsy_api::record::Migration;
@@ -98,7 +98,7 @@ impl Mirror<'_> {
     fn check_empty(&self) -> Result<(), MirrorError> {
         let store = &*self.store;
         let (revision, leases) = (store.head.revision, store.lessor.len());
-        if revision > Revision(1) || leases > 0 || *store.head_records != SystemRecords::default() {
+        if revision > Revision(1) || leases > 0 || !store.head_records.is_unused() {
             let users = store.head_records.auth.user_names().count();
             return Err(MirrorError::NotEmpty { revision, leases, users });
         }

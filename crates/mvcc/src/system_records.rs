@@ -4,22 +4,28 @@ use crate::auth::{AuthChange, AuthError, AuthState, Caller, RecordFormat};
 use crate::effects::Effects;
 use crate::request::{Evaluated, Outcome, TxnResult};
 use crate::store::Store;
+use bytes::Bytes;
 use netsy_api::ids::{Position, Term, UnixMillis};
 use netsy_api::log::Record;
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_api::writer::Writer;
 use prost::Message;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// An immutable snapshot at one point of the log. Both parts decide whether data may be served, so they are published
-/// together.
+/// The row and the value of each member's record, by its name. Only the node decodes the values.
+pub type MemberRecords = BTreeMap<Bytes, (Position, Bytes)>;
+
+/// An immutable snapshot at one point of the log. Auth and migration both decide whether data may be served, so they are
+/// published together.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SystemRecords {
     pub auth: Arc<AuthState>,
     /// The migration from a running etcd, if one was ever started.
     pub migration: Option<Arc<Migration>>,
     migration_row: Option<Position>,
+    pub members: Arc<MemberRecords>,
 }
 
 /// Why a record cannot be applied.
@@ -38,12 +44,25 @@ pub enum RecordError {
 }
 
 impl SystemRecords {
+    /// Whether no client has created a record. Every cluster has members.
+    pub(crate) fn is_unused(&self) -> bool {
+        *self.auth == AuthState::default() && self.migration.is_none()
+    }
+
     /// Applies the record in `row`, and returns the row that it replaces. An error leaves the state untouched.
     ///
     /// A writer is skipped: it describes the log, so no restored cluster inherits it.
     pub fn apply(&mut self, record: Record<'_>, row: Position) -> Result<Option<Position>, RecordError> {
         if record.name == Writer::RECORD {
             return Ok(None);
+        }
+        if record.name.starts_with(Record::MEMBER_PREFIX.as_bytes()) {
+            let members = Arc::make_mut(&mut self.members);
+            let replaced = match record.value {
+                [] => members.remove(record.name),
+                value => members.insert(Bytes::copy_from_slice(record.name), (row, Bytes::copy_from_slice(value))),
+            };
+            return Ok(replaced.map(|(row, _)| row));
         }
         if record.name != Migration::RECORD.as_bytes() {
             return Arc::make_mut(&mut self.auth).apply_record(record, row);
@@ -63,6 +82,11 @@ impl Store {
     /// The records that readers see.
     pub fn records(&self) -> &Arc<SystemRecords> {
         &self.visible_records
+    }
+
+    /// The member list after the last entry, which may not be committed yet.
+    pub fn head_members(&self) -> &MemberRecords {
+        &self.head_records.members
     }
 
     /// Whether etcd orders the writes at the head.

@@ -6,6 +6,7 @@
 //! | 2 | JSON objects of schema 3, which carry a checksum; system records and revision bumps in the log |
 //! | 3 | every node checks the cluster's identity and the log's reach; elections by the voters; encryption |
 //! | 4 | the system record `writer` |
+//! | 5 | the member list, in the system records `member/…` |
 //!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 
@@ -22,7 +23,7 @@ impl FeatureLevel {
     /// The level of the first release, which records none.
     pub const MIN: Self = Self(1);
     /// The highest level that this binary supports.
-    pub const MAX: Self = Self(4);
+    pub const MAX: Self = Self(5);
 
     /// The lowest level at which the log may hold system records.
     pub const RECORDS: Self = Self(2);

@@ -11,12 +11,15 @@ use netsy_mvcc::auth::{AuthChange, AuthError, Caller, RecordFormat};
 use netsy_mvcc::{Store, StoreConfig};
 use netsy_objects::format::{ChunkMeta, decode_chunk, encode_chunk};
 use netsy_objects::inspect::{InspectFormat, inspect};
+use netsy_objects::manifest::{JsonObject, Registration};
+use netsy_objects::member::Membership;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 const FORMATS: [RecordFormat; 2] = [RecordFormat::Inline, RecordFormat::PerGrant];
 const NO_OP_PATH: &str = "tests/fixtures/chunk-v2-no-op.netsy";
 const WRITERS_PATH: &str = "tests/fixtures/chunk-v2-writers.netsy";
+const MEMBERS_PATH: &str = "tests/fixtures/chunk-v2-members.netsy";
 const PASSWORD_HASH: &str = "fixture-password-hash";
 const TOKEN_KEY: &str = "fixture-token-key";
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
@@ -102,6 +105,21 @@ fn writers() -> Vec<Arc<Entry>> {
     (1_i64..).zip(writers).map(entry).collect()
 }
 
+/// Lists two members, and forgets one.
+fn members() -> Vec<Arc<Entry>> {
+    let stored = std::fs::read("tests/fixtures/registration-level3-v3.json").expect("the fixture");
+    let mut member = Registration::from_json(&stored).expect("a registration");
+    member.set_membership(&Membership { name: "one".into(), learner: true, ..Membership::default() });
+    let value = serde_json::to_vec(&member).expect("JSON");
+    let name = format!("{}{}", Record::MEMBER_PREFIX, member.node_id);
+    let records = [(name.as_str(), &value[..]), ("member/forgotten", &value[..]), ("member/forgotten", &[])];
+    let entry = |(index, (name, value)): (u64, (&str, &[u8]))| {
+        let mutations = vec![Record { name: name.as_bytes(), value }.into()];
+        Arc::new(Entry { index: LogIndex(index), term: Term(1), time: TIME, revision: Revision(1), mutations })
+    };
+    (1..).zip(records).map(entry).collect()
+}
+
 #[test]
 #[ignore = "writes the fixture"]
 fn write_fixture() {
@@ -114,6 +132,23 @@ fn write_fixture() {
     if !std::fs::exists(WRITERS_PATH).expect("the directory") {
         std::fs::write(WRITERS_PATH, encode_entries("n1", &writers())).expect("write");
     }
+    if !std::fs::exists(MEMBERS_PATH).expect("the directory") {
+        std::fs::write(MEMBERS_PATH, encode_entries("n1", &members())).expect("write");
+    }
+}
+
+#[test]
+fn the_level_5_fixture_lists_one_member_and_no_key() {
+    let chunk = decode_chunk(&std::fs::read(MEMBERS_PATH).expect("the fixture").into()).expect("decode");
+    assert_eq!(chunk.entries, members(), "the encoding of members has changed");
+    let mut store = Store::new(StoreConfig::default());
+    for entry in chunk.entries {
+        store.apply(entry).expect("apply");
+    }
+    let decode = |(_, value): &(Position, Bytes)| serde_json::from_slice::<Registration>(value).expect("JSON").membership();
+    let listed: Vec<_> = store.head_members().values().filter_map(decode).map(|m| (m.name, m.learner)).collect();
+    assert_eq!(listed, [("one".to_owned(), true)]);
+    assert_eq!((store.head_revision(), store.key_count()), (Revision(1), 0));
 }
 
 #[test]

@@ -183,7 +183,6 @@ mutants! {
     ResumesAfterLaterTerm "R21: a cluster resumes from its disks although a member has served since it stopped";
     ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
     OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";
-    StartForgetsVoters "R19: a starting node forgets the voters whose registrations the bucket has lost";
     EndpointIgnored "R19: a bucket of the same name at another endpoint counts as the node's own";
     NewPlaceUnchecked "R23: a process on another machine registers without hearing from the cluster, if its name is free";
     CopiesVouch "R23: the response of an unregistered node shows that the prefix has no other owner";
@@ -191,6 +190,7 @@ mutants! {
     RegistrationUnseatsVoter "R24: the registration of another database takes a voter's name";
     DamagedRegistrationStops "R24: a registration that cannot be decoded is an error";
     OlderDisksLead "R25: the voters' Primary serves although the object log has entries that it lacks";
+    RegistrationOverridesList "R26: a registration in the bucket decides who is a member, whatever the log says";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";

@@ -12,6 +12,11 @@ impl Scenario {
     /// The scenario of a seed. Half of them concentrate on one subject, because a race needs several faults to coincide.
     /// The voters elect in every second block of 16 seeds.
     pub fn of_seed(seed: u64) -> Self {
+        let scenario = Self::focused(seed);
+        Self { member_calls: scenario.listed, ..scenario }
+    }
+
+    fn focused(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
         let mut scenario = Self::mixed(seed);
         let voters_elect = seed % 32 >= 16;
@@ -378,6 +383,7 @@ impl Scenario {
             nodes,
             started: nodes,
             listed: false,
+            member_calls: false,
             new_machines: seed.is_multiple_of(3),
             reboots: false,
             settings,
@@ -410,7 +416,8 @@ fn loss(rng: &mut Rng) -> Loss {
     let count = rng.range(1, 6) as usize;
     let all = [Loss::All, Loss::All, Loss::Control, Loss::Registrations, Loss::Newest(count), Loss::Oldest(count)];
     match rng.below(10) {
-        0..=2 => Loss::Rollback,
+        0 | 1 => Loss::Rollback,
+        2 => Loss::RegistrationRollback,
         3 => Loss::DamagedRegistration(0),
         _ => *rng.pick(&all).unwrap_or(&Loss::All),
     }

@@ -189,7 +189,7 @@ pub(crate) async fn start(process: &Arc<Process>, mut settings: NodeSettings) ->
     let opened = open(process, settings, || process.state.lock().listener = Some(listener)).await?;
     let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
     let node = Node::start_on(opened, Some(peers))?;
-    if node.config().advertise_peer != urls {
+    if node.config().advertise_peer.first() != urls.first() {
         world.journal.violation(format!("{} advertises {:?}", node.config().node_id, node.config().advertise_peer));
     }
     Ok(node)

@@ -248,6 +248,8 @@ pub struct Scenario {
     pub started: usize,
     /// The nodes are the members of one `--initial-cluster`.
     pub listed: bool,
+    /// An operator adds, updates and removes members throughout the run. Needs `listed`.
+    pub member_calls: bool,
     /// A node that loses its disk returns on another machine, so it must find out whether its earlier process is gone.
     pub new_machines: bool,
     /// So must a node after a [`Fault::PowerLoss`], because its machine has a new boot ID.
@@ -310,6 +312,7 @@ impl Scenario {
             nodes,
             started: nodes,
             listed: false,
+            member_calls: false,
             new_machines: false,
             reboots: false,
             settings,

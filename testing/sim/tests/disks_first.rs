@@ -114,7 +114,24 @@ fn members_that_restart_remember_a_voter_whose_registration_is_lost() {
     let mut faults =
         vec![lose(Loss::Registrations), (AT, Fault::Crash { node: 2, down: 5_000, disk: DiskFate::Wiped })];
     faults.extend([0, 1].map(|node| (AT, Fault::PowerLoss { node, down: 200 })));
-    holds(Mutant::StartForgetsVoters, "n2 cannot start", scenario(3, &faults));
+    holds(Mutant::RegistrationOverridesList, "n2 cannot start", scenario(3, &faults));
+}
+
+#[test]
+fn the_member_list_is_linearizable_whatever_the_bucket_does() {
+    let losses = [Loss::RegistrationRollback, Loss::Rollback, Loss::Registrations, Loss::All];
+    for loss in losses {
+        let mut faults =
+            vec![(AT - 3_000, Fault::CopyBucket), lose(loss), (AT + 6_000, Fault::StoreDown { length: 6_000 })];
+        faults.extend((0..3).map(|node| (AT, Fault::PowerLoss { node, down: 200 })));
+        let scenario = Scenario { member_calls: true, ..scenario(3, &faults) };
+        let result = holds(Mutant::RegistrationOverridesList, "member list", scenario);
+        assert!(
+            result.count("member changed") > 10 && result.count("member list checked") > 10,
+            "{:?}",
+            result.counters
+        );
+    }
 }
 
 #[test]

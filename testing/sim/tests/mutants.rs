@@ -176,7 +176,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::RestsWithoutQuorum,
     Mutant::ReusedTermTrusted,
     Mutant::OlderDiskAdmitted,
-    Mutant::StartForgetsVoters,
+    Mutant::RegistrationOverridesList,
     Mutant::EndpointIgnored,
     Mutant::NewPlaceUnchecked,
     Mutant::CopiesVouch,

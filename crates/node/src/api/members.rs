@@ -49,16 +49,19 @@ impl Node {
         self.members_as_of(MEMBERS_AGE_MAX).await
     }
 
-    /// Like [`Self::members`], read from the bucket now if that responds.
+    /// Like [`Self::members`]. Nodes that join by themselves are read from the bucket now, if that responds.
     pub async fn members_now(&self) -> Vec<MemberInfo> {
         self.members_as_of(Duration::ZERO).await
     }
 
-    /// The members according to the bucket, or an error.
+    /// The current members, or an error. Call [`read_index`](Self::read_index) first.
     ///
-    /// Where the voters elect, the cached list is returned while the Primary cannot reach the bucket either. It then
-    /// cannot change the members, and an earlier change made every connected node read them again.
+    /// Where the bucket is the authority, this reads it. Below feature level 5, the cached list of a cluster whose voters elect
+    /// is returned while the Primary cannot reach the bucket either, because nothing can change the members then.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
+        if self.0.registry.lists_in_log() && (self.has_membership() || self.elections() == Elections::Voters) {
+            return Ok(self.members_now().await);
+        }
         let (began, read) = (Instant::now(), self.0.registry.store.registrations());
         let may_use_cache = || self.elections() == Elections::Voters && !self.0.driver.primary_reaches_bucket();
         let outage = async {
@@ -80,6 +83,10 @@ impl Node {
 
     async fn members_as_of(&self, age_max: Duration) -> Vec<MemberInfo> {
         let node = &self.0;
+        let has_all = || node.registry.registrations().iter().all(|r| r.membership().is_some());
+        if node.driver.member_list().has_members() && has_all() {
+            return self.members_of(&node.registry.registrations());
+        }
         let mut found = node.driver.registrations(age_max).await;
         let manifest = node.registry.manifest();
         let voters = manifest.iter().flat_map(|m| &m.voters);
@@ -93,8 +100,10 @@ impl Node {
     fn members_of(&self, found: &[Registration]) -> Vec<MemberInfo> {
         let (node, manifest) = (&self.0, self.0.registry.manifest());
         let is_voter = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
+        let list = node.registry.member_list();
         let mut members: Vec<MemberInfo> = found
             .iter()
+            .filter(|r| !list.omits(r) || node.registry.is_own(r))
             .filter_map(|r| {
                 let (listed, name, learner) = match r.membership() {
                     Some(member) => (!member.removed && !r.is_lost(), member.name, member.learner),

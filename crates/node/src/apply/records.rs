@@ -6,7 +6,7 @@
 use crate::host::clock::boot_millis;
 use netsy_api::record::Migration;
 use netsy_mvcc::auth::AuthState;
-use netsy_mvcc::system_records::SystemRecords;
+use netsy_mvcc::system_records::{MemberRecords, SystemRecords};
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -24,6 +24,7 @@ pub(crate) struct AppliedRecords {
     auth_enabled: AtomicBool,
     generation: AtomicU64,
     migration: watch::Sender<Option<Arc<Migration>>>,
+    members: watch::Sender<Arc<MemberRecords>>,
     /// These two repeat what every request needs of `migration`.
     migrating: AtomicBool,
     copies: AtomicU32,
@@ -37,6 +38,7 @@ impl AppliedRecords {
         self.auth_enabled.store(records.auth.is_enabled(), Ordering::Release);
         let migration = records.migration.as_ref();
         self.migration.send_if_modified(|known| std::mem::replace(known, migration.cloned()).as_ref() != migration);
+        self.members.send_if_modified(|known| std::mem::replace(known, records.members.clone()) != records.members);
         self.migrating.store(migration.is_some_and(|migration| migration.is_pending()), Ordering::Release);
         self.copies.store(migration.map_or(0, |migration| migration.copies), Ordering::Release);
         self.generation.fetch_add(1, Ordering::AcqRel);
@@ -48,6 +50,10 @@ impl AppliedRecords {
 
     pub(crate) fn watch_migration(&self) -> watch::Receiver<Option<Arc<Migration>>> {
         self.migration.subscribe()
+    }
+
+    pub(crate) fn watch_members(&self) -> watch::Receiver<Arc<MemberRecords>> {
+        self.members.subscribe()
     }
 
     pub(crate) fn is_migrating(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::cluster::Registry;
 use crate::cluster::guard::rests_on_disks;
-use crate::cluster::lost_registrations::is_outdated;
+use crate::cluster::registrations::add_lacking;
 use crate::error::StartError;
 use crate::host::blocking;
 use netsy_api::ids::NodeId;
@@ -51,15 +51,13 @@ impl ClusterCache {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
     }
 
-    /// R19: the registration that has the member's name, role and URLs. It is `stored`, unless the cache has a later one.
-    pub(crate) fn latest<'a>(&'a self, stored: &'a Registration) -> &'a Registration {
-        if !rests_on_disks(&self.manifest) {
-            return stored;
-        }
-        self.registrations
-            .iter()
-            .find(|known| known.node_id == stored.node_id && is_outdated(stored, known))
-            .unwrap_or(stored)
+    /// R27: adds to a listing of this cluster's bucket what it has lost. Where the bucket is the authority, only what is missing.
+    pub(crate) fn complete(&self, listed: &[Registration]) -> Vec<Registration> {
+        let may_add =
+            |known: &&Registration| rests_on_disks(&self.manifest) || listed.iter().all(|r| r.node_id != known.node_id);
+        let mut all = listed.to_vec();
+        add_lacking(&mut all, self.registrations.iter().filter(may_add).cloned());
+        all
     }
 
     /// The wrapped data key that the file has beside these fields.

@@ -6,9 +6,9 @@ use crate::cluster::convert::{elections_of, from_stored, registered};
 use crate::cluster::encryption;
 use crate::cluster::founding;
 use crate::cluster::guard::position;
-use crate::cluster::lost_registrations::{is_rolled_back, keeps_name};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::registrations::keeps_name;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use crate::log::LocalLog;
@@ -352,26 +352,25 @@ impl ControlCalls {
 
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
         let began = Instant::now();
-        let (me, mut found) = (&self.registry.me, self.registry.store.registrations().await?);
-        if found.iter().all(|r| r.node_id != me.node_id || r.incarnation != me.incarnation)
-            && self.reclaim_name().await?
-        {
-            found = self.registry.store.registrations().await?;
+        let (registry, me) = (&self.registry, &self.registry.me);
+        let mut found = registry.store.registrations().await?;
+        if !found.iter().any(|r| registry.is_own(r)) && self.reclaim_name().await? {
+            found = registry.store.registrations().await?;
         }
-        let own = found.iter().find(|r| r.node_id == self.registry.me.node_id);
-        if let Some(why) =
-            displaced(&self.registry.me.node_id, self.registry.me.incarnation, self.registry.boot(), &found)
-            && !own.is_some_and(|own| is_rolled_back(&self.registry, own))
+        let nodes = found.iter().map(registered).collect();
+        let is_stopped = found.iter().any(|r| r.node_id == me.node_id && r.stopped);
+        let is_displaced = displaced(&me.node_id, me.incarnation, registry.boot(), &found).is_some();
+        driver.registrations_read(began, found);
+        // What a rollback has brought back is no longer among the known registrations, and those may be ahead of this listing.
+        if is_displaced
+            && let Some(why) = displaced(&me.node_id, me.incarnation, registry.boot(), &registry.registrations())
         {
             driver.displaced(why);
         }
-        let nodes = found.iter().map(registered).collect();
         // Do not register again while cut off from all peers: they would deregister this node again.
-        let connected = self.peers.any_connected();
-        if own.is_some_and(|own| own.stopped) && connected && !driver.is_leaving() {
+        if is_stopped && self.peers.any_connected() && !driver.is_leaving() {
             self.register_again(driver).await?;
         }
-        driver.registrations_read(began, found);
         Ok(StoreResult::Nodes(nodes))
     }
 
@@ -437,9 +436,9 @@ fn log_bootstrap(beginning: LogStart) {
     }
 }
 
-/// Detects that another process has since registered under this node's name; unless this one holds the vote (R24), the newer registration wins. If both
-/// kept running, they would take the lock and leadership from each other forever, and on copies of one database they
-/// would vote twice.
+/// Detects that another process has since registered under this node's name. Unless this one holds the vote (R24), the newer
+/// registration wins. If both kept running, they would take the lock and leadership from each other forever, and on copies of
+/// one database they would vote twice.
 fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Registration]) -> Option<String> {
     let other = found.iter().find(|r| r.node_id == *name)?;
     let how = match other.incarnation == own {

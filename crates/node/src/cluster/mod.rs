@@ -10,14 +10,16 @@ pub(crate) mod encryption;
 pub(crate) mod founding;
 pub(crate) mod guard;
 pub(crate) mod identity;
-pub(crate) mod lost_registrations;
 pub(crate) mod manifest_store;
+pub(crate) mod member_list;
 pub(crate) mod peer_call;
 pub(crate) mod peers;
+pub(crate) mod registrations;
 pub(crate) mod token_keys;
 
 use crate::cluster::identity::Identity;
 use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::member_list::MemberList;
 use crate::config::NodeConfig;
 use netsy_api::ids::NodeId;
 use netsy_objects::complete_until::CompleteUntil;
@@ -57,7 +59,9 @@ pub(crate) struct Registry {
 
 #[derive(Default)]
 struct Registrations {
+    /// The last listing, with what it has lost, as `list` has corrected it.
     known: Arc<Vec<Registration>>,
+    list: Arc<MemberList>,
     /// The last one of this node's own database, which `known` lacks while the bucket does.
     own: Option<Registration>,
     read_at: Option<Instant>,
@@ -119,12 +123,33 @@ impl Registry {
         known.unwrap_or_else(|| default_member_id(&self.identity.cluster_name, node_id))
     }
 
-    /// The registrations last read. The engine reads them at least every five minutes.
+    /// The applied member list.
+    pub(crate) fn member_list(&self) -> Arc<MemberList> {
+        self.registrations.lock().list.clone()
+    }
+
+    /// Whether a change of membership goes through the log. An earlier Primary may have known of the level before this node.
+    pub(crate) fn lists_in_log(&self) -> bool {
+        self.store.feature_level() >= member_list::LEVEL || !self.member_list().records.is_empty()
+    }
+
+    pub(crate) fn set_member_list(&self, list: MemberList) {
+        let cached = &mut *self.registrations.lock();
+        let before = std::mem::replace(&mut cached.list, Arc::new(list));
+        let is_forgotten = |r: &Registration| before.get(&r.node_id).is_some() && cached.list.omits(r);
+        Arc::make_mut(&mut cached.known).retain(|r| !is_forgotten(r));
+    }
+
+    pub(crate) fn registration(&self, node: &NodeId) -> Option<Registration> {
+        self.registrations().iter().find(|r| r.node_id == *node).cloned()
+    }
+
+    /// The registrations last read, as the member list has corrected them. The engine reads them at least every five minutes.
     pub(crate) fn registrations(&self) -> Arc<Vec<Registration>> {
         self.registrations.lock().known.clone()
     }
 
-    fn is_own(&self, registration: &Registration) -> bool {
+    pub(crate) fn is_own(&self, registration: &Registration) -> bool {
         registration.node_id == self.me.node_id && registration.incarnation == self.me.incarnation
     }
 
@@ -137,18 +162,30 @@ impl Registry {
         self.registrations().iter().find(|r| r.node_id == self.me.node_id)?.membership()
     }
 
-    pub(crate) fn set_registrations(&self, found: Vec<Registration>) {
-        let own = found.iter().find(|r| self.is_own(r)).cloned().or_else(|| self.own_registration());
-        *self.registrations.lock() =
-            Registrations { known: Arc::new(found), own, read_at: Some(Instant::now()), failed_at: None };
-        if self.membership().is_some_and(|member| member.removed) {
-            self.removed.send_replace(true);
+    /// `is_listing` is false if only the member list has changed.
+    pub(crate) fn set_registrations(&self, mut found: Vec<Registration>, is_listing: bool) {
+        let cached = &mut *self.registrations.lock();
+        cached.list.correct(&mut found);
+        cached.own = found.iter().find(|r| self.is_own(r)).cloned().or(cached.own.take());
+        if found.iter().any(|r| r.node_id == self.me.node_id && r.is_removed()) {
+            self.set_removed();
+        }
+        cached.known = Arc::new(found);
+        if is_listing {
+            (cached.read_at, cached.failed_at) = (Some(Instant::now()), None);
         }
     }
 
-    /// Records a known node's new process before the next listing, which a bucket that loses it would never show (R19).
-    pub(crate) fn observe_start(&self, started: Registration) {
-        let Registrations { known, own, .. } = &mut *self.registrations.lock();
+    pub(crate) fn set_removed(&self) {
+        self.removed.send_replace(true);
+    }
+
+    /// Records a known node's new process before the next listing, which a bucket that loses it would never show (R27).
+    pub(crate) fn observe_start(&self, mut started: Registration) {
+        let Registrations { known, list, own, .. } = &mut *self.registrations.lock();
+        if let Some(record) = list.get(&started.node_id) {
+            member_list::impose(record, &mut started);
+        }
         if self.is_own(&started) {
             *own = Some(started.clone());
         }

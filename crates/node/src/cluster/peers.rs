@@ -4,6 +4,7 @@ use super::Registry;
 use super::peer_call::PeerCall;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
+use netsy_objects::manifest::Registration;
 use netsy_peer::Outcome;
 use netsy_peer::{ForwardRequest, Peers, Remote};
 use netsy_protocol::config::RegisteredNode;
@@ -127,9 +128,16 @@ impl PeerLinks {
         let (Some(peers), registrations) = (self.get(), registry.registrations()) else { return };
         let running = nodes.into_iter().filter(|node| !node.stopped && !node.address.is_empty());
         peers.set_address_lists(running.map(|RegisteredNode { node_id, address, .. }| {
-            let registered =
-                registrations.iter().find(|r| r.node_id == node_id && r.peer_urls.first() == Some(&address));
-            let urls = self.urls_of(&node_id, registered.map_or_else(|| vec![address], |r| r.peer_urls.clone()));
+            // The engine has the address from the bucket or from the node, and either may predate a MemberUpdate.
+            let is_current = |r: &&Registration| {
+                r.peer_urls.first() == Some(&address) || r.membership().is_some_and(|member| member.peer_urls_updated)
+            };
+            let known = registrations.iter().find(|r| r.node_id == node_id).filter(is_current);
+            let mut urls = known.map(|r| r.peer_urls.clone()).unwrap_or_default();
+            if !urls.contains(&address) {
+                urls.push(address);
+            }
+            let urls = self.urls_of(&node_id, urls);
             (node_id, urls)
         }));
     }

@@ -1,6 +1,8 @@
-//! Reads registrations outside the engine's schedule, and reports to the engine which members must not get a vote.
+//! Adopts listings of the registrations and the applied member list, and reports to the engine which members must not get a
+//! vote.
 
-use crate::cluster::lost_registrations;
+use crate::cluster::member_list::MemberList;
+use crate::cluster::registrations::{keep, keeps_name};
 use crate::driver::Driver;
 use netsy_objects::manifest::Registration;
 use netsy_protocol::step::Input;
@@ -13,28 +15,64 @@ use tokio::time::Instant;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Driver {
-    /// Adopts a listing that `began` then. Listings overlap, so one that began before the adopted one is ignored: it could
-    /// undo a change of membership.
-    pub(crate) fn observe_registrations(&self, began: Instant, mut found: Vec<Registration>) {
+    /// Adopts a listing that `began` then. Listings overlap, so one that began before the adopted one is ignored.
+    pub(crate) fn observe_registrations(&self, began: Instant, listed: Vec<Registration>) {
         let mut newest = self.newest_listing.lock();
         if newest.is_some_and(|newest| began < newest) {
             return;
         }
         *newest = Some(began);
-        if lost_registrations::keep(&self.context.registry, &self.workers.peers, &mut found) {
-            self.context.registry.store.guard.suspected.notify_one();
+        let (registry, peers, mut found) = (&self.context.registry, &self.workers.peers, listed.clone());
+        keep(registry, peers, &mut found);
+        self.adopt(found, true);
+        if registry.registrations().iter().any(|known| !listed.contains(known)) {
+            registry.store.guard.suspected.notify_one();
         }
-        for (node_id, member) in found.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
+        // R26: no peer admits a member that was removed in its absence, so its log will never tell it.
+        let me = &registry.me;
+        let votes = || registry.store.newest().is_some_and(|newest| keeps_name(&newest, &me.node_id, me.incarnation));
+        if listed.iter().any(|r| r.node_id == me.node_id && r.is_removed()) && !peers.any_connected() && !votes() {
+            registry.set_removed();
+        }
+    }
+
+    /// Adopts the applied member list, and returns it.
+    pub(crate) fn member_list(&self) -> Arc<MemberList> {
+        let (registry, _in_order) = (&self.context.registry, self.newest_listing.lock());
+        let records = self.context.state.store.records().all().members.clone();
+        if !Arc::ptr_eq(&records, &registry.member_list().records) {
+            match MemberList::decode(records) {
+                Ok(list) => registry.set_member_list(list),
+                Err(error) => self.halt(format!("the member list in the log cannot be decoded: {error}")),
+            }
+            self.adopt(registry.registrations().to_vec(), false);
+        }
+        registry.member_list()
+    }
+
+    pub(crate) async fn follow_member_list(self: Arc<Self>) {
+        let mut applied = self.context.state.store.records().watch_members();
+        loop {
+            self.member_list();
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn adopt(&self, found: Vec<Registration>, is_listing: bool) {
+        let (registry, before) = (&self.context.registry, self.context.registry.registrations());
+        registry.set_registrations(found, is_listing);
+        let known = registry.registrations();
+        for (node_id, member) in known.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
             self.handle(Input::HoldLearner { node: node_id.clone(), held: member.learner || member.removed });
         }
-        // The engine notices a change of the first URL only.
-        let before = self.context.registry.registrations();
-        let has_other_urls = |now: &Registration| {
-            before.iter().all(|r| r.node_id != now.node_id || r.peer_urls.get(1..) != now.peer_urls.get(1..))
+        // The engine notices only a new first URL in the bucket.
+        let must_dial = |now: &Registration| {
+            (now.peer_urls.len() > 1 || now.membership().is_some_and(|member| member.peer_urls_updated))
+                && before.iter().all(|r| r.node_id != now.node_id || r.peer_urls != now.peer_urls)
         };
-        let must_dial = found.iter().any(|now| now.peer_urls.len() > 1 && has_other_urls(now));
-        self.context.registry.set_registrations(found);
-        if must_dial {
+        if known.iter().any(must_dial) {
             self.dial_peers();
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::cluster::description::{Description, DiskState};
 use netsy_api::ids::{Nonce, Term};
-use netsy_objects::manifest::{ElectorLock, Registration, VoterId};
+use netsy_objects::manifest::ElectorLock;
 use netsy_runtime::simulation::is_mutant;
 
 /// R11: a database whose boot counter is lower than the `registered` one is a restored backup.
@@ -64,12 +64,4 @@ pub(super) fn must_ask_members() -> bool {
 /// was given up may also have left entries that the last Primary, with `own`, has not stored.
 pub(super) fn is_still_stopped(member: &DiskState, own: &DiskState, stopped: Term) -> bool {
     member.served <= stopped && (member.end.0 <= stopped || member.end <= own.end) || is_mutant("ResumesAfterLaterTerm")
-}
-
-/// R19: a starting node keeps what it knew of each voter, whatever the bucket lists.
-pub(super) fn outlives_restart(known: &Registration, voters: &[VoterId]) -> bool {
-    if is_mutant("StartForgetsVoters") {
-        return false;
-    }
-    voters.iter().any(|voter| voter.node_id == known.node_id && voter.incarnation == known.incarnation)
 }

@@ -17,8 +17,8 @@ use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
 use crate::write::publisher::{PendingEvents, PendingResponse};
 use crate::write::rules;
 use crate::write::worker::{LogWorker, NotStored, sending_if};
-use netsy_api::ids::{LogIndex, Position, Revision};
-use netsy_api::log::{AlarmKind, Entry, Mutation};
+use netsy_api::ids::{LogIndex, Position, Revision, Term};
+use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::RecordFormat;
 use netsy_mvcc::mirror::{Mirror, Step};
@@ -145,13 +145,11 @@ impl LogWorker {
         Proposal { caller, writer, change }: Proposal,
     ) -> Result<Written, NodeError> {
         let evaluated = match change {
-            Change::NoOp => {
-                let revision = store.head_revision();
-                let entry = super::no_op::entry(store.last_index().next(), primary.term, revision);
-                let applied = store.apply(entry.clone()).map_err(|error| NodeError::Storage(error.to_string()))?;
-                let (first_position, outcome) = (applied.first_position, Outcome::Txn(TxnResult::default()));
-                Ok(Evaluated { entry: Some(entry), first_position, outcome, events: vec![], revision })
+            Change::NoOp => Ok(append_records(store, primary.term, vec![Record::NO_OP.into()])?),
+            Change::Members(expected, _) if *store.head_members() != *expected => {
+                return Err(NodeError::Storage("another change of the member list is in progress".to_owned()));
             }
+            Change::Members(_, records) => Ok(append_records(store, primary.term, records)?),
             Change::Mirror(term, steps) if term == primary.term => return self.mirror(primary, batch, store, steps),
             Change::Mirror(..) => return Err(Unavailable::NotPrimary.into()),
             // The request raced with the start of a migration. Its caller tries again, and then finds that.
@@ -336,6 +334,15 @@ impl LogWorker {
             ),
         }
     }
+}
+
+/// Appends an entry of system records that need no evaluation.
+fn append_records(store: &mut LockedStore, term: Term, mutations: Vec<Mutation>) -> Result<Evaluated, NodeError> {
+    let revision = store.head_revision();
+    let entry = Arc::new(Entry { index: store.last_index().next(), term, time: unix_millis(), revision, mutations });
+    let applied = store.apply(entry.clone()).map_err(|error| NodeError::Storage(error.to_string()))?;
+    let (first_position, outcome) = (applied.first_position, Outcome::Txn(TxnResult::default()));
+    Ok(Evaluated { entry: Some(entry), first_position, outcome, events: vec![], revision })
 }
 
 /// An alarm blocks the writes of all clients, whoever raised it. Without this log line the cause would be invisible.

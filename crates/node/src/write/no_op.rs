@@ -4,22 +4,18 @@ use crate::host::clock::unix_millis;
 use crate::host::observation::Observation;
 use crate::write::primary::Primary;
 use crate::write::worker::{LogWorker, NotStored};
-use netsy_api::ids::{LogIndex, Revision, Term};
 use netsy_api::log::{Entry, Record};
 use netsy_protocol::delegation::NoOp;
 use netsy_runtime::simulation::observe;
 use std::sync::Arc;
-
-pub(super) fn entry(index: LogIndex, term: Term, revision: Revision) -> Arc<Entry> {
-    Arc::new(Entry { index, term, time: unix_millis(), revision, mutations: vec![Record::NO_OP.into()] })
-}
 
 impl LogWorker {
     /// Stores the first entry of a term that the voters elected, as a replica would: the state is not at the log's end
     /// yet, so nothing can be evaluated.
     pub(super) async fn store_no_op(&mut self, no_op: NoOp, primary: &Primary) -> Result<(), NotStored> {
         let end = self.db.end();
-        let entry = entry(no_op.index, no_op.term, end.revision);
+        let (NoOp { index, term, .. }, mutations) = (no_op, vec![Record::NO_OP.into()]);
+        let entry = Arc::new(Entry { index, term, time: unix_millis(), revision: end.revision, mutations });
         let positioned = [(end.position.next(), entry.clone())];
         observe(|| Observation::Created(positioned.to_vec()));
         // Replicate in parallel with the local sync.

@@ -5,9 +5,11 @@ use crate::apply::store::ReadEpoch;
 use crate::error::NodeError;
 use crate::telemetry::trace::Span;
 use netsy_api::ids::{Revision, Term};
+use netsy_api::log::Mutation;
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
 use netsy_mvcc::mirror::Step;
+use netsy_mvcc::system_records::MemberRecords;
 use netsy_mvcc::{Outcome, WriteRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,6 +44,8 @@ pub(crate) enum Change {
     NoOp,
     /// What etcd has done, as the Primary of this term saw it.
     Mirror(Term, Vec<Step>),
+    /// Records of members, which are written only if the list is still the one that they were derived from.
+    Members(Arc<MemberRecords>, Vec<Mutation>),
 }
 
 impl Change {
@@ -49,7 +53,7 @@ impl Change {
     pub(crate) fn bytes(&self, measure: fn(&WriteRequest) -> u64) -> u64 {
         match self {
             Self::Write(request) => measure(request),
-            Self::Auth(_) | Self::NoOp | Self::Mirror(..) => 0,
+            Self::Auth(_) | Self::NoOp | Self::Mirror(..) | Self::Members(..) => 0,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod client;
+mod members;
 mod requests;
 pub(crate) mod watcher;
 
@@ -47,6 +48,9 @@ pub(crate) fn start(world: &Arc<World>) {
     for number in 0..scenario.watchers {
         world.clients.lock().watchers.push(watcher::Watcher::new(number));
         world.spawn(|world| watcher::run(world, number));
+    }
+    if scenario.member_calls {
+        world.spawn(members::run);
     }
     if scenario.auth {
         world.spawn(auth::run);

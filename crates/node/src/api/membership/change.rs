@@ -1,8 +1,8 @@
 //! MemberAdd, MemberPromote, MemberUpdate and MemberRemove, on the Primary.
 
-use super::{amend, node_id_like, reserve, share_a_url};
+use super::record::Draft;
+use super::{node_id_like, share_a_url, unstarted};
 use crate::api::Node;
-use crate::cluster::lost_registrations;
 use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
@@ -41,7 +41,7 @@ pub enum MemberError {
     Unhealthy,
     #[error("netsy: cannot raise copies_min to 2 for a second member: {0}")]
     CopiesMin(String),
-    /// The bucket failed; the change may have been made.
+    /// The bucket or the quorum failed; the change may have been made.
     #[error("netsy: cannot change the membership: {0}")]
     Storage(#[from] StartError),
     #[error("etcdserver: too many learner members in cluster")]
@@ -52,6 +52,12 @@ pub enum MemberError {
 struct Members(Vec<Registration>, Vec<Registration>);
 
 impl Members {
+    fn of(draft: &Draft<'_>) -> Self {
+        let present = draft.members.iter().filter(|r| r.membership().map_or(!r.stopped, |member| !member.removed));
+        let (lost, listed) = present.cloned().partition(Registration::is_lost);
+        Self(listed, lost)
+    }
+
     fn check_urls(&self, urls: &[String], except: Option<&NodeId>) -> Result<(), MemberError> {
         if urls.is_empty() || !urls.iter().all(|url| url.parse::<Url>().is_ok()) {
             return Err(MemberError::InvalidUrls);
@@ -60,13 +66,9 @@ impl Members {
         if taken { Err(MemberError::UrlsExist) } else { Ok(()) }
     }
 
-    fn get(&self, node_id: &NodeId) -> Result<Membership, MemberError> {
-        self.0
-            .iter()
-            .chain(&self.1)
-            .find(|r| r.node_id == *node_id)
-            .and_then(Registration::membership)
-            .ok_or(MemberError::NotFound)
+    fn get(&self, node_id: &NodeId) -> Result<(Registration, Membership), MemberError> {
+        let found = self.0.iter().chain(&self.1).find(|r| r.node_id == *node_id);
+        found.and_then(|r| Some((r.clone(), r.membership()?))).ok_or(MemberError::NotFound)
     }
 }
 
@@ -75,8 +77,8 @@ impl Node {
     /// `--strict-reconfig-check`.
     pub async fn add_member(&self, peer_urls: &[String], learner: bool, strict: bool) -> Result<u64, MemberError> {
         let node = &self.0;
-        let _one_at_a_time = node.membership_change.lock().await;
-        let members = self.read_members().await?;
+        let draft = self.draft().await?;
+        let members = Members::of(&draft);
         members.check_urls(peer_urls, None)?;
         let learners = members.0.iter().filter_map(Registration::membership).filter(|member| member.learner).count();
         if learner && node.learners_max.is_some_and(|max| learners >= max) {
@@ -93,21 +95,23 @@ impl Node {
         let node_id =
             node_id_like(url.as_ref().map_or("", Url::server_name), random_128().map_err(StartError::from)? as u32)?;
         // A lost member could otherwise return to a URL that is taken.
-        for lost in members.1.iter().filter(|lost| share_a_url(&lost.peer_urls, peer_urls)) {
-            node.registry.store.amend(&lost.node_id, |registration| registration.remove(unix_millis())).await?;
-        }
+        let mut records: Vec<_> =
+            members.1.into_iter().filter(|lost| share_a_url(&lost.peer_urls, peer_urls)).collect();
+        records.iter_mut().for_each(|lost| lost.remove(unix_millis()));
         let member = Membership { learner, ..Membership::default() };
-        reserve(&node.registry.store, &node.config.cluster_id, &node_id, peer_urls, &member).await?;
-        self.changed("added", &node_id).await;
+        records.push(unstarted(&node.config.cluster_id, node_id.clone(), peer_urls, &member));
+        draft.commit(records).await?;
+        self.log_change("added", &node_id);
         Ok(node.registry.member_id(&node_id))
     }
 
     /// Lets a learner that has caught up become a voter.
     pub async fn promote_member(&self, node_id: &NodeId) -> Result<(), MemberError> {
         let node = &self.0;
-        let _one_at_a_time = node.membership_change.lock().await;
-        let members = self.read_members().await?;
-        if !members.get(node_id)?.learner {
+        let draft = self.draft().await?;
+        let members = Members::of(&draft);
+        let (mut record, member) = members.get(node_id)?;
+        if !member.learner {
             return Err(MemberError::NotLearner);
         }
         // etcd's rule: it has 90 % of the log. The receipt of a learner that has just started may still be on its way.
@@ -122,8 +126,9 @@ impl Node {
         if self.count_voting(&members, None).0 == 1 {
             self.require_second_copy().await?;
         }
-        amend(&node.registry.store, node_id, |member, _| member.learner = false).await?;
-        self.changed("promoted", node_id).await;
+        record.set_membership(&Membership { learner: false, ..member });
+        draft.commit(vec![record]).await?;
+        self.log_change("promoted", node_id);
         node.metrics.etcd.promotions.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         self.wait_for_vote(node_id, true).await;
         Ok(())
@@ -131,24 +136,23 @@ impl Node {
 
     /// Sets the URLs at which the other nodes reach a member.
     pub async fn update_member(&self, node_id: &NodeId, peer_urls: &[String]) -> Result<(), MemberError> {
-        let _one_at_a_time = self.0.membership_change.lock().await;
-        let members = self.read_members().await?;
-        members.get(node_id)?;
+        let draft = self.draft().await?;
+        let members = Members::of(&draft);
+        let (mut record, member) = members.get(node_id)?;
         members.check_urls(peer_urls, Some(node_id))?;
-        amend(&self.0.registry.store, node_id, |member, urls| {
-            (member.peer_urls_updated, *urls) = (true, peer_urls.to_vec())
-        })
-        .await?;
-        self.changed("updated", node_id).await;
+        record.set_membership(&Membership { peer_urls_updated: true, ..member });
+        record.peer_urls = peer_urls.to_vec();
+        draft.commit(vec![record]).await?;
+        self.log_change("updated", node_id);
         Ok(())
     }
 
     /// Removes a member permanently. One that is running stops by itself; the Primary first transfers leadership.
     pub async fn remove_member(&self, node_id: &NodeId, strict: bool) -> Result<(), MemberError> {
         let node = &self.0;
-        let _one_at_a_time = node.membership_change.lock().await;
-        let members = self.read_members().await?;
-        let member = members.get(node_id)?;
+        let draft = self.draft().await?;
+        let members = Members::of(&draft);
+        let (mut record, member) = members.get(node_id)?;
         let is_self = *node_id == node.config.node_id;
         let can_lead = |r: &Registration| self.is_connected(&r.node_id) && r.membership().is_none_or(|m| !m.learner);
         if is_self && !members.0.iter().any(can_lead) {
@@ -158,9 +162,9 @@ impl Node {
         if strict && !member.learner && (is_self || self.is_connected(node_id)) && healthy * 2 <= voting {
             return Err(MemberError::Unhealthy);
         }
-        node.registry.store.amend(node_id, |registration| registration.remove(unix_millis())).await?;
-        self.changed("removed", node_id).await;
-        self.forget_removed_members().await;
+        record.remove(unix_millis());
+        draft.commit(vec![record]).await?;
+        self.log_change("removed", node_id);
         if is_self {
             return Ok(());
         }
@@ -175,20 +179,7 @@ impl Node {
 
     /// Whether the node with this id runs in etcd mode, according to the registrations last read.
     pub fn is_etcd_member(&self, node_id: &NodeId) -> bool {
-        self.0.registry.registrations().iter().any(|r| r.node_id == *node_id && r.membership().is_some())
-    }
-
-    async fn read_members(&self) -> Result<Members, StartError> {
-        let (registry, began) = (&self.0.registry, tokio::time::Instant::now());
-        self.0.driver.observe_registrations(began, registry.store.registrations().await?);
-        let mut registrations = registry.registrations().to_vec();
-        if registry.store.known().is_some() {
-            // A change amends the stored registration, so that must be there.
-            lost_registrations::restore(registry, &self.0.peers, &registry.store, None, false).await?;
-        }
-        registrations.retain(|r| r.membership().map_or(!r.stopped, |member| !member.removed));
-        let (lost, listed) = registrations.into_iter().partition(Registration::is_lost);
-        Ok(Members(listed, lost))
+        self.0.registry.registration(node_id).is_some_and(|r| r.membership().is_some())
     }
 
     /// A single member acknowledges from its own disk. A cluster that has grown must not, also when the others have stopped.
@@ -216,10 +207,9 @@ impl Node {
         self.0.peers.get().and_then(|peers| peers.peer(node_id)?.remote()).is_some()
     }
 
-    async fn changed(&self, change: &'static str, node_id: &NodeId) {
+    fn log_change(&self, change: &'static str, node_id: &NodeId) {
         let member = format!("{:x}", self.0.registry.member_id(node_id));
         tracing::info!(event = "membership_changed", change, node = %node_id, member, "the membership has changed");
-        self.announce_membership().await;
     }
 
     async fn wait_for_vote(&self, node_id: &NodeId, wanted: bool) {

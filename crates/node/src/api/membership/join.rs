@@ -1,10 +1,11 @@
 //! Finds the node id of a process that starts with etcd's flags.
 
-use super::{amend, name_of, node_id_like, reserve, share_a_url};
+use super::{name_of, node_id_like, share_a_url, unstarted};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
 use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::registrations::publish;
 use crate::error::StartError;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::NodeId;
@@ -63,7 +64,7 @@ impl Join {
         let joined = joined.map_err(StartFailure::into_error)?;
         let rename = |found: &mut Registration| {
             if found.stopped && found.cluster_id == self.cluster_id {
-                found.set_membership(&Membership { name: self.name.clone(), ..found.membership().unwrap_or_default() });
+                self.rename(found);
             }
         };
         store.amend(&joined.node_id, rename).await?;
@@ -88,11 +89,7 @@ impl Join {
         if !self.has_data {
             return self.resolve_empty(buckets, manifest, listed, urls_are_set).await;
         }
-        // The bucket may have lost registrations, or have earlier ones (R19).
-        let latest = listed.iter().map(|stored| cache.map_or(stored, |cache| cache.latest(stored)));
-        let cached = cache.into_iter().flat_map(|cache| &cache.registrations);
-        let lost = cached.filter(|known| listed.iter().all(|r| r.node_id != known.node_id));
-        let all: Vec<_> = latest.chain(lost).cloned().collect();
+        let all = cache.map_or_else(|| listed.to_vec(), |cache| cache.complete(listed));
         self.resolve_database(&all, cache.and_then(ClusterCache::own), urls_are_set).await
     }
 
@@ -150,13 +147,18 @@ impl Join {
         } else {
             if found.incarnation == UNSTARTED {
                 probe_conditions(&*buckets.data).await?;
-                amend(&store, &found.node_id, |member, _| member.name.clone_from(&self.name)).await?;
+                store.amend(&found.node_id, |found| self.rename(found)).await?;
             }
             if by_url.is_none() {
                 self.check_replacement(found, &members, urls_are_set).await?;
             }
         }
         Ok(self.resume(found, added.is_none() && urls_are_set, urls_are_set))
+    }
+
+    pub(crate) fn rename(&self, registration: &mut Registration) {
+        registration
+            .set_membership(&Membership { name: self.name.clone(), ..registration.membership().unwrap_or_default() });
     }
 
     fn by_flags(&self) -> Result<Joined, StartError> {
@@ -199,8 +201,9 @@ impl Join {
         probe_conditions(&*buckets.data).await?;
         let initial = [(self.name.clone(), self.peer_urls.clone())].into_iter().chain(self.initial_cluster.clone());
         for (name, peer_urls) in initial.filter(|(_, urls)| members.iter().all(|r| !share_a_url(&r.peer_urls, urls))) {
-            let node_id = node_id_of(&name)?;
-            reserve(store, &self.cluster_id, &node_id, &peer_urls, &Membership { name, ..Default::default() }).await?;
+            let member =
+                unstarted(&self.cluster_id, node_id_of(&name)?, &peer_urls, &Membership { name, ..Default::default() });
+            publish(store, &member, false).await?;
         }
         Ok(())
     }

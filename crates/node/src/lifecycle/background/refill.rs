@@ -7,13 +7,13 @@ use crate::api::Node;
 use crate::archive::gap::Remains;
 use crate::cluster::convert::{from_stored, to_stored};
 use crate::cluster::guard::Mismatch;
-use crate::cluster::lost_registrations;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::cluster::registrations;
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
 use crate::host::random::nonce;
 use crate::lifecycle::rules;
-use netsy_objects::manifest::ClusterManifest;
+use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::{Buckets, Version, elections};
@@ -59,12 +59,16 @@ impl Refiller {
         }
         let before = std::mem::replace(reported, mismatch);
         let Some(mismatch) = mismatch else {
-            if known.is_some() && node.registry.is_registered.load(Ordering::Relaxed) {
-                // Before the gate opens: a registration from the past would seem to displace this node.
-                let only = Some(&node.registry.me.node_id).filter(|_| !self.node.is_primary() || before.is_some());
+            let list = node.driver.member_list();
+            if (known.is_some() || list.has_members()) && node.registry.is_registered.load(Ordering::Relaxed) {
                 found.iter().for_each(|(manifest, _)| own.observe(manifest));
-                let restored = lost_registrations::restore(&node.registry, &node.peers, &bucket, only, false).await;
-                restored.unwrap_or_else(|error| tracing::debug!(%error, "could not restore the registrations"));
+                // Before the gate opens: a registration from the past would seem to displace this node.
+                let leads = self.node.is_primary() && before.is_none();
+                let select = |r: &Registration| {
+                    (leads || node.registry.is_own(r)).then(|| leads && list.get(&r.node_id).is_some())
+                };
+                let repaired = registrations::repair(&node.registry, &bucket, select).await;
+                repaired.unwrap_or_else(|error| tracing::debug!(%error, "could not restore the registrations"));
             }
             own.guard.set_mismatch(None, &own.describe());
             if before.is_some() {
@@ -125,7 +129,7 @@ impl Refiller {
             // Create-only, because the bucket may have a newer wrapping.
             key.write(&*self.buckets.control, None).await?;
         }
-        lost_registrations::restore(&node.registry, &node.peers, bucket, None, true).await?;
+        registrations::repair(&node.registry, bucket, |_| Some(true)).await?;
         if matches!(bucket.swap(replaced.as_ref(), &manifest).await?, Swapped::Lost) {
             return Ok(false);
         }

@@ -5,8 +5,8 @@
 
 use crate::cluster::Registry;
 use crate::cluster::description::{Description, survey};
-use crate::cluster::lost_registrations::keeps_name;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::registrations::keeps_name;
 use crate::lifecycle::rules;
 use netsy_api::ids::{NodeId, Session};
 use netsy_objects::manifest::Registration;

@@ -163,6 +163,7 @@ impl Handler for PeerHandler {
         let from = from.clone();
         node.host.clone().spawn_inline("a follower's stream", async move {
             // An unknown replica may be a learner, which the engine must know before it catches up.
+            node.driver.member_list();
             let is_unknown = node.registry.registrations().iter().all(|r| r.node_id != from.node_id);
             if is_unknown && node.registry.membership().is_some() {
                 node.driver.registrations(Duration::ZERO).await;

@@ -8,13 +8,12 @@ use super::{Opened, damaged, empty_disks};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::guard::{BucketGuard, KnownBucket, Mismatch, rests_on_disks};
-use crate::cluster::lost_registrations::add_lacking;
 use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::registrations::add_lacking;
 use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::lifecycle::background::feature_level;
-use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::{ChunkSeq, LogIndex, Session};
@@ -325,13 +324,9 @@ impl Attempt {
         let registered = limit.all(registering).await;
         self.database = Some(database);
         let (own, mut registrations) = registered?;
-        // The bucket may have lost the node's own by now, or a voter's. The node is about to overwrite the cache with this list.
-        if let Some(current) = current.filter(|current| rests_on_disks(current)) {
-            let cached = self.own_cache().into_iter().flat_map(|cache| &cache.registrations);
-            let voters = cached.filter(|known| rules::outlives_restart(known, &current.voters)).cloned();
-            if add_lacking(&mut registrations, [own].into_iter().chain(voters)) {
-                store.guard.suspected.notify_one();
-            }
+        // The bucket may have lost it by now. The member list has the others.
+        if current.is_some_and(rests_on_disks) && add_lacking(&mut registrations, [own]) {
+            store.guard.suspected.notify_one();
         }
         Ok(registrations)
     }

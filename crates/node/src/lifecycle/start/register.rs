@@ -4,7 +4,6 @@ use super::database::{ClusterBinding, Database};
 use super::facts::{BucketView, Inquiry};
 use super::plan::Registered;
 use super::{former_vote, owner};
-use crate::cluster::cache::ClusterCache;
 use crate::cluster::manifest_store::Swapped;
 use crate::error::StartError;
 use crate::host::failpoint;
@@ -15,7 +14,6 @@ use async_trait::async_trait;
 use netsy_api::ids::ClusterUid;
 use netsy_localdb::Identity;
 use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
-use netsy_objects::member::Membership;
 
 /// The writes of a registration to the local database. Once the node runs, only its log thread can make them.
 #[async_trait]
@@ -101,12 +99,10 @@ impl Inquiry<'_> {
     ) -> Result<Registration, StartError> {
         let (settings, config, store) = (self.settings, &self.settings.config, self.store);
         let cache = self.cache.filter(|cache| cache.node_id == config.node_id);
-        let earlier = match found {
-            Some(found) => Some(cache.map_or(found, |cache| cache.latest(found))),
-            // The bucket has lost it, but the node is still the same member.
-            None if self.binding.has_entries => cache.and_then(ClusterCache::own),
-            None => None,
-        };
+        // The bucket may have lost it, but a database with entries is still the same member.
+        let (cache, found_only) = (cache.filter(|_| found.is_some() || self.binding.has_entries), found.cloned());
+        let known = cache.map_or_else(|| found_only.as_slice().to_vec(), |cache| cache.complete(found_only.as_slice()));
+        let earlier = known.iter().find(|r| r.node_id == config.node_id);
         let mut registration = Registration {
             schema_version: SCHEMA_VERSION,
             cluster_id: config.cluster_id.clone(),
@@ -131,8 +127,7 @@ impl Inquiry<'_> {
             registration.set_place(place);
         }
         if let (Some(flags), Some(_)) = (&settings.member, earlier) {
-            let name = flags.join.name.clone();
-            registration.set_membership(&Membership { name, ..registration.membership().unwrap_or_default() });
+            flags.join.rename(&mut registration);
         }
         Ok(registration)
     }

@@ -110,6 +110,8 @@ impl Node {
             let discovery = discovery::run(stable_peer_urls, registry.clone(), peers.clone(), driver.clone());
             host.spawn_until_stop("discovery of peers", discovery);
         }
+        host.spawn_until_stop("member list", driver.clone().follow_member_list());
+        host.spawn_until_stop("recording starts", node.clone().record_starts());
         host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets: buckets.clone() }.run());
         if let Some((identity, settings)) = pending {
             host.spawn_until_stop("start from the disks", stopped_cluster::run(node.clone()));
@@ -220,6 +222,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     if let Some(current) = &current {
         registry.observe_manifest(&from_stored(current));
     }
+    driver.member_list();
     driver.observe_registrations(Instant::now(), registrations);
     Ok(wire!(Components {
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,

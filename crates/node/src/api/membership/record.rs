@@ -1,0 +1,152 @@
+//! Commits changes to the member list, on the Primary (R26).
+
+use crate::api::Node;
+use crate::cluster::guard::rests_on_disks;
+use crate::cluster::member_list::{Changes, MemberList, Witnessed};
+use crate::cluster::peer_call::PeerCall;
+use crate::cluster::registrations::publish;
+use crate::error::StartError;
+use crate::read::budget::Reservation;
+use crate::write::proposal::{Change, Proposal};
+use bytes::Bytes;
+use netsy_api::ids::NodeId;
+use netsy_mvcc::auth::Caller;
+use netsy_objects::manifest::Registration;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::MutexGuard;
+
+/// A member that was removed this recently learns so when it starts. An earlier one is refused as unknown.
+const REMOVED_MEMBERS_KEPT: usize = 16;
+const RECORD_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a response waits for the bucket's copy of a change, and for each peer to read it.
+const COPY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One change of the list in the making. There is only one at a time.
+pub(super) struct Draft<'a> {
+    node: &'a Node,
+    list: Arc<MemberList>,
+    /// The members, with the starts that the list lacks.
+    pub(super) members: Vec<Registration>,
+    starts: Changes,
+    _turn: MutexGuard<'a, ()>,
+}
+
+impl Node {
+    /// Begins a change. Until the list has members, they are read from the bucket.
+    pub(super) async fn draft(&self) -> Result<Draft<'_>, StartError> {
+        let node = &self.0;
+        let turn = node.membership_change.lock().await;
+        if !node.driver.member_list().has_members() {
+            let began = tokio::time::Instant::now();
+            node.driver.observe_registrations(began, node.registry.store.registrations().await?);
+        }
+        Ok(self.draft_in(turn))
+    }
+
+    fn draft_in<'a>(&'a self, turn: MutexGuard<'a, ()>) -> Draft<'a> {
+        let (registry, list, connected) = (&self.0.registry, self.0.driver.member_list(), self.0.peers.connected());
+        let (mut members, manifest) = (registry.registrations().to_vec(), registry.store.newest());
+        let is_running = |r: &Registration| {
+            registry.is_own(r) || connected.iter().any(|to| r.names_process(to.incarnation, to.session))
+        };
+        let seen = Witnessed {
+            voters: manifest.as_ref().map_or(&[], |manifest| &manifest.voters),
+            rests_on_disks: manifest.as_ref().is_some_and(rests_on_disks),
+            is_running: &is_running,
+        };
+        let starts = list.changes(&members, &seen);
+        members.retain(|r| !list.omits(r) || r.is_removed() || starts.contains_key(&r.node_id));
+        Draft { node: self, list, members, starts, _turn: turn }
+    }
+
+    /// Records the starts of members while this node is the Primary. A log without entries stays so, because it marks a
+    /// cluster that has nothing to lose (R13).
+    pub(crate) async fn record_starts(self) {
+        let node = &self.0;
+        loop {
+            node.driver.role().wait_primary().await;
+            tokio::time::sleep(RECORD_INTERVAL).await;
+            if !self.is_primary() || !node.registry.lists_in_log() || node.state.applied_index().0 == 0 {
+                continue;
+            }
+            if node.registry.membership().is_some() && !node.driver.member_list().has_members() {
+                node.driver.registrations(Duration::ZERO).await;
+            }
+            let Ok(turn) = node.membership_change.try_lock() else { continue };
+            let Draft { list, starts, _turn, .. } = self.draft_in(turn);
+            if !starts.is_empty()
+                && let Err(error) = self.propose_records(&list, &starts).await
+            {
+                tracing::debug!(%error, "could not record the starts of members; retrying");
+            }
+        }
+    }
+
+    /// Makes this node and all connected ones read the registrations again. The others do at their next periodic read.
+    pub(in crate::api) async fn announce_membership(&self) {
+        self.0.driver.refresh_registrations().await;
+        let (peers, connected) = (&self.0.peers, self.0.peers.connected());
+        let requests =
+            connected.iter().map(|to| peers.call(&to.node_id, PeerCall::RefreshMembership, Bytes::new(), COPY_TIMEOUT));
+        futures::future::join_all(requests).await;
+    }
+
+    async fn propose_records(&self, list: &MemberList, changes: &Changes) -> Result<(), StartError> {
+        let records = MemberList::encode(changes).map_err(|error| StartError::Local(error.to_string()))?;
+        let proposal = Proposal::new(Caller::Node, Change::Members(list.records.clone(), records));
+        let written = self.0.proposer.propose(proposal, &mut Reservation::default()).await;
+        self.0.driver.member_list();
+        written.map(drop).map_err(|error| StartError::Local(error.to_string()))
+    }
+}
+
+impl Draft<'_> {
+    /// Commits the `changed` records, and copies them to the bucket. Below feature level 5, the copy is the commit.
+    pub(super) async fn commit(mut self, changed: Vec<Registration>) -> Result<(), StartError> {
+        let (node, forgotten) = (&self.node.0, self.oldest_tombstones(&changed));
+        let store = &node.registry.store;
+        let copy = async {
+            for record in &changed {
+                publish(store, record, true).await?;
+            }
+            // After a failure, the next change does it.
+            if !forgotten.is_empty()
+                && let Err(error) = store.delete_registrations(&forgotten).await
+            {
+                tracing::debug!(%error, "could not delete the registrations of removed members");
+            }
+            Ok::<_, StartError>(())
+        };
+        if node.registry.lists_in_log() {
+            self.starts.extend(changed.iter().map(|record| (record.node_id.clone(), Some(record.clone()))));
+            self.starts.extend(forgotten.iter().map(|node| (node.clone(), None)));
+            if !self.starts.is_empty() {
+                self.node.propose_records(&self.list, &self.starts).await?;
+            }
+            if !matches!(tokio::time::timeout(COPY_TIMEOUT, copy).await, Ok(Ok(()))) {
+                store.guard.suspected.notify_one();
+            }
+            return Ok(());
+        }
+        copy.await?;
+        self.node.announce_membership().await;
+        Ok(())
+    }
+
+    /// The removed members beyond those that are kept.
+    fn oldest_tombstones(&self, changed: &[Registration]) -> Vec<NodeId> {
+        let Some(manifest) = self.node.0.registry.manifest() else { return vec![] };
+        let is_needed = |node: &NodeId| {
+            manifest.election_participants().any(|voter| voter.node_id == *node) || self.node.is_connected(node)
+        };
+        let mut removed: Vec<_> = changed.iter().chain(&self.members).filter(|r| r.is_removed()).collect();
+        removed.sort_by_key(|r| std::cmp::Reverse(r.removed_at()));
+        removed
+            .into_iter()
+            .skip(REMOVED_MEMBERS_KEPT)
+            .map(|r| r.node_id.clone())
+            .filter(|node| !is_needed(node))
+            .collect()
+    }
+}
