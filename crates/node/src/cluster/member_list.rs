@@ -4,6 +4,7 @@
 //! after MemberUpdate, at which URLs. A registration in the bucket only announces a start that the list may not have yet, and
 //! carries a copy of the record for a process with an empty disk.
 
+use super::founding::share_a_url;
 use super::registrations::add_lacking;
 use netsy_api::ids::NodeId;
 use netsy_api::log::{Mutation, Record};
@@ -123,8 +124,9 @@ pub(crate) fn impose(record: &Registration, announced: &mut Registration) {
         announced.set_lost(true);
     }
     let Some(decided) = record.membership() else { return };
-    // A new machine brings its own address.
-    if decided.peer_urls_updated && record.incarnation == announced.incarnation {
+    // Only an empty disk at another address is a new machine, which brings its own URLs.
+    let has_stayed = record.incarnation == announced.incarnation || share_a_url(&record.peer_urls, &announced.peer_urls);
+    if decided.peer_urls_updated && has_stayed {
         announced.peer_urls.clone_from(&record.peer_urls);
     }
     let name = announced.membership().map(|member| member.name).filter(|name| !name.is_empty());

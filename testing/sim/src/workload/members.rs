@@ -72,14 +72,11 @@ async fn change(node: Node, id: Option<u64>, urls: Urls) -> Option<()> {
 }
 
 fn check(world: &World, model: &mut Model, listed: &[MemberInfo]) {
-    // A member that starts with an empty disk brings the URL of its flags.
-    let has_new_disks = ["disk lost", "database_set_aside"].iter().any(|event| world.journal.counted(event) > 0);
     for (key, states) in model.iter_mut() {
         let found = listed.iter().find(|member| member.peer_urls.first() == Some(key));
         let urls = found.map(|member| member.peer_urls.clone()).unwrap_or_default();
         match states.iter().position(|state| *state == urls) {
             Some(at) => drop(states.drain(..at)),
-            None if has_new_disks && found.is_some_and(|member| !member.learner) => {}
             None => world.journal.violation(format!("the member list has {urls:?} for {key}, not one of {states:?}")),
         }
     }
