@@ -1,7 +1,7 @@
 //! Why a process may not start. Each cause has its remedy in its message.
 
 use crate::error::StartError;
-use netsy_api::ids::{ChunkSeq, ClusterUid, NodeId};
+use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId, Term};
 use netsy_objects::keys;
 use std::path::PathBuf;
 use thiserror::Error;
@@ -140,6 +140,15 @@ pub enum Refusal {
          it reach the peer URLs of the other nodes, so that it can rejoin. If they are gone too, move its data directory away"
     )]
     DeclaredLost { store: String },
+    #[error(
+        "a copy of this node has taken its place, and the cluster has continued without writes that may exist only in \
+         {data_dir}: this database has committed entry {} in term {}, but the log in {store} has entry {} in term {}. To keep \
+         the bucket's history, move the data directory away and start this node again. To keep this database's, stop all nodes \
+         and run `netsy restore --from {data_dir} --config FILE` with an empty prefix in FILE (\"Two histories\" in \
+         docs/troubleshooting.md)",
+        own.0, own.1, other.0, other.1
+    )]
+    OtherHistory { data_dir: PathBuf, store: String, own: (LogIndex, Term), other: (LogIndex, Term) },
 
     // The process is not the member that its settings describe.
     #[error(

@@ -145,7 +145,8 @@ fn the_level_5_fixture_lists_one_member_and_no_key() {
     for entry in chunk.entries {
         store.apply(entry).expect("apply");
     }
-    let decode = |(_, value): &(Position, Bytes)| serde_json::from_slice::<Registration>(value).expect("JSON").membership();
+    let decode =
+        |(_, value): &(Position, Bytes)| serde_json::from_slice::<Registration>(value).expect("JSON").membership();
     let listed: Vec<_> = store.head_members().values().filter_map(decode).map(|m| (m.name, m.learner)).collect();
     assert_eq!(listed, [("one".to_owned(), true)]);
     assert_eq!((store.head_revision(), store.key_count()), (Revision(1), 0));

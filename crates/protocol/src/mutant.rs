@@ -177,13 +177,13 @@ mutants! {
     IgnoreReach "R14: a Primary-elect seals an object log that ends before its known reach";
     RevokesUntested "R16: a Primary revokes although the bucket takes no writes";
     OldBucketTrusted "R19: a node acts on a bucket that lacks the manifest that it knows";
-    RefillsUnconfirmed "R19: a Primary refills the bucket without confirming that it still leads";
-    ContinuesShortLog "R19: a Primary that the voters elected gives up on an object log that has lost its end";
+    RefillsUnconfirmed "R28: a Primary refills the bucket without confirming that it still leads";
+    ContinuesShortLog "R29: a Primary that the voters elected gives up on an object log that has lost its end";
     StartsUnasked "R20: a process starts without asking the members";
     ResumesAfterLaterTerm "R21: a cluster resumes from its disks although a member has served since it stopped";
     ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
     OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";
-    EndpointIgnored "R19: a bucket of the same name at another endpoint counts as the node's own";
+    EndpointIgnored "R28: a bucket of the same name at another endpoint counts as the node's own";
     NewPlaceUnchecked "R23: a process on another machine registers without hearing from the cluster, if its name is free";
     CopiesVouch "R23: the response of an unregistered node shows that the prefix has no other owner";
     LeaderlessElectorOwns "R23: an isolated Elector keeps the other voters from registering";
@@ -191,6 +191,7 @@ mutants! {
     DamagedRegistrationStops "R24: a registration that cannot be decoded is an error";
     OlderDisksLead "R25: the voters' Primary serves although the object log has entries that it lacks";
     RegistrationOverridesList "R26: a registration in the bucket decides who is a member, whatever the log says";
+    OnlyCopyQuarantined "R30: a superseded database is quarantined although the object log lacks entries that it has committed";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";

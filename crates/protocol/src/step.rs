@@ -138,7 +138,7 @@ pub enum Input {
     GiveUpVote,
     /// The result of [`Output::TestBucket`].
     BucketTested { term: Term, passed: bool },
-    /// The bucket has entries or a term that the Primary of this term lacks (R19).
+    /// The bucket has entries or a term that the Primary of this term lacks (R28).
     BucketAhead(Term),
     /// The local entries of `term`, which begin at `first`, are from another election than those of `source` (R22).
     TermReused { source: LogSource, term: Term, first: LogIndex },

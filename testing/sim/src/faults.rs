@@ -259,6 +259,10 @@ impl World {
             Fault::RevertAll { age } => {
                 return self.turn_with_whole_bucket().map(|turn| images::revert_all(self, turn, age)).is_some();
             }
+            Fault::ImagesTakeOver { length } => {
+                self.journal.is_lenient.store(true, Ordering::Relaxed);
+                images::take_over(self, length);
+            }
             Fault::SecondInstallation => {
                 return self.turn_with_whole_bucket().map(|turn| mistakes::install_again(self, turn)).is_some();
             }

@@ -62,6 +62,23 @@ pub(crate) fn mount_late(world: &Arc<World>, turn: Turn, machines: u8, length: u
     });
 }
 
+/// All machines crash and run on their backups for `length` milliseconds. Then they restart on their own volumes.
+pub(crate) fn take_over(world: &Arc<World>, length: u64) {
+    world.spawn(|world| async move {
+        for is_original in [false, true] {
+            for machine in 0..world.scenario.nodes {
+                world.process(machine).inspect(|process| process.kill());
+                world.machine(machine).mount(is_original).expect("a writable directory");
+                if !is_original {
+                    world.machine(machine).restore_image(None).expect("a backup");
+                }
+                boot_after(&world, machine, 2_000);
+            }
+            sleep(length).await;
+        }
+    });
+}
+
 /// Images of the `machines` run for `length` milliseconds in a network of their own, which reaches the bucket.
 pub(crate) fn drill(world: &Arc<World>, turn: Turn, machines: u8, length: u64) {
     world.spawn(|world| async move {

@@ -78,6 +78,8 @@ pub const RARE: &[&str] = &[
     "returned disk was replaced",
     "registration_ignored",
     "machines reverted",
+    "member changed",
+    "member list checked",
     // Catching up and garbage collection (sections 5 and 6).
     "follower_far_behind",
     "follower_too_far_behind",

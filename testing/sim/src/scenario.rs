@@ -169,6 +169,9 @@ pub enum Fault {
     Drill { machines: u8, length: u64 },
     /// All machines are reverted to images of this `age`, when the bucket has every write.
     RevertAll { age: u64 },
+    /// All machines crash, and their backups run for `length` before the original disks return. Writes may be lost, so
+    /// violations no longer end the run. In scripts.
+    ImagesTakeOver { length: u64 },
     /// A node with a new name starts on this store, in a network that reaches no other node.
     SecondInstallation,
     /// Processes that start from now on have `keep_vote_on_stop`. In scripts.

@@ -1,4 +1,4 @@
-//! Where the voters elect, nothing in the bucket and no starting process stops a healthy majority (R19 to R25). Each run also
+//! Where the voters elect, nothing in the bucket and no starting process stops a healthy majority (R19 to R30). Each run also
 //! checks that the bucket alone restores the cluster afterwards.
 
 use netsy_protocol::delegation::Elections;
@@ -349,4 +349,20 @@ fn voters_that_were_declared_lost_do_not_serve_after_a_reboot() {
     let result = clean(Scenario { reboots: true, calm_at: AT + 35_000, ..scenario(3, &faults) });
     assert_eq!(["recovered", "start_without_bucket"].map(|event| result.count(event).min(1)), [1, 0]);
     assert!(result.count("lost voter refused") >= 2);
+}
+
+#[test]
+fn disks_with_the_only_copy_of_writes_wait_for_an_operator() {
+    let mut faults: Vec<_> = (0..3).map(|node| (5_000, Fault::Backup { node })).collect();
+    faults.extend([(AT, Fault::StoreDown { length: 3_000 }), (AT + 2_000, Fault::ImagesTakeOver { length: 12_000 })]);
+    for encryption in [Encryption::Off, Encryption::FromStart] {
+        let scenario = Scenario { encryption, ..scenario(3, &faults) };
+        let result = run(scenario.clone(), None, false);
+        assert_eq!(result.count("database_set_aside"), 0);
+        for node in ["n0", "n1", "n2"] {
+            let is_refusal = |text: &String| text.starts_with(node) && text.contains("Two histories");
+            assert!(result.violations.iter().any(is_refusal), "{node}: {:?}", result.violations.last());
+        }
+        assert_eq!(run(scenario, Some(Mutant::OnlyCopyQuarantined), false).count("database_set_aside"), 3);
+    }
 }

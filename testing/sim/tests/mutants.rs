@@ -184,6 +184,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::RegistrationUnseatsVoter,
     Mutant::DamagedRegistrationStops,
     Mutant::OlderDisksLead,
+    Mutant::OnlyCopyQuarantined,
 ];
 
 #[test]

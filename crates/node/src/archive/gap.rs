@@ -1,4 +1,4 @@
-//! Continues an object log that has lost chunks, after a gap (R19).
+//! Continues an object log that has lost chunks, after a gap (R29).
 //!
 //! The lost chunks are not written again, because compaction may have deleted their entries. The Primary seals beyond them,
 //! and its check of the bucket then covers the gap with a snapshot.

@@ -242,7 +242,7 @@ impl Loader {
             // The first attempt may have used a prefetched listing.
             loaded = self.load_whole(driver, call, &mut waiting).await;
         }
-        // R19: the voters' disks hold the log, whatever the bucket has lost.
+        // R29: the voters' disks hold the log, whatever the bucket has lost.
         if has_lost(&loaded) {
             if let Some(term) = driver.leads_from_disks().filter(|_| rules::continues_after_gap()) {
                 waiting.responded();

@@ -1,4 +1,4 @@
-//! What must hold before a Primary-elect seals the object log (R12, R14, R19).
+//! What must hold before a Primary-elect seals the object log (R12, R14, R29).
 
 use netsy_runtime::simulation::is_mutant;
 
@@ -12,7 +12,7 @@ pub(super) fn seal_awaits_truncation() -> bool {
     !is_mutant("SealBeforeTruncate")
 }
 
-/// R19: a Primary that the voters elected does not need the chunks that the bucket has lost.
+/// R29: a Primary that the voters elected does not need the chunks that the bucket has lost.
 pub(super) fn continues_after_gap() -> bool {
     !is_mutant("ContinuesShortLog")
 }

@@ -37,7 +37,7 @@ impl Loader {
                 point.seq
             ));
         }
-        // Every attempt uses the same bytes (R3). A seal after a gap may have the same number and another index (R19).
+        // Every attempt uses the same bytes (R3). A seal after a gap may have the same number and another index (R29).
         let wanted = (seq, term, point.last_index);
         let known = state.seal.lock().clone().filter(|(_, after)| (after.seq, after.term, after.last_index) == wanted);
         let (seal, after) = match known {

@@ -464,7 +464,7 @@ fn skips_damaged_registration() -> bool {
     !is_mutant("DamagedRegistrationStops")
 }
 
-/// R19: a location includes the endpoint.
+/// R28: a location includes the endpoint.
 fn is_same_endpoint(recorded: &str, own: &str) -> bool {
     recorded == own || is_mutant("EndpointIgnored")
 }

@@ -125,7 +125,8 @@ pub(crate) fn impose(record: &Registration, announced: &mut Registration) {
     }
     let Some(decided) = record.membership() else { return };
     // Only an empty disk at another address is a new machine, which brings its own URLs.
-    let has_stayed = record.incarnation == announced.incarnation || share_a_url(&record.peer_urls, &announced.peer_urls);
+    let has_stayed =
+        record.incarnation == announced.incarnation || share_a_url(&record.peer_urls, &announced.peer_urls);
     if decided.peer_urls_updated && has_stayed {
         announced.peer_urls.clone_from(&record.peer_urls);
     }

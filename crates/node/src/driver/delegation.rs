@@ -65,12 +65,12 @@ impl Driver {
         self.query(|engine, _| engine.leads_from_disks())
     }
 
-    /// `None` unless this node serves in `term`, and may refill the bucket (R19).
+    /// `None` unless this node serves in `term`, and may refill the bucket (R28).
     pub(crate) fn manifest_for_refill(&self, term: Term) -> Option<Manifest> {
         self.query(|engine, _| engine.manifest_for_refill(term).cloned())
     }
 
-    /// Ends `term`, because the bucket has what its Primary lacks (R19).
+    /// Ends `term`, because the bucket has what its Primary lacks (R28).
     pub(crate) fn bucket_is_ahead(&self, term: Term, found: &str) {
         tracing::error!(
             event = "bucket_ahead",

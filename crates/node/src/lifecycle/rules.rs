@@ -1,4 +1,4 @@
-//! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R19 to R21, R23).
+//! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R20, R21, R23, R28, R30).
 
 use crate::cluster::description::{Description, DiskState};
 use netsy_api::ids::{Nonce, Term};
@@ -50,7 +50,7 @@ pub(super) fn holds_prefix(renewed: &ElectorLock, against_voter: bool) -> bool {
     !(against_voter && renewed.is_leaderless()) || is_mutant("LeaderlessElectorOwns")
 }
 
-/// R19: a Primary refills the bucket only after the voters have confirmed its term.
+/// R28: a Primary refills the bucket only after the voters have confirmed its term.
 pub(super) fn must_confirm_refill() -> bool {
     !is_mutant("RefillsUnconfirmed")
 }
@@ -64,4 +64,9 @@ pub(super) fn must_ask_members() -> bool {
 /// was given up may also have left entries that the last Primary, with `own`, has not stored.
 pub(super) fn is_still_stopped(member: &DiskState, own: &DiskState, stopped: Term) -> bool {
     member.served <= stopped && (member.end.0 <= stopped || member.end <= own.end) || is_mutant("ResumesAfterLaterTerm")
+}
+
+/// R30: an entry that was committed in `term` must not be lost, unless an operator has `recovered` the cluster since.
+pub(super) fn must_keep(term: Term, recovered: Option<Term>) -> bool {
+    recovered.is_none_or(|recovered| recovered <= term) && !is_mutant("OnlyCopyQuarantined")
 }

@@ -12,7 +12,7 @@ pub(crate) fn known_point(db: &localdb::Writer, readers: &localdb::Readers) -> R
 }
 
 /// Whether `point` is a later end of the object log than chunk `seq` of `term`. A new Primary may use the numbers of lost
-/// chunks again, if it never learned of them (R19).
+/// chunks again, if it never learned of them (R29).
 pub(crate) fn supersedes(point: &LogPoint, seq: ChunkSeq, term: Term) -> bool {
     point.seq > seq || point.term > term
 }

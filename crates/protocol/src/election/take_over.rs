@@ -177,7 +177,7 @@ impl Engine {
         let StoreResult::Loaded(end) = result else {
             // A node with a longer log may not need the damaged object, and can then repair the bucket.
             let overtaken = primary.waiting_hellos.values().any(|hello| rank(hello.runs.end()) > own);
-            // A Primary that the voters elect does not need it either (R19).
+            // A Primary that the voters elect does not need it either (R29).
             let yields_to_voters = is_delegated && !primary.replicates();
             if (overtaken || yields_to_voters) && matches!(result, StoreResult::Refused(_)) {
                 return self.step_down();

@@ -156,7 +156,7 @@ impl CommittedLog {
         entries.iter().for_each(|entry| self.commit("the object log", entry.clone()));
     }
 
-    /// A chunk that ends at `last` may repeat entries, or stand for all committed ones before it (R19).
+    /// A chunk that ends at `last` may repeat entries, or stand for all committed ones before it (R29).
     pub(crate) fn upload_after_gap(&mut self, entries: &[Arc<Entry>], last: LogIndex) -> Result<(), String> {
         entries.iter().for_each(|entry| self.commit("the object log", entry.clone()));
         for index in (self.uploaded.len() as u64 + 1..=last.0).map(LogIndex) {

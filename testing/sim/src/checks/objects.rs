@@ -25,7 +25,7 @@ pub(crate) struct ObjectChecks {
     /// Every chunk of the object log, deleted or not. Chunk `n` is at `n - 1`.
     chunks: Vec<ChunkFile>,
     pub(crate) keys: KeyChecks,
-    /// The bucket has lost objects, so chunk numbers may be skipped or used again (R19). `chunks` is no longer kept.
+    /// The bucket has lost objects, so chunk numbers may be skipped or used again (R29). `chunks` is no longer kept.
     pub(crate) has_gaps: bool,
     /// The bucket holds another cluster for the moment.
     pub(crate) is_occupied: bool,

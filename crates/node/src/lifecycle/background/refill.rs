@@ -1,4 +1,4 @@
-//! Decides what a mismatch of the bucket means and, on the Primary, writes again what the bucket has lost (R19).
+//! Decides what a mismatch of the bucket means and, on the Primary, writes again what the bucket has lost (R19, R27, R28).
 //!
 //! The manifest comes last, because it lets every node use the bucket again. Its reach (R14) keeps a new cluster from starting
 //! before the Primary's check of the bucket has added a snapshot.

@@ -10,7 +10,7 @@ use crate::log::progress::known_point;
 use crate::log::term_starts::TermStarts;
 use crate::telemetry::metrics::QUARANTINED;
 use crate::write::worker::DELEGATION_NOTE;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation};
+use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Term};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
 use netsy_objects::object_log::LogPoint;
@@ -30,6 +30,8 @@ pub(super) struct ClusterBinding {
     pub(super) has_entries: bool,
     /// The last chunk that it knows to have been uploaded.
     pub(super) uploaded: ChunkSeq,
+    /// The last entry that it knows to be committed, unless that was uploaded.
+    pub(super) not_uploaded: Option<(LogIndex, Term)>,
     /// Its newest record lets it vote without the bucket (R15).
     pub(super) holds_delegation: bool,
 }
@@ -43,7 +45,11 @@ impl ClusterBinding {
         let uploaded = db.progress().uploaded.seq;
         let record = decode_record(&db.note(DELEGATION_NOTE)?.unwrap_or_default());
         let holds_delegation = record.is_ok_and(|record| record.delegation.is_some());
-        Ok(Self { uid, is_unused: !has_entries && uploaded.0 == 0, has_entries, uploaded, holds_delegation })
+        let committed = db.progress().visible_index;
+        let not_uploaded =
+            db.term_at(committed).filter(|_| committed > db.progress().uploaded.index).map(|term| (committed, term));
+        let is_unused = !has_entries && uploaded.0 == 0;
+        Ok(Self { uid, is_unused, has_entries, uploaded, not_uploaded, holds_delegation })
     }
 
     pub(super) fn record(db: &mut localdb::Writer, uid: ClusterUid) -> Result<(), StartError> {
@@ -56,6 +62,7 @@ pub(super) struct Database {
     pub(super) db: localdb::Writer,
     readers: localdb::Readers,
     pub(super) identity: localdb::Identity,
+    commit_mark: localdb::CommitMark,
     pub(super) binding: ClusterBinding,
 }
 
@@ -75,19 +82,19 @@ impl Database {
     pub(super) async fn open(config: &NodeConfig) -> Result<Self, StartError> {
         let (data_dir, mut options) = (config.data_dir.clone(), localdb::OpenOptions::new(config.cluster_id.clone()));
         options.vfs.clone_from(&config.sqlite_vfs);
-        let (db, readers, identity) = blocking(move || localdb::LocalDb::open(&data_dir, &options)).await??;
+        let (mut db, readers, identity) = blocking(move || localdb::LocalDb::open(&data_dir, &options)).await??;
         if identity.created {
             ClusterCache::remove(&config.data_dir)?;
         }
-        Ok(Self { binding: ClusterBinding::of(&db)?, db, readers, identity })
+        let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
+        Ok(Self { binding: ClusterBinding::of(&db)?, db, readers, identity, commit_mark })
     }
 
     pub(super) async fn load(self, settings: &NodeSettings) -> Result<Local, StartError> {
-        let Self { mut db, readers, identity, .. } = self;
+        let Self { db, readers, identity, commit_mark, .. } = self;
         let (config, quotas) = (&settings.config, &settings.prefix_quotas);
         let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
         let term_starts = TermStarts::read(&db, &readers)?;
-        let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
         let migrated = db.is_migration_unconfirmed();
         let (db, store) = load::load(db, readers.clone(), config, quotas).await.map_err(|error| match error {
             // A migration gives valid checksums to rows that were already damaged.
@@ -101,8 +108,8 @@ impl Database {
 
     /// Makes way for a new database. A restored backup has lost its promises, so it must not vote again (R11).
     pub(super) async fn discard(self, config: &NodeConfig) -> Result<(), StartError> {
-        let Self { db, readers, identity, binding } = self;
-        drop(db);
+        let Self { db, readers, identity, commit_mark, binding } = self;
+        drop((db, commit_mark));
         blocking(move || readers.close()).await?;
         if binding.has_entries {
             report_backup();

@@ -12,11 +12,13 @@ use crate::error::StartError;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
+use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, ClusterUid};
 use netsy_localdb::Identity;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::probe;
+use std::collections::HashSet;
 
 /// The bucket's control objects.
 pub(super) struct BucketView {
@@ -99,6 +101,7 @@ impl Inquiry<'_> {
         facts.registered = self.judge(own, view.manifest.as_ref())?;
         if facts.registered == Registered::Superseded {
             self.check_not_older().await?;
+            self.check_same_history(view).await?;
         }
         let data = &**self.log.bucket();
         match self.cache.and_then(ClusterCache::own).is_some_and(|own| self.store.is_location_of(own)) {
@@ -193,7 +196,7 @@ impl Inquiry<'_> {
                 && store.read_lock().await?.is_none();
             return if is_partial { Err(Refusal::IncompleteCopy { store: store.location() }.into()) } else { Ok(()) };
         }
-        // R19: only the bucket at the database's own location is refilled. Any other must have all that it knows of.
+        // R28: only the bucket at the database's own location is refilled. Any other must have all that it knows of.
         let Some(cache) = self.cache else { return Ok(()) };
         let before = cache.own().filter(|own| !store.is_location_of(own)).and_then(Registration::probed_location);
         let Some(before) = before else { return Ok(()) };
@@ -211,6 +214,36 @@ impl Inquiry<'_> {
             true => Ok(()),
             false => Err(Refusal::OldCopy { data_dir, store: self.store.location(), uploaded }.into()),
         }
+    }
+
+    /// R30: a database is not quarantined if the cluster has continued without entries that it knows to be committed.
+    async fn check_same_history(&self, view: &BucketView) -> Result<(), StartFailure> {
+        let recovered = view.manifest.as_ref().and_then(|manifest| manifest.recovered).map(|recovered| recovered.term);
+        let Some((committed, term)) = self.binding.not_uploaded.filter(|(_, term)| rules::must_keep(*term, recovered))
+        else {
+            return Ok(());
+        };
+        let after = self.binding.uploaded;
+        // Garbage collection leaves nothing to compare an old backup with.
+        let Ok(sources) = self.log.list(after).await?.plan(after, &HashSet::new()) else { return Ok(()) };
+        let mut pieces = self.log.read(sources);
+        while let Some(piece) = pieces.next().await {
+            let piece = match piece.map_err(StartError::from) {
+                Err(error) if !error.storage_is_out() => break,
+                piece => piece?,
+            };
+            // Terms never fall, so a later one up to the committed entry belongs to another log.
+            match piece.entries.iter().find(|entry| entry.index >= committed || entry.term > term) {
+                Some(entry) if entry.index <= committed && entry.term != term => {
+                    let (data_dir, store) = (self.settings.config.data_dir.clone(), self.store.location());
+                    let (own, other) = ((committed, term), (entry.index, entry.term));
+                    return Err(Refusal::OtherHistory { data_dir, store, own, other }.into());
+                }
+                Some(_) => break,
+                None => {}
+            }
+        }
+        Ok(())
     }
 
     /// Whether the object log extends to this chunk.

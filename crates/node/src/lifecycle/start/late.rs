@@ -74,14 +74,14 @@ impl LateRegistration {
         let (Components { registry, log_thread, .. }, config) = (&*self.node.0, &self.settings.config);
         let (node_id, registrations) = (config.node_id.clone(), registry.registrations().to_vec());
         let cache = registry.store.newest().map(|manifest| ClusterCache { node_id, manifest, registrations });
-        // R19: at a new location, nothing is refilled, and a bucket that lacks anything is refused.
+        // R28: at a new location, nothing is refilled, and a bucket that lacks anything is refused.
         let has_stayed =
             cache.as_ref().and_then(ClusterCache::own).is_some_and(|own| registry.store.is_location_of(own));
         let known = if has_stayed { registry.store.known() } else { None };
         let (session, level) = (registry.me.session, self.settings.feature_level_max);
         let store = ManifestStore::for_process(self.buckets.control.clone(), session, level)
             .guarded(registry.store.guard.clone(), known);
-        let log = ObjectLog::new(self.buckets.data.clone(), &config.cluster_id);
+        let log = ObjectLog::new(registry.store.keyring.attach(self.buckets.data.clone()), &config.cluster_id);
         // It has followed its cluster from the cache, so it cannot change to another.
         let binding = ClusterBinding { is_unused: false, ..log_thread.with(|db| ClusterBinding::of(db)).await?? };
         // An earlier attempt may have raised the counter, and its write may have taken effect.

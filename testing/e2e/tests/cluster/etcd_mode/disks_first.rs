@@ -1,4 +1,4 @@
-//! Where the voters elect, the disks say who is a member, and the bucket follows them (R19 to R21).
+//! Where the voters elect, the disks say who is a member, and the bucket follows them (R19 to R21, R26 to R28).
 
 use super::members::{Members, assert_refused};
 use super::mistakes::use_store;

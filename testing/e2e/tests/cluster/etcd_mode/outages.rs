@@ -26,7 +26,7 @@ impl Cluster {
     }
 
     /// Returns once every member could elect without the bucket.
-    async fn start_with(count: usize, flags: &[String]) -> Self {
+    pub(super) async fn start_with(count: usize, flags: &[String]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
         let config = directory.path().join("cluster.json");
