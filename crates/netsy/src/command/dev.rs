@@ -109,7 +109,7 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
             let root = document::load(path).map_err(|e| anyhow!(config::in_file(path, &[e])))?;
             document::expand_dotted_keys(&root, &mut warnings)
         }
-        None => json!({ "cluster_id": "dev", "replication": { "copies_min": args.copies_min } }),
+        None => built_in_settings(args.copies_min, store),
     };
     let store = store.to_str().with_context(|| format!("--data-dir {:?} is not valid UTF-8", args.data_dir))?;
     let mut storage = json!({ "provider": "file", "path": store });
@@ -129,6 +129,16 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
     }
     logs::config_warnings(&warnings);
     Ok(settings)
+}
+
+/// A single node also creates its cluster with `"voters"`, because `--nodes` can later resume that cluster.
+fn built_in_settings(copies_min: usize, store: &Path) -> Value {
+    let mut settings = json!({ "cluster_id": "dev", "replication": { "copies_min": copies_min } });
+    // An existing cluster keeps its elections, and its nodes would warn about another value.
+    if !store.join(netsy_objects::keys::CLUSTER).exists() {
+        settings["replication"]["elections"] = json!("voters");
+    }
+    settings
 }
 
 fn print_welcome(started: &Started, data_dir: &Path) {
@@ -176,6 +186,14 @@ mod tests {
         assert_eq!(copies(&["dev", "--copies-min", "1"]).expect("valid"), 1);
         let refused = copies(&["dev", "--config", "a.jsonc", "--copies-min", "1"]).expect_err("the file decides");
         assert!(refused.to_string().contains("--copies-min"), "{refused}");
+    }
+
+    #[test]
+    fn only_a_new_cluster_is_set_to_elections_by_the_voters() {
+        let store = tempfile::tempdir().expect("a directory");
+        assert_eq!(built_in_settings(2, store.path())["replication"]["elections"], "voters");
+        std::fs::write(store.path().join(netsy_objects::keys::CLUSTER), "{}").expect("a file");
+        assert_eq!(built_in_settings(2, store.path())["replication"], json!({ "copies_min": 2 }));
     }
 
     #[test]

@@ -382,14 +382,14 @@ fn welcome(cluster: &Cluster, nodes: &[Node], view: Option<&ClusterView>) {
          \x20     kill -9 {example}        or type `kill {count}` here\n\
          A node that exited stays down until you type `start {count}`; `wipe {count}` before that deletes its \
          database.\n\
-         `stop {count}` is a graceful shutdown, `list` shows the pids. With {majority} of {count} nodes down\n\
-         writes wait, unless the Primary is among those left: it then commits through the object store.\n\n\
+         `stop {count}` is a graceful shutdown, `list` shows the pids. With {majority} of {count} nodes down, writes wait.\n\
+         With \"bucket\" elections, a Primary that is left commits them through the object store instead.\n\n\
          Ctrl-C stops all; the same command resumes with the same data.",
         all = endpoints.join(","),
         last = endpoints.last().map(String::as_str).unwrap_or_default(),
         first = endpoints.first().map(String::as_str).unwrap_or_default(),
         count = nodes.len(),
-        majority = nodes.len() - nodes.len() / 2,
+        majority = nodes.len() / 2 + 1,
     ));
 }
 

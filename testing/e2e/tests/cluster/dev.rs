@@ -102,6 +102,9 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     let primary: u16 = primary.rsplit("dev-").next().expect("a node").trim().parse().expect("a node's number");
     dev.await_line("kill -9");
     dev.await_line("Ctrl-C stops all");
+    let shown = Command::new(Kind::Netsy.binary()).args(["cluster", "show", "--endpoints", &first]).output();
+    let shown = String::from_utf8(shown.expect("netsy cluster show").stdout).expect("text");
+    assert!(shown.contains("elections voters"), "{shown}");
     // The log flags apply to the nodes.
     let log = std::fs::read_to_string(directory.path().join("dev-2.log")).expect("a log");
     assert!(log.starts_with('{'), "{log}");
