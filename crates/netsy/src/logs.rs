@@ -43,7 +43,7 @@ pub struct LogArgs {
 }
 
 /// `NETSY_DEBUG` is Go Netsy's switch for debug logs.
-fn default_level() -> &'static str {
+pub fn default_level() -> &'static str {
     if crate::input::is_enabled("NETSY_DEBUG") { "debug" } else { "info" }
 }
 

@@ -201,6 +201,12 @@ impl Server {
         std::fs::write(&config, template::fill(settings, &values).join("\n"))?;
         let mut command = self.binary_command();
         command.args(template::fill(args, &values)).args(&self.options.extra_args).current_dir(self.directory.path());
+        let has_filter =
+            std::env::var_os("NETSY_LOG").is_some() || self.options.env.iter().any(|(name, _)| name == "NETSY_LOG");
+        if args.starts_with("dev\n") && !has_filter {
+            // Tests read events that `netsy dev` hides by default.
+            command.env("NETSY_LOG", "info");
+        }
         if let Some(namespace) = &self.namespace {
             net::enter(&mut command, namespace);
         }

@@ -6,7 +6,7 @@ use super::listen::NetsyMode;
 use super::run_node::{self, Started};
 use super::terminal::say;
 use crate::config::{self, document};
-use crate::logs::{self, LogArgs};
+use crate::logs::{self, LogArgs, LogFormat};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use netsy::launch::{Launch, Listen};
@@ -36,8 +36,21 @@ pub struct DevArgs {
     /// Cluster file to take all settings from, except storage.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    #[command(flatten)]
-    pub logs: LogArgs,
+    /// Log level (error, warn, info, debug, trace), or a filter like "info,netsy_objects=debug". By default, a single
+    /// node prints only warnings, errors and its readiness, and log files and JSON use info.
+    #[arg(long, env = "NETSY_LOG", value_name = "FILTER")]
+    log: Option<String>,
+    /// Log format.
+    #[arg(long, env = "NETSY_LOG_FORMAT", value_enum, ignore_case = true, default_value = "text")]
+    log_format: LogFormat,
+}
+
+impl DevArgs {
+    /// The filter that the user chose, or else the default of `netsy server`.
+    fn logs(&self) -> LogArgs {
+        let log = self.log.clone().unwrap_or_else(|| logs::default_level().to_owned());
+        LogArgs { log, log_format: self.log_format }
+    }
 }
 
 fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -49,7 +62,17 @@ fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
 
 /// With several nodes, each logs to a file.
 pub fn start_log(args: &DevArgs) -> anyhow::Result<()> {
-    if args.nodes == 1 { dev_log::start(&args.logs) } else { logs::start(&args.logs) }
+    let mut chosen = args.logs();
+    if args.nodes > 1 {
+        return logs::start(&chosen);
+    }
+    // Only someone who writes a filter needs the modules' names.
+    let names_modules = chosen.log != "info";
+    if args.log.is_none() && chosen.log == "info" && chosen.log_format == LogFormat::Text {
+        // Scripts wait for the event `ready`.
+        chosen.log = format!("warn,{}=info", run_node::LOG_TARGET);
+    }
+    dev_log::start(&chosen, names_modules)
 }
 
 pub fn run(args: DevArgs) -> anyhow::Result<()> {
@@ -91,7 +114,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
             listen_client: args.listen_client,
             drain_timeout: cluster.drain_timeout,
             voters_max: cluster.keys.voters_max,
-            logs: args.logs,
+            logs: args.logs(),
         });
     }
     cluster.storage.extra_latency = run_node::store_latency_from_environment()?;
@@ -157,7 +180,8 @@ fn welcome(started: &Started, data_dir: &Path) -> String {
          \x20 database       {node}     delete it while netsy is stopped: it is restored from the store\n\
          \x20 durability     {survives}\n\
          \x20 status         http://{client}/    in a browser; netsy status --endpoints {client} in a terminal\n\
-         \x20 health         http://{client}/health   metrics http://{client}/metrics\n\n\
+         \x20 health         http://{client}/health   metrics http://{client}/metrics\n\
+         \x20 log            follows below; with --log info, it has more than warnings and errors\n\n\
          Try:  etcdctl --endpoints={client} put hello world\n\
          \x20     etcdctl --endpoints={client} get hello\n\
          \x20     netsy dev --nodes 3    instead of this one: a cluster, to try failover by hand\n\n\

@@ -17,14 +17,13 @@ static HELD: Mutex<Option<Vec<u8>>> = Mutex::new(None);
 struct Held;
 
 /// Like [`logs::start`]. The caller must [`release`] the lines before it exits.
-pub fn start(args: &LogArgs) -> anyhow::Result<()> {
+pub fn start(args: &LogArgs, names_modules: bool) -> anyhow::Result<()> {
     *HELD.lock().unwrap_or_else(PoisonError::into_inner) = Some(vec![]);
     std::thread::spawn(|| {
         std::thread::sleep(HOLD_TIME);
         release();
     });
-    // Only someone who writes a filter needs the modules' names.
-    let style = logs::Style { colours: io::stderr().is_terminal(), modules: args.log != "info" };
+    let style = logs::Style { colours: io::stderr().is_terminal(), modules: names_modules };
     logs::start_to(args, style, Held)
 }
 

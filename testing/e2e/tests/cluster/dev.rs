@@ -192,7 +192,7 @@ async fn one_node_logs_no_module_paths_and_no_warning_at_ctrl_c() {
     let directory = tempfile::tempdir().expect("a directory");
     let log = directory.path().join("log");
     let mut child = Command::new(Kind::Netsy.binary())
-        .args(["dev", "--listen-client", &format!("127.0.0.1:{}", free_ports(1))])
+        .args(["dev", "--log", "info", "--listen-client", &format!("127.0.0.1:{}", free_ports(1))])
         .env_remove("NETSY_LOG")
         .current_dir(directory.path())
         .stdin(Stdio::piped())

@@ -33,11 +33,12 @@ async fn netsy_dev_begins_with_its_banner_and_the_history_commands_find_its_stor
     };
     assert!(String::from_utf8(history().stderr).unwrap().contains("no bucket is named: pass"));
     let mut dev = Process::new("dev", directory.path().join("output"));
-    dev.start(netsy(&["dev", "--listen-client", &address]).current_dir(directory.path())).unwrap();
+    dev.start(netsy(&["dev", "--listen-client", &address]).env_remove("NETSY_LOG").current_dir(directory.path()))
+        .unwrap();
     netsy_e2e::eventually("it is ready", || dev.log_tail().contains("event=ready")).await;
     let output = std::fs::read_to_string(dev.log()).unwrap();
     // A slow start shows its log after five seconds.
     assert!(output.starts_with("netsy ") || began.elapsed() >= Duration::from_secs(5), "{output}");
-    assert!(output.contains("event=node_started"), "{output}");
+    assert!(!output.contains("event=node_started") && output.contains("--log info"), "{output}");
     assert!(String::from_utf8(history().stderr).unwrap().contains("0 changes"), "{:?}", history());
 }
