@@ -2,6 +2,7 @@
 
 mod command;
 mod etcd;
+mod help;
 #[cfg(test)]
 mod log_events;
 mod log_filter;
@@ -9,7 +10,7 @@ mod logs;
 mod memory;
 mod traces;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use netsy::{config, input};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -144,7 +145,8 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     }
     // SAFETY: guaranteed by the caller.
     unsafe { input::normalize_environment(&Cli::command(), arguments, &mut warnings)? };
-    let parsed = Cli::try_parse_from(line).map(|cli| cli.command);
+    let matches = help::grouped(Cli::command()).try_get_matches_from(line);
+    let parsed = matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches)).map(|cli| cli.command);
     match &parsed {
         Ok(Command::Dev(args)) => command::dev::start_log(args)?,
         Ok(Command::Server(args)) => logs::start(&args.logs)?,
