@@ -85,6 +85,7 @@ func chartChecks(at places) ([]check, error) {
 		check{"chart::peers_are_dialed_by_ip_unless_dns_is_chosen", at.peerURL},
 		check{"chart::the_peer_list_names_every_pod", at.peerList},
 		check{"chart::pods_find_each_other_before_they_are_ready", at.reachableBeforeReady},
+		check{"chart::only_a_new_release_gets_elections_by_the_voters", at.elections},
 	), nil
 }
 
@@ -94,7 +95,12 @@ func (at places) manifests(file string) (*manifests, error) {
 	if err != nil {
 		return nil, err
 	}
-	text, err := at.render(values)
+	return at.decoded(values)
+}
+
+// What the chart makes of values and further Helm arguments.
+func (at places) decoded(values map[string]any, args ...string) (*manifests, error) {
+	text, err := at.render(values, args...)
 	if err != nil {
 		return nil, err
 	}

@@ -87,6 +87,9 @@ func decode(text string) (*manifests, error) {
 	return all, nil
 }
 
+// A change of this restarts the pods.
+func (all *manifests) checksum() string { return all.pods.Spec.Template.Annotations["checksum/config"] }
+
 // What types do not tell: that names which refer to something do.
 func (all *manifests) check() error {
 	pod := all.pods.Spec.Template
