@@ -32,6 +32,12 @@ var refused = []struct{ set, why string }{
 	{"config.storage.encryption_keys={file:/etc/netsy/keys/netsy.key}", "set encryption.keySecret"},
 	{"config.storage.encryption_required=true", "needs a wrapping key"},
 	{"encryption.keySecret=netsy-keys", "has no effect alone"},
+	{"backup.storage.bucket=b", "'bucket'"},
+	{"backup.storage.provider=file", "/backup/storage/provider"},
+	{"backup.storage.key_prefix=prod", "backup.storage.bucket_name is empty"},
+	{"backup.storage.bucket_name=my-netsy-bucket", "the cluster's own location"},
+	{"backup.retention=0d", "/backup/retention"},
+	{"backup.storage.bucket_name=b,backup.serviceAccount.name=a,backup.serviceAccount.annotations.a=b", "has no effect with"},
 	{"advertisePeer=name", "/advertisePeer"},
 	{"listPeers=off", "/listPeers"},
 	{"tls.source=none", "/tls/source"},
@@ -86,6 +92,8 @@ func chartChecks(at places) ([]check, error) {
 		check{"chart::the_peer_list_names_every_pod", at.peerList},
 		check{"chart::pods_find_each_other_before_they_are_ready", at.reachableBeforeReady},
 		check{"chart::only_a_new_release_gets_elections_by_the_voters", at.elections},
+		check{"chart::the_backup_job_is_optional_and_restarts_no_node", at.backupIsOptional},
+		check{"chart::the_backup_inherits_the_endpoint_only_in_the_same_store", at.backupLocation},
 	), nil
 }
 
@@ -123,14 +131,18 @@ func (at places) checkSet(file string) error {
 	if err := manifests.check(); err != nil {
 		return err
 	}
-	_, err = at.checkConfig(manifests)
-	return err
+	for _, text := range manifests.config.Data {
+		if _, err := at.checkConfig(text); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-// What `netsy config check` says of the rendered cluster file.
-func (at places) checkConfig(manifests *manifests) (string, error) {
+// What `netsy config check` says of a rendered cluster file.
+func (at places) checkConfig(text string) (string, error) {
 	path := filepath.Join(at.work, "cluster.jsonc")
-	if err := os.WriteFile(path, []byte(manifests.config.Data["cluster.jsonc"]), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		return "", err
 	}
 	return output(at.netsy, "config", "check", "--config", path)
@@ -142,7 +154,7 @@ func (at places) everyKey() error {
 	if err != nil {
 		return err
 	}
-	keys, err := at.checkConfig(manifests)
+	keys, err := at.checkConfig(manifests.config.Data["cluster.jsonc"])
 	if err != nil {
 		return err
 	}

@@ -32,8 +32,7 @@ func (at places) elections() error {
 			return err
 		}
 		var file struct{ Replication struct{ Elections string } }
-		_, text, _ := strings.Cut(made[name].config.Data["cluster.jsonc"], "\n")
-		if err := json.Unmarshal([]byte(text), &file); err != nil {
+		if err := made[name].file("cluster.jsonc", &file); err != nil {
 			return err
 		}
 		if file.Replication.Elections != release.want {

@@ -45,7 +45,7 @@ func (at places) variables() error {
 		known[found[1]] = true
 	}
 	var wrong []error
-	for _, file := range []string{"helm/netsy/templates/statefulset.yaml", "systemd/netsy.env", "systemd/user-data.yaml"} {
+	for _, file := range []string{"helm/netsy/templates/statefulset.yaml", "helm/netsy/templates/backup.yaml", "systemd/netsy.env", "systemd/user-data.yaml"} {
 		text, err := os.ReadFile(filepath.Join(at.deploy, file))
 		if err != nil {
 			return err

@@ -1,14 +1,17 @@
 package main
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 
 	monitoring "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
 	apps "k8s.io/api/apps/v1"
+	batch "k8s.io/api/batch/v1"
 	core "k8s.io/api/core/v1"
 	networking "k8s.io/api/networking/v1"
 	policy "k8s.io/api/policy/v1"
@@ -23,6 +26,7 @@ type manifests struct {
 	services []*core.Service
 	network  *networking.NetworkPolicy
 	monitor  *monitoring.ServiceMonitor
+	backup   *batch.CronJob
 	// What is selected by labels, with who selects it.
 	selectors map[string]map[string]string
 }
@@ -63,6 +67,9 @@ func decode(text string) (*manifests, error) {
 			all.pods = new(apps.StatefulSet)
 			err = strict(all.pods)
 			all.selectors["StatefulSet"] = all.pods.Spec.Selector.MatchLabels
+		case "batch/v1 CronJob":
+			all.backup = new(batch.CronJob)
+			err = strict(all.backup)
 		case "policy/v1 PodDisruptionBudget":
 			all.budget = new(policy.PodDisruptionBudget)
 			err = strict(all.budget)
@@ -85,6 +92,12 @@ func decode(text string) (*manifests, error) {
 		return nil, errors.New("ConfigMap, StatefulSet, PodDisruptionBudget or Service is missing")
 	}
 	return all, nil
+}
+
+// Decodes a cluster file of the ConfigMap, whose first line is a comment.
+func (all *manifests) file(name string, into any) error {
+	_, text, _ := strings.Cut(all.config.Data[name], "\n")
+	return json.Unmarshal([]byte(text), into)
 }
 
 // A change of this restarts the pods.
@@ -128,14 +141,36 @@ func (all *manifests) check() error {
 	if !slices.ContainsFunc(all.services, func(s *core.Service) bool { return s.Name == all.pods.Spec.ServiceName }) {
 		add("there is no Service %q, which gives pods their names", all.pods.Spec.ServiceName)
 	}
+	wrong = append(wrong, checkPod(pod.Spec, all.pods.Spec.VolumeClaimTemplates))
+	if all.backup != nil {
+		job := all.backup.Spec.JobTemplate.Spec.Template
+		wrong = append(wrong, checkPod(job.Spec, nil))
+		for label, value := range all.pods.Spec.Selector.MatchLabels {
+			if job.Labels[label] == value {
+				add("the backup's pods have the nodes' label %s=%s", label, value)
+			}
+		}
+		if job.Spec.ServiceAccountName == pod.Spec.ServiceAccountName {
+			add("the backup has the nodes' service account")
+		}
+	}
+	return errors.Join(wrong...)
+}
+
+// Each volume exists once and is mounted, and each variable is set once.
+func checkPod(pod core.PodSpec, claims []core.PersistentVolumeClaim) error {
+	container := pod.Containers[0]
+	var wrong []error
+	add := func(format string, args ...any) { wrong = append(wrong, fmt.Errorf(format, args...)) }
+
 	volumes := map[string]bool{}
-	for _, volume := range pod.Spec.Volumes {
+	for _, volume := range pod.Volumes {
 		if _, there := volumes[volume.Name]; there {
 			add("two volumes are called %q", volume.Name)
 		}
 		volumes[volume.Name] = false
 	}
-	for _, claim := range all.pods.Spec.VolumeClaimTemplates {
+	for _, claim := range claims {
 		volumes[claim.Name] = false
 	}
 	for _, mount := range container.VolumeMounts {

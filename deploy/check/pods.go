@@ -24,6 +24,7 @@ func podChecks(at places) ([]check, error) {
 	return []check{
 		{"pods::with_cert_manager_and_ipv6_are_ready_once_they_vote", at.podsVote},
 		{"pods::with_a_key_secret_encrypt_and_rotate", at.podEncrypts},
+		{"pods::the_backup_job_copies_an_encrypted_bucket", at.jobBacksUp},
 	}, nil
 }
 
@@ -78,12 +79,8 @@ func (at places) podEncrypts() error {
 		{"keys rotate" + node, "wrapped by file:#"},
 		{"keys list", "not encrypted: no objects"},
 	} {
-		printed, err := p.exec(strings.Fields(step.command))
-		if err != nil {
+		if err := p.prints(step.want, strings.Fields(step.command)...); err != nil {
 			return err
-		}
-		if !strings.Contains(printed, step.want) {
-			return fmt.Errorf("netsy %s did not print %q:\n%s", step.command, step.want, printed)
 		}
 	}
 	return nil
@@ -93,6 +90,8 @@ type pod struct {
 	name, binary, certs, log string
 	number, starts           int32
 	spec                     core.PodSpec
+	// The files of the ConfigMap.
+	config map[string][]byte
 	// Maps the container's paths to this machine.
 	here    *strings.Replacer
 	command *exec.Cmd
@@ -111,14 +110,19 @@ func (at places) newPods(set string) ([]*pod, error) {
 		return nil, ignored("this machine has no IPv6")
 	}
 	listener.Close()
-	folder := filepath.Join(at.work, "pods-"+set)
+	folder, err := os.MkdirTemp(at.work, "pods-"+set+"-")
+	if err != nil {
+		return nil, err
+	}
 	manifests, err := at.manifests(at.set(set))
 	if err != nil {
 		return nil, err
 	}
-	config, err := withFileStore(manifests.config.Data["cluster.jsonc"], filepath.Join(folder, "bucket"))
-	if err != nil {
-		return nil, err
+	config := map[string][]byte{}
+	for name := range manifests.config.Data {
+		if config[name], err = withFileStore(manifests, name, folder); err != nil {
+			return nil, err
+		}
 	}
 	certs := filepath.Join(folder, "ca")
 	for _, args := range [][]string{{"ca", "--cluster-id", "prod-1"}, {"client", "app"}} {
@@ -131,8 +135,8 @@ func (at places) newPods(set string) ([]*pod, error) {
 		name := fmt.Sprintf("%s-%d", manifests.pods.Name, number)
 		root := filepath.Join(folder, name)
 		p := &pod{name: name, binary: at.netsy, certs: certs, log: root + ".log", number: number,
-			spec: manifests.pods.Spec.Template.Spec,
-			here: strings.NewReplacer("/var/lib/netsy", root+"/var/lib/netsy", "/etc/netsy", root+"/etc/netsy")}
+			spec:   manifests.pods.Spec.Template.Spec,
+			config: config, here: under(root)}
 		if err := p.mount(config); err != nil {
 			return nil, err
 		}
@@ -141,21 +145,25 @@ func (at places) newPods(set string) ([]*pod, error) {
 	return pods, nil
 }
 
-// The chart's cluster file, with a directory as the bucket.
-func withFileStore(text, path string) ([]byte, error) {
-	_, file, _ := strings.Cut(text, "\n")
+// Maps a container's paths to a directory.
+func under(root string) *strings.Replacer {
+	return strings.NewReplacer("/var/lib/netsy", root+"/var/lib/netsy", "/etc/netsy", root+"/etc/netsy")
+}
+
+// One of the chart's cluster files, with a directory in the folder as its bucket.
+func withFileStore(made *manifests, name, folder string) ([]byte, error) {
 	config := map[string]any{}
-	if err := json.Unmarshal([]byte(file), &config); err != nil {
+	if err := made.file(name, &config); err != nil {
 		return nil, err
 	}
 	storage := config["storage"].(map[string]any)
+	storage["provider"], storage["path"] = "file", filepath.Join(folder, storage["bucket_name"].(string))
 	delete(storage, "bucket_name")
-	storage["provider"], storage["path"] = "file", path
 	return json.Marshal(config)
 }
 
 // Makes the pod's folders and what is in them.
-func (p *pod) mount(config []byte) error {
+func (p *pod) mount(config map[string][]byte) error {
 	for _, mount := range p.spec.Containers[0].VolumeMounts {
 		folder := p.here.Replace(mount.MountPath)
 		if err := os.MkdirAll(folder, 0o700); err != nil {
@@ -168,7 +176,9 @@ func (p *pod) mount(config []byte) error {
 			var err error
 			switch {
 			case volume.ConfigMap != nil:
-				err = os.WriteFile(filepath.Join(folder, "cluster.jsonc"), []byte(p.here.Replace(string(config))), 0o600)
+				for name, text := range config {
+					err = errors.Join(err, os.WriteFile(filepath.Join(folder, name), []byte(p.here.Replace(string(text))), 0o600))
+				}
 			case volume.Secret != nil && volume.Secret.SecretName == "netsy-keys":
 				_, err = output(p.binary, "keys", "generate", filepath.Join(folder, "netsy.key"))
 			case volume.CSI != nil:
@@ -230,6 +240,15 @@ func (p *pod) exec(args []string) (string, error) {
 		command = append(command, p.here.Replace(arg))
 	}
 	return output("env", command...)
+}
+
+// Fails unless netsy, run in the container, prints the text.
+func (p *pod) prints(want string, args ...string) error {
+	printed, err := p.exec(args)
+	if err == nil && !strings.Contains(printed, want) {
+		return fmt.Errorf("netsy %s did not print %q:\n%s", strings.Join(args, " "), want, printed)
+	}
+	return err
 }
 
 // Signals the process, and kills it after the pod's grace period.

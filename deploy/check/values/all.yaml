@@ -66,6 +66,39 @@ config:
     leader_timeout: 15s
 encryption:
   keySecret: netsy-keys
+backup:
+  storage:
+    provider: s3
+    bucket_name: my-backups
+    key_prefix: prod-1
+    endpoint: https://backups.example.org
+    region: eu-west-1
+    path_style: false
+    allow_http: false
+    class: STANDARD_IA
+    encryption: customer-managed
+    kms_key_id: my-backup-key
+    timeout: 20s
+    retry_max_age: 2m
+  schedule: "*/10 * * * *"
+  retention: forever
+  deadlineSeconds: 1200000
+  serviceAccount:
+    annotations:
+      eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/netsy-backup
+  env:
+    - name: SSL_CERT_FILE
+      value: /etc/store-ca/ca.crt
+  envFrom:
+    - secretRef:
+        name: netsy-backup
+  resources:
+    requests:
+      memory: 256Mi
+  podAnnotations:
+    example.org/owner: storage
+  podLabels:
+    example.org/tier: backup
 log:
   filter: info,netsy_objects=debug
   format: text

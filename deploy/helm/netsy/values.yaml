@@ -40,6 +40,30 @@ encryption:
   # config.storage.encryption_keys.
   keySecret: ""
 
+# A CronJob that runs `netsy backup` (docs/backup.md). It shares the nodes' image, wrapping keys, extraVolumes, security
+# context, nodeSelector and tolerations, but not their credentials.
+backup:
+  # Where the backup goes, with the keys of config.storage, such as { bucket_name: my-backups, key_prefix: prod }. In the
+  # cluster's own store, the endpoint and the region default to the cluster's. Empty: no job.
+  storage: {}
+  # More often than config.snapshot.retention (24h), or the backup's history has gaps.
+  schedule: "17 * * * *"
+  # Each run deletes the points that are older than this. `forever` keeps them all.
+  retention: 30d
+  # A run that takes longer fails, and the backup stays as the previous run left it.
+  deadlineSeconds: 21600
+  # The job's identity must read the cluster's bucket, read and write the backup, and use the wrapping keys.
+  serviceAccount:
+    # An account that exists already. Empty: the chart creates one with these annotations.
+    name: ""
+    annotations: {}
+  # As `env` and `envFrom` below, which the job does not get.
+  env: []
+  envFrom: []
+  resources: {}
+  podAnnotations: {}
+  podLabels: {}
+
 log:
   # A level, or a filter such as "info,netsy_objects=debug".
   filter: info

@@ -71,6 +71,26 @@ the cluster would ignore another value, and every pod would restart only to warn
 {{ toPrettyJson $config }}
 {{- end -}}
 
+{{- /* The backup's location, as a cluster file. In the cluster's own store it has the cluster's endpoint: without that, the
+backup would go to the provider's public service. */ -}}
+{{- define "netsy.backupFile" -}}
+{{- $source := .Values.config.storage -}}
+{{- $target := .Values.backup.storage -}}
+{{- $_ := required "backup.storage.bucket_name is empty: set the bucket that the backup goes to" $target.bucket_name -}}
+{{- $storage := pick $source "provider" "encryption_keys" "encryption_required" -}}
+{{- if and (eq ($target.provider | default $source.provider) $source.provider) (eq ($target.endpoint | default $source.endpoint | toString) (toString $source.endpoint)) -}}
+{{- $storage = pick $source "provider" "encryption_keys" "encryption_required" "endpoint" "region" "path_style" "allow_http" -}}
+{{- if and (eq $target.bucket_name $source.bucket_name) (eq (trimAll "/" ($target.key_prefix | default "")) (trimAll "/" ($source.key_prefix | default ""))) -}}
+{{- fail "backup.storage names the cluster's own location: choose another bucket_name" -}}
+{{- end -}}
+{{- end -}}
+{{- range $key, $value := $target -}}
+{{- $_ := set $storage $key $value -}}
+{{- end -}}
+// Made by Helm from its value `backup.storage`: change it there.
+{{ toPrettyJson (dict "cluster_id" .Values.config.cluster_id "storage" $storage) }}
+{{- end -}}
+
 {{- /* `encryption` is absent after `helm upgrade --reuse-values` from a chart without it. */ -}}
 {{- define "netsy.keySecret" -}}
 {{- (.Values.encryption | default dict).keySecret | default "" -}}

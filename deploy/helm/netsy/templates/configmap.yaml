@@ -7,3 +7,7 @@ metadata:
 data:
   cluster.jsonc: |
     {{- include "netsy.clusterFile" . | nindent 4 }}
+  {{- if (.Values.backup | default dict).storage }}
+  backup.jsonc: |
+    {{- include "netsy.backupFile" . | nindent 4 }}
+  {{- end }}
