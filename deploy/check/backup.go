@@ -5,9 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
-	"syscall"
+	"strings"
 )
 
 func (at places) backupIsOptional() error {
@@ -65,40 +66,25 @@ func (at places) backupLocation() error {
 	return nil
 }
 
-// Runs the job's container beside a node, with only the directories that the job mounts.
-func (at places) jobBacksUp() error {
-	pods, err := at.newPods("encryption")
-	if err != nil {
-		return err
+func (at places) backupUnits() error {
+	if _, err := exec.LookPath("systemd-analyze"); err != nil {
+		return ignored("there is no systemd-analyze")
 	}
-	made, err := at.manifests(at.set("encryption"))
-	if err != nil {
-		return err
+	args := []string{"verify", "--man=no"}
+	for _, name := range []string{"netsy-backup.service", "netsy-backup.timer"} {
+		text, err := os.ReadFile(filepath.Join(at.deploy, "systemd", name))
+		if err != nil {
+			return err
+		}
+		unit := filepath.Join(at.work, name)
+		if err := os.WriteFile(unit, []byte(strings.ReplaceAll(string(text), "/usr/local/bin/netsy", at.netsy)), 0o644); err != nil {
+			return err
+		}
+		args = append(args, unit)
 	}
-	node := pods[0]
-	if err := node.start(); err != nil {
-		return err
+	// An unknown setting is only a warning.
+	if told, err := exec.Command("systemd-analyze", args...).CombinedOutput(); err != nil || len(told) > 0 {
+		return fmt.Errorf("systemd-analyze verify: %v\n%s", err, told)
 	}
-	defer node.stop(syscall.SIGKILL)
-	if err := node.awaitReady(); err != nil {
-		return err
-	}
-	job := &pod{binary: at.netsy, spec: made.backup.Spec.JobTemplate.Spec.Template.Spec,
-		here: under(filepath.Join(at.work, "backup-job"))}
-	if err := job.mount(node.config); err != nil {
-		return err
-	}
-	// The job's Secret is the node's. Without that mount, there is no directory for the key.
-	const keyFile = "/etc/netsy/keys/netsy.key"
-	key, err := os.ReadFile(node.here.Replace(keyFile))
-	if err != nil {
-		return err
-	}
-	if err := os.WriteFile(job.here.Replace(keyFile), key, 0o600); err != nil {
-		return err
-	}
-	return errors.Join(
-		job.prints("It keeps points for", job.spec.Containers[0].Args...),
-		job.prints("my-backups is intact", "verify", "/etc/netsy/config/backup.jsonc"),
-	)
+	return nil
 }

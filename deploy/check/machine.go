@@ -23,6 +23,7 @@ func machineChecks(at places) ([]check, error) {
 		{"every_variable_exists", at.variables},
 		{"container::image", at.image},
 		{"systemd::unit", at.unit},
+		{"systemd::backup_units", at.backupUnits},
 		{"systemd::service", at.service},
 		{"systemd::user_data", at.userData},
 		{"systemd::debian_etcd", at.debianEtcd},

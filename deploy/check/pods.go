@@ -24,12 +24,12 @@ func podChecks(at places) ([]check, error) {
 	return []check{
 		{"pods::with_cert_manager_and_ipv6_are_ready_once_they_vote", at.podsVote},
 		{"pods::with_a_key_secret_encrypt_and_rotate", at.podEncrypts},
-		{"pods::the_backup_job_copies_an_encrypted_bucket", at.jobBacksUp},
+		{"pods::the_documented_setup_writes_backs_up_and_undeletes", at.setupWorks},
 	}, nil
 }
 
 func (at places) podsVote() error {
-	pods, err := at.newPods("ipv6")
+	pods, err := at.newPods(at.set("ipv6"))
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (at places) podsVote() error {
 
 // The node encrypts from its first object, and the README's commands work with the pod's own environment and files.
 func (at places) podEncrypts() error {
-	pods, err := at.newPods("encryption")
+	pods, err := at.newPods(at.set("encryption"))
 	if err != nil {
 		return err
 	}
@@ -103,18 +103,18 @@ func (p *pod) ip() string { return fmt.Sprintf("::ffff:7f4e:%x%02x", p.starts, p
 
 func (p *pod) address() string { return "[" + p.ip() + "]" }
 
-// The pods of a set of values, which must listen on "[::]".
-func (at places) newPods(set string) ([]*pod, error) {
+// The pods of a file of values, which must listen on "[::]".
+func (at places) newPods(values string) ([]*pod, error) {
 	listener, err := net.Listen("tcp6", "[::1]:0")
 	if err != nil {
 		return nil, ignored("this machine has no IPv6")
 	}
 	listener.Close()
-	folder, err := os.MkdirTemp(at.work, "pods-"+set+"-")
+	folder, err := os.MkdirTemp(at.work, "pods-")
 	if err != nil {
 		return nil, err
 	}
-	manifests, err := at.manifests(at.set(set))
+	manifests, err := at.manifests(values)
 	if err != nil {
 		return nil, err
 	}
@@ -129,6 +129,9 @@ func (at places) newPods(set string) ([]*pod, error) {
 		if _, err := output(at.netsy, append(append([]string{"certs"}, args...), "--dir", certs)...); err != nil {
 			return nil, err
 		}
+	}
+	if _, err := output(at.netsy, "keys", "generate", filepath.Join(certs, "netsy.key")); err != nil {
+		return nil, err
 	}
 	var pods []*pod
 	for number := range *manifests.pods.Spec.Replicas {
@@ -159,6 +162,7 @@ func withFileStore(made *manifests, name, folder string) ([]byte, error) {
 	storage := config["storage"].(map[string]any)
 	storage["provider"], storage["path"] = "file", filepath.Join(folder, storage["bucket_name"].(string))
 	delete(storage, "bucket_name")
+	delete(storage, "region")
 	return json.Marshal(config)
 }
 
@@ -180,7 +184,7 @@ func (p *pod) mount(config map[string][]byte) error {
 					err = errors.Join(err, os.WriteFile(filepath.Join(folder, name), []byte(p.here.Replace(string(text))), 0o600))
 				}
 			case volume.Secret != nil && volume.Secret.SecretName == "netsy-keys":
-				_, err = output(p.binary, "keys", "generate", filepath.Join(folder, "netsy.key"))
+				err = os.Link(filepath.Join(p.certs, "netsy.key"), filepath.Join(folder, "netsy.key"))
 			case volume.CSI != nil:
 				err = issue(volume.CSI.VolumeAttributes, p.name, p.certs, folder)
 			}

@@ -1,4 +1,4 @@
-# A key file from a Secret. The pod and the backup job also run as processes, which needs IPv6.
+# A key file from a Secret. The pod also runs as a process, which needs IPv6.
 replicas: 1
 config:
   cluster_id: prod-1
