@@ -23,6 +23,7 @@ func machineChecks(at places) ([]check, error) {
 		{"every_variable_exists", at.variables},
 		{"container::image", at.image},
 		{"systemd::unit", at.unit},
+		{"systemd::backup_units", at.backupUnits},
 		{"systemd::service", at.service},
 		{"systemd::user_data", at.userData},
 		{"systemd::debian_etcd", at.debianEtcd},
@@ -45,7 +46,7 @@ func (at places) variables() error {
 		known[found[1]] = true
 	}
 	var wrong []error
-	for _, file := range []string{"helm/netsy/templates/statefulset.yaml", "systemd/netsy.env", "systemd/user-data.yaml"} {
+	for _, file := range []string{"helm/netsy/templates/statefulset.yaml", "helm/netsy/templates/backup.yaml", "systemd/netsy.env", "systemd/user-data.yaml"} {
 		text, err := os.ReadFile(filepath.Join(at.deploy, file))
 		if err != nil {
 			return err

@@ -8,6 +8,11 @@ config:
     encryption_required: true
 encryption:
   keySecret: netsy-keys
+backup:
+  storage:
+    bucket_name: my-backups
+  serviceAccount:
+    name: backups
 listenAddress: "[::]"
 tls:
   certManager:

@@ -6,7 +6,7 @@ use super::listen::NetsyMode;
 use super::run_node::{self, Started};
 use super::terminal::say;
 use crate::config::{self, document};
-use crate::logs::{self, LogArgs};
+use crate::logs::{self, LogArgs, LogFormat};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use netsy::launch::{Launch, Listen};
@@ -36,8 +36,21 @@ pub struct DevArgs {
     /// Cluster file to take all settings from, except storage.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    #[command(flatten)]
-    pub logs: LogArgs,
+    /// Log level (error, warn, info, debug, trace), or a filter like "info,netsy_objects=debug". By default, a single
+    /// node prints only warnings, errors and its readiness, and log files and JSON use info.
+    #[arg(long, env = "NETSY_LOG", value_name = "FILTER")]
+    log: Option<String>,
+    /// Log format.
+    #[arg(long, env = "NETSY_LOG_FORMAT", value_enum, ignore_case = true, default_value = "text")]
+    log_format: LogFormat,
+}
+
+impl DevArgs {
+    /// The filter that the user chose, or else the default of `netsy server`.
+    fn logs(&self) -> LogArgs {
+        let log = self.log.clone().unwrap_or_else(|| logs::default_level().to_owned());
+        LogArgs { log, log_format: self.log_format }
+    }
 }
 
 fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
@@ -49,7 +62,17 @@ fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
 
 /// With several nodes, each logs to a file.
 pub fn start_log(args: &DevArgs) -> anyhow::Result<()> {
-    if args.nodes == 1 { dev_log::start(&args.logs) } else { logs::start(&args.logs) }
+    let mut chosen = args.logs();
+    if args.nodes > 1 {
+        return logs::start(&chosen);
+    }
+    // Only someone who writes a filter needs the modules' names.
+    let names_modules = chosen.log != "info";
+    if args.log.is_none() && chosen.log == "info" && chosen.log_format == LogFormat::Text {
+        // Scripts wait for the event `ready`.
+        chosen.log = format!("warn,{}=info", run_node::LOG_TARGET);
+    }
+    dev_log::start(&chosen, names_modules)
 }
 
 pub fn run(args: DevArgs) -> anyhow::Result<()> {
@@ -91,7 +114,7 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
             listen_client: args.listen_client,
             drain_timeout: cluster.drain_timeout,
             voters_max: cluster.keys.voters_max,
-            logs: args.logs,
+            logs: args.logs(),
         });
     }
     cluster.storage.extra_latency = run_node::store_latency_from_environment()?;
@@ -109,7 +132,7 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
             let root = document::load(path).map_err(|e| anyhow!(config::in_file(path, &[e])))?;
             document::expand_dotted_keys(&root, &mut warnings)
         }
-        None => json!({ "cluster_id": "dev", "replication": { "copies_min": args.copies_min } }),
+        None => built_in_settings(args.copies_min, store),
     };
     let store = store.to_str().with_context(|| format!("--data-dir {:?} is not valid UTF-8", args.data_dir))?;
     let mut storage = json!({ "provider": "file", "path": store });
@@ -131,6 +154,16 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
     Ok(settings)
 }
 
+/// A single node also creates its cluster with `"voters"`, because `--nodes` can later resume that cluster.
+fn built_in_settings(copies_min: usize, store: &Path) -> Value {
+    let mut settings = json!({ "cluster_id": "dev", "replication": { "copies_min": copies_min } });
+    // An existing cluster keeps its elections, and its nodes would warn about another value.
+    if !store.join(netsy_objects::keys::CLUSTER).exists() {
+        settings["replication"]["elections"] = json!("voters");
+    }
+    settings
+}
+
 fn print_welcome(started: &Started, data_dir: &Path) {
     // The node keeps serving even if standard output is closed.
     if let Err(error) = say(&welcome(started, data_dir)) {
@@ -147,7 +180,8 @@ fn welcome(started: &Started, data_dir: &Path) -> String {
          \x20 database       {node}     delete it while netsy is stopped: it is restored from the store\n\
          \x20 durability     {survives}\n\
          \x20 status         http://{client}/    in a browser; netsy status --endpoints {client} in a terminal\n\
-         \x20 health         http://{client}/health   metrics http://{client}/metrics\n\n\
+         \x20 health         http://{client}/health   metrics http://{client}/metrics\n\
+         \x20 log            follows below; with --log info, it has more than warnings and errors\n\n\
          Try:  etcdctl --endpoints={client} put hello world\n\
          \x20     etcdctl --endpoints={client} get hello\n\
          \x20     netsy dev --nodes 3    instead of this one: a cluster, to try failover by hand\n\n\
@@ -176,6 +210,14 @@ mod tests {
         assert_eq!(copies(&["dev", "--copies-min", "1"]).expect("valid"), 1);
         let refused = copies(&["dev", "--config", "a.jsonc", "--copies-min", "1"]).expect_err("the file decides");
         assert!(refused.to_string().contains("--copies-min"), "{refused}");
+    }
+
+    #[test]
+    fn only_a_new_cluster_is_set_to_elections_by_the_voters() {
+        let store = tempfile::tempdir().expect("a directory");
+        assert_eq!(built_in_settings(2, store.path())["replication"]["elections"], "voters");
+        std::fs::write(store.path().join(netsy_objects::keys::CLUSTER), "{}").expect("a file");
+        assert_eq!(built_in_settings(2, store.path())["replication"], json!({ "copies_min": 2 }));
     }
 
     #[test]

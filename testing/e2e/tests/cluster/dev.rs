@@ -102,6 +102,9 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     let primary: u16 = primary.rsplit("dev-").next().expect("a node").trim().parse().expect("a node's number");
     dev.await_line("kill -9");
     dev.await_line("Ctrl-C stops all");
+    let shown = Command::new(Kind::Netsy.binary()).args(["cluster", "show", "--endpoints", &first]).output();
+    let shown = String::from_utf8(shown.expect("netsy cluster show").stdout).expect("text");
+    assert!(shown.contains("elections voters"), "{shown}");
     // The log flags apply to the nodes.
     let log = std::fs::read_to_string(directory.path().join("dev-2.log")).expect("a log");
     assert!(log.starts_with('{'), "{log}");
@@ -189,7 +192,7 @@ async fn one_node_logs_no_module_paths_and_no_warning_at_ctrl_c() {
     let directory = tempfile::tempdir().expect("a directory");
     let log = directory.path().join("log");
     let mut child = Command::new(Kind::Netsy.binary())
-        .args(["dev", "--listen-client", &format!("127.0.0.1:{}", free_ports(1))])
+        .args(["dev", "--log", "info", "--listen-client", &format!("127.0.0.1:{}", free_ports(1))])
         .env_remove("NETSY_LOG")
         .current_dir(directory.path())
         .stdin(Stdio::piped())
