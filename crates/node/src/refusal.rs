@@ -1,7 +1,7 @@
 //! Why a process may not start. Each cause has its remedy in its message.
 
 use crate::error::StartError;
-use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId, Term};
+use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId};
 use netsy_objects::keys;
 use std::path::PathBuf;
 use thiserror::Error;
@@ -142,13 +142,12 @@ pub enum Refusal {
     DeclaredLost { store: String },
     #[error(
         "a copy of this node has taken its place, and the cluster has continued without writes that may exist only in \
-         {data_dir}: this database has committed entry {} in term {}, but the log in {store} has entry {} in term {}. To keep \
+         {data_dir}: this database has committed entry {committed}, but the log in {store} has another entry {differs}. To keep \
          the bucket's history, move the data directory away and start this node again. To keep this database's, stop all nodes \
          and run `netsy restore --from {data_dir} --config FILE` with an empty prefix in FILE (\"Two histories\" in \
-         docs/troubleshooting.md)",
-        own.0, own.1, other.0, other.1
+         docs/troubleshooting.md)"
     )]
-    OtherHistory { data_dir: PathBuf, store: String, own: (LogIndex, Term), other: (LogIndex, Term) },
+    OtherHistory { data_dir: PathBuf, store: String, committed: LogIndex, differs: LogIndex },
 
     // The process is not the member that its settings describe.
     #[error(

@@ -83,6 +83,15 @@ impl Registration {
         extras::REPLACED.get(&self.extra)?.contains(&database).then_some(boot)
     }
 
+    /// Raises the boot counters of the databases that it has replaced to those that `other` knows.
+    pub fn raise_boots(&mut self, other: &Self) {
+        let Some(mut boots) = extras::REPLACED_BOOTS.get(&self.extra) else { return };
+        for (database, boot) in &mut boots {
+            *boot = other.boot_of(*database).filter(|known| *known != u64::MAX).map_or(*boot, |known| known.max(*boot));
+        }
+        extras::REPLACED_BOOTS.set(&mut self.extra, &boots);
+    }
+
     /// Whether a release that keeps those counters wrote this registration, or no process did.
     pub fn keeps_boots(&self) -> bool {
         self.incarnation == UNSTARTED || self.probed_endpoint().is_some()

@@ -114,7 +114,7 @@ fn members_that_restart_remember_a_voter_whose_registration_is_lost() {
     let mut faults =
         vec![lose(Loss::Registrations), (AT, Fault::Crash { node: 2, down: 5_000, disk: DiskFate::Wiped })];
     faults.extend([0, 1].map(|node| (AT, Fault::PowerLoss { node, down: 200 })));
-    holds(Mutant::RegistrationOverridesList, "n2 cannot start", scenario(3, &faults));
+    clean(scenario(3, &faults));
 }
 
 #[test]
@@ -354,9 +354,14 @@ fn voters_that_were_declared_lost_do_not_serve_after_a_reboot() {
 #[test]
 fn disks_with_the_only_copy_of_writes_wait_for_an_operator() {
     let mut faults: Vec<_> = (0..3).map(|node| (5_000, Fault::Backup { node })).collect();
-    faults.extend([(AT, Fault::StoreDown { length: 3_000 }), (AT + 2_000, Fault::ImagesTakeOver { length: 12_000 })]);
-    for encryption in [Encryption::Off, Encryption::FromStart] {
-        let scenario = Scenario { encryption, ..scenario(3, &faults) };
+    faults.push((AT + 2_000, Fault::ImagesTakeOver { length: 16_000 }));
+    let short = [(AT, Fault::StoreDown { length: 3_000 })];
+    // The originals elect a term, and the copies elect it again before they reach the bucket.
+    let reused = [(AT, Fault::StoreRefuses { length: 8_000, reads: true }), (AT + 500, Fault::Move)];
+    for (encryption, more) in
+        [(Encryption::Off, &short[..]), (Encryption::FromStart, &short), (Encryption::Off, &reused)]
+    {
+        let scenario = Scenario { encryption, calm_at: 32_000, ..scenario(3, &[&faults, more].concat()) };
         let result = run(scenario.clone(), None, false);
         assert_eq!(result.count("database_set_aside"), 0);
         for node in ["n0", "n1", "n2"] {

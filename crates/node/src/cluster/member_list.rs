@@ -120,6 +120,7 @@ fn started(now: &Registration, record: Option<&Registration>, voters: &[VoterId]
 
 /// Gives `announced` what only the cluster decides about a member. Its name and its other addresses are its process's.
 pub(crate) fn impose(record: &Registration, announced: &mut Registration) {
+    announced.raise_boots(record);
     if record.is_lost() && is_same_start(record, announced) {
         announced.set_lost(true);
     }
@@ -184,6 +185,14 @@ mod tests {
                 assert_eq!(known[0].peer_urls != record.peer_urls, has_moved, "{case}");
             }
         }
+    }
+
+    #[test]
+    fn a_database_that_replaced_an_old_registration_carries_the_lists_boot_counter() {
+        let mut known = vec![registration(2, 1)];
+        known[0].set_replaced(&registration(1, 2), &[]);
+        list(&[registration(1, 5)]).correct(&mut known);
+        assert_eq!((known[0].incarnation, known[0].boot_of(Incarnation(1))), (Incarnation(2), Some(5)));
     }
 
     #[test]

@@ -134,10 +134,7 @@ impl Registry {
     }
 
     pub(crate) fn set_member_list(&self, list: MemberList) {
-        let cached = &mut *self.registrations.lock();
-        let before = std::mem::replace(&mut cached.list, Arc::new(list));
-        let is_forgotten = |r: &Registration| before.get(&r.node_id).is_some() && cached.list.omits(r);
-        Arc::make_mut(&mut cached.known).retain(|r| !is_forgotten(r));
+        self.registrations.lock().list = Arc::new(list);
     }
 
     pub(crate) fn registration(&self, node: &NodeId) -> Option<Registration> {

@@ -40,12 +40,20 @@ impl Driver {
     pub(crate) fn member_list(&self) -> Arc<MemberList> {
         let (registry, _in_order) = (&self.context.registry, self.newest_listing.lock());
         let records = self.context.state.store.records().all().members.clone();
-        if !Arc::ptr_eq(&records, &registry.member_list().records) {
+        let before = registry.member_list();
+        if !Arc::ptr_eq(&records, &before.records) {
             match MemberList::decode(records) {
                 Ok(list) => registry.set_member_list(list),
                 Err(error) => self.halt(format!("the member list in the log cannot be decoded: {error}")),
             }
-            self.adopt(registry.registrations().to_vec(), false);
+            let (list, mut known) = (registry.member_list(), registry.registrations().to_vec());
+            let has_left = |r: &Registration| {
+                let runs = registry.is_own(r) || self.workers.peers.connected_for(&r.node_id).is_some();
+                before.get(&r.node_id).is_some() && list.get(&r.node_id).is_none() && !runs
+            };
+            known.retain(|r| !has_left(r) || !r.is_removed());
+            known.iter_mut().for_each(|r| r.stopped |= has_left(r));
+            self.adopt(known, false);
         }
         registry.member_list()
     }

@@ -22,7 +22,7 @@ pub(crate) struct TermStart {
 }
 
 impl TermStart {
-    fn of(entry: &Entry) -> Self {
+    pub(crate) fn of(entry: &Entry) -> Self {
         Self { term: entry.term, index: entry.index, time: entry.time }
     }
 }

@@ -57,6 +57,12 @@ impl Node {
         };
         let starts = list.changes(&members, &seen);
         members.retain(|r| !list.omits(r) || r.is_removed() || starts.contains_key(&r.node_id));
+        // A change must not commit the registration of a process that has not connected.
+        for member in members.iter_mut().filter(|r| r.membership().is_some()) {
+            if let Some(record) = starts.get(&member.node_id).and_then(Option::as_ref).or(list.get(&member.node_id)) {
+                member.clone_from(record);
+            }
+        }
         Draft { node: self, list, members, starts, _turn: turn }
     }
 

@@ -6,7 +6,7 @@
 use crate::api::Node;
 use crate::archive::gap::Remains;
 use crate::cluster::convert::{from_stored, to_stored};
-use crate::cluster::guard::Mismatch;
+use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::registrations;
 use crate::config::REQUEST_TIMEOUT;
@@ -14,6 +14,7 @@ use crate::error::{StartError, TaskError};
 use crate::host::random::nonce;
 use crate::lifecycle::rules;
 use netsy_objects::manifest::{ClusterManifest, Registration};
+use netsy_objects::member::UNSTARTED;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::{Buckets, Version, elections};
@@ -40,9 +41,19 @@ impl Refiller {
                 guard.suspected.notified().await;
             }
             if let Err(error) = self.attempt(&mut reported).await {
-                tracing::debug!(%error, "could not compare or refill the bucket");
+                self.retry(&error);
             }
             tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// An added member waits for the copy of its record, so the Primary does not leave that to its next listing.
+    fn retry(&self, error: &dyn std::fmt::Display) {
+        tracing::debug!(%error, "could not compare or repair the bucket");
+        let registry = &self.node.0.registry;
+        let awaits_copy = |r: &Registration| r.incarnation == UNSTARTED && !r.is_removed();
+        if self.node.is_primary() && registry.registrations().iter().any(awaits_copy) {
+            registry.store.guard.suspected.notify_one();
         }
     }
 
@@ -60,7 +71,13 @@ impl Refiller {
         let before = std::mem::replace(reported, mismatch);
         let Some(mismatch) = mismatch else {
             let list = node.driver.member_list();
-            if (known.is_some() || list.has_members()) && node.registry.is_registered.load(Ordering::Relaxed) {
+            // Where the bucket is the authority, nothing was compared, and an operator may have emptied it for a restore.
+            let is_current = found.as_ref().zip(own.newest()).is_some_and(|((found, _), newest)| {
+                found.cluster_uid() == own.cluster_uid() && position(found) >= position(&newest)
+            });
+            if (known.is_some() || list.has_members() && is_current)
+                && node.registry.is_registered.load(Ordering::Relaxed)
+            {
                 found.iter().for_each(|(manifest, _)| own.observe(manifest));
                 // Before the gate opens: a registration from the past would seem to displace this node.
                 let leads = self.node.is_primary() && before.is_none();
@@ -68,7 +85,7 @@ impl Refiller {
                     (leads || node.registry.is_own(r)).then(|| leads && list.get(&r.node_id).is_some())
                 };
                 let repaired = registrations::repair(&node.registry, &bucket, select).await;
-                repaired.unwrap_or_else(|error| tracing::debug!(%error, "could not restore the registrations"));
+                repaired.unwrap_or_else(|error| self.retry(&error));
             }
             own.guard.set_mismatch(None, &own.describe());
             if before.is_some() {

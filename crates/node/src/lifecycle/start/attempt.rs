@@ -9,7 +9,7 @@ use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::guard::{BucketGuard, KnownBucket, Mismatch, rests_on_disks};
 use crate::cluster::manifest_store::ManifestStore;
-use crate::cluster::registrations::add_lacking;
+use crate::cluster::registrations::{add_lacking, keeps_name};
 use crate::error::StartError;
 use crate::host::blocking;
 use crate::host::random::random_128;
@@ -203,6 +203,7 @@ impl Attempt {
             cache: self.cache.as_ref(),
             identity: self.database.as_ref().map(|database| database.identity.clone()),
             binding: self.binding(),
+            term_starts: self.database.as_ref().map(|database| database.term_starts.all()).unwrap_or_default(),
         }
     }
 
@@ -324,9 +325,13 @@ impl Attempt {
         let registered = limit.all(registering).await;
         self.database = Some(database);
         let (own, mut registrations) = registered?;
-        // The bucket may have lost it by now. The member list has the others.
-        if current.is_some_and(rests_on_disks) && add_lacking(&mut registrations, [own]) {
-            store.guard.suspected.notify_one();
+        // The bucket may have lost it by now. Below feature level 5, only the cache has the other voters then.
+        if let Some(current) = current.filter(|current| rests_on_disks(current)) {
+            let cached = self.own_cache().into_iter().flat_map(|cache| &cache.registrations);
+            let voters = cached.filter(|known| keeps_name(current, &known.node_id, known.incarnation)).cloned();
+            if add_lacking(&mut registrations, [own].into_iter().chain(voters)) {
+                store.guard.suspected.notify_one();
+            }
         }
         Ok(registrations)
     }

@@ -63,6 +63,7 @@ pub(super) struct Database {
     readers: localdb::Readers,
     pub(super) identity: localdb::Identity,
     commit_mark: localdb::CommitMark,
+    pub(super) term_starts: TermStarts,
     pub(super) binding: ClusterBinding,
 }
 
@@ -87,14 +88,14 @@ impl Database {
             ClusterCache::remove(&config.data_dir)?;
         }
         let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
-        Ok(Self { binding: ClusterBinding::of(&db)?, db, readers, identity, commit_mark })
+        let term_starts = TermStarts::read(&db, &readers)?;
+        Ok(Self { binding: ClusterBinding::of(&db)?, db, readers, identity, commit_mark, term_starts })
     }
 
     pub(super) async fn load(self, settings: &NodeSettings) -> Result<Local, StartError> {
-        let Self { db, readers, identity, commit_mark, .. } = self;
+        let Self { db, readers, identity, commit_mark, term_starts, .. } = self;
         let (config, quotas) = (&settings.config, &settings.prefix_quotas);
         let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
-        let term_starts = TermStarts::read(&db, &readers)?;
         let migrated = db.is_migration_unconfirmed();
         let (db, store) = load::load(db, readers.clone(), config, quotas).await.map_err(|error| match error {
             // A migration gives valid checksums to rows that were already damaged.
@@ -108,7 +109,7 @@ impl Database {
 
     /// Makes way for a new database. A restored backup has lost its promises, so it must not vote again (R11).
     pub(super) async fn discard(self, config: &NodeConfig) -> Result<(), StartError> {
-        let Self { db, readers, identity, commit_mark, binding } = self;
+        let Self { db, readers, identity, commit_mark, binding, .. } = self;
         drop((db, commit_mark));
         blocking(move || readers.close()).await?;
         if binding.has_entries {

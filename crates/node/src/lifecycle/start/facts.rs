@@ -11,13 +11,16 @@ use crate::cluster::registrations::keeps_name;
 use crate::error::StartError;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
+use crate::log::term_starts::TermStart;
 use crate::refusal::{Refusal, StartFailure};
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, ClusterUid};
+use netsy_api::log::Entry;
 use netsy_localdb::Identity;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::probe;
+use netsy_objects::read::ReadError;
 use std::collections::HashSet;
 
 /// The bucket's control objects.
@@ -90,6 +93,7 @@ pub(super) struct Inquiry<'a> {
     /// `None` if the database is damaged.
     pub(super) identity: Option<Identity>,
     pub(super) binding: ClusterBinding,
+    pub(super) term_starts: Vec<TermStart>,
 }
 
 impl Inquiry<'_> {
@@ -226,21 +230,26 @@ impl Inquiry<'_> {
         let after = self.binding.uploaded;
         // Garbage collection leaves nothing to compare an old backup with.
         let Ok(sources) = self.log.list(after).await?.plan(after, &HashSet::new()) else { return Ok(()) };
+        // Terms never fall. The copies may also have elected the same terms as their originals (R22).
+        let differs = |entry: &Entry| {
+            let begins_otherwise = |own: &TermStart| own.index == entry.index && *own != TermStart::of(entry);
+            entry.term > term
+                || entry.index == committed && entry.term < term
+                || self.term_starts.iter().any(begins_otherwise)
+        };
         let mut pieces = self.log.read(sources);
         while let Some(piece) = pieces.next().await {
-            let piece = match piece.map_err(StartError::from) {
-                Err(error) if !error.storage_is_out() => break,
-                piece => piece?,
+            let piece = match piece {
+                Ok(piece) => piece,
+                Err(ReadError::Store(error)) => return Err(error.into()),
+                Err(_) => break,
             };
-            // Terms never fall, so a later one up to the committed entry belongs to another log.
-            match piece.entries.iter().find(|entry| entry.index >= committed || entry.term > term) {
-                Some(entry) if entry.index <= committed && entry.term != term => {
-                    let (data_dir, store) = (self.settings.config.data_dir.clone(), self.store.location());
-                    let (own, other) = ((committed, term), (entry.index, entry.term));
-                    return Err(Refusal::OtherHistory { data_dir, store, own, other }.into());
-                }
-                Some(_) => break,
-                None => {}
+            if let Some(other) = piece.entries.iter().find(|entry| entry.index <= committed && differs(entry)) {
+                let (data_dir, store) = (self.settings.config.data_dir.clone(), self.store.location());
+                return Err(Refusal::OtherHistory { data_dir, store, committed, differs: other.index }.into());
+            }
+            if piece.entries.last().is_some_and(|entry| entry.index >= committed) {
+                break;
             }
         }
         Ok(())

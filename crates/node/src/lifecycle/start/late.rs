@@ -87,7 +87,8 @@ impl LateRegistration {
         // An earlier attempt may have raised the counter, and its write may have taken effect.
         let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
         let (settings, cache) = (&self.settings, cache.as_ref());
-        let inquiry = Inquiry { settings, store: &store, log, cache, identity: Some(identity), binding };
+        let term_starts = self.node.0.local.term_starts.all();
+        let inquiry = Inquiry { settings, store: &store, log, cache, identity: Some(identity), binding, term_starts };
 
         let view = BucketView::read(&store).await?;
         let mut findings = Findings::new(Disk::Serving);

@@ -33,7 +33,7 @@ async fn start_together(servers: &mut [Server]) {
 }
 
 /// Unlike the log's tail, this finds a line that a long outage has pushed back.
-fn has_logged(server: &Server, text: &str) -> bool {
+pub(super) fn has_logged(server: &Server, text: &str) -> bool {
     server.process.log_since_start().contains(text)
 }
 

@@ -1,5 +1,6 @@
 //! The member list is in the log (R26), and no disk with the only copy of a write is quarantined (R30).
 
+use super::disks_first::has_logged;
 use super::members::{Members, assert_refused};
 use super::outages::Cluster;
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest, MemberUpdateRequest};
@@ -78,6 +79,24 @@ async fn the_first_list_has_the_changes_from_before_feature_level_5() {
         .await;
 }
 
+#[tokio::test]
+async fn a_member_whose_bucket_is_the_authority_leaves_an_emptied_prefix_empty() {
+    let mut members = Members::new(1, "http", &[]);
+    members.start().await;
+    let server = &members.servers[0];
+    server.command(&["cluster", "set", "--elections=bucket", "--endpoints", server.address()]).unwrap();
+    add_learner(server, new_url()).await;
+    let store = members.storage().1.trim_start_matches("file://").to_owned();
+    std::fs::remove_file(format!("{store}/cluster.json")).unwrap();
+    std::fs::remove_dir_all(format!("{store}/nodes")).unwrap();
+    for _ in 0..3 {
+        // It lists the registrations.
+        drop(server.command(&["member", "list", "--endpoints", server.address()]));
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    assert_eq!(std::fs::read_dir(format!("{store}/nodes")).into_iter().flatten().flatten().filter(is_json).count(), 0);
+}
+
 fn is_json(file: &std::fs::DirEntry) -> bool {
     file.path().extension().is_some_and(|ending| ending == "json")
 }
@@ -101,6 +120,7 @@ async fn an_operator_keeps_the_history_of_a_disk_whose_image_has_taken_its_place
     std::fs::rename(&data_dir, &original).unwrap();
     std::fs::rename(&image, &data_dir).unwrap();
     server.start_again().await;
+    eventually("the copy has registered", || has_logged(server, "registered_late")).await;
     server.client().await.put("copy", "written").await;
     server.stop().await;
 
