@@ -11,6 +11,7 @@ use crate::write::LogThread;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal, Response, Written};
 use crate::write::rules::confirmation_rule;
+use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
 use std::sync::Arc;
@@ -49,7 +50,7 @@ impl Proposer {
         if primary.publisher.waiting() > WAITING_RESPONSES_MAX {
             return Err(Unavailable::TooManyRequests.into());
         }
-        let mut permit = match self.enter(&request.caller, &request.change)? {
+        let mut permit = match self.enter(&request.writer, &request.change)? {
             Admission::Now(permit) => permit,
             Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
         };
@@ -80,14 +81,14 @@ impl Proposer {
     }
 
     /// Only writes of keys take turns.
-    fn enter(&self, caller: &Caller, change: &Change) -> Result<Admission, Unavailable> {
+    fn enter(&self, client: &Writer, change: &Change) -> Result<Admission, Unavailable> {
         let bytes = change.bytes(quota::waiting_bytes);
         match change {
-            Change::Write(WriteRequest::Put(put)) => self.gate.enter(bytes, || Flow::of(caller, &put.key)),
+            Change::Write(WriteRequest::Put(put)) => self.gate.enter(bytes, || Flow::of(client, &put.key)),
             Change::Write(WriteRequest::DeleteRange(delete)) => {
-                self.gate.enter(bytes, || Flow::of(caller, &delete.key))
+                self.gate.enter(bytes, || Flow::of(client, &delete.key))
             }
-            Change::Write(WriteRequest::Txn(txn)) => self.gate.enter(bytes, || Flow::of_txn(caller, txn)),
+            Change::Write(WriteRequest::Txn(txn)) => self.gate.enter(bytes, || Flow::of_txn(client, txn)),
             _ => self.gate.bypass(bytes).map(Admission::Now),
         }
     }
@@ -218,7 +219,8 @@ mod tests {
     async fn a_queued_write_lets_leases_pass_and_is_forwarded_when_the_term_ends() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
-        let enter = |_| node.0.proposer.gate.enter(1 << 20, || Flow::of(&Caller::Node, b"/flood/k")).expect("memory");
+        let enter =
+            |_| node.0.proposer.gate.enter(1 << 20, || Flow::of(&Writer::Unknown, b"/flood/k")).expect("memory");
         let flood: Vec<Admission> = (0..20).map(enter).collect();
         let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
         let mut written = Box::pin(node.write(put()));

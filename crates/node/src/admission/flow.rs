@@ -2,27 +2,28 @@
 
 use netsy_api::etcdserverpb::TxnRequest;
 use netsy_api::etcdserverpb::request_op::Request;
-use netsy_mvcc::auth::Caller;
+use netsy_api::writer::Writer;
 use std::hash::{DefaultHasher, Hasher};
 
-/// A caller and a key prefix. Kubernetes has one certificate for everything, so only the prefix separates its Leases
-/// from its ConfigMaps. Clients choose both, so they are hashed to a fixed size.
+/// A client and a key prefix. A client is a user, or else a certificate's name, or else an address, so opening more
+/// connections gains nothing. Kubernetes has one certificate for everything, so only the prefix separates its Leases from its
+/// ConfigMaps. Clients choose both, so they are hashed to a fixed size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Flow {
-    pub(super) caller: u64,
+    pub(super) client: u64,
     pub(super) prefix: u64,
 }
 
 impl Flow {
     /// The prefix ends at the second `/` after the key's first byte, or else at the first, as in `netsy status`.
-    pub fn of(caller: &Caller, key: &[u8]) -> Self {
+    pub fn of(client: &Writer, key: &[u8]) -> Self {
         let end = (1..key.len()).filter(|&at| key[at] == b'/').take(2).last().unwrap_or(0);
-        Self { caller: hash(caller.name().unwrap_or_default().as_bytes()), prefix: hash(&key[..end]) }
+        Self { client: hash(&client.encode()), prefix: hash(&key[..end]) }
     }
 
     /// A transaction belongs to the flow of its first write.
-    pub fn of_txn(caller: &Caller, txn: &TxnRequest) -> Self {
-        Self::of(caller, first_written(txn).unwrap_or_default())
+    pub fn of_txn(client: &Writer, txn: &TxnRequest) -> Self {
+        Self::of(client, first_written(txn).unwrap_or_default())
     }
 }
 

@@ -87,7 +87,7 @@ impl Gate {
         bytes.min(u64::from(self.bytes_max))
     }
 
-    /// When memory is full, the longest flow is refused.
+    /// When memory is full, the client with the most bytes is refused.
     fn charge(&self, state: &mut State, flow: Option<Flow>, cost: u64) -> Result<(), Unavailable> {
         while state.bytes + cost > u64::from(self.bytes_max) {
             // Dropping the sender refuses the write.

@@ -1,11 +1,16 @@
-//! The writes that wait for the window, in fair order: first among callers, then among the prefixes of one caller.
+//! The writes that wait for the window, in fair order: first among clients, then among the prefixes of one client.
 //!
 //! Both levels use self-clocked fair queuing (Golestani, 1994). A member's turn is the turn that was served last plus the
-//! cost of its write. Busy members thus get equal bytes, and a small write of an idle one passes their backlog. Every turn
-//! advances the clock, so a stream of new prefixes starves nobody.
+//! cost of its write. Busy members thus get equal bytes, and a small write of an idle one passes their backlog.
+//!
+//! A client chooses its prefixes, and several programs may share its name or address. A flood over thousands of prefixes would
+//! give a large write a thousandth of the client's share. So a client's oldest write goes first once it has waited
+//! [`DELAY_FACTOR_MAX`] times as long as in a single queue.
 
 use super::flow::Flow;
 use std::collections::{BTreeMap, BTreeSet};
+
+const DELAY_FACTOR_MAX: u64 = 2;
 
 /// A virtual time in bytes, and the member.
 type Turn = (u64, u64);
@@ -30,6 +35,10 @@ impl<V: Default> Turns<V> {
         member
     }
 
+    fn get(&self, key: u64) -> Option<&V> {
+        self.members.get(&key).map(|(_, member)| member)
+    }
+
     fn get_mut(&mut self, key: u64) -> Option<&mut V> {
         self.members.get_mut(&key).map(|(_, member)| member)
     }
@@ -38,14 +47,16 @@ impl<V: Default> Turns<V> {
         self.order.first().map(|(_, key)| *key)
     }
 
-    /// Ends the first member's turn.
-    fn served(&mut self, cost: u64) {
-        let Some((now, key)) = self.order.pop_first() else { return };
-        self.clock = now;
-        if let Some((turn, _)) = self.members.get_mut(&key) {
-            *turn = now + cost;
-            self.order.insert((*turn, key));
+    /// Ends a member's turn. One that was served early leaves the clock alone.
+    fn served(&mut self, key: u64, cost: u64) {
+        let is_first = self.first() == Some(key);
+        let Some((turn, _)) = self.members.get_mut(&key) else { return };
+        if is_first {
+            self.clock = *turn;
         }
+        self.order.remove(&(*turn, key));
+        *turn += cost;
+        self.order.insert((*turn, key));
     }
 
     fn leave(&mut self, key: u64) {
@@ -67,15 +78,68 @@ impl<T> Default for Backlog<T> {
     }
 }
 
+/// The writes of one client.
+struct Client<T> {
+    prefixes: Turns<Backlog<T>>,
+    by_bytes: BTreeSet<(u64, u64)>,
+    /// By ticket number: the write's prefix, and the value of `served` from which it is overdue.
+    arrivals: BTreeMap<u64, (u64, u64)>,
+    bytes: u64,
+    served: u64,
+}
+
+impl<T> Default for Client<T> {
+    fn default() -> Self {
+        Self { prefixes: Turns::default(), by_bytes: BTreeSet::new(), arrivals: BTreeMap::new(), bytes: 0, served: 0 }
+    }
+}
+
+impl<T> Client<T> {
+    fn push(&mut self, prefix: u64, ticket: u64, cost: u64, write: T) {
+        let backlog = self.prefixes.join(prefix, cost);
+        self.by_bytes.remove(&(backlog.bytes, prefix));
+        backlog.writes.insert(ticket, (cost, write));
+        backlog.bytes += cost;
+        self.by_bytes.insert((backlog.bytes, prefix));
+        self.bytes += cost;
+        self.arrivals.insert(ticket, (prefix, self.served + DELAY_FACTOR_MAX * self.bytes));
+    }
+
+    /// Ends the turn of the next write, and returns its prefix, ticket number and cost.
+    fn serve(&mut self) -> Option<(u64, u64, u64)> {
+        let (_, &(oldest, due)) = self.arrivals.first_key_value()?;
+        let prefix = if due <= self.served { oldest } else { self.prefixes.first()? };
+        let (&ticket, &(cost, _)) = self.prefixes.get(prefix)?.writes.first_key_value()?;
+        self.prefixes.served(prefix, cost);
+        self.served += cost;
+        Some((prefix, ticket, cost))
+    }
+
+    fn remove(&mut self, prefix: u64, ticket: u64) -> Option<(u64, T)> {
+        let backlog = self.prefixes.get_mut(prefix)?;
+        let (cost, write) = backlog.writes.remove(&ticket)?;
+        self.arrivals.remove(&ticket);
+        self.bytes -= cost;
+        self.by_bytes.remove(&(backlog.bytes, prefix));
+        backlog.bytes -= cost;
+        if backlog.writes.is_empty() {
+            self.prefixes.leave(prefix);
+        } else {
+            self.by_bytes.insert((backlog.bytes, prefix));
+        }
+        Some((cost, write))
+    }
+}
+
 pub(super) struct FairQueue<T> {
-    callers: Turns<Turns<Backlog<T>>>,
-    by_bytes: BTreeSet<(u64, Flow)>,
+    clients: Turns<Client<T>>,
+    by_bytes: BTreeSet<(u64, u64)>,
     tickets: u64,
 }
 
 impl<T> FairQueue<T> {
     pub(super) fn new() -> Self {
-        Self { callers: Turns::default(), by_bytes: BTreeSet::new(), tickets: 0 }
+        Self { clients: Turns::default(), by_bytes: BTreeSet::new(), tickets: 0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -85,53 +149,48 @@ impl<T> FairQueue<T> {
     /// Returns the write's ticket number.
     pub(super) fn push(&mut self, flow: Flow, cost: u64, write: T) -> u64 {
         self.tickets += 1;
-        let backlog = self.callers.join(flow.caller, cost).join(flow.prefix, cost);
-        self.by_bytes.remove(&(backlog.bytes, flow));
-        backlog.writes.insert(self.tickets, (cost, write));
-        backlog.bytes += cost;
-        self.by_bytes.insert((backlog.bytes, flow));
+        let client = self.clients.join(flow.client, cost);
+        self.by_bytes.remove(&(client.bytes, flow.client));
+        client.push(flow.prefix, self.tickets, cost, write);
+        self.by_bytes.insert((client.bytes, flow.client));
         self.tickets
     }
 
     /// Takes the write whose turn it is, with its cost.
     pub(super) fn pop(&mut self) -> Option<(u64, T)> {
-        let caller = self.callers.first()?;
-        let prefixes = self.callers.get_mut(caller)?;
-        let prefix = prefixes.first()?;
-        let (ticket, cost) = prefixes.get_mut(prefix)?.writes.first_key_value().map(|(at, write)| (*at, write.0))?;
-        prefixes.served(cost);
-        self.callers.served(cost);
-        self.remove(Flow { caller, prefix }, ticket)
+        let client = self.clients.first()?;
+        let (prefix, ticket, cost) = self.clients.get_mut(client)?.serve()?;
+        self.clients.served(client, cost);
+        self.remove(Flow { client, prefix }, ticket)
     }
 
     /// Takes a write out of turn, if it still waits.
     pub(super) fn remove(&mut self, flow: Flow, ticket: u64) -> Option<(u64, T)> {
-        let prefixes = self.callers.get_mut(flow.caller)?;
-        let backlog = prefixes.get_mut(flow.prefix)?;
-        let (cost, write) = backlog.writes.remove(&ticket)?;
-        self.by_bytes.remove(&(backlog.bytes, flow));
-        backlog.bytes -= cost;
-        if backlog.writes.is_empty() {
-            prefixes.leave(flow.prefix);
+        let client = self.clients.get_mut(flow.client)?;
+        let (cost, write) = client.remove(flow.prefix, ticket)?;
+        self.by_bytes.remove(&(client.bytes + cost, flow.client));
+        if client.arrivals.is_empty() {
+            self.clients.leave(flow.client);
         } else {
-            self.by_bytes.insert((backlog.bytes, flow));
-        }
-        if prefixes.members.is_empty() {
-            self.callers.leave(flow.caller);
+            self.by_bytes.insert((client.bytes, flow.client));
         }
         Some((cost, write))
     }
 
-    /// Takes the newest write of the longest flow, if that is longer than `flow` would be with `cost` more.
+    /// Takes a write to make space for `cost` more in `flow`: the newest of the longest flow, of the client with the most bytes.
+    /// A client's own writes yield only from a longer flow that has several, so a flood cannot push out one large write.
     pub(super) fn evict_for(&mut self, flow: Option<Flow>, cost: u64) -> Option<(u64, T)> {
-        let own = flow.and_then(|flow| self.backlog(flow)).map_or(0, |backlog| backlog.bytes);
-        let (_, longest) = self.by_bytes.last().copied().filter(|(bytes, _)| *bytes > own + cost)?;
-        let ticket = *self.backlog(longest)?.writes.last_key_value()?.0;
-        self.remove(longest, ticket)
-    }
-
-    fn backlog(&self, flow: Flow) -> Option<&Backlog<T>> {
-        let (_, prefixes) = self.callers.members.get(&flow.caller)?;
-        prefixes.members.get(&flow.prefix).map(|(_, backlog)| backlog)
+        let own = flow.and_then(|flow| self.clients.get(flow.client));
+        let &(bytes, heaviest) = self.by_bytes.last()?;
+        let is_other = bytes > own.map_or(0, |own| own.bytes) + cost;
+        let (client, from) = if is_other { (heaviest, self.clients.get(heaviest)?) } else { (flow?.client, own?) };
+        let &(longest_bytes, prefix) = from.by_bytes.last()?;
+        let writes = &from.prefixes.get(prefix)?.writes;
+        let own_bytes = flow.and_then(|flow| from.prefixes.get(flow.prefix)).map_or(0, |backlog| backlog.bytes);
+        if writes.len() > 1 && (is_other || longest_bytes > own_bytes + cost) {
+            return self.remove(Flow { client, prefix }, *writes.last_key_value()?.0);
+        }
+        let (&newest, &(prefix, _)) = from.arrivals.last_key_value()?;
+        if is_other { self.remove(Flow { client, prefix }, newest) } else { None }
     }
 }

@@ -3,7 +3,7 @@ use super::window::{WRITES_MIN, Window};
 use super::{Admission, Flow, Gate, Permit, Ticket};
 use crate::error::Unavailable;
 use futures::FutureExt;
-use netsy_mvcc::auth::Caller;
+use netsy_api::writer::Writer;
 use proptest::prelude::*;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 const MIB: u64 = 1 << 20;
 
 fn flow(key: &str) -> Flow {
-    Flow::of(&Caller::Anonymous, key.as_bytes())
+    Flow::of(&Writer::Address([10, 0, 0, 1].into()), key.as_bytes())
 }
 
 fn fill_window(gate: &Arc<Gate>) -> Vec<Permit> {
@@ -30,12 +30,13 @@ fn queued(gate: &Arc<Gate>, key: &str, bytes: u64) -> Ticket {
 }
 
 #[test]
-fn a_flow_is_a_caller_and_two_levels_of_the_key() {
+fn a_flow_is_a_client_and_two_levels_of_the_key() {
     assert_eq!(flow("/registry/pods/a/1"), flow("/registry/pods/b"));
     assert_ne!(flow("/registry/pods/a"), flow("/registry/leases/a"));
     assert_ne!(flow("a/1"), flow("b/1"));
     assert_eq!(flow("a"), flow(""));
-    assert_ne!(flow("a"), Flow::of(&Caller::Certified("app".into()), b"a"));
+    assert_ne!(flow("a"), Flow::of(&Writer::Certificate("app".into()), b"a"));
+    assert_ne!(flow("a"), Flow::of(&Writer::Address([10, 0, 0, 2].into()), b"a"));
 }
 
 #[test]
@@ -105,13 +106,57 @@ fn the_window_fills_a_slow_bucket_and_stays_short_on_a_busy_disk() {
     assert!(millis < 50, "{writes} writes in {millis} ms");
 }
 
+/// Keeps `in_flight` writes of `cost` queued, over this many `prefixes` of client 0, and adds one quiet write. Returns the
+/// bytes that are admitted before it.
+fn bytes_before(quiet: (Flow, u64), (in_flight, cost, prefixes): (u64, u64, u64)) -> u64 {
+    let (mut queue, mut flood) = (FairQueue::new(), (0..).map(|number| Flow { client: 0, prefix: number % prefixes }));
+    for number in 0..2 * in_flight {
+        if number >= in_flight {
+            queue.pop();
+        }
+        queue.push(flood.next().expect("endless"), cost, false);
+    }
+    queue.push(quiet.0, quiet.1, true);
+    let mut passed = 0;
+    while let Some((cost, false)) = queue.pop() {
+        passed += cost;
+        queue.push(flood.next().expect("endless"), cost, false);
+    }
+    passed
+}
+
+#[test]
+fn a_flood_over_many_prefixes_pushes_out_no_large_write() {
+    for client in [0, 1] {
+        let mut queue = FairQueue::new();
+        queue.push(Flow { client, prefix: u64::MAX }, 50_000, true);
+        (0..1_000).for_each(|prefix| _ = queue.push(Flow { client: 0, prefix }, 1_000, false));
+        assert_eq!(queue.evict_for(Some(Flow { client: 0, prefix: 1_000 }), 1_000), None);
+        assert_eq!(queue.evict_for(Some(Flow { client: 2, prefix: 0 }), 1_000), Some((1_000, false)));
+    }
+}
+
 proptest! {
-    /// Caller 0 has one prefix, and caller 1 has two.
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
-    fn busy_callers_and_their_prefixes_get_equal_bytes_in_order(
+    fn no_keys_or_sizes_let_a_flood_starve_a_quiet_write(
+        in_flight in 1..300_u64,
+        cost in 1_000..100_000_u64,
+        prefixes in prop::sample::select(vec![1, 2, 30, u64::MAX]),
+        quiet_cost in 1_000..1_000_000_u64,
+    ) {
+        let passed = |client| bytes_before((Flow { client, prefix: u64::MAX }, quiet_cost), (in_flight, cost, prefixes));
+        prop_assert!(passed(1) <= quiet_cost + 2 * cost, "another client has an equal share");
+        prop_assert!(passed(0) <= 2 * (in_flight * cost + quiet_cost) + 2 * cost, "the same client waits twice a single queue");
+    }
+
+    /// Client 0 has one prefix, and client 1 has two.
+    #[test]
+    fn busy_clients_and_their_prefixes_get_equal_bytes_in_order(
         costs in prop::collection::vec(prop::collection::vec(1_000..8_000_u64, 100), 3),
     ) {
-        let flows = [Flow { caller: 0, prefix: 0 }, Flow { caller: 1, prefix: 0 }, Flow { caller: 1, prefix: 1 }];
+        let flows = [Flow { client: 0, prefix: 0 }, Flow { client: 1, prefix: 0 }, Flow { client: 1, prefix: 1 }];
         let mut queue = FairQueue::new();
         for (at, writes) in costs.iter().enumerate() {
             for (number, cost) in writes.iter().enumerate() {

@@ -17,7 +17,7 @@ use crate::request::{Envelope, Request};
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use netsy_api::ids::NodeId;
-use netsy_mvcc::auth::Caller;
+use netsy_api::writer::Writer;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
 use netsy_node::admission::{Admission, Flow, Gate, Permit};
 use netsy_node::metrics::Proposal;
@@ -41,11 +41,11 @@ pub(crate) fn charge(gate: &Arc<Gate>, rpc: Rpc, bytes: usize) -> Result<Option<
 }
 
 /// Admits or queues a key write. Forwarded calls share one ordered stream, so the Primary's own gate would be too late.
-fn enter(gate: &Arc<Gate>, caller: &Caller, request: &Request, bytes: usize) -> Result<Option<Admission>, Status> {
+fn enter(gate: &Arc<Gate>, client: &Writer, request: &Request, bytes: usize) -> Result<Option<Admission>, Status> {
     let admission = match request {
-        Request::Put(put) => gate.enter(bytes as u64, || Flow::of(caller, &put.key)),
-        Request::DeleteRange(delete) => gate.enter(bytes as u64, || Flow::of(caller, &delete.key)),
-        Request::Txn(txn) => gate.enter(bytes as u64, || Flow::of_txn(caller, txn)),
+        Request::Put(put) => gate.enter(bytes as u64, || Flow::of(client, &put.key)),
+        Request::DeleteRange(delete) => gate.enter(bytes as u64, || Flow::of(client, &delete.key)),
+        Request::Txn(txn) => gate.enter(bytes as u64, || Flow::of_txn(client, txn)),
         _ => return Ok(None),
     };
     admission.map(Some).map_err(unavailable)
@@ -61,7 +61,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
     let rpc = request.rpc();
     let (mut decoded, mut result_bytes, mut permit) = (Some(request), 0, None);
     if !service.node.is_primary() {
-        let entered = decoded.as_ref().map(|request| enter(&service.forwarding, &cx.caller, request, body.len()));
+        let entered = decoded.as_ref().map(|request| enter(&service.forwarding, &cx.writer(), request, body.len()));
         let admission = entered.transpose()?.flatten();
         permit = match admission {
             Some(Admission::Now(permit)) => Some(permit),
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn writes_that_wait_for_another_node_are_bounded_in_bytes() {
         let (gate, put) = (Gate::new(10_000), Request::Put(Default::default()));
-        let refusal = |request: &Request| enter(&gate, &Caller::Anonymous, request, 6_000).err();
+        let refusal = |request: &Request| enter(&gate, &Writer::Unknown, request, 6_000).err();
         let first = charge(&gate, Rpc::Put, 6_000).expect("space");
         assert_eq!(refusal(&put).expect("refused").message, "etcdserver: too many requests");
         assert!(refusal(&Request::LeaseKeepAlive(Default::default())).is_none(), "renewals are not held up");
