@@ -112,7 +112,7 @@ impl Checkpointer {
         self.wake();
     }
 
-    fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.state.requests.lock().checkpoint = true;
         self.state.requested.notify_one();
     }

@@ -2,7 +2,7 @@
 
 use crate::checkpoint::Checkpointer;
 use crate::coalesced_writes::discard_wal_buffer;
-use crate::connection::system_errno;
+use crate::connection::{PAGE_BYTES, system_errno};
 use crate::progress::{LogEnd, Progress, TermRun, Uploaded, term_at};
 use crate::row_codec::{Columns, INSERT, SELECT_KEYS, insert_entry};
 use crate::shared::Shared;
@@ -238,8 +238,14 @@ impl Writer {
 
     /// Returns at most `pages_max` free pages to the file system.
     ///
-    /// Repeat it, between commits, until `left_pages` is 0. A step takes no longer than a commit of as many pages.
+    /// Repeat it, between commits, until `left_pages` is 0. SQLite may walk all free pages for each page that it moves.
     pub fn vacuum_step(&mut self, pages_max: u32) -> Result<VacuumStep, Error> {
+        self.vacuum_step_within(pages_max, Duration::MAX)
+    }
+
+    /// Like [`vacuum_step`](Self::vacuum_step), but moves no further page after `time_max`.
+    #[doc(hidden)]
+    pub fn vacuum_step_within(&mut self, pages_max: u32, time_max: Duration) -> Result<VacuumStep, Error> {
         let count = |conn: &Connection| {
             conn.query_row("PRAGMA freelist_count", [], |row| row.get::<_, i64>(0)).map(|n| n as u64)
         };
@@ -248,14 +254,28 @@ impl Writer {
             return Ok(VacuumStep { freed_pages: 0, left_pages: 0 });
         }
         let left = self.transaction("vacuuming", |conn| {
-            // Each step of the statement frees one page, so it must run to completion.
+            // Each step of the statement frees one page.
+            let began = Instant::now();
             let mut vacuum = conn.prepare(&format!("PRAGMA incremental_vacuum({pages_max})"))?;
             let mut rows = vacuum.query([])?;
-            while rows.next()?.is_some() {}
+            while rows.next()?.is_some() && began.elapsed() < time_max {}
             drop(rows);
             count(conn)
         })?;
         Ok(VacuumStep { freed_pages: before.saturating_sub(left), left_pages: left })
+    }
+
+    /// Whether the file is as short as its content. If not, requests the checkpoint that truncates it.
+    #[doc(hidden)]
+    pub fn is_truncated(&self) -> Result<bool, Error> {
+        let pages = self.conn.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0));
+        let pages = pages.map_err(|e| self.failed("counting the pages of", e))?;
+        let file = std::fs::metadata(self.path()).map_err(|e| Error::io(self.path(), "inspecting", e))?;
+        let is_truncated = file.len() <= pages as u64 * PAGE_BYTES;
+        if !is_truncated {
+            self.checkpointer.wake();
+        }
+        Ok(is_truncated)
     }
 
     /// How long the last transaction took to write and sync the WAL, for metrics.

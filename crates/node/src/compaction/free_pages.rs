@@ -4,7 +4,7 @@ use crate::error::NodeError;
 use crate::host::blocking;
 use crate::log::LocalLog;
 use crate::write::LogThread;
-use netsy_runtime::simulation::limit;
+use netsy_runtime::simulation::{self, limit};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -12,21 +12,28 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Less free space is not worth moving pages for, unless the file is near the quota.
 const FREE_BYTES_MIN: u64 = 16 << 20;
-/// Pages freed per step.
-const STEP_PAGES: u32 = 64;
+/// A step ends at either limit. The time for one page grows with the number of free ones.
+const STEP_PAGES: u32 = 256;
+const STEP_TIME: Duration = Duration::from_millis(2);
+/// Longer than kube-apiserver's compaction interval, and shorter than etcd's alert for a half-empty file waits.
+const UNUSED_AFTER: Duration = Duration::from_secs(6 * 60);
+/// How long a shrink waits for the checkpoint that truncates the file. Under load, a later one does it.
+const TRUNCATION_WAIT: Duration = Duration::from_secs(5);
+const TRUNCATION_POLL: Duration = Duration::from_millis(50);
 /// The shortest pause between steps, so that writes can proceed.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 /// In the background, each step is followed by a pause this many times as long.
 const BACKGROUND_PAUSE_FACTOR: u32 = 4;
 
-/// Reclaims free pages whenever [`is_due`].
+/// Reclaims free pages whenever that is due.
 pub(crate) async fn run(local: Arc<LocalLog>, log_thread: Arc<LogThread>, quota: u64) {
+    let mut schedule = Schedule::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let readers = local.readers.clone();
         let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten();
         // `measure_size` logs a size that cannot be read.
-        if sizes.is_ok_and(|(size, in_use)| is_due(size, in_use, quota))
+        if sizes.is_ok_and(|(size, in_use)| schedule.is_due(size, in_use, quota, Instant::now()))
             && let Err(error) = reclaim(&local, &log_thread, BACKGROUND_PAUSE_FACTOR).await
         {
             tracing::debug!(%error, "free pages were not reclaimed; retrying");
@@ -34,27 +41,44 @@ pub(crate) async fn run(local: Arc<LocalLog>, log_thread: Arc<LogThread>, quota:
     }
 }
 
-/// Reclaims all free pages. Each step is followed by a pause `pause_factor` times as long.
+/// Reclaims all free pages, and truncates the file. Each step is followed by a pause `pause_factor` times as long.
 pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pause_factor: u32) -> Result<(), NodeError> {
+    let failed = |error: netsy_localdb::Error| NodeError::Storage(error.to_string());
+    // A simulation must not depend on the real clock, or on the checkpoint thread.
+    let is_real = simulation::current().is_none();
+    let time_max = if is_real { STEP_TIME } else { Duration::MAX };
     loop {
         let began = Instant::now();
-        let step = log_thread.with(|db| db.vacuum_step(STEP_PAGES)).await?;
-        let step = step.map_err(|e| NodeError::Storage(e.to_string()))?;
+        let step = log_thread.with(move |db| db.vacuum_step_within(STEP_PAGES, time_max)).await?.map_err(failed)?;
         if step.freed_pages == 0 || step.left_pages == 0 {
-            local.measure_size().await;
-            return Ok(());
+            break;
         }
         tokio::time::sleep(STEP_PAUSE.max(began.elapsed() * pause_factor)).await;
     }
+    let deadline = Instant::now() + TRUNCATION_WAIT;
+    while is_real && !log_thread.with(|db| db.is_truncated()).await?.map_err(failed)? && Instant::now() < deadline {
+        tokio::time::sleep(TRUNCATION_POLL).await;
+    }
+    local.measure_size().await;
+    Ok(())
 }
 
-/// New writes reuse free pages, so they stay until one of etcd's alerts is about to fire: at a file that is half empty, or
-/// at 95 % of the quota.
-fn is_due(size: u64, in_use: u64, quota: u64) -> bool {
-    let free = size.saturating_sub(in_use);
-    let is_sparse = free >= limit(FREE_BYTES_MIN, 0) && free > size / 5 * 2;
-    let is_near_quota = size > quota / 10 * 9 && free > quota / 50;
-    is_sparse || is_near_quota
+/// New writes reuse free pages. Compactions at equal intervals free up to half of the file, and the next interval fills that
+/// again. So the pages stay until they have gone unused, are most of the file, or bring it near the quota.
+#[derive(Default)]
+struct Schedule {
+    sparse_since: Option<Instant>,
+}
+
+impl Schedule {
+    fn is_due(&mut self, size: u64, in_use: u64, quota: u64, now: Instant) -> bool {
+        let free = size.saturating_sub(in_use);
+        let is_sparse = free >= limit(FREE_BYTES_MIN, 0) && free > size / 5 * 2;
+        self.sparse_since = is_sparse.then(|| self.sparse_since.unwrap_or(now));
+        let is_unused = self.sparse_since.is_some_and(|since| now >= since + UNUSED_AFTER);
+        let is_near_quota = size > quota / 10 * 9 && free > quota / 50;
+        is_unused || is_sparse && free > size / 3 * 2 || is_near_quota
+    }
 }
 
 #[cfg(test)]
@@ -66,10 +90,18 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     #[test]
-    fn free_pages_are_kept_for_reuse_until_an_alert_is_near() {
-        let is_due_at = |size: u64, in_use: u64| is_due(size << 20, in_use << 20, 1_000 << 20);
-        assert!(is_due_at(400, 220) && is_due_at(940, 900));
-        assert!(!is_due_at(400, 300) && !is_due_at(10, 1) && !is_due_at(990, 985));
+    fn free_pages_are_kept_for_reuse_until_they_go_unused_or_an_alert_is_near() {
+        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        let mut is_due_at = |minute: u64, size: u64, in_use: u64| {
+            schedule.is_due(size << 20, in_use << 20, 1_000 << 20, start + Duration::from_secs(60 * minute))
+        };
+        assert!(is_due_at(0, 400, 100) && is_due_at(0, 940, 900));
+        assert!(!is_due_at(0, 400, 300) && !is_due_at(0, 10, 1) && !is_due_at(0, 990, 985));
+        assert!(
+            (0..60).all(|minute| !is_due_at(minute, 400, 200 + minute % 5 * 40)),
+            "a compaction every five minutes"
+        );
+        assert_eq!([60, 65, 66].map(|minute| is_due_at(minute, 400, 220)), [false, false, true]);
     }
 
     #[tokio::test]
@@ -85,7 +117,9 @@ mod tests {
         let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..DeleteRangeRequest::default() };
         let revision = node.write(WriteRequest::DeleteRange(all)).await.expect("a delete").revision;
         node.write(WriteRequest::Compact { revision }).await.expect("a compaction");
-        eventually("the file to shrink", || size() < FREE_BYTES_MIN / 2).await;
+        eventually("the size to fall", || size() < FREE_BYTES_MIN / 2).await;
+        let file = node.config().data_dir.join("db.sqlite3");
+        eventually("the file to shrink", || file.metadata().is_ok_and(|file| file.len() < FREE_BYTES_MIN / 2)).await;
         node.finish().await;
     }
 }
