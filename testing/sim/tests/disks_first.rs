@@ -353,7 +353,7 @@ fn voters_that_were_declared_lost_do_not_serve_after_a_reboot() {
 
 #[test]
 fn disks_with_the_only_copy_of_writes_wait_for_an_operator() {
-    let mut faults: Vec<_> = (0..3).map(|node| (5_000, Fault::Backup { node })).collect();
+    let mut faults: Vec<_> = (0..3).map(|node| (AT + 200, Fault::Backup { node })).collect();
     faults.push((AT + 2_000, Fault::ImagesTakeOver { length: 16_000 }));
     let short = [(AT, Fault::StoreDown { length: 3_000 })];
     // The originals elect a term, and the copies elect it again before they reach the bucket.
