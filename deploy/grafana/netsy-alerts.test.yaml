@@ -202,11 +202,11 @@ tests:
       - { eval_time: 10m, expr: *firing, exp_samples: [] }
 
   - name: NetsyCertificateExpiresSoon
-    # Twenty days are much for a node's certificate, and little for a CA.
+    # Twenty days are much for a node's certificate, and 29 are little for a CA.
     interval: 30s
     input_series:
       - { series: 'netsy_certificate_ttl_seconds{job="netsy", instance="a", certificate="client"}', values: 1728000x19 }
-      - { series: 'netsy_certificate_ttl_seconds{job="netsy", instance="a", certificate="ca"}', values: 1900800x9 1728000x9 }
+      - { series: 'netsy_certificate_ttl_seconds{job="netsy", instance="a", certificate="ca"}', values: 2678400x9 2505600x9 }
     promql_expr_test:
       - { eval_time: 4m30s, expr: *firing, exp_samples: [] }
       - eval_time: 5m

@@ -168,7 +168,7 @@ groups:
           summary: "{{ $labels.job }}: a node's {{ $labels.certificate }} certificate expires in {{ $value | humanizeDuration }}"
           description: >-
             After that, new connections fail: client connections for `server`, and peer connections for either `server`
-            or `client`. Once the CA (`ca`) expires, most clients reject all nodes. Open connections are unaffected.
+            or `client`. Once the CA (`ca`) expires, nodes and clients refuse its certificates. Open connections are unaffected.
           action: >-
             Install a new certificate: nodes reload it within seconds, without a restart. The dashboard shows which node
             is affected.
@@ -177,7 +177,7 @@ groups:
       - alert: NetsyCertificateExpiresSoon
         expr: >-
           min by (namespace, job, certificate) (netsy_certificate_ttl_seconds) < 7 * 86400
-          or min by (namespace, job, certificate) (netsy_certificate_ttl_seconds{certificate="ca"}) < 21 * 86400
+          or min by (namespace, job, certificate) (netsy_certificate_ttl_seconds{certificate="ca"}) < 30 * 86400
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: a node's {{ $labels.certificate }} certificate expires in {{ $value | humanizeDuration }}"

@@ -149,6 +149,12 @@ pub trait Handler: Send + Sync + 'static {
         Bytes::new()
     }
 
+    /// The JSON of etcd's `GET /members`, or `None` while the node starts. Whoever passes TLS can request it.
+    #[doc(hidden)]
+    fn members(&self) -> BoxFuture<'static, Option<Bytes>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Handles an engine message, which [`engine_wire`](crate::engine_wire) or [`witness_wire`](crate::witness_wire)
     /// decodes. The messages of one connection arrive in order.
     fn engine(&self, from: &Arc<Remote>, message: Bytes);

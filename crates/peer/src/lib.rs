@@ -24,6 +24,7 @@ mod hub;
 mod inbox;
 mod link;
 mod listen;
+mod member_list;
 #[doc(hidden)]
 pub mod message_wire;
 mod outbox;

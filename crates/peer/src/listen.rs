@@ -10,6 +10,7 @@ use crate::handler::{Direction, Remote};
 use crate::hub::Hub;
 use crate::inbox::Inbox;
 use crate::link::{CALLS_PATH, CLUSTER_UID_HEADER, DESCRIBE_PATH, Link, REPLICATE_PATH, SESSION_PATH};
+use crate::member_list;
 use crate::outbox::{Outbox, pump};
 use crate::replicate::{Body, FollowerStream};
 use crate::session::{no_hello, receive, stopping, validate_hello};
@@ -35,6 +36,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
+use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -118,7 +120,7 @@ async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake)
         Ok(Err(_)) if stops => {
             tracing::debug!(%addr, "a connection to the peer port did not complete its handshake before shutdown")
         }
-        // In etcd mode, every new member probes this port over HTTP/1 to rule out that it is etcd's.
+        // In etcd mode, tools and health checks that were written for etcd connect to this port.
         Ok(Err(error)) if is_not_http2(&error) && hub.tls.as_ref().is_some_and(PeerTls::is_by_url) => {
             tracing::debug!(%addr, %error, "a connection to the peer port did not speak HTTP/2");
         }
@@ -133,7 +135,8 @@ async fn serve(hub: Arc<Hub>, connection: Connection, pending: PendingHandshake)
                 );
             }
         }
-        Ok(Ok(handshaken)) => drive(hub, handshaken, addr, deadline, pending).await,
+        Ok(Ok(None)) => {}
+        Ok(Ok(Some(handshaken))) => drive(hub, handshaken, addr, deadline, pending).await,
     }
 }
 
@@ -143,14 +146,30 @@ fn is_not_http2(error: &io::Error) -> bool {
 
 type Handshaken = (Wire<Socket>, h2::server::Connection<Wire<Socket>, Bytes>, Option<Identity>);
 
-/// Runs the TLS and HTTP/2 handshakes.
-async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Handshaken> {
+/// Runs the TLS and HTTP/2 handshakes. Returns `None` for a connection that was no peer's and is finished.
+async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Option<Handshaken>> {
     prepare(&connection.stream, hub.config.keepalive_after + hub.config.keepalive_timeout)?;
-    let (socket, identity) = match &hub.tls {
+    let (mut socket, identity) = match &hub.tls {
         None => (Socket::Plain(connection.stream), None),
         Some(tls) => tls.accept(connection).await?,
     };
-    let wire = Wire::new(socket);
+    let mut first = None;
+    if hub.tls.as_ref().is_some_and(PeerTls::is_by_url) {
+        match socket.read_u8().await {
+            Ok(member_list::FIRST_BYTE) => {
+                if let Err(error) = member_list::respond(socket, &*hub.handler).await {
+                    tracing::debug!(%error, "an HTTP/1 request to the peer port failed");
+                }
+                return Ok(None);
+            }
+            Ok(byte) => first = Some(byte),
+            Err(error) => {
+                tracing::debug!(%error, "a connection to the peer port ended before its first byte");
+                return Ok(None);
+            }
+        }
+    }
+    let wire = Wire::new(socket).starting_with(first);
     let mut builder = h2::server::Builder::new();
     builder
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -169,7 +188,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Hands
         }
     })
     .await?;
-    Ok((wire, h2, identity))
+    Ok(Some((wire, h2, identity)))
 }
 
 async fn drive(

@@ -26,6 +26,8 @@ impl<S> Clone for Wire<S> {
 
 struct Inner<S> {
     socket: WriteBuffer<S>,
+    /// A byte that was read from the socket before it was wrapped.
+    first: Option<u8>,
     reads: u64,
     counted: Counted,
 }
@@ -33,7 +35,13 @@ struct Inner<S> {
 impl<S> Wire<S> {
     pub(crate) fn new(stream: S) -> Self {
         let counted = Counted::default();
-        Self(Arc::new(Mutex::new(Inner { socket: WriteBuffer::new(stream, SIZES), reads: 0, counted })))
+        Self(Arc::new(Mutex::new(Inner { socket: WriteBuffer::new(stream, SIZES), first: None, reads: 0, counted })))
+    }
+
+    /// Makes `first` the next byte that is read.
+    pub(crate) fn starting_with(self, first: Option<u8>) -> Self {
+        self.0.lock().first = first;
+        self
     }
 
     /// The connection's traffic counters.
@@ -59,7 +67,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let inner = &mut *self.0.lock();
         let before = buf.filled().len();
-        ready!(Pin::new(&mut inner.socket.socket).poll_read(cx, buf))?;
+        match inner.first.take_if(|_| buf.remaining() > 0) {
+            Some(first) => buf.put_slice(&[first]),
+            None => ready!(Pin::new(&mut inner.socket.socket).poll_read(cx, buf))?,
+        }
         inner.reads += 1;
         inner.counted.received(buf.filled().len() - before);
         Poll::Ready(Ok(()))

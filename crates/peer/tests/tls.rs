@@ -142,6 +142,37 @@ fn a_loaded_certificate_causes_a_warning_before_it_expires() {
     }
 }
 
+#[tokio::test]
+async fn an_expired_ca_in_the_bundle_is_reported_and_vouches_for_nobody() {
+    const YEAR_2100: i64 = 4_102_444_800;
+    const DAY: i64 = 86_400;
+    let dir = TempDir::new().expect("a directory");
+    let (expired, current) = (Ca::until(2020), Ca::until(2100));
+    let issue = |ca: &Ca, name: &str, identity: &str| {
+        let files = ca.write(&dir.path().join(name), &Leaf::of(identity));
+        std::fs::write(&files.ca_cert, format!("{}{}", expired.pem, current.pem)).expect("written");
+        files
+    };
+    let error = load(issue(&expired, "old", "netsy://test/peer/a")).expect_err("its own CA has expired");
+    assert!(error.contains("CA has expired"), "{error}");
+
+    let files = issue(&current, "node", "netsy://test/peer/a");
+    let store = TlsStore::load(files.clone(), CLUSTER, &node_id("a")).expect("valid");
+    assert!(matches!(&store.warnings(YEAR_2100)[..], [only] if only.contains("ca.crt: a trusted CA has expired")));
+    for (ca, admitted) in [(&current, true), (&expired, false)] {
+        let own = issue(ca, "client", "netsy://test/client/c");
+        let client = OperatorTls::load(&own.ca_cert, &own.client_cert, &own.client_key).expect("valid");
+        let (outgoing, incoming) = tokio::net::UnixStream::pair().expect("sockets");
+        let (server, stream) = (store.clients(), netsy_peer::net::Stream::Unix);
+        let (_client, accepted) =
+            tokio::join!(client.handshake("a", stream(outgoing)), server.handshake(stream(incoming)));
+        assert_eq!(accepted.is_ok(), admitted);
+    }
+    std::fs::write(&files.ca_cert, &current.pem).expect("written");
+    assert_eq!(store.reload(), Reload::Replaced);
+    assert_eq!([31, 29].map(|days| store.warnings(YEAR_2100 - days * DAY).len()), [0, 1]);
+}
+
 /// Overwrites the files with new ones, one at a time, as an operator's tool would.
 fn replace(ca: &Ca, into: &Path, leaf: &Leaf) {
     ca.write(into, leaf);

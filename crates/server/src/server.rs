@@ -106,6 +106,9 @@ impl Server {
         let ServerConfig { request_bytes_max, request_timeout, connections_max, drain_timeout } = config;
         let limits = Limits { request_bytes_max, request_timeout, require_certificates };
         let service = Service::start(node, limits, options, (*metrics).clone(), draining.clone());
+        if let Some(tls) = clients.etcd_tls().or_else(|| http.etcd_tls()) {
+            service.set_client_tls(tls);
+        }
         let client = Client::new(service.clone());
         let limits = CallLimits { message_bytes_max: request_bytes_max.saturating_add(MESSAGE_OVERHEAD_BYTES) };
         let site = Arc::new(Site {

@@ -1,14 +1,16 @@
 //! A server's listening sockets, bound before its node exists so that a taken port is found first.
 
-use crate::endpoint::{Endpoint, Endpoints, Http2Options, Security};
+use crate::endpoint::{Endpoint, Endpoints, Http2Options, Security, Tls};
 use crate::health_port::{self, NoNodeYet};
 use crate::metrics::Metrics;
 use crate::server::{ServerError, join};
 use crate::tls::PerListener;
+use netsy_net::tls::EtcdTls;
 use netsy_net::{Address, Listener, Listeners};
 use netsy_service::metrics::Latencies;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -69,6 +71,14 @@ impl Group {
     /// `None` if there are no listeners.
     pub(crate) fn first_addr(&self) -> Option<SocketAddr> {
         self.endpoints.first().map(|endpoint| endpoint.address.socket_addr())
+    }
+
+    /// etcd's flags give all of them the same certificates.
+    pub(crate) fn etcd_tls(&self) -> Option<Arc<EtcdTls>> {
+        self.endpoints.iter().find_map(|endpoint| match &endpoint.security {
+            Security::Tls(Tls::Etcd(tls)) | Security::Either(Tls::Etcd(tls)) => Some(tls.clone()),
+            _ => None,
+        })
     }
 
     pub(crate) fn handshake(&self) -> PerListener {

@@ -12,11 +12,12 @@ use crate::migration::{self, Migrator};
 use crate::status::Status;
 use crate::traffic::Traffic;
 use crate::write_history::{self, WriteHistory};
+use netsy_net::tls::{EtcdTls, Expiry};
 use netsy_node::admission::Gate;
 use netsy_node::{Node, Reservation, trace};
 use prost::Message;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -67,6 +68,8 @@ pub struct Service {
     pub(crate) usage_scan: Semaphore,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) migrator: Migrator,
+    /// The certificates of the client port, in etcd mode. The node knows only those of the peer port.
+    client_tls: OnceLock<Arc<EtcdTls>>,
     drain: watch::Receiver<bool>,
     /// Turns true once the node has caught up with its cluster since it started.
     pub(crate) caught_up: watch::Sender<bool>,
@@ -103,6 +106,7 @@ impl Service {
             usage_scan: Semaphore::new(1),
             traffic,
             migrator: Migrator::default(),
+            client_tls: OnceLock::new(),
             drain,
             caught_up: watch::Sender::new(false),
             has_caught_up: AtomicBool::new(false),
@@ -122,6 +126,23 @@ impl Service {
     /// The node that it serves.
     pub fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// Includes the client port's own certificates in [`Self::certificate_expiry`].
+    #[doc(hidden)]
+    pub fn set_client_tls(&self, tls: Arc<EtcdTls>) {
+        self.client_tls.get_or_init(|| tls);
+    }
+
+    /// The earliest expiries of the client port and of the peer port, whose expiries are `of_peers`.
+    #[doc(hidden)]
+    pub fn certificate_expiry(&self, of_peers: Option<Expiry>) -> Option<Expiry> {
+        match (of_peers, self.client_tls.get().map(|tls| tls.expiry())) {
+            (Some(peers), Some(clients)) => {
+                Some(Expiry { server: peers.server.min(clients.server), ca: peers.ca.min(clients.ca), ..peers })
+            }
+            (peers, clients) => peers.or(clients),
+        }
     }
 
     /// The request metrics.

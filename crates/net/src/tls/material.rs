@@ -1,5 +1,6 @@
 //! Builds and validates the TLS configurations from the certificate files.
 
+use super::authorities::Authorities;
 use super::etcd::{Trust, Verifier};
 use super::files::{Contents, TlsError, TlsFiles, certificates, key};
 use super::provider::provider;
@@ -18,6 +19,8 @@ use std::sync::Arc;
 
 /// A certificate that expires within this many days causes a warning.
 const EXPIRY_WARNING_DAYS: i64 = 7;
+/// The same for a trusted CA, whose replacement involves every node and client.
+const CA_EXPIRY_WARNING_DAYS: i64 = 30;
 
 /// The node that the certificates must identify.
 #[derive(Clone, Debug)]
@@ -53,6 +56,16 @@ impl Expiry {
     }
 }
 
+/// Describes a file of trusted CAs, of which the first expires at `end`, if that is soon.
+pub(super) fn ca_warning(path: &Path, end: i64, now: i64) -> Option<String> {
+    let problem = match end - now {
+        ..0 => "has expired, and its certificates are refused".to_owned(),
+        left if left < CA_EXPIRY_WARNING_DAYS * 86_400 => format!("expires within {CA_EXPIRY_WARNING_DAYS} days"),
+        _ => return None,
+    };
+    Some(format!("{}: a trusted CA {problem}: replace what it issued, then remove it from the file", path.display()))
+}
+
 /// The TLS configurations built from one version of the files.
 pub(super) struct Material {
     pub(super) contents: Contents,
@@ -63,6 +76,8 @@ pub(super) struct Material {
     /// For client connections.
     pub(super) from_clients: Arc<ServerConfig>,
     pub(super) expiry: Expiry,
+    /// Each file of trusted CAs, with its earliest expiry.
+    pub(super) ca_ends: Vec<(PathBuf, i64)>,
     server_cert: CertificateDer<'static>,
 }
 
@@ -70,32 +85,32 @@ impl Material {
     /// Parses and validates all files. An error names the offending one.
     pub(super) fn load(files: &TlsFiles, contents: Contents, owner: &Owner) -> Result<Self, TlsError> {
         let provider = provider();
-        let mut roots = RootCertStore::empty();
-        let authorities = certificates(&files.ca_cert, &contents.ca_cert)?;
-        for certificate in &authorities {
-            roots.add(certificate.clone()).map_err(|e| TlsError::new(&files.ca_cert, e))?;
+        let authorities = Authorities::parse(&files.ca_cert, &contents.ca_cert)?;
+        let mut ca_ends = vec![(files.ca_cert.clone(), authorities.earliest_expiry())];
+        let mut plain = None;
+        if let Some((path, pem)) = owner.plain_ca.as_deref().zip(contents.plain_ca.as_deref()) {
+            let trusted = certificates(path, pem)?;
+            ca_ends.push((path.to_owned(), earliest_expiry(path, &trusted)?));
+            plain = Some(Verifier::new(Trust::new(trusted).map_err(|e| TlsError::new(path, e))?));
         }
-        let roots = Arc::new(roots);
+        ca_ends.dedup();
         let server_chain = certificates(&files.server_cert, &contents.server_cert)?;
         let client_chain = certificates(&files.client_cert, &contents.client_cert)?;
         let expiry = Expiry {
             server: earliest_expiry(&files.server_cert, &server_chain)?,
             client: earliest_expiry(&files.client_cert, &client_chain)?,
-            ca: earliest_expiry(&files.ca_cert, &authorities)?,
+            ca: ca_ends.iter().map(|(_, end)| *end).min().unwrap_or(i64::MAX),
         };
-        let check = OwnCheck { roots: &roots, provider: &provider, owner };
+        let check = OwnCheck { authorities: &authorities, provider: &provider, owner };
         check.own(&files.server_cert, &server_chain, Use::Server)?;
         check.own(&files.client_cert, &client_chain, Use::Client)?;
 
         let peers = Admission { cluster_id: owner.cluster_id.clone(), roles: &[Role::Peer] };
         let roles = &[Role::Client, Role::Operator, Role::Peer];
         let clients = Admission { cluster_id: owner.cluster_id.clone(), roles };
-        let plain = owner.plain_ca.as_deref().zip(contents.plain_ca.as_deref()).map(|(path, pem)| {
-            Trust::new(certificates(path, pem)?).map(Verifier::new).map_err(|e| TlsError::new(path, e))
-        });
         let server = |admission, plain, versions: &[&'static rustls::SupportedProtocolVersion], alpn: &[&[u8]]| {
-            let chain = chain_verifier(&roots, &provider).map_err(|e| TlsError::new(&files.ca_cert, e))?;
-            let verifier = Arc::new(IncomingVerifier::new(chain, admission, plain));
+            let chain = chain_verifier(&authorities.roots, &provider).map_err(|e| TlsError::new(&files.ca_cert, e))?;
+            let verifier = Arc::new(IncomingVerifier::new(chain, authorities.clone(), admission, plain));
             let mut config = ServerConfig::builder_with_provider(provider.clone())
                 .with_protocol_versions(versions)
                 .map_err(|e| TlsError::new(&files.server_cert, e))?
@@ -109,24 +124,20 @@ impl Material {
             Ok::<_, TlsError>(Arc::new(config))
         };
         let from_peers = server(peers.clone(), None, &[&rustls::version::TLS13], &[b"h2"])?;
-        let from_clients = server(
-            clients,
-            plain.transpose()?,
-            &[&rustls::version::TLS13, &rustls::version::TLS12],
-            &[b"h2", b"http/1.1"],
-        )?;
+        let from_clients =
+            server(clients, plain, &[&rustls::version::TLS13, &rustls::version::TLS12], &[b"h2", b"http/1.1"])?;
         let mut to_peers = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|e| TlsError::new(&files.client_cert, e))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(OutgoingVerifier::new(roots.clone(), &provider, peers)))
+            .with_custom_certificate_verifier(Arc::new(OutgoingVerifier::new(authorities, &provider, peers)))
             .with_client_auth_cert(client_chain, key(&files.client_key, &contents.client_key)?)
             .map_err(|e| pair_error(&files.client_key, &files.client_cert, e))?;
         to_peers.alpn_protocols = vec![b"h2".to_vec()];
         to_peers.resumption = Resumption::disabled();
         to_peers.enable_sni = false;
         let server_cert = first(&files.server_cert, &server_chain)?.clone();
-        Ok(Self { contents, from_peers, to_peers: Arc::new(to_peers), from_clients, expiry, server_cert })
+        Ok(Self { contents, from_peers, to_peers: Arc::new(to_peers), from_clients, expiry, ca_ends, server_cert })
     }
 
     /// Whether clients that know this node as `host` accept its certificate.
@@ -183,7 +194,7 @@ pub(super) enum Use {
 
 /// Verifies a node's own certificates as its peers will, so that a bad one is reported when it is loaded.
 struct OwnCheck<'a> {
-    roots: &'a Arc<RootCertStore>,
+    authorities: &'a Arc<Authorities>,
     provider: &'a Arc<CryptoProvider>,
     owner: &'a Owner,
 }
@@ -218,14 +229,16 @@ impl OwnCheck<'_> {
         match used_as {
             Use::Server => {
                 let admission = Admission { cluster_id: self.owner.cluster_id.clone(), roles: &[Role::Peer] };
-                let verifier = OutgoingVerifier::new(self.roots.clone(), self.provider, admission);
+                let verifier = OutgoingVerifier::new(self.authorities.clone(), self.provider, admission);
                 // The verifier checks the identity and ignores this name.
                 let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
                 verifier.verify_server_cert(certificate, intermediates, &name, &[], now).map(|_| ())
             }
             Use::Client => {
-                let verifier = chain_verifier(self.roots, self.provider).map_err(|e| Error::General(e.to_string()))?;
-                verifier.verify_client_cert(certificate, intermediates, now).map(|_| ())
+                let verifier = chain_verifier(&self.authorities.roots, self.provider)
+                    .map_err(|e| Error::General(e.to_string()))?;
+                verifier.verify_client_cert(certificate, intermediates, now)?;
+                self.authorities.check_unexpired(certificate, intermediates, used_as, now)
             }
         }
     }

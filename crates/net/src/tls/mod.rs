@@ -5,6 +5,7 @@
 //!
 //! Start reading at [`TlsStore`]. [`EtcdTls`] is the alternative for etcd's command line, without identities.
 
+mod authorities;
 mod etcd;
 mod files;
 mod fingerprint;

@@ -1,13 +1,14 @@
 //! Client-side TLS for operator commands, which connect to a node's client port.
 
+use super::authorities::Authorities;
 use super::etcd::{KeyPairFiles, Trust, Verifier, client_config};
 use super::files::{TlsError, certificates, key, read};
 use super::provider::provider;
 use super::verify::{Admission, OutgoingVerifier, identity_of};
 use crate::identity::{Identity, Role};
 use crate::net::{Socket, Stream};
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -28,12 +29,12 @@ impl OperatorTls {
     /// Reads the files. The certificate may have any identity of the cluster. An error names the file. Blocks.
     pub fn load(ca_cert: &Path, cert: &Path, cert_key: &Path) -> Result<Self, TlsError> {
         let provider = provider();
-        let roots = roots(ca_cert)?;
+        let authorities = Authorities::parse(ca_cert, &read(ca_cert)?)?;
         let chain = certificates(cert, &read(cert)?)?;
         let own = chain.first().ok_or_else(|| TlsError::new(cert, "holds no certificate"))?;
         let own: Identity = identity_of(own).map_err(|e| TlsError::new(cert, e))?;
         let nodes = Admission { cluster_id: own.cluster_id, roles: &[Role::Peer] };
-        let verifier = OutgoingVerifier::new(Arc::new(roots), &provider, nodes);
+        let verifier = OutgoingVerifier::new(authorities, &provider, nodes);
         let mut config = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|e| TlsError::new(cert, e))?
@@ -90,12 +91,4 @@ impl OperatorTls {
 
 fn server_name(host: &str) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host.to_owned()).map_err(|e| io::Error::other(format!("{host}: {e}")))
-}
-
-fn roots(ca_cert: &Path) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca_cert, &read(ca_cert)?)? {
-        roots.add(certificate).map_err(|e| TlsError::new(ca_cert, e))?;
-    }
-    Ok(roots)
 }

@@ -4,6 +4,7 @@ use crate::identity::{Identity, SCHEME};
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error};
 use std::io;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
@@ -33,8 +34,21 @@ pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certi
 /// Of several common names the last counts, as in etcd.
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Result<String, Error> {
     let parsed = parse(certificate)?;
-    let name = parsed.subject().iter_common_name().last().map(|name| name.as_str().map(str::to_owned)).transpose();
-    Ok(name.map_err(|_| CertificateError::BadEncoding)?.unwrap_or_default())
+    let Some(name) = parsed.subject().iter_common_name().last() else { return Ok(String::new()) };
+    let bytes = name.as_slice();
+    let text = match name.attr_value().tag() {
+        // Issuers mean Latin-1 by it.
+        Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
+        Tag::BmpString => match bytes.as_chunks() {
+            (units, []) => {
+                let units = units.strip_suffix(&[[0, 0]]).unwrap_or(units);
+                units.iter().map(|unit| char::from_u32(u16::from_be_bytes(*unit).into())).collect()
+            }
+            _ => None,
+        },
+        _ => name.as_str().ok().map(str::to_owned),
+    };
+    text.ok_or_else(|| CertificateError::BadEncoding.into())
 }
 
 /// Whether the certificate has a `netsy://` URI, valid or not. Such a certificate is never accepted as a plain one, so

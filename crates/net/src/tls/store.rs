@@ -1,11 +1,11 @@
 //! The certificates of a node that uses netsy's identities, and their replacement while it runs.
 
 use super::files::{Contents, TlsError, TlsFiles};
-use super::material::{Expiry, Material, Owner};
+use super::material::{Expiry, Material, Owner, ca_warning};
 use super::not_before::valid_in;
 use super::presented::{Presented, claims_identity};
 use super::reload::{self, Reload, Reloadable, Source};
-use super::verify::identity_of;
+use super::verify::{identity_of, with_remedy};
 use crate::identity::Identity;
 use crate::net::{Socket, Stream};
 use crate::security::PeerTls;
@@ -103,9 +103,12 @@ impl TlsStore {
         self.material.get().expiry
     }
 
-    /// Warnings about the node's own certificates that have expired or soon will. `now` is in seconds of Unix time.
+    /// Warnings about the node's own certificates and trusted CAs that have expired or soon will. `now` is in seconds of Unix time.
     pub fn warnings(&self, now: i64) -> Vec<String> {
-        self.expiry().warnings(&self.files.server_cert, &self.files.client_cert, now)
+        let material = self.material.get();
+        let mut warnings = material.expiry.warnings(&self.files.server_cert, &self.files.client_cert, now);
+        warnings.extend(material.ca_ends.iter().filter_map(|(path, end)| ca_warning(path, *end, now)));
+        warnings
     }
 
     /// Identifies the trusted CAs by their keys.
@@ -154,7 +157,7 @@ impl ClientTls {
     /// Like [`accept`](Self::accept), but also for unix sockets and for the plain certificates that
     /// [`TlsStore::load_with_plain_ca`] allows.
     pub async fn handshake(&self, stream: Stream) -> io::Result<(Socket, Presented)> {
-        let stream = self.acceptor().accept(stream).await?;
+        let stream = self.acceptor().accept(stream).await.map_err(with_remedy)?;
         let state = stream.get_ref().1;
         let presented = match leaf(state)? {
             certificate if claims_identity(certificate) => Presented::Netsy(identity(state)?),

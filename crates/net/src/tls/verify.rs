@@ -1,7 +1,9 @@
 //! Certificate verifiers that check the cluster and role in addition to the chain.
 
+use super::authorities::Authorities;
 use super::etcd::Verifier;
 use super::files::normalize_pem;
+use super::material::Use;
 use super::presented::claims_identity;
 use crate::identity::{Identity, Role, SCHEME};
 use netsy_api::ids::check_name;
@@ -13,9 +15,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, PeerMisbehaved, SignatureScheme,
 };
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 
 /// Extracts the identity from a certificate. The error explains why it has none.
@@ -68,10 +71,22 @@ pub(super) fn refused(why: String) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(Refused(why)))))
 }
 
+/// Explains the one handshake failure of a client that etcd would admit. rustls has no setting to allow it.
+pub(super) fn with_remedy(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => io::Error::new(
+            error.kind(),
+            "the TLS server name (SNI) is not a host name: have the client or proxy send it without a port",
+        ),
+        _ => error,
+    }
+}
+
 /// Verifies the client certificate of an incoming connection.
 #[derive(Debug)]
 pub(super) struct IncomingVerifier {
     chain: Arc<dyn ClientCertVerifier>,
+    authorities: Arc<Authorities>,
     admission: Admission,
     /// Verifies certificates without an identity; `None` refuses them.
     plain: Option<Verifier>,
@@ -79,11 +94,16 @@ pub(super) struct IncomingVerifier {
 }
 
 impl IncomingVerifier {
-    pub(super) fn new(chain: Arc<dyn ClientCertVerifier>, admission: Admission, plain: Option<Verifier>) -> Self {
+    pub(super) fn new(
+        chain: Arc<dyn ClientCertVerifier>,
+        authorities: Arc<Authorities>,
+        admission: Admission,
+        plain: Option<Verifier>,
+    ) -> Self {
         // Go clients withhold a certificate whose issuer is not among these.
         let subjects =
             [chain.root_hint_subjects(), plain.as_ref().map_or(&[], ClientCertVerifier::root_hint_subjects)].concat();
-        Self { chain, admission, plain, subjects }
+        Self { chain, authorities, admission, plain, subjects }
     }
 
     fn plain_for(&self, certificate: &CertificateDer<'_>) -> Option<&dyn ClientCertVerifier> {
@@ -106,6 +126,7 @@ impl ClientCertVerifier for IncomingVerifier {
             return plain.verify_client_cert(end_entity, intermediates, now);
         }
         let verified = self.chain.verify_client_cert(end_entity, intermediates, now)?;
+        self.authorities.check_unexpired(end_entity, intermediates, Use::Client, now)?;
         self.admission.check(end_entity)?;
         Ok(verified)
     }
@@ -136,14 +157,14 @@ impl ClientCertVerifier for IncomingVerifier {
 /// Verifies the server certificate of an outgoing connection by its identity, ignoring the host name.
 #[derive(Debug)]
 pub(super) struct OutgoingVerifier {
-    pub(super) roots: Arc<RootCertStore>,
+    authorities: Arc<Authorities>,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
     pub(super) admission: Admission,
 }
 
 impl OutgoingVerifier {
-    pub(super) fn new(roots: Arc<RootCertStore>, provider: &CryptoProvider, admission: Admission) -> Self {
-        Self { roots, algorithms: provider.signature_verification_algorithms, admission }
+    pub(super) fn new(authorities: Arc<Authorities>, provider: &CryptoProvider, admission: Admission) -> Self {
+        Self { authorities, algorithms: provider.signature_verification_algorithms, admission }
     }
 }
 
@@ -157,7 +178,9 @@ impl ServerCertVerifier for OutgoingVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+        let roots = &self.authorities.roots;
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
+        self.authorities.check_unexpired(end_entity, intermediates, Use::Server, now)?;
         self.admission.check(end_entity)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -3,17 +3,12 @@
 use super::catalog::{self, Group, Kind};
 use super::flags::Flags;
 use super::member::CLIENT_URL;
+use super::yaml::{self, Node, document, entries};
 use anyhow::{Context, anyhow, bail, ensure};
-use std::collections::{BTreeSet, HashMap};
 use std::io::Read;
 use std::path::Path;
-use std::rc::Rc;
-use yaml_rust2::parser::{Event, Parser};
-use yaml_rust2::scanner::TScalarStyle;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The deepest setting is a list in a section of `discovery-config`.
-const DEPTH_MAX: usize = 6;
 
 pub fn read(path: &Path, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
     let mut bytes = vec![];
@@ -26,6 +21,7 @@ pub fn read(path: &Path, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
 pub fn parse(text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
     let mut flags = Flags::default();
     for (key, value) in entries(&document(text.trim_start_matches('\u{feff}'))?)? {
+        let key = key.as_str();
         let section: fn(&str) -> String = match key {
             "client-transport-security" => client_flag,
             "peer-transport-security" => peer_flag,
@@ -39,7 +35,7 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
         };
         for (inner, value) in entries(value).with_context(|| key.to_owned())? {
             let (path, is_security) = (format!("{key}.{inner}"), key.ends_with("-transport-security"));
-            let unknown = set(&mut flags, &section(inner), value, is_security).with_context(|| path.clone())?;
+            let unknown = set(&mut flags, &section(&inner), value, is_security).with_context(|| path.clone())?;
             warnings.extend(unknown.map(|nearest| unknown_key(&path, nearest)));
         }
     }
@@ -86,9 +82,7 @@ fn set(flags: &mut Flags, name: &str, value: &Node, is_security: bool) -> anyhow
     let text = match value {
         Node::Null => return Ok(None),
         Node::Scalar(text) if text.is_empty() => return Ok(None),
-        // etcd decodes a bare number as nanoseconds.
-        Node::Scalar(text) if flag.kind == Kind::Duration && text.parse::<u64>().is_ok() => format!("{text}ns"),
-        Node::Scalar(text) => text.to_string(),
+        Node::Scalar(text) => flag_value(flag, text),
         Node::List(items) => {
             let items: Option<Vec<_>> = items.iter().map(Node::as_scalar).collect();
             let items = items.context("has an item that is not a single value: write a flat list")?;
@@ -101,6 +95,18 @@ fn set(flags: &mut Flags, name: &str, value: &Node, is_security: bool) -> anyhow
     flags.set(flag, &text).map(|()| None)
 }
 
+/// Rewrites YAML's spellings of a number or a boolean as the flag takes them.
+fn flag_value(flag: catalog::Flag, text: &str) -> String {
+    match (flag.kind, yaml::integer(text)) {
+        (Kind::Number, Some(number)) => number.to_string(),
+        // etcd decodes a bare number as nanoseconds.
+        (Kind::Duration, Some(number)) => format!("{number}ns"),
+        (Kind::Bool, _) if matches!(text, "y" | "Y") => "true".to_owned(),
+        (Kind::Bool, _) if matches!(text, "n" | "N") => "false".to_owned(),
+        _ => text.to_owned(),
+    }
+}
+
 fn resembles_security(name: &str) -> bool {
     const WORDS: [&str; 11] =
         ["auth", "ca", "cert", "cipher", "cors", "crl", "key", "security", "tls", "transport", "whitelist"];
@@ -109,86 +115,4 @@ fn resembles_security(name: &str) -> bool {
     name.len() > 64
         || name.split('-').any(|word| WORDS.contains(&word))
         || catalog::find(catalog::nearest(&name)).is_some_and(is_near)
-}
-
-/// Scalars keep their spelling, so that a member named `007` is not read as 7. Clones are shallow, which keeps nested
-/// aliases from multiplying.
-#[derive(Clone)]
-enum Node {
-    Null,
-    Scalar(Rc<str>),
-    List(Rc<[Node]>),
-    /// Keys and values, alternating.
-    Map(Rc<[Node]>),
-}
-
-impl Node {
-    fn as_scalar(&self) -> Option<&str> {
-        match self {
-            Self::Scalar(text) => Some(text),
-            _ => None,
-        }
-    }
-}
-
-fn entries(node: &Node) -> anyhow::Result<Vec<(&str, &Node)>> {
-    let items = match node {
-        Node::Null => return Ok(vec![]),
-        Node::Map(items) => items,
-        _ => bail!("is not a mapping: write one `key: value` per line"),
-    };
-    let mut seen = BTreeSet::new();
-    let entries = items.as_chunks().0.iter().map(|[key, value]| {
-        let key = key.as_scalar().context("has a key that is not a name: write one `key: value` per line")?;
-        ensure!(seen.insert(key), "{key} is given twice: keep one of them");
-        Ok((key, value))
-    });
-    entries.collect()
-}
-
-fn document(text: &str) -> anyhow::Result<Node> {
-    let mut parser = Parser::new_from_str(text);
-    let mut anchors = HashMap::new();
-    // The collections that are open, each with its anchor. The outermost holds the documents.
-    let mut open: Vec<(usize, Vec<Node>)> = vec![(0, vec![])];
-    loop {
-        let (event, _) = parser.next_token().map_err(|e| anyhow!("is not valid YAML: {e}"))?;
-        let (anchor, node) = match event {
-            Event::StreamEnd => break,
-            Event::Scalar(text, TScalarStyle::Plain, anchor, _) if is_null(&text) => (anchor, Node::Null),
-            Event::Scalar(text, _, anchor, _) => (anchor, Node::Scalar(text.into())),
-            Event::Alias(anchor) => {
-                let (node, nested): &(Node, bool) = anchors.get(&anchor).context("has an alias inside its anchor")?;
-                // Without this, a chain of aliases would get around the limit on depth.
-                ensure!(!nested || open.len() == 2, "has an alias of a section inside a section: write the value out");
-                (0, node.clone())
-            }
-            Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
-                ensure!(open.len() <= DEPTH_MAX, "is nested more than {DEPTH_MAX} levels deep: name etcd's YAML file");
-                open.push((anchor, vec![]));
-                continue;
-            }
-            Event::SequenceEnd | Event::MappingEnd => {
-                let (anchor, items) = open.pop().context("is not valid YAML")?;
-                (anchor, if event == Event::MappingEnd { Node::Map(items.into()) } else { Node::List(items.into()) })
-            }
-            _ => continue,
-        };
-        if anchor != 0 {
-            let nested = match &node {
-                Node::List(items) | Node::Map(items) => items.iter().any(|i| matches!(i, Node::List(_) | Node::Map(_))),
-                _ => false,
-            };
-            anchors.insert(anchor, (node.clone(), nested));
-        }
-        open.last_mut().context("is not valid YAML")?.1.push(node);
-    }
-    let mut documents = open.into_iter().flat_map(|(_, nodes)| nodes).filter(|node| !matches!(node, Node::Null));
-    let first = documents.next().unwrap_or(Node::Null);
-    ensure!(documents.next().is_none(), "has several YAML documents: keep one");
-    Ok(first)
-}
-
-fn is_null(text: &str) -> bool {
-    matches!(text, "" | "~" | "null" | "Null" | "NULL")
 }

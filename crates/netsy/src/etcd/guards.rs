@@ -78,7 +78,7 @@ pub async fn check_peers(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow:
     Ok(())
 }
 
-/// etcd serves `/version` on its peer port. netsy's speaks only HTTP/2.
+/// etcd serves `/version` on its peer port. netsy does not.
 async fn get_version(url: &Url, tls: Option<Arc<EtcdTls>>, response: &mut Vec<u8>) -> io::Result<usize> {
     let stream = Stream::connect(url.target()).await?;
     let mut socket = match tls.filter(|_| url.is_tls()) {

@@ -18,6 +18,7 @@ mod security;
 mod self_signed;
 #[cfg(test)]
 mod tests;
+mod yaml;
 
 use crate::command::{run_node, say};
 use crate::{input, logs};

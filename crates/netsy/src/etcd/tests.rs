@@ -142,6 +142,39 @@ fn a_configuration_file_sets_flags() {
 }
 
 #[test]
+fn every_spelling_of_a_setting_that_etcd_reads_gives_the_same_flags() {
+    let numbers = ["4096", "+4096", "4_096", "4096.0", "4.096e+3", "0x1000", "0o10000", "010000", "0b1000000000000"];
+    let layouts =
+        ["PAIR", "---\nPAIR\r\n", "{PAIR}", "<<: {PAIR}", "a: &a\n  PAIR\n<<: *a", "é: &a {PAIR}\n<<: [{}, *a]"];
+    for flag in catalog::all() {
+        let (plain, values) = match flag.kind {
+            catalog::Kind::Bool => ("true", &["true", "True", "yes", "ON", "y"][..]),
+            catalog::Kind::Number | catalog::Kind::Duration => ("4096", &numbers[..]),
+            catalog::Kind::Text => ("text", &["text", "'text'", "\"text\""][..]),
+        };
+        let expected = config_file::parse(&format!("{}: {plain}", flag.name), &mut vec![]).unwrap();
+        assert_ne!(expected, Flags::default());
+        for (n, value) in values.iter().enumerate() {
+            for (m, layout) in layouts.iter().enumerate() {
+                let key = if (n + m) % 2 == 0 { flag.name.to_uppercase() } else { flag.name.to_owned() };
+                let text = layout.replace("PAIR", &format!("{key}:{}{value}", [" ", "\t", "\t\t"][(n + m) % 3]));
+                let found = config_file::parse(&text, &mut vec![]).unwrap_or_else(|e| panic!("{text:?}: {e:#}"));
+                assert_eq!(found, expected, "{text:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_later_of_a_key_and_a_merge_wins() {
+    for text in ["name: a\n<<: {name: b}", "<<: {name: a}\nname: b", "<<: [{name: b}, {name: a}]"] {
+        assert_eq!(config_file::parse(text, &mut vec![]).unwrap().text("name"), Some("b"), "{text}");
+    }
+    let text = "Client-Transport-Security: &s {Allowed-CN: [a]}\npeer-transport-security: {<<: *s}";
+    assert_eq!(config_file::parse(text, &mut vec![]).unwrap().list("peer-cert-allowed-cn"), ["a"]);
+}
+
+#[test]
 fn a_malformed_configuration_file_is_refused() {
     for (text, expected) in [
         ("peer-transport-security:\n  trusted-ca: x", "peer-transport-security.trusted-ca: unknown key"),
@@ -150,6 +183,8 @@ fn a_malformed_configuration_file_is_refused() {
         ("trusted_ca_file: x", "may be a security setting"),
         ("bcrypt-cots: 12", "may be a security setting"),
         ("name: a\nname: b", "given twice"),
+        ("name: a\nName: b", "given twice"),
+        ("<<: a", "takes a mapping"),
         ("name: {a: b}", "is a mapping"),
         ("name: a\n---\nname: b", "several YAML documents"),
         ("name: &a [*a]", "alias"),

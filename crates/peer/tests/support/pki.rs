@@ -40,7 +40,13 @@ impl Leaf {
 
 impl Ca {
     pub fn new() -> Self {
+        Self::until(4096)
+    }
+
+    /// It expires on 1 January of `year`.
+    pub fn until(year: i32) -> Self {
         let mut params = CertificateParams::new(vec![]).expect("valid");
+        params.not_after = date_time_ymd(year, 1, 1);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         let key = KeyPair::generate().expect("a key");

@@ -31,7 +31,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     writes(metrics, &stats, &mut page);
     replication(metrics, &stats, &mut page);
     peers(&stats, &mut page);
-    certificates(&stats, &mut page);
+    certificates(service.certificate_expiry(stats.certificates), &mut page);
     elections(metrics, &stats, &mut page);
     object_storage(&metrics.store, &mut page);
     archive(service, &mut page);
@@ -371,10 +371,10 @@ fn peers(stats: &NodeStats, page: &mut Page) {
     }
 }
 
-fn certificates(stats: &NodeStats, page: &mut Page) {
+fn certificates(expiry: Option<Expiry>, page: &mut Page) {
     let name = "netsy_certificate_ttl_seconds";
     page.head(MetricType::GAUGE, name, "Time until a certificate expires.");
-    let Some(Expiry { server, client, ca }) = stats.certificates else { return };
+    let Some(Expiry { server, client, ca }) = expiry else { return };
     // Fails only if the clock is before 1970.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
     for (certificate, end) in [("server", server), ("client", client), ("ca", ca)] {

@@ -1,8 +1,9 @@
 //! rustls configurations built from one state of the files.
 
+use super::chain::Trust;
 use super::config::{Allowed, EtcdTlsConfig, KeyPairFiles, Side};
 use super::suites::Protocols;
-use super::verify::{Trust, Verifier};
+use super::verify::Verifier;
 use crate::tls::files::{TlsError, certificates, key, read, read_bytes};
 use crate::tls::material::{Expiry, earliest_expiry};
 use crate::tls::provider::provider;

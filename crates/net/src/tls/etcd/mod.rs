@@ -1,7 +1,11 @@
 //! TLS with etcd's rules: any certificate of a trusted CA is accepted, and servers are verified by host name.
 
+mod chain;
 mod config;
+mod host_name;
 mod loaded;
+mod name_constraints;
+mod policies;
 mod remote_address;
 mod suites;
 mod verify;
@@ -9,14 +13,16 @@ mod verify;
 pub use config::{Allowed, EtcdTlsConfig, KeyPairFiles, Side};
 pub use suites::{Protocols, TlsVersion};
 
+pub(super) use chain::Trust;
 pub(super) use loaded::client_config;
-pub(super) use verify::{Trust, Verifier};
+pub(super) use verify::Verifier;
 
 use super::files::TlsError;
 use super::fingerprint::ca_fingerprints;
-use super::material::Expiry;
+use super::material::{Expiry, ca_warning};
 use super::presented::Presented;
 use super::reload::{self, Reload, Reloadable, Source};
+use super::verify::with_remedy;
 use crate::net::{Socket, Stream};
 use loaded::{Contents, Loaded};
 use rustls::pki_types::ServerName;
@@ -75,7 +81,7 @@ impl EtcdTls {
             Stream::Tcp(tcp) if self.config.checks_remote_address => Some(tcp.peer_addr()?.ip()),
             _ => None,
         };
-        let stream = TlsAcceptor::from(self.loaded.get().server.clone()).accept(stream).await?;
+        let stream = TlsAcceptor::from(self.loaded.get().server.clone()).accept(stream).await.map_err(with_remedy)?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         if let (Some(certificate), Some(remote)) = (certificate, remote) {
             remote_address::check(certificate, remote).await?;
@@ -100,6 +106,9 @@ impl Source for EtcdTls {
 
     fn warnings(&self, now: i64) -> Vec<String> {
         let outgoing = self.config.outgoing.as_ref().unwrap_or(&self.config.server);
-        self.expiry().warnings(&self.config.server.cert, &outgoing.cert, now)
+        let expiry = self.expiry();
+        let mut warnings = expiry.warnings(&self.config.server.cert, &outgoing.cert, now);
+        warnings.extend(self.config.trusted_ca.as_deref().and_then(|path| ca_warning(path, expiry.ca, now)));
+        warnings
     }
 }

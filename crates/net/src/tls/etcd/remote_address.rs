@@ -1,6 +1,6 @@
 //! etcd's check that a peer connects from an address that its certificate names.
 
-use super::verify::covers;
+use super::host_name::covers;
 use crate::tls::presented::parse;
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};

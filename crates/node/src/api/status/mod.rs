@@ -1,5 +1,6 @@
 //! What a node reports about itself and its cluster.
 
+pub(crate) mod member_list;
 pub(crate) mod overview;
 pub(crate) mod primary_view;
 pub(crate) mod snapshots;

@@ -1,7 +1,7 @@
 //! Routes incoming peer traffic to the node's components.
 
 use super::admission::Admission;
-use crate::api::status::primary_view;
+use crate::api::status::{member_list, primary_view};
 use crate::api::{Components, Node};
 use crate::cluster::description::Description;
 use crate::cluster::peer_call::PeerCall;
@@ -114,6 +114,11 @@ impl Handler for PeerHandler {
             Description::of(&node.registry, &node.peers, node.keeps_vote.then(|| node.driver.disk_state()))
         });
         serde_json::to_vec(&description).unwrap_or_default().into()
+    }
+
+    fn members(&self) -> BoxFuture<'static, Option<Bytes>> {
+        let node = self.node.upgrade().map(Node);
+        async move { Some(member_list::to_json(&node?.members().await)) }.boxed()
     }
 
     fn engine(&self, from: &Arc<Remote>, message: Bytes) {

@@ -70,3 +70,22 @@ async fn peers_connect_over_unix_sockets_and_second_listeners() {
         server.client().await.put("key", "value").await;
     }
 }
+
+#[tokio::test]
+async fn the_peer_port_lists_the_members_and_does_not_pass_for_etcd() {
+    let addresses = [free_address(), free_address()];
+    let mut members = Members::at(&addresses.each_ref().map(|address| format!("http://{address}")), "http", &[]);
+    members.start().await;
+    let request = |path| get(TcpStream::connect(addresses[1].to_string()).unwrap(), path);
+    let mut expected: Vec<_> = members.servers.iter().map(|server| format!("http://{}", server.address())).collect();
+    expected.sort();
+    netsy_e2e::eventually("both client URLs are listed", || {
+        let response = request("/members");
+        let listed: Vec<serde_json::Value> = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+        let mut urls: Vec<_> = listed.iter().filter_map(|member| member["clientURLs"][0].as_str()).collect();
+        urls.sort_unstable();
+        urls == expected
+    })
+    .await;
+    assert!(request("/version").starts_with("HTTP/1.1 404 "));
+}

@@ -1,0 +1,77 @@
+//! A CA's limits on the alternative names below it (RFC 5280, section 4.2.1.10), as etcd applies them.
+
+use super::chain::describe;
+use super::host_name::alternative_names;
+use std::mem::discriminant;
+use std::net::IpAddr;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::{GeneralName, GeneralSubtree};
+
+/// `chain` runs from the leaf to the trusted certificate.
+pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
+    for (depth, ca) in chain.iter().enumerate() {
+        let Ok(Some(constraints)) = ca.name_constraints() else { continue };
+        let permitted = constraints.value.permitted_subtrees.as_deref().unwrap_or_default();
+        let excluded = constraints.value.excluded_subtrees.as_deref().unwrap_or_default();
+        for holder in &chain[..depth] {
+            if let Some(name) = alternative_names(holder).iter().find(|name| !is_allowed(name, permitted, excluded)) {
+                let (holder, ca) = (describe(holder), describe(ca));
+                return Err(format!("{holder} names {name}, which {ca} does not allow: issue it without that name"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_allowed(name: &GeneralName<'_>, permitted: &[GeneralSubtree<'_>], excluded: &[GeneralSubtree<'_>]) -> bool {
+    match name {
+        GeneralName::DNSName(_) | GeneralName::IPAddress(_) => {}
+        GeneralName::URI(uri) if domain_of(uri).is_some() => {}
+        GeneralName::RFC822Name(mailbox) if mailbox.contains('@') => {}
+        GeneralName::URI(_) | GeneralName::RFC822Name(_) | GeneralName::Invalid(..) => return false,
+        _ => return true,
+    }
+    let mut of_kind = permitted.iter().filter(|subtree| discriminant(&subtree.base) == discriminant(name)).peekable();
+    (of_kind.peek().is_none() || of_kind.any(|subtree| is_within(name, &subtree.base)))
+        && !excluded.iter().any(|subtree| is_within(name, &subtree.base) || can_stand_for(name, &subtree.base))
+}
+
+fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
+    match (name, base) {
+        (GeneralName::DNSName(name), GeneralName::DNSName(base)) => is_in_domain(name, base),
+        (GeneralName::URI(uri), GeneralName::URI(base)) => domain_of(uri).is_some_and(|host| is_in_domain(host, base)),
+        (GeneralName::RFC822Name(mailbox), GeneralName::RFC822Name(base)) => {
+            let (user, domain) = mailbox.rsplit_once('@').unwrap_or_default();
+            match base.rsplit_once('@') {
+                Some((only, at)) => user == only && domain.eq_ignore_ascii_case(at),
+                None => is_in_domain(domain, base),
+            }
+        }
+        (GeneralName::IPAddress(address), GeneralName::IPAddress(range)) => {
+            let (network, mask) = range.split_at(range.len() / 2);
+            address.len() == network.len() && address.iter().zip(network).zip(mask).all(|((a, n), m)| a & m == n & m)
+        }
+        _ => false,
+    }
+}
+
+/// Whether `name` is a wildcard that matches the excluded host `base`.
+fn can_stand_for(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
+    let (GeneralName::DNSName(name), GeneralName::DNSName(base)) = (name, base) else { return false };
+    let parents = name.strip_prefix("*.").zip(base.split_once('.'));
+    parents.is_some_and(|(domain, (_, parent))| domain.eq_ignore_ascii_case(parent))
+}
+
+/// A leading dot means subdomains only, and an empty domain holds every name.
+fn is_in_domain(name: &str, domain: &str) -> bool {
+    let (name, domain) = (name.to_ascii_lowercase(), domain.to_ascii_lowercase());
+    let is_boundary = |head: &str| head.is_empty() || head.ends_with('.') || domain.starts_with('.');
+    domain.is_empty() || name.strip_suffix(&domain).is_some_and(is_boundary)
+}
+
+/// The host of a URI, unless it has none or is an IP address.
+fn domain_of(uri: &str) -> Option<&str> {
+    let authority = uri.split_once("://")?.1.split(['/', '?', '#']).next()?;
+    let host = authority.rsplit('@').next()?.split(':').next()?;
+    (!host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err()).then_some(host)
+}
