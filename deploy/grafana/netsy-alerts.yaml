@@ -466,7 +466,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the quota of {{ $labels.prefix }} is {{ $value | humanizePercentage }} full"
           description: >-
-            At 100% of `limits.prefix_bytes_max`, new keys under the prefix are rejected, and at 125% updates too.
+            At 100% of `limits.prefix_bytes_max`, new keys under the prefix are rejected, and at 125% most updates too.
           action: >-
             Find the keys with `netsy usage`. Delete unneeded ones and compact, or raise the limit on all nodes.
           runbook: docs/runbooks.md#netsyprefixnearlyfull

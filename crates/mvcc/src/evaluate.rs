@@ -93,7 +93,7 @@ impl Store {
         };
         if changes && self.alarms.is_active(AlarmKind::Corrupt) {
             Err(Error::Corrupt)
-        } else if adds && self.alarms.is_active(AlarmKind::NoSpace) {
+        } else if adds && !self.ledger.is_waived && self.alarms.is_active(AlarmKind::NoSpace) {
             Err(Error::NoSpace)
         } else {
             Ok(())

@@ -62,7 +62,7 @@ pub use lease_view::{LeaseInfo, Renewal};
 pub use load::{LoadEnd, RowMeta, RowMutation, RowWhat};
 pub use pins::Pin;
 #[doc(hidden)]
-pub use prefix_quota::{PrefixQuota, QuotaUsage};
+pub use prefix_quota::{PrefixQuota, QuotaUsage, RefusedPut};
 pub use prefix_usage::{PrefixScan, PrefixUsage};
 pub use range_reader::{RangeReader, RangeResult};
 pub use request::{Evaluated, OpResult, Outcome, TxnResult, WriteRequest};

@@ -57,6 +57,19 @@ pub struct QuotaUsage {
     pub refusals: u64,
 }
 
+/// A put that its quota has refused.
+#[derive(Clone, Debug)]
+pub struct RefusedPut {
+    /// The quota's pattern.
+    pub pattern: String,
+    /// The key.
+    pub key: bytes::Bytes,
+    /// What the version would cost.
+    pub bytes: u32,
+    /// What the version that it would replace costs; `None` for a new key.
+    pub replaced_bytes: Option<u32>,
+}
+
 #[derive(Debug)]
 struct Account {
     quota: PrefixQuota,
@@ -81,6 +94,10 @@ pub(crate) struct Ledger {
     /// The compaction revision at the load. Until the index is compacted to it, usage includes rows that only wait for
     /// their deletion.
     pub(crate) loaded_compaction: Revision,
+    /// The puts for which the last check failed.
+    refused: Vec<RefusedPut>,
+    /// Neither the quotas nor the NOSPACE alarm apply.
+    pub(crate) is_waived: bool,
 }
 
 impl Ledger {
@@ -146,6 +163,22 @@ impl Store {
         self.ledger.accounts.iter().filter(|account| account.quota.bytes_max > 0).map(usage).collect()
     }
 
+    /// The puts for which quotas have just refused a request.
+    pub fn take_refused_puts(&mut self) -> Vec<RefusedPut> {
+        std::mem::take(&mut self.ledger.refused)
+    }
+
+    /// Runs `evaluate` without the quotas and the NOSPACE alarm. The request's earlier refusal, for `refused`, no longer counts.
+    pub fn waiving_quotas<T>(&mut self, refused: &[RefusedPut], evaluate: impl FnOnce(&mut Self) -> T) -> T {
+        let has_refused =
+            |account: &&mut Account| refused.first().is_some_and(|put| put.pattern == account.quota.pattern);
+        self.ledger.accounts.iter_mut().filter(has_refused).take(1).for_each(|account| account.refusals -= 1);
+        self.ledger.is_waived = true;
+        let result = evaluate(self);
+        self.ledger.is_waived = false;
+        result
+    }
+
     /// For the simulator: the total bytes of each quota by its counters, and by a recount of the index and the values.
     pub fn recount_quotas(&self, values: &dyn ValueSource) -> Result<[Vec<u64>; 2], Error> {
         let mut recount = Store::new(self.config).with_prefix_quotas(&self.prefix_quotas()).ledger;
@@ -171,22 +204,29 @@ impl Store {
         if self.ledger.charges.is_empty()
             || self.compacted_physically() < self.ledger.loaded_compaction
             || self.is_migrating()
+            || self.ledger.is_waived
         {
             return Ok(());
         }
+        self.ledger.refused.clear();
         for (position, mutation) in (first.0..).zip(mutations) {
-            let Mutation::Put { version, .. } = mutation else { continue };
+            let Mutation::Put { key, version, .. } = mutation else { continue };
             let Some(charge) = self.ledger.charges.get(&Position(position)) else { continue };
             let account = &mut self.ledger.accounts[charge.account as usize];
             // Updates get a margin, because Kubernetes deletes many objects by first updating them.
             let margin = if *version > 1 { account.quota.bytes_max / 4 } else { 0 };
             let limit = account.quota.bytes_max.saturating_add(margin);
             if account.counters.get(&charge.prefix).is_some_and(|bytes| *bytes > limit) {
-                account.refusals += 1;
-                return Err(Error::NoSpace);
+                account.refusals += u64::from(self.ledger.refused.is_empty());
+                let replaced =
+                    self.index.get(key).and_then(|all| all.before(Position(position))).filter(|_| *version > 1);
+                let replaced_bytes =
+                    replaced.and_then(|old| self.ledger.charges.get(&old.position)).map(|old| old.bytes);
+                let (pattern, key, bytes) = (account.quota.pattern.clone(), key.clone(), charge.bytes);
+                self.ledger.refused.push(RefusedPut { pattern, key, bytes, replaced_bytes });
             }
         }
-        Ok(())
+        if self.ledger.refused.is_empty() { Ok(()) } else { Err(Error::NoSpace) }
     }
 }
 

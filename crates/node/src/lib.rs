@@ -94,6 +94,7 @@ pub use write::proposal::Written;
 
 #[doc(hidden)]
 pub use {
+    api::status::{health::NodeHealth, tolerance::Tolerance},
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,

@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::point::{Moment, Point};
 use crate::timeline::{Base, Timeline, start_of};
 use futures::{StreamExt, TryStreamExt, stream};
+use netsy_objects::encryption::keyless::check_object;
 use netsy_objects::encryption::{KeyId, KeyObject, key_id_of, manage};
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{ObjectLog, Source};
@@ -13,7 +14,7 @@ use netsy_objects::read::{ReadError, delete_all, get, list_all};
 use netsy_objects::settle::create_settled;
 use netsy_objects::snapshot::{load_snapshot, read_snapshot_manifest};
 use netsy_objects::{Bucket, keys};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -44,8 +45,8 @@ async fn copy_data_keys(source: &Timeline, target: &dyn Bucket) -> Result<HashSe
 pub(super) struct Copier<'a> {
     pub(super) source: &'a Timeline,
     pub(super) target: ObjectLog,
-    /// The keys that are known to be in the target.
-    present: HashSet<String>,
+    /// The keys that are known to be in the target, with their sizes.
+    present: HashMap<String, u64>,
     /// The keys that this run adds or relies on. Only these may be deleted from the target as damaged.
     read_back: HashSet<String>,
     recopied: HashSet<String>,
@@ -66,7 +67,7 @@ impl<'a> Copier<'a> {
     /// Copies the data keys, and lists the target, so that what it has is not copied again.
     pub(super) async fn listing(source: &'a Timeline, target: Arc<dyn Bucket>) -> Result<Self> {
         let data_keys = Mutex::new(copy_data_keys(source, &*target).await?);
-        let present = list_all(&*target, "", None).await?.into_iter().map(|object| object.key).collect();
+        let present = list_all(&*target, "", None).await?.into_iter().map(|object| (object.key, object.size)).collect();
         Ok(Self { present, data_keys, ..Self::new(source, target) })
     }
 
@@ -78,7 +79,19 @@ impl<'a> Copier<'a> {
     }
 
     pub(super) fn has_parts(&self, snapshot: &SnapshotManifest) -> bool {
-        snapshot.parts.iter().all(|part| self.present.contains(&part.key))
+        snapshot.parts.iter().all(|part| self.present.contains_key(&part.key))
+    }
+
+    pub(super) fn size_of(&self, key: &str) -> Option<u64> {
+        self.present.get(key).copied()
+    }
+
+    /// Copies an object again whose copy is damaged.
+    pub(super) async fn replace(&mut self, key: String) -> Result<()> {
+        delete_all(&**self.target.bucket(), std::slice::from_ref(&key)).await?;
+        self.present.remove(&key);
+        self.copy_small([key.clone()]).await?;
+        Ok(check_object(&**self.target.bucket(), &key).await?)
     }
 
     /// Succeeds if another attempt, with a new listing of the source, may get further.
@@ -133,7 +146,7 @@ impl<'a> Copier<'a> {
     /// Skips objects that are present: reading back checks them too.
     async fn copy(&mut self, mut keys: Vec<String>, parallel: usize) -> Result<()> {
         self.read_back.extend(keys.iter().cloned());
-        keys.retain(|key| !self.present.contains(key));
+        keys.retain(|key| !self.present.contains_key(key));
         let (source, target) = (self.source.log.bucket(), self.target.bucket());
         let data_keys = &self.data_keys;
         let copy = async |key: String| {
@@ -151,7 +164,7 @@ impl<'a> Copier<'a> {
         };
         let mut copies = stream::iter(keys).map(copy).buffer_unordered(parallel);
         while let Some((key, bytes)) = copies.try_next().await? {
-            self.present.insert(key);
+            self.present.insert(key, bytes as u64);
             self.source.progress.add(bytes);
             self.objects += 1;
             self.bytes += bytes as u64;

@@ -5,7 +5,7 @@
 
 use super::copier::Copier;
 use super::head::Head;
-use super::{BackedUp, Retention, catch_up, upkeep, vouch};
+use super::{BackedUp, Retention, Scrutiny, catch_up, upkeep, vouch};
 use crate::error::{Error, Result};
 use crate::point::Moment;
 use crate::progress::Progress;
@@ -112,7 +112,7 @@ impl Follower<'_> {
         let source = Timeline::open(self.source.clone(), progress).await?;
         source.require_known_end()?;
         let mut head = Head::claim(&source, self.target.clone(), retention.unwrap_or(DEFAULT_RETENTION)).await?;
-        let (done, _) = catch_up(&source, &mut head, retention).await?;
+        let (done, _) = catch_up(&source, &mut head, retention, Scrutiny::Sizes).await?;
         (self.report)(Followed::CaughtUp(done));
         self.report_synced(&head, as_of);
         Ok(head)

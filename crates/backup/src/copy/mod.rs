@@ -6,10 +6,12 @@
 mod copier;
 mod follow;
 mod head;
+mod repair;
 mod retention;
 mod upkeep;
 
 pub use follow::{Followed, follow};
+pub use repair::Scrutiny;
 pub use retention::Retention;
 
 use crate::error::{Error, Result};
@@ -55,6 +57,12 @@ pub struct BackedUp {
     pub retention: Retention,
     /// The points before this one were deleted.
     pub expired_before: Option<Moment>,
+    /// Damaged objects of the backup that were copied again.
+    #[doc(hidden)]
+    pub replaced_objects: usize,
+    /// Damaged objects of the backup that the source no longer has.
+    #[doc(hidden)]
+    pub damaged_objects: usize,
 }
 
 /// Extends the backup in `target`, or starts one if that is empty. The first run copies all retained history. Applies the
@@ -69,8 +77,19 @@ pub async fn backup_with_retention(
     target: Arc<dyn Bucket>,
     retention: Option<Retention>,
 ) -> Result<BackedUp> {
+    backup_with_scrutiny(source, target, retention, Scrutiny::Sizes).await
+}
+
+/// Like [`backup_with_retention`], with a choice of how the objects of earlier runs are checked.
+#[doc(hidden)]
+pub async fn backup_with_scrutiny(
+    source: &Timeline,
+    target: Arc<dyn Bucket>,
+    retention: Option<Retention>,
+    scrutiny: Scrutiny,
+) -> Result<BackedUp> {
     let mut head = Head::claim(source, target, Retention::Forever).await?;
-    let (mut done, mut copier) = catch_up(source, &mut head, retention).await?;
+    let (mut done, mut copier) = catch_up(source, &mut head, retention, scrutiny).await?;
     done.expired_before = upkeep::run(&mut copier, &Mutex::new(head)).await?;
     (done.copied.objects, done.copied.bytes) = (copier.objects, copier.bytes);
     Ok(done)
@@ -81,11 +100,18 @@ async fn catch_up<'a>(
     source: &'a Timeline,
     head: &mut Head,
     retention: Option<Retention>,
+    scrutiny: Scrutiny,
 ) -> Result<(BackedUp, Copier<'a>)> {
     let mut run =
         Run { copier: Copier::listing(source, head.target().clone()).await?, head, done: BackedUp::default() };
-    run.done.copied.repaired =
-        run.head.state.is_some() && !run.copier.has_latest_state(&run.head.timeline(&source.progress)).await?;
+    let backup = run.head.timeline(&source.progress);
+    loop {
+        match run.repair(&backup, scrutiny).await {
+            Err(Error::Read(error)) => run.copier.recover_from(error).await?,
+            done => break done?,
+        }
+    }
+    run.done.copied.repaired = run.head.state.is_some() && !run.copier.has_latest_state(&backup).await?;
     source.progress.begin("copying");
     // So that a backup of this backup has the same origin.
     run.copier.copy_small(head::first_seal(source).await?.map(|(seq, _)| keys::chunk(seq))).await?;

@@ -1,5 +1,6 @@
 //! One file per command.
 
+mod all_clear;
 mod auth;
 pub mod backup;
 pub mod certs;

@@ -1,5 +1,6 @@
 //! `netsy status`: the status page in a terminal. Any node serves the data, on its client or health port.
 
+use super::all_clear::{self, is_primary_too_old, judge, tolerance};
 use super::backup::output::escaped;
 use super::member_names::MemberNames;
 use super::node_client::NodeArgs;
@@ -29,6 +30,9 @@ pub struct StatusArgs {
     /// Fail on any problem, or unless a recent check found the bucket restorable.
     #[arg(long)]
     check: bool,
+    /// Fail unless the cluster keeps serving without this node.
+    #[arg(long, value_name = "NODE", conflicts_with = "check")]
+    can_stop: Option<String>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -38,6 +42,9 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<()> {
     runtime.block_on(async {
         if args.check {
             return check(args).await;
+        }
+        if let Some(name) = &args.can_stop {
+            return can_stop(args, name).await;
         }
         let first = fetch(&args.node).await?;
         if args.json {
@@ -87,28 +94,17 @@ async fn check(args: &StatusArgs) -> anyhow::Result<()> {
         say(&format!("{status:#}\n"))?;
     } else {
         MemberNames::of(&status).apply(&mut status);
-        say(&problems(&status))?;
+        say(&(problems(&status) + &tolerance(&status)))?;
     }
     judge(&status)?;
     if args.json { Ok(()) } else { say(&format!("no problems; restorable {}\n", restorable(&status["bucket"]))) }
 }
 
-fn is_primary_too_old(status: &Value) -> bool {
-    status["bucket"]["verdict"]["primary_too_old"].as_bool() == Some(true)
-}
-
-/// Fails unless the status has no problem, and evidence that the bucket is restorable.
-fn judge(status: &Value) -> anyhow::Result<()> {
-    match (list(&status["trouble"]).len(), status["bucket"]["verdict"]["state"].as_str()) {
-        (0, Some("restorable")) => Ok(()),
-        (0, Some(_)) if is_primary_too_old(status) => {
-            bail!("the Primary is too old to report a verdict on the bucket: upgrade it, or run `netsy verify`")
-        }
-        (0, Some(_)) => bail!("the bucket is not known to be restorable: see bucket_check_failed in the Primary's log"),
-        (0, None) => bail!("the node reports no verdict on the bucket: upgrade it, or run `netsy verify`"),
-        (1, _) => bail!("the cluster has a problem"),
-        (count, _) => bail!("the cluster has {count} problems"),
-    }
+async fn can_stop(args: &StatusArgs, name: &str) -> anyhow::Result<()> {
+    let status = fetch(&args.node).await?;
+    say(&if args.json { format!("{status:#}\n") } else { problems(&status) + &tolerance(&status) })?;
+    all_clear::can_stop(&status, &MemberNames::of(&status).id(name))?;
+    if args.json { Ok(()) } else { say(&format!("{name} can be stopped\n")) }
 }
 
 /// A problem can quote the response of a store or a key service.
@@ -120,7 +116,7 @@ fn problems(status: &Value) -> String {
     out
 }
 
-async fn fetch(node: &NodeArgs) -> anyhow::Result<Value> {
+pub(super) async fn fetch(node: &NodeArgs) -> anyhow::Result<Value> {
     let (endpoint, code, body) = node.get("/status").await?;
     let response: Option<Value> = serde_json::from_slice(&body).ok();
     if let Some(why) = response.as_ref().and_then(|response| response["starting"].as_str()) {
@@ -146,6 +142,7 @@ fn format_status(before: &Value, now: &Value) -> String {
     if let Some(survives) = cluster["survives"].as_str() {
         out.push_str(&format!("{survives}\n"));
     }
+    out.push_str(&tolerance(now));
     if cluster["elections"] == "voters" {
         let needs = if cluster["elects_without_bucket"] == true {
             "without the bucket"
@@ -183,6 +180,7 @@ fn format_status(before: &Value, now: &Value) -> String {
         ("restorable", restorable(&now["bucket"])),
     ];
     out.push_str(&format!("\n{}", aligned(facts.map(|(name, fact)| vec![name.to_owned(), fact]).into())));
+    out.push_str(&usage::quota_table(&now["database"]["prefix_quotas"]));
     out.push_str("\nrecent elections\n");
     let elections: Vec<_> = list(&now["elections"]).iter().map(election).collect();
     out.push_str(&if elections.is_empty() { "  none since this node started\n".into() } else { aligned(elections) });
@@ -196,7 +194,7 @@ fn format_status(before: &Value, now: &Value) -> String {
     out
 }
 
-fn list(value: &Value) -> &[Value] {
+pub(super) fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
@@ -475,6 +473,9 @@ mod tests {
         assert!(judge(&status).is_err(), "a voter is not connected");
         status["trouble"] = json!([]);
         assert!(judge(&status).is_ok());
+        status["bucket"]["in_data_directory"] = json!(true);
+        assert!(judge(&status).is_err());
+        status["bucket"]["in_data_directory"] = json!(false);
         assert!(restorable(&status["bucket"]).ends_with("to revision 6, checked 12.0 s ago"));
         for state in [Value::Null, json!("unknown"), json!("behind"), json!("stale"), json!("unrestorable")] {
             status["bucket"]["verdict"]["state"] = state;

@@ -4,7 +4,7 @@ use super::backup::output::{base64, escaped};
 use super::backup::progress;
 use super::node_client::NodeArgs;
 use super::node_connection::CallError;
-use super::status::{aligned, binary_size};
+use super::status::{self, aligned, binary_size, list};
 use super::terminal::say;
 use anyhow::{Context, anyhow};
 use clap::Args;
@@ -37,16 +37,37 @@ pub struct UsageArgs {
 pub fn run(args: &UsageArgs) -> anyhow::Result<()> {
     let prefix = args.prefix.clone().unwrap_or_default().into_encoded_bytes();
     let request = UsageRequest { prefix: prefix.into(), depth: args.depth, limit: args.limit };
-    let usage = progress::run(async |progress| {
+    let (usage, quotas) = progress::run(async |progress| {
         let node = args.node.connect().await?;
         progress.begin("scanning the database");
         let response = tokio::time::timeout(SCAN_TIMEOUT, node.unary::<UsageResponse>(PATH, &request)).await;
         let response = response.unwrap_or_else(|_| Err(anyhow!("no response within {SCAN_TIMEOUT:?}")));
-        response
+        let usage = response
             .map_err(|error| explain_unknown_call(error, "usage"))
-            .with_context(|| format!("node at {}", node.endpoint))
+            .with_context(|| format!("node at {}", node.endpoint))?;
+        // A port that serves only gRPC has no status.
+        let status = status::fetch(&args.node).await.unwrap_or_default();
+        Ok((usage, status["database"]["prefix_quotas"].clone()))
     })?;
-    say(&if args.json { format!("{:#}\n", to_json(&usage)) } else { format_usage(&usage) })
+    say(&if args.json {
+        format!("{:#}\n", to_json(&usage, &quotas))
+    } else {
+        format_usage(&usage) + &quota_table(&quotas)
+    })
+}
+
+/// Formats `database.prefix_quotas` of a status. Empty without quotas.
+pub(super) fn quota_table(quotas: &Value) -> String {
+    if list(quotas).is_empty() {
+        return String::new();
+    }
+    let row = |quota: &Value| {
+        let [used, limit] = ["used_bytes", "limit_bytes"].map(|name| binary_size(quota[name].as_u64().unwrap_or(0)));
+        let state = if quota["refusing"] == true { "refuses writes" } else { "" };
+        vec![format!("  {used}"), limit, escaped(quota["pattern"].as_str().unwrap_or("").as_bytes()), state.to_owned()]
+    };
+    let head = ["  FULLEST", "LIMIT", "PATTERN"].map(str::to_owned).to_vec();
+    format!("\nquotas by prefix\n{}", aligned(std::iter::once(head).chain(list(quotas).iter().map(row)).collect()))
 }
 
 /// Replaces the error of a server that lacks the call behind `command`.
@@ -109,7 +130,7 @@ fn format_usage(usage: &UsageResponse) -> String {
     out
 }
 
-fn to_json(usage: &UsageResponse) -> Value {
+fn to_json(usage: &UsageResponse, quotas: &Value) -> Value {
     let prefix = |size: &PrefixSize| {
         json!({
             "prefix": base64(&size.prefix),
@@ -132,6 +153,7 @@ fn to_json(usage: &UsageResponse) -> Value {
         "prefixes": prefixes,
         "approximate": usage.approximate,
         "largest_keys": largest_keys,
+        "prefix_quotas": quotas,
     })
 }
 

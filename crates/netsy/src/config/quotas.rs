@@ -31,10 +31,14 @@ impl PrefixLimits {
             r.refuse(PREFIXES_KEY, format!("write an object with at most {PATTERNS_MAX} prefixes, like {example}"));
             return Self::default();
         };
-        let mut limits = Vec::new();
+        let mut limits: Vec<(String, Limit)> = Vec::new();
         for (pattern, value) in object {
-            match check_pattern(pattern).and_then(|()| limit(value)) {
-                Ok(limit) => limits.push((pattern.clone(), limit)),
+            let trimmed = trim(pattern);
+            match check_pattern(trimmed).and_then(|()| limit(value)) {
+                Ok(_) if limits.iter().any(|(known, _)| known == trimmed) => {
+                    r.refuse(PREFIXES_KEY, format!("{trimmed:?} is given twice: keep one of them"));
+                }
+                Ok(limit) => limits.push((trimmed.to_owned(), limit)),
                 Err(problem) => r.refuse(PREFIXES_KEY, format!("{pattern:?}: {problem}")),
             }
         }
@@ -63,6 +67,9 @@ fn check_pattern(pattern: &str) -> Result<(), String> {
     if pattern.ends_with('*') || pattern.split('/').any(|level| level != "*" && level.contains('*')) {
         return Err("* stands for a whole name and needs a / after it, as in \"/registry/*/\"".to_owned());
     }
+    if pattern.split('/').any(|level| trim(level) != level) {
+        return Err("a name begins or ends with a space, so it would limit nothing: remove the space".to_owned());
+    }
     Ok(())
 }
 
@@ -73,8 +80,9 @@ fn limit(value: &Value) -> Result<Limit, String> {
         None => {
             let number = values::integer(value).and_then(|n| u64::try_from(n).ok());
             let bytes = number.or_else(|| values::bytes(text?).ok());
-            // A small number is a percentage that lacks its sign.
-            bytes.filter(|bytes| !(1..1024).contains(bytes)).map(Limit::Bytes)
+            // A small number is a fraction, or a percentage that lacks its sign. Only a true zero exempts.
+            let is_zero = number == Some(0) || text.is_some_and(|text| !text.contains(|c| matches!(c, '1'..='9')));
+            bytes.filter(|bytes| *bytes >= 1024 || is_zero).map(Limit::Bytes)
         }
     };
     limit.ok_or_else(|| {
@@ -109,9 +117,17 @@ mod tests {
     }
 
     #[test]
+    fn a_prefix_is_trimmed_like_every_other_string() {
+        assert_eq!(quotas(&json!({ " /r/\t": "1%", "/s/ ": "0 B" })), Ok(vec!["/r/ 100".into(), "/s/ 0".into()]));
+        assert!(quotas(&json!({ "/r/": "1%", "/r/ ": 0 })).is_err_and(|problems| problems[0].contains("twice")));
+    }
+
+    #[test]
     fn bad_prefixes_and_limits_are_rejected() {
-        let patterns = ["", "/r/*", "/r/a*/"].map(|pattern| json!({ pattern: "1%" }));
+        let patterns = ["", " ", "/r/*", "/r/a*/", "/r/ a/", "/r /"].map(|pattern| json!({ pattern: "1%" }));
         let limits = [json!("0%"), json!("101%"), json!(40), json!(-1), json!("much"), Value::Null];
+        let fractions = ["0.4", ".04", "0.9 B", "0.0001 KiB", "4e-1"].map(|text| json!(text));
+        let limits = limits.into_iter().chain(fractions).chain([json!(0.4)]);
         for bad in patterns.into_iter().chain(limits.map(|limit| json!({ "/r/": limit }))).chain([json!("40%")]) {
             let problems = quotas(&bad).expect_err("invalid");
             assert!(problems[0].starts_with("limits.prefix_bytes_max: "), "{bad}: {problems:?}");

@@ -90,7 +90,9 @@ pub fn document(text: &str) -> anyhow::Result<Node> {
             Err(error) => match error.downcast_ref().and_then(|error| tab_before(&text, error)) {
                 Some(at) => text.replace_range(at..=at, " "),
                 None => {
-                    return Err(error.downcast::<ScanError>().map_or_else(|e| e, |e| anyhow!("is not valid YAML: {e}")));
+                    return Err(error
+                        .downcast::<ScanError>()
+                        .map_or_else(|e| e, |e| anyhow!("is not valid YAML: {e}")));
                 }
             },
             tree => return tree,

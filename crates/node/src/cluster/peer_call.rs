@@ -7,6 +7,7 @@ pub(crate) enum PeerCall {
     CheckEtcd,
     Clock,
     Digest,
+    Health,
     LastChunk,
     /// The body is a key ID as text. The response is empty once the peer has that key and has read the manifest again,
     /// and otherwise says why not.
@@ -18,10 +19,11 @@ pub(crate) enum PeerCall {
 }
 
 impl PeerCall {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::CheckEtcd,
         Self::Clock,
         Self::Digest,
+        Self::Health,
         Self::LastChunk,
         Self::LoadKey,
         Self::PrimaryView,
@@ -36,6 +38,7 @@ impl PeerCall {
             Self::CheckEtcd => "/netsy.peer.Migration/CheckEtcd",
             Self::Clock => "/netsy.peer.Clock/Now",
             Self::Digest => "/netsy.peer.Integrity/Digest",
+            Self::Health => "/netsy.peer.Status/Health",
             Self::LastChunk => "/netsy.peer.Transfer/LastChunk",
             Self::LoadKey => "/netsy.peer.Encryption/LoadKey",
             Self::PrimaryView => "/netsy.peer.Status/PrimaryView",

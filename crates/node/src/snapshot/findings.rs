@@ -93,7 +93,7 @@ impl BucketChecker {
     pub(crate) fn durability(&self, state: RestoreState) -> Option<String> {
         let manifest = self.snapshotter.registry.manifest()?;
         let (bucket, is_primary) = (self.object_log.bucket().describe(), self.driver.role().is_primary());
-        Some(verdict::durability(&manifest, &bucket, self.config.chunk_age, state, is_primary))
+        Some(verdict::durability(&manifest, &bucket, &self.config.data_dir, self.config.chunk_age, state, is_primary))
     }
 
     /// Returns the `durability` line for the caller to log. [`log_changes`](Self::log_changes) logs the later ones.

@@ -4,6 +4,7 @@
 use netsy_objects::encryption::unwrap_check::KeyFindings;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::QuorumRule;
+use std::path::Path;
 use std::time::Duration;
 
 /// Checks are a minute apart, and one may read for two more.
@@ -149,10 +150,17 @@ impl Evidence<'_> {
     }
 }
 
+/// Whether the store that is described as `store` is a directory inside `data_dir`.
+pub(crate) fn is_inside(store: &str, data_dir: &Path) -> bool {
+    let Some(store) = store.strip_prefix("file://") else { return false };
+    std::path::absolute(data_dir).is_ok_and(|data_dir| Path::new(store).starts_with(data_dir))
+}
+
 /// One line on what an acknowledged write survives.
 pub(crate) fn durability(
     manifest: &Manifest,
     bucket: &str,
+    data_dir: &Path,
     chunk_age: Duration,
     state: RestoreState,
     is_primary: bool,
@@ -176,6 +184,11 @@ pub(crate) fn durability(
     if state.needs_disks() {
         let state = state.name();
         format!("a write is acknowledged once {acknowledged}, but the bucket is {state}: keep all data directories")
+    } else if is_inside(bucket, data_dir) {
+        format!(
+            "a write is acknowledged once {acknowledged}: it survives a crash or power loss, but the store is inside the \
+             data directory, so losing that directory loses every key"
+        )
     } else {
         let caveat = match state {
             RestoreState::Unknown if is_primary => "; the bucket has not been checked yet",
@@ -214,6 +227,12 @@ mod tests {
             assert_eq!(verdict.state == RestoreState::Unrestorable, (0..4).any(has), "{verdict:?}");
             assert_eq!((verdict.problems.len(), verdict.state.needs_disks()), (problems, problems > 0), "{verdict:?}");
         }
+    }
+
+    #[test]
+    fn only_a_store_in_the_data_directory_is_lost_with_it() {
+        let stores = ["file:///data/n1/store", "file:///data/n1-bucket", "s3://data/n1/store"];
+        assert_eq!(stores.map(|store| is_inside(store, Path::new("/data/n1"))), [true, false, false]);
     }
 
     #[test]

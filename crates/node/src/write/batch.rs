@@ -180,8 +180,9 @@ impl LogWorker {
                         WriteRequest::LeaseExpire { id, .. } => Writer::Expiry(*id),
                         _ => writer,
                     };
-                    let evaluated =
-                        store.evaluate_by(&writer, primary.term, unix_millis(), &request, &self.values())?;
+                    let evaluated = self.with_overdraft(store, &request, |store| {
+                        store.evaluate_by(&writer, primary.term, unix_millis(), &request, &self.values())
+                    })?;
                     self.metrics.etcd.operations.evaluated(&request, &evaluated);
                     if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = request {
                         self.metrics.alarm_causes.record(store, member_id, Cause::Request);

@@ -1,7 +1,8 @@
-//! Logs that the quota was reached, and what fills it.
+//! What the Primary does at a full quota: it lets the writes pass that free space, and logs what fills the database.
 
 use crate::apply::usage::describe_largest;
 use crate::write::worker::LogWorker;
+use netsy_mvcc::{Error, Evaluated, Store, WriteRequest};
 use std::time::Duration;
 
 /// How long the log line waits for the scan.
@@ -9,6 +10,39 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(20);
 const UNKNOWN: &str = "unknown: run `netsy usage`";
 
 impl LogWorker {
+    /// Runs `evaluate`, and once more without the quotas if they refuse a request that the overdraft allows.
+    pub(super) fn with_overdraft(
+        &self,
+        store: &mut Store,
+        request: &WriteRequest,
+        evaluate: impl Fn(&mut Store) -> Result<Evaluated, Error>,
+    ) -> Result<Evaluated, Error> {
+        let result = evaluate(store);
+        if !matches!(result, Err(Error::NoSpace)) {
+            return result;
+        }
+        let (overdraft, refused, compacted) =
+            (&self.metrics.overdraft, store.take_refused_puts(), store.compact_revision());
+        let free_bytes = self.db_bytes_max.saturating_sub(self.metrics.usage.bytes());
+        match refused.first() {
+            Some(_) if overdraft.allows_updates(&refused, compacted, free_bytes) => {
+                store.waiving_quotas(&refused, evaluate)
+            }
+            Some(put) => {
+                overdraft.note_refusal(put);
+                result
+            }
+            None if overdraft.allows_compaction_record(request, compacted) => {
+                let result = store.waiving_quotas(&[], evaluate);
+                if result.as_ref().is_ok_and(|evaluated| evaluated.entry.is_some()) {
+                    overdraft.note_compaction_record();
+                }
+                result
+            }
+            None => result,
+        }
+    }
+
     /// The scan runs in the background, because the deletes and compactions that free space must not wait for it.
     pub(super) fn report_nospace(&self) {
         let (used, limit) = (self.metrics.usage.bytes(), self.db_bytes_max);

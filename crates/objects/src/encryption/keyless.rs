@@ -5,10 +5,11 @@ use super::{EncryptedSnapshotManifest, KeyObject, key_id_of};
 use crate::bucket::Bucket;
 use crate::format::file::verified_header;
 use crate::keys::{self, SnapshotKey};
-use crate::manifest::{JsonObject, SnapshotManifest};
+use crate::manifest::{ElectorLock, JsonObject, Registration, SnapshotManifest};
 use crate::object_log::{LogListing, LogPoint, ObjectLog};
 use crate::placeholder::{ClusterObject, Contents, Placeholder};
-use crate::read::{ReadError, get, list_all, twice};
+use crate::reach::LogReach;
+use crate::read::{ReadError, get, list_all, retried, twice};
 use crate::snapshot::check_part_sizes;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -27,12 +28,15 @@ pub fn verify<'a>(
     progress: &'a (dyn Fn(usize) + Sync),
 ) -> BoxFuture<'a, Result<Vec<ReadError>, ReadError>> {
     Box::pin(async move {
-        let backup_end = match ClusterObject::read(&**bucket).await? {
-            Some((ClusterObject::Placeholder(Placeholder { holds: Contents::Backup { state, .. }, .. }), _)) => {
-                Some(state.map_or(ChunkSeq(0), |state| state.end.seq))
+        let cluster = ClusterObject::read(&**bucket).await?.map(|(object, _)| object);
+        let backup_end = match &cluster {
+            Some(ClusterObject::Placeholder(Placeholder { holds: Contents::Backup { state, .. }, .. })) => {
+                Some(state.as_ref().map_or(ChunkSeq(0), |state| state.end.seq))
             }
             _ => None,
         };
+        // Before the listing, which then includes it.
+        let reach = recorded_reach(&**bucket, cluster.as_ref()).await?;
         let snapshots = list_all(&**bucket, keys::SNAPSHOTS, None).await?;
         let mut listing = ObjectLog::new(bucket.clone(), "").list(ChunkSeq(0)).await?;
         // An unfinished run may have added more to a backup.
@@ -75,9 +79,31 @@ pub fn verify<'a>(
         let sizes = snapshots.iter().map(|object| (object.key.as_str(), object.size)).collect();
         damage.extend(newest.as_ref().and_then(|manifest| check_part_sizes(manifest, &sizes).err()));
         let start = newest.map_or(LogPoint::START, |manifest| manifest.covers());
-        damage.extend(check_continuity(&listing, &headers, start, backup_end).err());
+        damage.extend(check_continuity(&listing, &headers, start, backup_end, reach).err());
+        damage.extend(cluster.is_none().then(|| ReadError::Missing { key: keys::CLUSTER.to_owned() }));
         Ok(damage)
     })
+}
+
+/// Checks the checksums of one chunk, segment or object of a snapshot, and that its header matches its name.
+#[doc(hidden)]
+pub async fn check_object(bucket: &dyn Bucket, key: &str) -> Result<(), ReadError> {
+    twice(|| read_object(bucket, key, &|_| {})).await.map(drop)
+}
+
+/// The furthest entry that the manifest, the lock or a registration records. A damaged object records nothing.
+async fn recorded_reach(bucket: &dyn Bucket, cluster: Option<&ClusterObject>) -> Result<Option<LogReach>, ReadError> {
+    let mut reach = match cluster {
+        Some(ClusterObject::Manifest(manifest)) => LogReach::of(&manifest.extra),
+        _ => None,
+    };
+    let lock = retried(bucket, || bucket.get(keys::ELECTOR)).await?;
+    reach = reach.max(lock.and_then(|lock| LogReach::of(&ElectorLock::from_json(&lock.bytes).ok()?.extra)));
+    for object in list_all(bucket, keys::NODES, None).await? {
+        let read = retried(bucket, || bucket.get(&object.key)).await?;
+        reach = reach.max(read.and_then(|read| LogReach::of(&Registration::from_json(&read.bytes).ok()?.extra)));
+    }
+    Ok(reach)
 }
 
 enum Object {
@@ -110,12 +136,13 @@ fn misplaced(key: &str) -> ReadError {
     ReadError::bad(key, "its header does not match its name")
 }
 
-/// Checks that the log leads from `start` to its end without a gap in chunks or entries.
+/// Checks that the log leads from `start` to its end without a gap in chunks or entries, and as far as it is known to reach.
 fn check_continuity(
     listing: &LogListing,
     headers: &HashMap<String, FileHeader>,
     start: LogPoint,
     end: Option<ChunkSeq>,
+    reach: Option<LogReach>,
 ) -> Result<(), ReadError> {
     let mut reached = Some(start.last_index.0);
     for key in listing.plan(start.seq, &HashSet::new())?.iter().map(|source| source.key()) {
@@ -126,6 +153,13 @@ fn check_continuity(
             return Err(ReadError::bad(key, format!("it does not continue from entry {reached}")));
         }
         reached = header.map(|header| header.last_index);
+    }
+    if let Some((reached, reach)) = reached.zip(reach).filter(|(reached, reach)| *reached < reach.last_index.0) {
+        let LogReach { last_index, revision } = reach;
+        let reason = format!(
+            "it ends at entry {reached}, but is known to have reached entry {last_index} (revision {revision})"
+        );
+        return Err(ReadError::bad(keys::LOG, reason));
     }
     let last = listing.end().max(start.seq);
     end.filter(|end| last < *end).map_or(Ok(()), |end| Err(ReadError::Gap { first: last.next(), last: end }))

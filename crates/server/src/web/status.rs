@@ -10,20 +10,24 @@ use http::{Response, StatusCode};
 use netsy_api::ids::NodeId;
 use netsy_api::log::AlarmKind;
 use netsy_node::{
-    BucketView, ElectionSeen, KnownBy, NodeStatus, NodeView, Overview, Progress, Restorability, SnapshotSeen,
+    BucketView, ElectionSeen, KnownBy, NodeHealth, NodeStatus, NodeView, Overview, Progress, Restorability,
+    SnapshotSeen, Tolerance,
 };
 use netsy_service::metrics::REQUEST_SECONDS;
 use netsy_service::{Service, WriteSample, alarm_name};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+type Health = BTreeMap<NodeId, NodeHealth>;
+
 pub(super) async fn status(service: &Service, with_history: bool) -> Response<Bytes> {
-    let overview = service.node().overview().await;
+    let (overview, health) = tokio::join!(service.node().overview(), service.node().health_of_nodes());
     let verdict = service.node().restorability().await;
     // Read first, so that no sample is newer than the status.
     let history = with_history.then(|| service.write_history());
-    let mut status = to_json(service, &overview, verdict);
+    let mut status = to_json(service, &overview, verdict, &health);
     if let Some(history) = history {
         let sample = |sample: &WriteSample| json!({ "up_ms": sample.up.as_millis() as u64, "writes": writes(sample) });
         status["history"] = history.iter().map(sample).collect();
@@ -42,7 +46,7 @@ fn fresh(code: StatusCode, body: &Value) -> Response<Bytes> {
     response
 }
 
-fn to_json(service: &Service, overview: &Overview, verdict: Restorability) -> Value {
+fn to_json(service: &Service, overview: &Overview, verdict: Restorability, health: &Health) -> Value {
     let cluster = &overview.cluster;
     let status = service.node().status();
     let sample = service.write_sample();
@@ -51,6 +55,9 @@ fn to_json(service: &Service, overview: &Overview, verdict: Restorability) -> Va
     let nodes = cluster.nodes.iter().zip(&overview.progress);
     let (migration, electorate) = (service.migration_view(), service.node().electorate());
     let cannot_follow = Vec::from_iter(text(&migration.problem).map(|why| format!("cannot follow etcd: {why}")));
+    let tolerance = service.node().tolerance(overview, health);
+    let own =
+        [archive.trouble(), service.node().integrity_status().trouble(), trouble(&status, overview), cannot_follow];
     // Fails only if the clock is before 1970.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     json!({
@@ -73,17 +80,20 @@ fn to_json(service: &Service, overview: &Overview, verdict: Restorability) -> Va
             "encryption": service.node().encryption(),
             "migration": migration.migration.map(|record| json!({ "state": record.state_name(), "from": record.endpoints })),
             "survives": text(&cluster.survives),
+            "healthy_voters": tolerance.healthy.len(),
+            "spare_voters": tolerance.spare(),
             "quorum_lost": cluster.quorum_lost,
             "quorum_late": overview.quorum_late,
             "committed": overview.committed.0,
             "revision": service.node().revision().0,
         },
-        "trouble": ([archive.trouble(), service.node().integrity_status().trouble(), trouble(&status, overview), cannot_follow].concat()),
-        "nodes": nodes.map(|(node, progress)| node_of(service, overview, node, progress.as_ref())).collect::<Vec<_>>(),
+        "trouble": with_reports(own.concat(), overview, health),
+        "nodes": nodes.map(|(node, progress)| node_of(service, overview, &tolerance, node, progress.as_ref())).collect::<Vec<_>>(),
         "database": {
             "size_bytes": status.db_size,
             "in_use_bytes": status.db_size_in_use,
             "quota_bytes": status.db_quota,
+            "prefix_quotas": prefix_quotas(service, health),
             "compact_revision": service.node().compact_revision().0.max(0),
             "keys": overview.keys,
             "leases": status.leases,
@@ -125,6 +135,39 @@ fn trouble(status: &NodeStatus, overview: &Overview) -> Vec<String> {
     found
 }
 
+/// Adds what the nodes report about themselves. A problem of the whole cluster appears once.
+fn with_reports(mut found: Vec<String>, overview: &Overview, health: &Health) -> Vec<String> {
+    let cluster = &overview.cluster;
+    let mut reported = vec![];
+    for (name, report) in health {
+        // The line about a voter that is not connected says enough.
+        if cluster.nodes.iter().any(|node| node.node_id == *name && !node.answers) {
+            continue;
+        }
+        let is_new = |problem: &&String| !found.contains(problem);
+        let problems = report.unfit.iter().chain(&report.problems).filter(is_new);
+        reported.extend(problems.map(|problem| format!("node {name} reports: {problem}")));
+        reported.extend(report.refusing_quotas.iter().map(|pattern| {
+            format!(
+                "the quota {pattern:?} of limits.prefix_bytes_max refuses writes on node {name}: see `netsy usage`, then delete \
+                 keys and compact, or raise it"
+            )
+        }));
+    }
+    found.append(&mut reported);
+    found
+}
+
+/// Only the patterns, which are configuration: the prefixes that match them are clients' keys.
+fn prefix_quotas(service: &Service, health: &Health) -> Option<Vec<Value>> {
+    let quotas = service.node().quota_usage().into_iter().map(|usage| {
+        let pattern = &usage.quota.pattern;
+        let refusing = health.values().any(|report| report.refusing_quotas.contains(pattern));
+        json!({ "pattern": pattern, "used_bytes": usage.bytes, "limit_bytes": usage.quota.bytes_max, "refusing": refusing })
+    });
+    Some(quotas.collect::<Vec<_>>()).filter(|quotas| !quotas.is_empty())
+}
+
 /// Whether the node runs a different database from the one that holds its vote (R11).
 fn has_lost_vote(node: &NodeView) -> bool {
     node.votes_with.zip(node.database).is_some_and(|(votes, runs)| votes != runs)
@@ -140,7 +183,13 @@ fn seconds(duration: Duration) -> f64 {
     duration.as_millis() as f64 / 1000.0
 }
 
-fn node_of(service: &Service, overview: &Overview, node: &NodeView, progress: Option<&Progress>) -> Value {
+fn node_of(
+    service: &Service,
+    overview: &Overview,
+    tolerance: &Tolerance,
+    node: &NodeView,
+    progress: Option<&Progress>,
+) -> Value {
     let cluster = &overview.cluster;
     let is = |role: &Option<NodeId>| role.as_ref() == Some(&node.node_id);
     let has_lost_vote = has_lost_vote(node);
@@ -153,6 +202,7 @@ fn node_of(service: &Service, overview: &Overview, node: &NodeView, progress: Op
         "voter_lost": has_lost_vote,
         "connected": node.answers,
         "stopped": node.stopped,
+        "can_stop": tolerance.can_stop(&node.node_id),
         "version": text(&node.version),
         "client_urls": node.client_urls,
         "log_end": progress.map(|p| p.held.0),
@@ -194,6 +244,7 @@ fn bucket(service: &Service, place: &str, bucket: &BucketView, verdict: &Restora
     let metrics = service.node().metrics();
     json!({
         "place": place,
+        "in_data_directory": service.node().is_store_in_data_dir(),
         "answered_seconds_ago": bucket.answered.map(seconds),
         "trouble": bucket.trouble,
         "last_entry": bucket.last_index.0,

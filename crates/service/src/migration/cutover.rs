@@ -18,7 +18,8 @@ impl Follower<'_> {
     /// All that precedes the fence. It changes nothing in etcd.
     pub(super) async fn check_cutover(&self, options: &Cutover) -> Result<(), MigrationError> {
         let pause_max = Duration::from_millis(options.pause_ms_max.into());
-        self.check_own_state()?;
+        self.shared.progress.begin("checking netsy");
+        super::readiness::check(self.node).await?;
         self.etcd.member().await?.check_alarms(&*self.record()?).await?;
         if options.quiet_ms == 0 {
             self.compare().await?;
@@ -56,16 +57,6 @@ impl Follower<'_> {
         let paused_ms = began.elapsed().as_millis() as u64;
         tracing::info!(event = "cutover_done", paused_ms, "etcd is fenced, and this cluster has taken over");
         Ok(())
-    }
-
-    /// Fails if this cluster would refuse writes.
-    fn check_own_state(&self) -> Result<(), MigrationError> {
-        let status = self.node.status();
-        status.ready.map_err(MigrationError::Refused)?;
-        if !status.alarms.is_empty() {
-            return refuse("netsy has an alarm: see `netsy status`");
-        }
-        super::preflight::check_quota(self.node, "the copy", status.db_size_in_use)
     }
 
     /// Freezes etcd, and returns the steps that complete the copy and end the migration.

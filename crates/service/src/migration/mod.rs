@@ -16,6 +16,7 @@ pub(crate) mod operator;
 mod other_clients;
 pub(crate) mod preflight;
 pub(crate) mod proxy;
+mod readiness;
 mod same_history;
 mod scratch_file;
 mod spool;

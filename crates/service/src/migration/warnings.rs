@@ -5,7 +5,6 @@ use bytes::Bytes;
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_api::record::Migration;
 use netsy_node::Node;
-use std::path::Path;
 use std::time::Duration;
 
 const FLAGS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,7 +21,7 @@ pub(super) async fn warnings(node: &Node, record: &Migration) -> Vec<String> {
              set --auto-compaction-retention or compaction_interval on every node"
         ));
     }
-    if is_inside(&node.cluster_view().await.store, &node.config().data_dir) {
+    if node.is_store_in_data_dir() {
         warnings.push(
             "netsy has no bucket outside its data directory, so losing that disk would lose every key: start again with \
              NETSY_STORAGE_URL or storage.bucket_name set"
@@ -68,11 +67,6 @@ fn retention_flag(page: &str) -> Option<String> {
     retention.filter(|value| value.bytes().any(|byte| matches!(byte, b'1'..=b'9'))).map(str::to_owned)
 }
 
-fn is_inside(store: &str, data_dir: &Path) -> bool {
-    let Some(store) = store.strip_prefix("file://") else { return false };
-    std::path::absolute(data_dir).is_ok_and(|data_dir| Path::new(store).starts_with(data_dir))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,11 +82,5 @@ mod tests {
         assert_eq!(found("etcd --auto-compaction-retention=1 --auto-compaction-retention 0s"), None);
         assert_eq!(found("etcd --auto-compaction-mode=revision"), None);
         assert_eq!(retention_flag("404 page not found"), None);
-    }
-
-    #[test]
-    fn only_a_store_in_the_data_directory_is_no_bucket() {
-        let stores = ["file:///data/n1/store", "file:///data/n1-bucket", "s3://data/n1/store"];
-        assert_eq!(stores.map(|store| is_inside(store, Path::new("/data/n1"))), [true, false, false]);
     }
 }

@@ -115,6 +115,19 @@ async fn a_bucket_and_its_backup_reveal_nothing_and_every_command_needs_the_key(
 }
 
 #[tokio::test]
+async fn verify_without_a_key_notices_that_the_end_of_the_log_is_missing() {
+    netsy_only!();
+    let (mut nodes, _) = encrypted_node().await;
+    nodes.node(1).client().await.put("after the snapshot", "value").await;
+    nodes.node(1).stop().await;
+    let store = text(nodes.store());
+    assert!(run("", &["verify", &store]).unwrap().contains("lacks no object"));
+    std::fs::remove_file(files(&nodes.store().join("log"), ".netsy").into_iter().max().unwrap()).unwrap();
+    let refusal = run("", &["verify", &store]).unwrap_err();
+    assert!(refusal.contains("is known to have reached"), "{refusal}");
+}
+
+#[tokio::test]
 async fn a_restore_encrypts_under_a_new_key_or_decrypts_on_request() {
     netsy_only!();
     let (source, key) = encrypted_node().await;

@@ -1,5 +1,6 @@
 //! Clusters of real processes, and what operators do with them.
 
+mod all_clear;
 mod archive;
 mod auth;
 mod backup;
@@ -18,6 +19,7 @@ mod incomplete;
 mod logs;
 mod metrics;
 mod operator;
+mod quotas;
 mod recover;
 mod renamed;
 mod status;

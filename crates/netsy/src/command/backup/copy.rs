@@ -8,7 +8,7 @@ use crate::config::values::{self, ValueError};
 use crate::{input, logs};
 use anyhow::ensure;
 use clap::Args;
-use netsy_backup::{BackedUp, Copied, Retention, utc};
+use netsy_backup::{BackedUp, Copied, Retention, Scrutiny, utc};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -20,6 +20,9 @@ pub struct BackupArgs {
     /// Delete restore points older than this, like 30d, or keep them forever. Stored in the backup for later runs.
     #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     retention: Option<Retention>,
+    /// Read every object of the backup, and copy damaged ones again. Otherwise only their sizes are checked.
+    #[arg(long, conflicts_with = "follow")]
+    read_all: bool,
     /// Keep running, and copy new writes within seconds.
     #[arg(long)]
     follow: bool,
@@ -64,7 +67,8 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
         let timeline = source.open_timeline(progress).await?;
         timeline.require_known_end()?;
         let target = target.open_writable().await?;
-        let done = netsy_backup::backup_with_retention(&timeline, target.clone(), args.retention).await?;
+        let scrutiny = if args.read_all { Scrutiny::Contents } else { Scrutiny::Sizes };
+        let done = netsy_backup::backup_with_scrutiny(&timeline, target.clone(), args.retention, scrutiny).await?;
         progress::warn_of_damage(&timeline);
         Ok((done, timeline, target.describe()))
     })?;
@@ -83,6 +87,7 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
 
 pub(super) fn report(done: &BackedUp, target: &str) -> anyhow::Result<()> {
     warn(&done.copied);
+    warn_of_damage(done);
     let (objects, bytes, revision) =
         (count(done.copied.objects, "object"), size(done.copied.bytes), done.copied.revision);
     let mut lines = format!("Copied {objects} ({bytes}). The backup in {target} reaches revision {revision}.\n");
@@ -96,6 +101,20 @@ pub(super) fn report(done: &BackedUp, target: &str) -> anyhow::Result<()> {
     };
     lines.extend(done.expired_before.map(|first| format!("Deleted the points before {first}.\n")));
     say(&lines)
+}
+
+fn warn_of_damage(done: &BackedUp) {
+    if done.replaced_objects > 0 {
+        let objects = count(done.replaced_objects, "damaged object");
+        logs::on_stderr(&format!("warning: replaced {objects} of the backup: check the backup's storage"));
+    }
+    if done.damaged_objects > 0 {
+        let objects = count(done.damaged_objects, "damaged object");
+        logs::on_stderr(&format!(
+            "warning: the backup has {objects} that the source cannot replace. Its latest state does not depend on that: run \
+             `netsy verify` for the earlier points"
+        ));
+    }
 }
 
 fn warn(copied: &Copied) {

@@ -1,12 +1,15 @@
 //! What a node reports about itself and its cluster.
 
+pub(crate) mod health;
 pub(crate) mod member_list;
 pub(crate) mod overview;
 pub(crate) mod primary_view;
 pub(crate) mod snapshots;
 pub mod stats;
+pub(crate) mod tolerance;
 
 use crate::api::Node;
+use crate::snapshot::verdict::is_inside;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::log::AlarmKind;
 use std::sync::atomic::Ordering;
@@ -51,6 +54,7 @@ pub(crate) struct StatusCache {
     started: Instant,
     /// Held while an overview reads the database.
     reading: tokio::sync::Mutex<()>,
+    health: health::Cache,
     primary_view: primary_view::Cache,
     snapshots: snapshots::SnapshotList,
 }
@@ -60,6 +64,7 @@ impl StatusCache {
         Self {
             started: Instant::now(),
             reading: Default::default(),
+            health: Default::default(),
             primary_view: Default::default(),
             snapshots: Default::default(),
         }
@@ -98,6 +103,12 @@ impl Node {
             storage_missed,
             quorum_lost: lost.map(|(text, _)| text),
         }
+    }
+
+    /// Whether the bucket is a directory inside the data directory, and would be lost with it.
+    #[doc(hidden)]
+    pub fn is_store_in_data_dir(&self) -> bool {
+        is_inside(&self.0.object_log.bucket().describe(), &self.0.config.data_dir)
     }
 
     /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object

@@ -1,7 +1,7 @@
 //! Routes incoming peer traffic to the node's components.
 
 use super::admission::Admission;
-use crate::api::status::{member_list, primary_view};
+use crate::api::status::{health, member_list, primary_view};
 use crate::api::{Components, Node};
 use crate::cluster::description::Description;
 use crate::cluster::peer_call::PeerCall;
@@ -141,6 +141,7 @@ impl Handler for PeerHandler {
         match PeerCall::of_path(&request.path) {
             Some(PeerCall::Clock) => ready(clock_skew::serve()).boxed(),
             Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
+            Some(PeerCall::Health) => ready(health::serve(&Node(node))).boxed(),
             Some(PeerCall::LastChunk) => async move { node.driver.serve_last_chunk(request.body).await }.boxed(),
             Some(PeerCall::LoadKey) => {
                 async move { encryption::serve(&node.registry.store, &request.body).await }.boxed()

@@ -91,6 +91,10 @@ impl Node {
             tracing::info!(event = "drain_vote_kept", "stopped: this node keeps its vote, so keep its data directory");
             return Exit::Stopped;
         }
+        if self.is_store_in_data_dir() {
+            tracing::info!(event = "drain_store_kept", "stopped: the store is inside the data directory, so keep that");
+            return Exit::Stopped;
+        }
         let what = if has_peers { "the cluster no longer needs this node" } else { "object storage has everything" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped

@@ -107,6 +107,35 @@ async fn a_backup_that_lost_objects_is_reported_and_repaired() {
 }
 
 #[tokio::test]
+async fn every_damaged_object_of_a_backup_is_replaced_but_never_by_a_damaged_original() {
+    let (mut source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let to = source.directory().join("backup");
+    write_until(&client, || !manifests(&source.store()).is_empty()).await;
+    source.node(1).stop().await;
+    let back_up = |flags: &[&str]| backup_with(&source, &to, flags).unwrap();
+    back_up(&[]);
+    let all = ["log", "segments", "snapshots"].map(|prefix| files(&to.join(prefix))).concat();
+    let objects: Vec<_> = all.iter().filter(|path| path.extension().is_some_and(|ending| ending == "netsy")).collect();
+    let mut random = Random::new(3);
+    for round in 0..9 {
+        let victim = objects[random.number() as usize % objects.len()];
+        let intact = std::fs::read(victim).unwrap();
+        match round % 3 {
+            0 => std::fs::write(victim, "").unwrap(),
+            1 => std::fs::write(victim, &intact[..random.number() as usize % intact.len()]).unwrap(),
+            _ => flip_a_bit(victim),
+        }
+        let output = back_up(if round % 3 == 2 { &["--read-all"] } else { &[] });
+        assert!(output.contains("replaced 1 damaged object"), "{}: {output}", victim.display());
+        assert!(std::fs::read(victim).unwrap() == intact);
+    }
+    let original = source.store().join(objects[objects.len() / 2].strip_prefix(&to).unwrap());
+    std::fs::write(original, "").unwrap();
+    drop(backup(&source, &to));
+    assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
+}
+
+#[tokio::test]
 async fn a_copy_that_has_diverged_neither_extends_the_backup_nor_serves_a_revert() {
     let (mut original, client) = started(1, "").await;
     client.put("key", "common").await;

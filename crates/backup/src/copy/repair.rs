@@ -1,0 +1,75 @@
+//! Finds objects that were damaged after they were copied into a backup, and copies them again.
+
+use super::Run;
+use crate::error::Result;
+use crate::timeline::{Catalog, Timeline, start_of};
+use futures::{StreamExt, stream};
+use netsy_objects::Bucket;
+use netsy_objects::encryption::keyless::check_object;
+use netsy_objects::read::ReadError;
+use std::collections::BTreeMap;
+
+const READS_PARALLEL: usize = 8;
+
+/// Which of the backup's earlier objects a run reads.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scrutiny {
+    /// Those that are empty, or whose size differs from the source's or from that in their snapshot's manifest.
+    Sizes,
+    /// All of them.
+    Contents,
+}
+
+fn part_sizes(catalog: &Catalog) -> impl Iterator<Item = (String, u64)> {
+    catalog.bases.iter().flatten().flat_map(|snapshot| &snapshot.parts).map(|part| (part.key.clone(), part.bytes))
+}
+
+/// The objects that a restore from the source can use. Another chunk may be a void seal under a reused name (R4).
+fn originals(source: &Catalog) -> BTreeMap<String, u64> {
+    let log = source.bases.iter().flat_map(|base| source.plan(start_of(base).seq).objects);
+    log.map(|object| (object.key(), object.bytes())).chain(part_sizes(source)).collect()
+}
+
+/// `None` if the object is intact.
+async fn damage(bucket: &dyn Bucket, key: &str) -> Result<Option<ReadError>> {
+    match check_object(bucket, key).await {
+        Err(error @ (ReadError::Bad { .. } | ReadError::Missing { .. })) => Ok(Some(error)),
+        checked => Ok(checked.map(|()| None)?),
+    }
+}
+
+impl Run<'_, '_> {
+    /// What cannot be replaced stays in place, and is recorded as damage of `backup`.
+    pub(super) async fn repair(&mut self, backup: &Timeline, scrutiny: Scrutiny) -> Result<()> {
+        let (Some(state), source) = (&self.head.state, self.copier.source) else { return Ok(()) };
+        let (theirs, own) = (source.catalog().await?, backup.catalog().await?);
+        let originals = originals(&theirs);
+        let log = own.objects().into_iter().map(|object| (object.key(), object.bytes()));
+        let mut suspects: BTreeMap<_, _> = log.chain(part_sizes(&own)).collect();
+        suspects.retain(|key, expected| {
+            let expected = originals.get(key).unwrap_or(expected);
+            let is_suspect = |size: u64| scrutiny == Scrutiny::Contents || size == 0 || size != *expected;
+            self.copier.size_of(key).is_some_and(is_suspect)
+        });
+        if suspects.is_empty() {
+            return Ok(());
+        }
+        self.check_history(&theirs, state).await?;
+        source.progress.begin("checking the backup");
+        let check = |key: String| async move { (damage(&**backup.log.bucket(), &key).await, key) };
+        let mut checked = stream::iter(suspects.into_keys()).map(check).buffered(READS_PARALLEL);
+        while let Some((found, key)) = checked.next().await {
+            // If the backup's copy is intact, it is the source's that differs.
+            let Some(error) = found? else { continue };
+            if originals.contains_key(&key) && damage(&**source.log.bucket(), &key).await?.is_none() {
+                self.copier.replace(key).await?;
+                self.done.replaced_objects += 1;
+            } else {
+                backup.record_damage(error);
+                self.done.damaged_objects += 1;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! What is wrong with each node, as that node itself knows it. A verdict on the cluster must not rest on one node's view.
+
+use crate::api::Node;
+use crate::cluster::peer_call::PeerCall;
+use bytes::Bytes;
+use futures::future::join_all;
+use netsy_api::ids::NodeId;
+use netsy_peer::ForwardReply;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The status port is unauthenticated: this bounds the load that its clients put on the other nodes.
+const CACHE_TIME: Duration = Duration::from_secs(1);
+
+/// One node's report on itself.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct NodeHealth {
+    /// Why it cannot store writes or serve clients.
+    #[prost(string, optional, tag = "1")]
+    pub unfit: Option<String>,
+    /// What else an operator must attend to.
+    #[prost(string, repeated, tag = "2")]
+    pub problems: Vec<String>,
+    /// The patterns of the quotas by prefix that have lately refused a write.
+    #[prost(string, repeated, tag = "3")]
+    pub refusing_quotas: Vec<String>,
+}
+
+type Reports = BTreeMap<NodeId, NodeHealth>;
+
+#[derive(Default)]
+pub(crate) struct Cache(tokio::sync::Mutex<Option<(Instant, Reports)>>);
+
+impl Node {
+    /// The reports of this node and of every connected one, except those of a release that makes none.
+    #[doc(hidden)]
+    pub async fn health_of_nodes(&self) -> BTreeMap<NodeId, NodeHealth> {
+        let mut cache = self.0.status_cache.health.0.lock().await;
+        if cache.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TIME) {
+            let remotes = self.0.peers.connected();
+            let reports = join_all(remotes.iter().map(|remote| self.request_health(&remote.node_id))).await;
+            *cache = Some((Instant::now(), reports.into_iter().flatten().collect()));
+        }
+        let mut reports = cache.as_ref().map(|(_, reports)| reports.clone()).unwrap_or_default();
+        reports.insert(self.0.config.node_id.clone(), self.own_health());
+        reports
+    }
+
+    async fn request_health(&self, of: &NodeId) -> Option<(NodeId, NodeHealth)> {
+        // A refusal is prompt, so only silence outlasts the shorter timeout.
+        let call = self.0.peers.call(of, PeerCall::Health, Bytes::new(), 2 * REQUEST_TIMEOUT);
+        let health = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
+            Ok(response) => NodeHealth::decode(response?).ok()?,
+            Err(_) => {
+                NodeHealth { unfit: Some(format!("no response within {REQUEST_TIMEOUT:?}")), ..Default::default() }
+            }
+        };
+        Some((of.clone(), health))
+    }
+
+    fn own_health(&self) -> NodeHealth {
+        let damage = self.damage().map(|damage| format!("the local database is damaged: {damage}"));
+        NodeHealth {
+            unfit: damage.or(self.status().ready.err()),
+            problems: [self.archive_status().trouble(), self.integrity_status().trouble()].concat(),
+            refusing_quotas: self.0.metrics.overdraft.refusing(),
+        }
+    }
+}
+
+/// Responds to another node's request.
+pub(crate) fn serve(node: &Node) -> ForwardReply {
+    ForwardReply::Answer(node.own_health().encode_to_vec().into())
+}

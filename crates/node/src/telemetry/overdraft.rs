@@ -1,0 +1,152 @@
+//! The writes that pass a full quota because space cannot be freed without them, and the record of those that do not.
+//!
+//! Kubernetes deletes a Pod, or any object with a finalizer, by first updating it, and kube-apiserver records a compaction in a
+//! key before it requests it. Such writes draw on an overdraft that each compaction renews.
+
+use netsy_api::etcdserverpb::RequestOp;
+use netsy_api::etcdserverpb::request_op::Request;
+use netsy_api::ids::Revision;
+use netsy_mvcc::{RefusedPut, WriteRequest};
+use netsy_peer::LogRateLimit;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A Pod's deletion takes an update for its deadline, several for its status and one for each finalizer.
+const UPDATES_PER_KEY_MAX: u32 = 8;
+/// What those updates may add to the value in total.
+const GROWTH_BYTES_MAX: u64 = 4 << 10;
+const KEYS_MAX: usize = 1 << 18;
+/// How long after its last refusal a quota is reported as refusing.
+const REFUSING_FOR: Duration = Duration::from_secs(60);
+
+const KUBERNETES_COMPACTION_KEY: &[u8] = b"compact_rev_key";
+/// Its value is a revision in decimal.
+const REVISION_DIGITS_MAX: usize = 19;
+
+/// Only the Primary draws on it, so a new Primary starts with a full one.
+#[derive(Debug, Default)]
+pub(crate) struct Overdraft {
+    drawn: Mutex<Drawn>,
+    /// The last refusal of each configured pattern.
+    refused_at: Mutex<BTreeMap<String, Instant>>,
+    log: LogRateLimit,
+}
+
+/// What was drawn since the compaction at `compacted`.
+#[derive(Debug, Default)]
+struct Drawn {
+    compacted: Revision,
+    bytes: u64,
+    /// Updates and growth in bytes, by the hash of the key.
+    keys: BTreeMap<u64, (u32, u64)>,
+    compaction_records: u32,
+}
+
+impl Drawn {
+    fn since(&mut self, compacted: Revision) -> &mut Self {
+        if compacted != self.compacted {
+            *self = Self { compacted, ..Self::default() };
+        }
+        self
+    }
+}
+
+impl Overdraft {
+    /// Whether the `puts` of one request may exceed their quotas. The overdraft never exceeds the database's `free_bytes`, so it
+    /// takes at most half of the space that was free.
+    pub(crate) fn allows_updates(&self, puts: &[RefusedPut], compacted: Revision, free_bytes: u64) -> bool {
+        let mut drawn = self.drawn.lock();
+        let drawn = drawn.since(compacted);
+        let after = |put: &RefusedPut| {
+            let mut hasher = DefaultHasher::new();
+            put.key.hash(&mut hasher);
+            let (updates, growth) = drawn.keys.get(&hasher.finish()).copied().unwrap_or_default();
+            let growth = growth + u64::from(put.bytes.saturating_sub(put.replaced_bytes?));
+            (updates < UPDATES_PER_KEY_MAX && growth <= GROWTH_BYTES_MAX)
+                .then_some((hasher.finish(), (updates + 1, growth)))
+        };
+        let Some(keys) = puts.iter().map(after).collect::<Option<Vec<_>>>() else { return false };
+        let bytes = drawn.bytes + puts.iter().map(|put| u64::from(put.bytes)).sum::<u64>();
+        let is_allowed = bytes <= free_bytes && drawn.keys.len() < KEYS_MAX;
+        if is_allowed {
+            drawn.bytes = bytes;
+            drawn.keys.extend(keys);
+        }
+        is_allowed
+    }
+
+    /// Whether `request` is kube-apiserver's record of a compaction, and may pass the NOSPACE alarm.
+    pub(crate) fn allows_compaction_record(&self, request: &WriteRequest, compacted: Revision) -> bool {
+        let WriteRequest::Txn(txn) = request else { return false };
+        let is_harmless = |op: &RequestOp| match &op.request {
+            Some(Request::RequestPut(put)) => {
+                put.key == KUBERNETES_COMPACTION_KEY && put.value.len() <= REVISION_DIGITS_MAX
+            }
+            other => matches!(other, Some(Request::RequestRange(_))),
+        };
+        txn.success.iter().chain(&txn.failure).all(is_harmless)
+            && self.drawn.lock().since(compacted).compaction_records < UPDATES_PER_KEY_MAX
+    }
+
+    /// Counts such a record once it is written. With several API servers, most attempts lose their compare and write nothing.
+    pub(crate) fn note_compaction_record(&self) {
+        self.drawn.lock().compaction_records += 1;
+    }
+
+    /// The client gets etcd's error, which names no quota.
+    pub(crate) fn note_refusal(&self, put: &RefusedPut) {
+        self.refused_at.lock().insert(put.pattern.clone(), Instant::now());
+        if let Some(not_logged) = self.log.allow() {
+            tracing::warn!(
+                event = "prefix_quota_exceeded",
+                quota = put.pattern,
+                key = %put.key[..put.key.len().min(256)].escape_ascii(),
+                not_logged,
+                "a quota of limits.prefix_bytes_max refused a write: delete keys and compact, or raise the quota"
+            );
+        }
+    }
+
+    /// The patterns of the quotas that have lately refused a write.
+    pub(crate) fn refusing(&self) -> Vec<String> {
+        let refused_at = self.refused_at.lock();
+        refused_at.iter().filter(|(_, at)| at.elapsed() < REFUSING_FOR).map(|(pattern, _)| pattern.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(key: u64, bytes: u32, replaced_bytes: Option<u32>) -> [RefusedPut; 1] {
+        [RefusedPut { pattern: "/".into(), key: key.to_string().into(), bytes, replaced_bytes }]
+    }
+
+    #[test]
+    fn a_flood_takes_at_most_half_of_the_free_space_and_creates_nothing() {
+        for (keys, size, growth) in [(1, 500, 0), (10, 500, 1_000), (1_000, 10_000, 0), (100_000, 100, 3)] {
+            let (overdraft, mut free, mut passed) = (Overdraft::default(), 1_u64 << 20, 0);
+            assert!(!overdraft.allows_updates(&put(0, 1, None), Revision(1), free));
+            for n in 0..50_000 {
+                if overdraft.allows_updates(&put(n % keys, size + growth, Some(size)), Revision(1), free) {
+                    (free, passed) = (free - u64::from(size + growth), passed + 1);
+                }
+            }
+            assert!(free >= (1 << 19) - u64::from(size + growth), "{keys} keys left {free} bytes");
+            assert!((1..=keys * u64::from(UPDATES_PER_KEY_MAX)).contains(&passed));
+            assert!(passed * u64::from(growth) <= keys * GROWTH_BYTES_MAX);
+            assert!(overdraft.allows_updates(&put(0, size, Some(size)), Revision(2), free), "a compaction renews it");
+        }
+    }
+
+    #[test]
+    fn a_flood_on_one_key_does_not_block_another() {
+        let overdraft = Overdraft::default();
+        let allows = |key| overdraft.allows_updates(&put(key, 1_020, Some(1_000)), Revision(0), 1 << 20);
+        assert_eq!((0..10_000).filter(|_| allows(0)).count(), UPDATES_PER_KEY_MAX as usize);
+        assert!(allows(1));
+    }
+}

@@ -1,0 +1,67 @@
+//! Whether this cluster could take every write that etcd takes, and keep it.
+
+use super::error::{MigrationError, refuse};
+use netsy_api::operator::UsageRequest;
+use netsy_node::{Node, RestoreState};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A new Primary begins its first check of the bucket after five seconds.
+const VERDICT_WAIT_MAX: Duration = Duration::from_secs(20);
+const VERDICT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) async fn check(node: &Node) -> Result<(), MigrationError> {
+    check_nodes(node).await?;
+    check_limits(node).await?;
+    check_bucket(node).await
+}
+
+async fn check_nodes(node: &Node) -> Result<(), MigrationError> {
+    let status = node.status();
+    status.ready.map_err(MigrationError::Refused)?;
+    if !status.alarms.is_empty() {
+        return refuse("netsy has an alarm: see `netsy status`");
+    }
+    super::preflight::check_quota(node, "the copy", status.db_size_in_use)?;
+    match node.health_of_nodes().await.into_iter().find_map(|(name, health)| Some((name, health.unfit?))) {
+        Some((name, why)) => refuse(format!("netsy's node {name} is not healthy ({why}): see `netsy status`")),
+        None => Ok(()),
+    }
+}
+
+/// The copy was exempt from them.
+async fn check_limits(node: &Node) -> Result<(), MigrationError> {
+    if let Some(usage) = node.quota_usage().iter().find(|usage| usage.bytes > usage.quota.bytes_max) {
+        return refuse(format!(
+            "a prefix {:?} holds {} bytes, and its quota is {}: raise limits.prefix_bytes_max",
+            usage.quota.pattern, usage.bytes, usage.quota.bytes_max
+        ));
+    }
+    let usage = node.usage(&UsageRequest::default()).await.map_err(MigrationError::Refused)?;
+    let limit = node.config().request_bytes_max as u64;
+    match usage.largest_keys.iter().find(|largest| largest.live_bytes > limit) {
+        Some(largest) => refuse(format!(
+            "the key \"{}\" holds {} bytes, and netsy refuses writes above {limit}: raise limits.request_bytes_max or \
+             --max-request-bytes",
+            largest.key.escape_ascii(),
+            largest.live_bytes
+        )),
+        None => Ok(()),
+    }
+}
+
+async fn check_bucket(node: &Node) -> Result<(), MigrationError> {
+    let began = Instant::now();
+    loop {
+        if let Some(trouble) = node.overview().await.bucket.trouble {
+            return refuse(format!("netsy cannot use its bucket ({trouble}): see `netsy config check --live`"));
+        }
+        let verdict = node.restorability().await;
+        match verdict.state {
+            RestoreState::Restorable => return Ok(()),
+            RestoreState::Unknown if began.elapsed() < VERDICT_WAIT_MAX => sleep(VERDICT_POLL_INTERVAL).await,
+            RestoreState::Unknown => return refuse("netsy's bucket has not been checked: see `netsy status --check`"),
+            _ => return refuse(format!("netsy's bucket is not restorable: {}", verdict.problems.join("; "))),
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! `netsy status --check` and `--can-stop` answer for the whole cluster.
+
+use super::etcd_mode::members::{await_log, member};
+use netsy_e2e::nodes::Nodes;
+use netsy_e2e::{netsy_only, retry};
+
+#[tokio::test]
+async fn no_healthy_voter_can_stop_while_another_is_down() {
+    netsy_only!();
+    let mut nodes = Nodes::new(3, "");
+    nodes.start().await;
+    nodes.await_voters(1, 3).await;
+    let primary = nodes.primary().await;
+    let (lost, other) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+    let can_stop = |nodes: &Nodes, asked, node| nodes.command(asked, &["status", "--can-stop", &format!("n{node}")]);
+    for node in 1..=3 {
+        let output = retry(30, async || can_stop(&nodes, other, node)).await;
+        assert!(output.contains("healthy voters: 3; the cluster survives the loss of 1"), "{output}");
+    }
+    assert!(can_stop(&nodes, other, 4).unwrap_err().contains("use one of n1, n2, n3"));
+    nodes.node(lost).kill();
+    for asked in [primary, other] {
+        retry(30, async || can_stop(&nodes, asked, other).err().ok_or_else(|| "it still passes".to_owned())).await;
+        assert!(can_stop(&nodes, asked, primary).is_err());
+        retry(30, async || can_stop(&nodes, asked, lost)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_store_in_the_data_directory_gets_no_all_clear() {
+    netsy_only!();
+    let mut server = member("solo", "http", &[]);
+    server.start_again().await;
+    await_log(&mut server, "losing that directory loses every key").await;
+    let refusal = server.command(&["status", "--check", "--endpoints", server.address()]).unwrap_err();
+    assert!(refusal.contains("inside the data directory"), "{refusal}");
+    server.stop().await;
+    let log = server.log_tail();
+    assert!(log.contains("drain_store_kept") && !log.contains("drain_done"), "{log}");
+}
