@@ -13,6 +13,7 @@ use http::{Method, StatusCode};
 use crate::bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload, Version,
 };
+use crate::bucket_traits::BucketTraits;
 use crate::encryption::Keyring;
 use crate::keys;
 use crate::outage::Outage;
@@ -171,9 +172,23 @@ pub struct StoreMetrics {
     pub requests: Requests,
     #[doc(hidden)]
     pub outage: Outage,
+    pub(crate) traits: parking_lot::Mutex<BucketTraits>,
+    pub(crate) route: std::sync::OnceLock<String>,
 }
 
 impl StoreMetrics {
+    /// What the responses for the probe's objects have revealed.
+    #[doc(hidden)]
+    pub fn bucket_traits(&self) -> BucketTraits {
+        self.traits.lock().clone()
+    }
+
+    /// The server and any proxy that the first request went to.
+    #[doc(hidden)]
+    pub fn route(&self) -> Option<&str> {
+        self.route.get().map(String::as_str)
+    }
+
     /// The statistics of one kind of object.
     pub fn of(&self, kind: ObjectKind) -> &KindCounts {
         // The array has an element for each kind.

@@ -77,6 +77,12 @@ impl StorageConfig {
         crate::provider::validate(self).map_err(|error| error.reason)
     }
 
+    /// A warning about an endpoint that comes from outside these settings and the variables.
+    #[doc(hidden)]
+    pub fn endpoint_warning(&self) -> Option<String> {
+        crate::provider::endpoint_note(self)
+    }
+
     /// The settings for a local directory.
     pub fn file(path: impl Into<PathBuf>) -> Self {
         StorageConfig { path: path.into(), ..Self::new(Provider::File) }

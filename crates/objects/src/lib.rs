@@ -12,6 +12,8 @@
 
 pub mod bootstrap;
 pub mod bucket;
+#[doc(hidden)]
+pub mod bucket_traits;
 pub mod calls;
 pub mod cleanup;
 mod compat;

@@ -15,6 +15,8 @@ const KEY: &str = "log/00000000000000000001.netsy";
 async fn the_data_and_control_buckets_share_one_retry_budget() {
     for (dialect, kind) in [
         (Dialect::S3, FaultKind::StatusBefore(503)),
+        (Dialect::S3, FaultKind::StatusBefore(502)),
+        (Dialect::Azure, FaultKind::Rejected(500, "OperationTimedOut")),
         (Dialect::Gcs, FaultKind::StatusBefore(429)),
         (Dialect::Azure, FaultKind::Rejected(400, "ThrottlingException")),
     ] {

@@ -1,6 +1,6 @@
 //! `netsy config check`.
 
-use super::cluster_args::ClusterArgs;
+use super::cluster_args::{ClusterArgs, as_url};
 use super::config_live;
 use super::terminal::say;
 use crate::config::{self, Effective, Source};
@@ -32,13 +32,14 @@ pub struct CheckArgs {
 pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     let ConfigCommand::Check(args) = command;
     let is_implied = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment();
-    let config = if args.etcd || !args.flags.is_empty() || is_implied {
+    let (config, is_named) = if args.etcd || !args.flags.is_empty() || is_implied {
         let mut warnings = vec![];
         let (config, effective) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
         say(&table(&effective, "default"))?;
         logs::config_warnings(&warnings);
         logs::on_stderr("These are the settings of `netsy etcd`.");
-        config
+        // Otherwise a member takes the name of the cluster in the bucket.
+        (config, effective.iter().any(|line| line.key == "cluster_id" && matches!(line.source, Source::File)))
     } else {
         let mut loaded = args.cluster.load()?;
         say(&table(&loaded.effective, "default; \"voters\" with `netsy etcd`"))?;
@@ -49,9 +50,11 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
         if args.live {
             keep_existing_location(&mut loaded)?;
         }
-        loaded.config
+        let has_file = args.cluster.config.as_deref().is_some_and(|value| as_url(value).is_none());
+        (loaded.config, has_file || args.cluster.cluster_id.is_some())
     };
-    if args.live { config_live::run(&config) } else { Ok(()) }
+    logs::config_warnings(config.storage.endpoint_warning().filter(|_| !args.live).as_slice());
+    if args.live { config_live::run(&config, is_named) } else { Ok(()) }
 }
 
 fn table(effective: &[Effective], default_elections: &str) -> String {

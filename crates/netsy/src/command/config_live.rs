@@ -3,10 +3,11 @@
 use super::keys::StoredKey;
 use super::terminal::say;
 use crate::config::ClusterConfig;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use netsy_api::printable;
+use netsy_objects::placeholder::ClusterObject;
 use netsy_objects::probe::live::{self, Step};
-use netsy_objects::{Provider, StorageConfig};
+use netsy_objects::{Buckets, Provider, StorageConfig, keys};
 use std::time::{Duration, Instant};
 
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
@@ -14,17 +15,24 @@ const MONTH: Duration = Duration::from_secs(30 * 86_400);
 const PUT_DOLLARS: f64 = 5.0 / 1e6;
 const GET_DOLLARS: f64 = 0.4 / 1e6;
 const IDLE_DOLLARS: f64 = 2.80;
+/// What AWS KMS bills for each GET and PUT on a bucket without a Bucket Key, and how many of those three idle nodes send.
+const KMS_DOLLARS: f64 = 3.0 / 1e6;
+const IDLE_GETS: f64 = 4.8e6;
 /// A chunk's PUT, and its share of a merge of 65 chunks: 68 GET, 1 PUT and 7 LIST.
 const CHUNK_DOLLARS: f64 = PUT_DOLLARS + (68.0 * GET_DOLLARS + 8.0 * PUT_DOLLARS) / 65.0;
 
-pub fn run(config: &ClusterConfig) -> anyhow::Result<()> {
+/// How long the first request may retry. A node would wait for a store that is down, but an operator should not.
+const CONTACT_RETRY_MAX: Duration = Duration::from_secs(2);
+
+/// `is_named`: the operator has chosen `cluster_id`, so a cluster in the bucket must have it.
+pub fn run(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
-    let result = runtime.block_on(check(config));
+    let result = runtime.block_on(check(config, is_named));
     runtime.shutdown_background();
     result
 }
 
-async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
+async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
     let provider = config.storage.provider;
     let scratch = if provider == Provider::File { Some(scratch_directory(&config.storage)?) } else { None };
     let mut storage = config.storage.clone();
@@ -34,18 +42,35 @@ async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
     }
     let buckets = netsy_objects::open(&storage).await?;
     say(&format!("\nTesting {}:\n", buckets.data.describe()))?;
+    if provider != Provider::File {
+        contact(&storage).await?;
+    }
 
     let (mut failed, mut write) = (0_usize, Duration::ZERO);
     let mut on_step = |step: Step| {
-        let missing = step.missing.map(|permission| permission.name(provider));
+        let is_express = provider == Provider::S3 && storage.bucket.ends_with("--x-s3");
+        let missing =
+            step.missing.map(|needed| if is_express { "s3express:CreateSession" } else { needed.name(provider) });
         failed += usize::from(step.problem.is_some());
-        if step.name == live::WRITE_STEP {
+        if step.name == live::LATENCY_STEP {
             write = step.took;
         }
         // The objects must be removed even if the output fails.
         let _ = say(&line(step.name, step.took, step.problem.as_deref(), missing));
     };
     live::check(&*buckets.data, &mut on_step).await;
+
+    let traits = buckets.metrics.bucket_traits();
+    if let Some(defect) = traits.known_defect() {
+        failed += 1;
+        say(&line("the store's version", Duration::ZERO, Some(&defect), None))?;
+    }
+    if is_named && failed == 0 {
+        let began = Instant::now();
+        let problem = check_cluster(config, &buckets).await.err().map(|error| format!("{error:#}"));
+        failed += usize::from(problem.is_some());
+        say(&line("the cluster in the bucket, if any", began.elapsed(), problem.as_deref(), None))?;
+    }
 
     for (key, only) in config.encryption.wrapping_keys.iter().zip(config.encryption.each()) {
         let began = Instant::now();
@@ -64,6 +89,7 @@ async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
             say(&line(&name, began.elapsed(), problem.as_deref(), None))?;
         }
     }
+    say(&traits.advice().iter().map(|advice| format!("\n{advice}\n")).collect::<String>())?;
     ensure!(
         failed == 0,
         "{failed} of the tests failed: correct that, and run the check again. The permissions are in docs/security.md and \
@@ -72,7 +98,40 @@ async fn check(config: &ClusterConfig) -> anyhow::Result<()> {
     if provider == Provider::File {
         return say("\nAll tests passed. Requests to a directory cost nothing.\n");
     }
-    say(&format!("\nAll tests passed.\n\n{}", cost(config, write)))
+    say(&format!("\nAll tests passed.\n\n{}", cost(config, write, traits.calls_kms)))
+}
+
+/// Prints where requests go, and fails promptly if nothing responds there. A refusal is left to the tests, which explain it.
+async fn contact(storage: &StorageConfig) -> anyhow::Result<()> {
+    let impatient = StorageConfig { retry_max_age: storage.retry_max_age.min(CONTACT_RETRY_MAX), ..storage.clone() };
+    let (buckets, began) = (netsy_objects::open(&impatient).await?, Instant::now());
+    let problem = buckets.control.get(keys::CLUSTER).await.err().filter(|error| error.is_retryable());
+    let name = format!("reach {}", buckets.metrics.route().unwrap_or("the store"));
+    say(&line(&name, began.elapsed(), problem.as_ref().map(|error| error.reason.as_str()), None))?;
+    ensure!(problem.is_none(), "the store cannot be reached: check storage.endpoint, the network and the credentials");
+    Ok(())
+}
+
+/// Fails if a node with these settings would refuse what the bucket holds.
+async fn check_cluster(config: &ClusterConfig, buckets: &Buckets) -> anyhow::Result<()> {
+    let storage = &config.storage;
+    let bucket = match storage.provider {
+        Provider::File if !storage.path.join(&storage.key_prefix).exists() => return Ok(()),
+        // The tests ran in another directory.
+        Provider::File => netsy_objects::open_read_only(storage).await?,
+        _ => buckets.data.clone(),
+    };
+    match ClusterObject::read(&*bucket).await? {
+        Some((ClusterObject::Manifest(manifest), _)) if manifest.cluster_id != config.cluster_id => bail!(
+            "the bucket holds cluster {:?}, but cluster_id is {:?}: correct cluster_id, or use another bucket or prefix",
+            manifest.cluster_id,
+            config.cluster_id
+        ),
+        Some((ClusterObject::Placeholder(placeholder), _)) => {
+            bail!("no node starts on {}: {}", keys::CLUSTER, placeholder.refusal())
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A temporary directory on the store's file system. Opening the store itself would create it, owned by this user.
@@ -103,23 +162,31 @@ fn kms_action(response: &str) -> Option<&str> {
 }
 
 /// The monthly cost of three nodes that upload one chunk in every `interval`.
-fn dollars(interval: Duration) -> f64 {
-    IDLE_DOLLARS + CHUNK_DOLLARS * MONTH.div_duration_f64(interval.max(Duration::from_millis(1)))
+fn dollars(interval: Duration, calls_kms: bool) -> f64 {
+    let chunks = MONTH.div_duration_f64(interval.max(Duration::from_millis(1)));
+    // A chunk is written once, and read once for its merge.
+    idle_dollars(calls_kms) + chunks * (CHUNK_DOLLARS + if calls_kms { 2.0 * KMS_DOLLARS } else { 0.0 })
 }
 
-/// `write` is the measured latency of one write, which limits the rate of uploads.
-fn cost(config: &ClusterConfig, write: Duration) -> String {
+fn idle_dollars(calls_kms: bool) -> f64 {
+    IDLE_DOLLARS + if calls_kms { IDLE_GETS * KMS_DOLLARS } else { 0.0 }
+}
+
+/// `write` is the typical latency of a write, which limits the rate of uploads.
+fn cost(config: &ClusterConfig, write: Duration, calls_kms: bool) -> String {
     let mut text = format!(
-        "Expected cost of requests a month, at S3's typical prices and without storage (docs/capacity.md):\n\
-         \x20 ${IDLE_DOLLARS:<7.2} three idle nodes\n"
+        "Expected cost of requests a month, at S3's typical prices{} and without storage (docs/capacity.md):\n\
+         \x20 ${:<7.2} three idle nodes\n",
+        if calls_kms { ", with KMS requests" } else { "" },
+        idle_dollars(calls_kms)
     );
     if config.quorum != 0 {
-        let busy = dollars(config.chunk_age.max(write));
+        let busy = dollars(config.chunk_age.max(write), calls_kms);
         text.push_str(&format!("  ${busy:<7.0} three nodes with continuous small writes\n"));
     }
     text.push_str(&format!(
         "  ${:<7.0} continuous writes that commit through the bucket (quorum 0, or fewer nodes than copies_min)\n",
-        dollars(write)
+        dollars(write, calls_kms)
     ));
     text
 }
@@ -140,8 +207,9 @@ mod tests {
 
     #[test]
     fn the_estimate_agrees_with_the_capacity_page() {
-        assert!((17.0..=19.0).contains(&dollars(Duration::from_secs(1))));
-        assert!((510.0..=530.0).contains(&dollars(Duration::from_millis(30))));
+        assert!((17.0..=19.0).contains(&dollars(Duration::from_secs(1), false)));
+        assert!((510.0..=530.0).contains(&dollars(Duration::from_millis(30), false)));
+        assert!((17.0..=18.0).contains(&idle_dollars(true)));
         let page = include_str!("../../../../docs/capacity.md");
         let idle = format!("| {IDLE_DOLLARS:.2} |");
         for figure in [idle.as_str(), "68 GET, 1 PUT, 7 LIST", "about $520"] {
@@ -154,7 +222,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let storage = serde_json::json!({ "provider": "file", "path": directory.path().join("new/store") });
         let file = serde_json::json!({ "cluster_id": "c", "storage": storage });
-        run(&crate::config::from_json(&file).expect("valid").config).expect("a suitable store");
+        run(&crate::config::from_json(&file).expect("valid").config, true).expect("a suitable store");
         assert_eq!(directory.path().read_dir().expect("a directory").count(), 0);
     }
 }

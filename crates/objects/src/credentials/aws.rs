@@ -12,9 +12,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredentialProvider};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 
-use super::{Files, env, rebuilt_after_suspend, retry};
+use super::{Files, TrialSlot, check_printable, env, profile_file, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain, dns_suffix};
 
@@ -27,7 +27,14 @@ pub(crate) struct Found {
     pub region: Option<String>,
 }
 
-pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
+pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire, trial: TrialSlot<AwsCredential>) -> Result<Found> {
+    check_printable(&[
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AWS_REGION",
+        "AWS_DEFAULT_REGION",
+    ])?;
     let files = Files::new(credential_files());
     let Found { provider, region } = from_chain(builder, wire).await?;
     let (builder, wire) = (builder.clone(), wire.clone());
@@ -35,7 +42,7 @@ pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire) -> Result<F
         let (builder, wire) = (builder.clone(), wire.clone());
         async move { from_chain(&builder, &wire).await.map(|found| found.provider) }.boxed()
     };
-    Ok(Found { provider: files.watch(provider, Box::new(make)), region })
+    Ok(Found { provider: files.watch(provider, Box::new(make), trial), region })
 }
 
 /// The files that the chain may read.
@@ -52,6 +59,7 @@ async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
     if env("AWS_ACCESS_KEY_ID").is_none()
         && let Some(why) = profile()
     {
+        check_profile_files()?;
         // Roles are assumed in the profile's region, which need not be the bucket's.
         let own = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION")).or(profile_region().await);
         return sdk_chain(&why, own.or(region), wire).await;
@@ -61,6 +69,8 @@ async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
         return sdk_chain("without AWS_ACCESS_KEY_ID or a profile, the default AWS chain applies", Some(region), wire)
             .await;
     }
+    // A private network has an endpoint only for the STS of its own region, which need not be the bucket's.
+    let region = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION")).unwrap_or(region);
     let sts = env("AWS_ENDPOINT_URL_STS").unwrap_or_else(|| format!("https://sts.{region}.{}", dns_suffix(&region)));
     let mut builder = builder
         .clone()
@@ -109,12 +119,39 @@ fn profile() -> Option<String> {
 }
 
 fn profile_files() -> Vec<PathBuf> {
+    config_and_credentials_file().into_iter().flatten().collect()
+}
+
+fn config_and_credentials_file() -> [Option<PathBuf>; 2] {
     let home = env("HOME").map(PathBuf::from);
     let files = [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")];
-    files
-        .into_iter()
-        .filter_map(|(variable, usual)| env(variable).map(PathBuf::from).or_else(|| Some(home.as_ref()?.join(usual))))
-        .collect()
+    files.map(|(variable, usual)| env(variable).map(PathBuf::from).or_else(|| Some(home.as_ref()?.join(usual))))
+}
+
+/// The SDK reports a syntax error only when credentials are needed, and like an outage.
+fn check_profile_files() -> Result<()> {
+    for path in profile_files() {
+        if let Some((line, remedy)) = profile_file::unreadable_line(&std::fs::read_to_string(&path).unwrap_or_default())
+        {
+            return Err(StoreError::refused(
+                "open",
+                "",
+                format_args!("line {line} of {} cannot be read: {remedy}", path.display()),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The S3 endpoint that the selected profile names.
+pub(crate) fn profile_endpoint() -> Option<String> {
+    if env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+        return None;
+    }
+    let read = |path: Option<PathBuf>| path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+    let [config, credentials] = config_and_credentials_file().map(read);
+    profile_file::s3_endpoint(&config, &credentials, env("AWS_PROFILE").as_deref().unwrap_or("default"))
+        .map(str::to_owned)
 }
 
 #[cfg(not(feature = "aws-profile"))]

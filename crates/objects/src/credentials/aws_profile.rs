@@ -77,6 +77,10 @@ impl CredentialProvider for Bridge {
             store: "S3",
             source: format!("{}, but it provides no credentials: {}", self.why, chain(&e)).into(),
         })?;
+        if [found.access_key_id(), found.session_token().unwrap_or_default()].concat().contains(char::is_control) {
+            let source = format!("{}, but its key has a control character: remove it", self.why).into();
+            return Err(object_store::Error::Generic { store: "S3", source });
+        }
         let credential = Arc::new(AwsCredential {
             key_id: found.access_key_id().to_string(),
             secret_key: found.secret_access_key().to_string(),

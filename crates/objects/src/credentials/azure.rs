@@ -38,10 +38,11 @@ impl ConnectionString {
 }
 
 pub(crate) fn provider(wire: &Wire) -> Result<AzureCredentialProvider> {
+    super::check_printable(&["AZURE_STORAGE_TOKEN"])?;
     let files = Files::new(env("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect());
     let (first, wire) = (from_chain(wire)?, wire.clone());
     let make = move || std::future::ready(from_chain(&wire)).boxed();
-    Ok(files.watch(first, Box::new(make)))
+    Ok(files.watch(first, Box::new(make), Arc::default()))
 }
 
 fn from_chain(wire: &Wire) -> Result<AzureCredentialProvider> {

@@ -11,7 +11,7 @@ use crate::provider::chain;
 const TRANSIENT_STATUSES: [u16; 4] = [404, 408, 410, 429];
 
 /// Error codes that are transient with any status.
-const TRANSIENT_CODES: [&str; 13] = [
+const TRANSIENT_CODES: [&str; 14] = [
     // AWS. The first also matches ThrottlingException, and the second RequestThrottled.
     "Throttling",
     "Throttled",
@@ -20,6 +20,8 @@ const TRANSIENT_CODES: [&str; 13] = [
     "SlowDown",
     "RequestTimeout",
     "IDPCommunicationError",
+    // STS also reports this while it cannot fetch the issuer's keys.
+    "InvalidIdentityToken",
     // The kubelet replaces the token file.
     "ExpiredToken",
     // OAuth 2.0, for Microsoft Entra ID and Google.
@@ -31,12 +33,15 @@ const TRANSIENT_CODES: [&str; 13] = [
     "RESOURCE_EXHAUSTED",
 ];
 
+pub(crate) const REJECTED: &str = "the credential service rejected this identity";
+pub(crate) const UNOBTAINABLE: &str = "cannot obtain credentials";
+
 /// A credential provider's error. It reaches the store's caller as a source of `object_store`'s error.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    #[error("the credential service rejected this identity: check the role, its trust policy and the secret: {0}")]
+    #[error("{REJECTED}: check the role, its trust policy and the secret: {0}")]
     Rejected(String),
-    #[error("cannot obtain credentials: {0}")]
+    #[error("{UNOBTAINABLE}: {0}")]
     Unavailable(String),
 }
 

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
 
-use super::{Files, env, rebuilt_after_suspend, retry};
+use super::{Files, TrialSlot, env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -24,6 +24,7 @@ pub(crate) async fn provider(
     endpoint: Option<&str>,
     scope: &'static str,
     wire: &Wire,
+    trial: TrialSlot<GcpCredential>,
 ) -> Result<GcpCredentialProvider> {
     if endpoint.is_some_and(|e| e.starts_with("http://")) {
         return Ok(Arc::new(StaticCredentialProvider::new(GcpCredential { bearer: "emulator".into() })));
@@ -34,7 +35,7 @@ pub(crate) async fn provider(
     let files = Files::new(keys.chain(default_file().map(|(path, _)| path)).collect());
     let (first, wire) = (from_chain(scope, wire)?, wire.clone());
     let make = move || std::future::ready(from_chain(scope, &wire)).boxed();
-    Ok(files.watch(first, Box::new(make)))
+    Ok(files.watch(first, Box::new(make), trial))
 }
 
 fn from_chain(scope: &'static str, wire: &Wire) -> Result<GcpCredentialProvider> {

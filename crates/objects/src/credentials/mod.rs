@@ -7,6 +7,7 @@ pub(crate) mod azure;
 mod failure;
 pub(crate) mod gcp;
 mod keep;
+mod profile_file;
 mod reread;
 mod sleep;
 
@@ -14,9 +15,10 @@ use std::time::Duration;
 
 use object_store::RetryConfig;
 
-pub(crate) use self::failure::{failure_kind, has_transient_code};
+pub(crate) use self::failure::{REJECTED, UNOBTAINABLE, failure_kind, has_transient_code};
 pub(crate) use self::keep::with_fallback;
 use self::reread::Files;
+pub(crate) use self::reread::{Provider, Trial, TrialSlot};
 use self::sleep::rebuilt_after_suspend;
 
 /// Timeout of one call to a token or metadata service.
@@ -30,4 +32,15 @@ fn retry() -> RetryConfig {
 /// An environment variable, unless it is unset or empty.
 pub(crate) fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|v| !v.is_empty())
+}
+
+/// Refuses a variable that cannot be part of a request's header. The libraries panic on one.
+pub(crate) fn check_printable(variables: &[&str]) -> crate::bucket::Result<()> {
+    match variables.iter().find(|name| env(name).is_some_and(|value| value.contains(char::is_control))) {
+        Some(name) => {
+            let why = format!("{name} has a line break or another control character: remove it");
+            Err(crate::bucket::StoreError::refused("open", "", why))
+        }
+        None => Ok(()),
+    }
 }

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
@@ -23,8 +23,13 @@ const FILE_AGE_MIN: Duration = Duration::from_secs(1);
 /// Backoff before files that gave no credentials are tried again unchanged: the fault may be the token service's.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
+pub(crate) type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
 type Make<T> = Box<dyn Fn() -> BoxFuture<'static, Result<Provider<T>>> + Send + Sync>;
+
+/// Sends one request to the store with these credentials.
+pub(crate) type Trial<T> = Box<dyn Fn(Provider<T>) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+/// Filled once the store's client can be built, which needs the provider first.
+pub(crate) type TrialSlot<T> = Arc<OnceLock<Trial<T>>>;
 
 /// Identifies the contents of a file, also if it is replaced through a symbolic link, as Kubernetes does.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,12 +76,18 @@ impl Files {
         Files { loaded: stamps(&paths), paths, checked: Instant::now(), failed: None }
     }
 
-    /// Uses `first` until the files change, and then what `make` builds, once that has returned credentials.
-    pub(super) fn watch<T: Send + Sync + 'static>(self, first: Provider<T>, make: Make<T>) -> Provider<T> {
+    /// Uses `first` until the files change, and then what `make` builds, once that has returned credentials and those pass
+    /// the `trial`, if there is one.
+    pub(super) fn watch<T: Send + Sync + 'static>(
+        self,
+        first: Provider<T>,
+        make: Make<T>,
+        trial: TrialSlot<T>,
+    ) -> Provider<T> {
         if self.paths.is_empty() {
             return first;
         }
-        Arc::new(Rereading { current: Mutex::new(first), files: tokio::sync::Mutex::new(self), make })
+        Arc::new(Rereading { current: Mutex::new(first), files: tokio::sync::Mutex::new(self), make, trial })
     }
 
     /// The new stamps, if it is time to read the files again.
@@ -100,7 +111,7 @@ impl Files {
             tracing::warn!(
                 event = "credentials_file_unusable",
                 error = %error,
-                "the rewritten credentials file provides no credentials; using the old ones"
+                "the rewritten credentials file provides no working credentials; using the old ones"
             );
         }
         self.failed = Some((found, Instant::now()));
@@ -112,6 +123,23 @@ struct Rereading<T> {
     /// Locked during a rebuild, while other requests use `current`.
     files: tokio::sync::Mutex<Files>,
     make: Make<T>,
+    trial: TrialSlot<T>,
+}
+
+impl<T: Send + Sync + 'static> Rereading<T> {
+    /// The provider of the rewritten files, or why the current one stays. A new IAM key takes seconds to work.
+    async fn replacement(&self) -> std::result::Result<Provider<T>, String> {
+        let provider = (self.make)().await.map_err(|error| error.reason)?;
+        provider.get_credential().await.map_err(|error| chain(&error))?;
+        let current = Arc::clone(&*self.current.lock());
+        if let Some(trial) = self.trial.get()
+            && let Err(error) = trial(Arc::clone(&provider)).await
+            && trial(current).await.is_ok()
+        {
+            return Err(error.reason);
+        }
+        Ok(provider)
+    }
 }
 
 /// Omits the credentials.
@@ -129,16 +157,13 @@ impl<T: Send + Sync + 'static> CredentialProvider for Rereading<T> {
         if let Ok(mut files) = self.files.try_lock()
             && let Some(found) = files.rewritten()
         {
-            match (self.make)().await {
-                Ok(provider) => match provider.get_credential().await {
-                    Ok(credential) => {
-                        *self.current.lock() = Arc::clone(&provider);
-                        files.loaded = found;
-                        return Ok(credential);
-                    }
-                    Err(error) => files.fail(found, &chain(&error)),
-                },
-                Err(error) => files.fail(found, &error.reason),
+            match self.replacement().await {
+                Ok(provider) => {
+                    *self.current.lock() = provider;
+                    files.loaded = found;
+                    tracing::info!(event = "credentials_reloaded", "using the credentials of the rewritten file");
+                }
+                Err(error) => files.fail(found, &error),
             }
         }
         let current = Arc::clone(&*self.current.lock());
@@ -167,8 +192,15 @@ mod tests {
         std::fs::write(&path, "1").unwrap();
         let (files, source) = (Files::new(vec![path.clone()]), path.clone());
         let make: Make<u8> = Box::new(move || Box::pin(std::future::ready(read(&source))));
-        let provider = files.watch(read(&path).unwrap(), make);
-        for (text, expected) in [("", 1), ("half", 1), ("22", 22), ("3x", 22), ("3", 3)] {
+        // The store accepts only odd numbers and 22.
+        let trial: Trial<u8> = Box::new(|provider| {
+            Box::pin(async move {
+                let number = *provider.get_credential().await.unwrap();
+                (number % 2 == 1 || number == 22).then_some(()).ok_or(StoreError::refused("get", "", "unknown key"))
+            })
+        });
+        let provider = files.watch(read(&path).unwrap(), make, Arc::new(OnceLock::from(trial)));
+        for (text, expected) in [("", 1), ("half", 1), ("8", 1), ("22", 22), ("3x", 22), ("44", 22), ("3", 3)] {
             std::fs::write(&path, text).unwrap();
             let file = std::fs::File::options().write(true).open(&path).unwrap();
             file.set_modified(SystemTime::now() - 2 * FILE_AGE_MIN).unwrap();

@@ -30,7 +30,12 @@ impl ConditionCheck {
         self.leftover = Some(key.clone());
         let vanished = || StoreError::unavailable("create", &key, "the object cannot be found after it was written");
         let Settled::Mine(_) = settled_create(bucket, &key, "first").await? else { return Err(vanished()) };
-        let finding = match settled_create(bucket, &key, "second").await? {
+        let mut repeated = settled_create(bucket, &key, "second").await?;
+        if matches!(repeated, Settled::Mine(_)) {
+            // Someone may have deleted the first object, as when the prefix is emptied.
+            repeated = settled_create(bucket, &key, "third").await?;
+        }
+        let finding = match repeated {
             Settled::Theirs(_) => None,
             Settled::Missing => return Err(vanished()),
             Settled::Mine(version) => Some(format!(

@@ -11,8 +11,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The name of the step that is one write, like a commit through the bucket.
-pub const WRITE_STEP: &str = "write an object";
+/// The name of the step whose time is that of a typical write, like a commit through the bucket.
+pub const LATENCY_STEP: &str = "median of 9 writes";
+const TIMED_WRITES: usize = 9;
 
 /// A right on the objects under a cluster's prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +111,7 @@ async fn permissions(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
     let unwritten = settled_create(bucket, &key, "first").await.err();
     let is_written = unwritten.is_none();
     let may_exist = unwritten.as_ref().is_none_or(StoreError::is_outcome_unknown);
-    let mut continues = report.request(WRITE_STEP, Permission::Write, unwritten).is_some();
+    let mut continues = report.request("write an object", Permission::Write, unwritten).is_some();
     // To those who may not list, S3 denies the read of an object that does not exist.
     if continues && (is_written || can_list) {
         continues = report.request("read an object", Permission::Read, bucket.get(&key).await.err()).is_some();
@@ -133,7 +134,24 @@ async fn behaviour(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
     report.check("races of compare-and-swaps", probe.swap_races().await)?;
     report.check("read a range", probe.read_range().await)?;
     report.check("consistent listings", probe.list_and_delete().await)?;
+    match median_write(probe).await {
+        Ok(took) => (report.on_step)(Step { name: LATENCY_STEP, took, problem: None, missing: None }),
+        Err(failed) => return report.check(LATENCY_STEP, Err(failed)),
+    }
+    report.since = Instant::now();
     report.check("write and read 8 MiB", large_object(probe).await)
+}
+
+/// A single write may have to connect first, or meet a cold bucket.
+async fn median_write(probe: &Probe<'_>) -> Result<Duration, ProbeFailed> {
+    let mut times = [Duration::ZERO; TIMED_WRITES];
+    for (n, time) in times.iter_mut().enumerate() {
+        let (key, began) = (probe.key(format_args!("timed-{n}")), Instant::now());
+        settled_create(probe.bucket, &key, "timed").await.map_err(|e| probe.error("write an object", &e))?;
+        *time = began.elapsed();
+    }
+    times.sort_unstable();
+    Ok(times[TIMED_WRITES / 2])
 }
 
 /// Proxies limit the size of a request.

@@ -47,3 +47,37 @@ async fn the_live_check_gives_the_cost_or_what_is_missing() {
     assert!(!passed && output.contains("missing permission: s3:PutObject"), "{output}");
     assert!(output.lines().any(|line| line.contains("FAILED") && line.ends_with(&key)), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_live_check_names_the_endpoint_the_settings_and_each_mistake() {
+    netsy_only!();
+    let store = FakeStore::start(Dialect::S3).await.unwrap();
+    store.enable_versioning();
+    let (passed, output) = check(&store, &[], &["--live"]);
+    assert!(passed && output.contains(&format!("reach {}", store.endpoint())), "{output}");
+    assert!(output.contains("The bucket has versioning"), "{output}");
+
+    let closed = format!("http://{}", netsy_e2e::ports::free_address());
+    let with_tls = store.endpoint().replace("http:", "https:");
+    for (variable, value, expected) in [
+        ("AWS_ENDPOINT_URL_S3", closed.as_str(), "the store cannot be reached"),
+        ("AWS_ENDPOINT_URL_S3", with_tls.as_str(), "does not speak TLS"),
+        ("AWS_ACCESS_KEY_ID", "dummy\n", "AWS_ACCESS_KEY_ID has a line break"),
+        ("AWS_SESSION_TOKEN", "dum\x01my", "AWS_SESSION_TOKEN has a line break"),
+    ] {
+        let (passed, output) = check(&store, &[(variable, value)], &["--live"]);
+        assert!(!passed && output.contains(expected), "{variable}: {output}");
+    }
+}
+
+#[tokio::test]
+async fn the_live_check_fails_for_another_clusters_name() {
+    netsy_only!();
+    let mut nodes = netsy_e2e::nodes::Nodes::new(1, "");
+    nodes.start().await;
+    let url = format!("file://{}", nodes.store().display());
+    let check = |flags: &[&str]| nodes.run_netsy(&[&["config", "check", "--live", "--config", &url], flags].concat());
+    check(&[]).unwrap();
+    check(&["--cluster-id", "e2e"]).unwrap();
+    assert!(check(&["--cluster-id", "prod-1"]).unwrap_err().contains("1 of the tests failed"));
+}

@@ -322,10 +322,11 @@ async fn mock_key_vault_with_a_managed_identity_whose_endpoint_is_updated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_is_not_sent_through_a_proxy_without_tls() {
+async fn a_key_service_on_loopback_is_never_reached_through_a_proxy() {
     netsy_only!();
     let (mut test, mock) = Fixture::with_mock().await;
-    let key = format!("transit:http://{}/v1/transit/keys/netsy", mock.address());
-    test.set(&[(KEYS, &key), ("VAULT_TOKEN_FILE", &test.file("token", CREDENTIAL)), ("NO_PROXY", "localhost")]);
-    test.assert_exits(&[&key, "add 127.0.0.1 to NO_PROXY"]).await;
+    let key = format!("transit:https://{}/v1/transit/keys/netsy", mock.address());
+    // The proxy is a closed port.
+    test.set(&[(KEYS, &key), ("VAULT_TOKEN_FILE", &test.file("token", CREDENTIAL)), ("NO_PROXY", "other.test")]);
+    test.assert_serves().await;
 }

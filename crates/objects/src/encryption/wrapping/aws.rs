@@ -52,7 +52,7 @@ impl AwsKms {
         let build = async {
             // Only the credentials of this client are used.
             let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
-            Ok::<_, Failure>(credentials::aws::provider(&builder, &wire).await?.provider)
+            Ok::<_, Failure>(credentials::aws::provider(&builder, &wire, Default::default()).await?.provider)
         };
         let own = own_credential(&credentials::env)?;
         let credential = match own {

@@ -38,7 +38,9 @@ impl CloudKms {
     async fn call(&self, method: &str, id: KeyId, field: &str, value: &str) -> Result<Value, Failure> {
         let endpoint = service::endpoint(ENDPOINT_VARIABLE, "https://cloudkms.googleapis.com".to_owned())?;
         let wire = service::client(&[])?;
-        let build = async { credentials::gcp::provider(Some(&endpoint), SCOPE, &wire).await.map_err(Failure::from) };
+        let build = async {
+            credentials::gcp::provider(Some(&endpoint), SCOPE, &wire, Default::default()).await.map_err(Failure::from)
+        };
         let credential = self.identity.get(Box::pin(build)).await?;
         let bearer = format!("Bearer {}", credential.bearer);
         let body = json!({ field: value, "additionalAuthenticatedData": BASE64_STANDARD.encode(context(id)) });

@@ -20,9 +20,8 @@ const QUOTED_CHARS_MAX: usize = 300;
 const SECRET_CHARS_MIN: usize = 16;
 /// Vault responds with 412 while a standby lags.
 const TRANSIENT_STATUSES: [u16; 4] = [408, 410, 412, 429];
-const PROXY_VARIABLES: [&str; 4] = ["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
 
-/// A URL to which keys may be sent: with TLS, or on this machine. `what` names it in errors.
+/// A URL to which keys may be sent: with TLS, or on this machine, for which no proxy applies. `what` names it in errors.
 pub(super) fn secure_url(what: &'static str, text: &str) -> Result<Url, InsecureUrl> {
     let url = Url::parse(text).map_err(|error| InsecureUrl::Malformed { what, reason: error.to_string() })?;
     if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some() {
@@ -38,18 +37,6 @@ pub(super) fn secure_url(what: &'static str, text: &str) -> Result<Url, Insecure
 fn loopback_host(url: &Url) -> Option<&str> {
     let host = url.host_str()?.trim_matches(['[', ']']);
     (host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())).then_some(host)
-}
-
-/// The HTTP client uses a proxy even for loopback, which would take an unencrypted request off this machine.
-fn check_unproxied(url: &str) -> Result<(), Failure> {
-    let url = Url::parse(url).ok().filter(|url| url.scheme() == "http");
-    let proxy = PROXY_VARIABLES.into_iter().find(|variable| env(variable).is_some());
-    let Some((host, proxy)) = url.as_ref().and_then(loopback_host).zip(proxy) else { return Ok(()) };
-    let exempt = std::env::var("NO_PROXY").or_else(|_| std::env::var("no_proxy")).unwrap_or_default();
-    if exempt.split(',').any(|entry| entry.trim() == host) {
-        return Ok(());
-    }
-    Err(Failure::refused(format_args!("the proxy in {proxy} would receive keys unencrypted: add {host} to NO_PROXY")))
 }
 
 /// The endpoint in `variable`, or else `default`, without a trailing slash.
@@ -79,7 +66,6 @@ pub(super) fn request(
     headers: &[(&str, &str)],
     body: impl Into<HttpRequestBody>,
 ) -> Result<HttpRequest, Failure> {
-    check_unproxied(url)?;
     let builder = http::Request::builder().method(method).uri(url);
     let builder = headers.iter().fold(builder, |builder, (name, value)| builder.header(*name, *value));
     builder.body(body.into()).map_err(|error| Failure::refused(format_args!("invalid request: {error}")))

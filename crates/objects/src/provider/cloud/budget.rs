@@ -1,8 +1,8 @@
 //! The retry budget that all requests to one store share.
 //!
 //! `object_store`, `settle` and the node's tasks each retry with their own back-off, so together they would send a
-//! throttling store many times the usual requests. The budget applies below them all. Throttled responses spend it and
-//! others refill it, as in gRPC's retry throttling. While it is spent, requests like those that were throttled are sent
+//! throttling store many times the usual requests. The budget applies below them all. Throttling, server errors and timeouts
+//! spend it and other responses refill it, as in gRPC's retry throttling. While it is spent, requests like those that were throttled are sent
 //! one at a time, as probes. The first that succeeds releases the rest.
 
 use std::collections::HashSet;
@@ -81,12 +81,21 @@ impl RetryBudget {
     /// Accounts for a response. `body` is the redacted text of an error, or empty.
     pub(super) fn record(&self, target: &Target, status: StatusCode, body: &str) {
         let mut state = self.state.lock();
-        if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+        // 501 is permanent, so nothing retries it.
+        let is_failure = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
+        if is_failure || status == StatusCode::TOO_MANY_REQUESTS {
             state.throttled(target, status, Instant::now());
             state.last_response = format!("{status} {body}");
         } else if !status.is_server_error() && state.served(target) {
             self.recovered.notify_waiters();
         }
+    }
+
+    /// Accounts for a request that was sent and timed out.
+    pub(super) fn record_timeout(&self, target: &Target) {
+        let mut state = self.state.lock();
+        state.throttled(target, StatusCode::GATEWAY_TIMEOUT, Instant::now());
+        "none in time".clone_into(&mut state.last_response);
     }
 }
 

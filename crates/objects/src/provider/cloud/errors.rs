@@ -3,7 +3,7 @@
 use http::StatusCode;
 use object_store::Error;
 
-use super::symptom::{Symptom, Symptoms};
+use super::symptom::{OTHER_DENIALS, Symptom, Symptoms, element};
 use super::wire::{Outcome, OutcomeSlot, chain};
 use crate::bucket::{ErrorKind, StoreError};
 use crate::credentials;
@@ -55,6 +55,10 @@ pub(crate) fn classify_conditional(op: &'static str, key: &str, e: &Error, note:
 /// Classifies the error of any other call. `timeout_kind` is the kind to use if there was no definite response.
 pub(crate) fn classify(op: &'static str, key: &str, e: &Error, timeout_kind: ErrorKind) -> StoreError {
     let failure = Failure::of(e);
+    if op == "list" && failure.symptoms.has(Symptom::NoObject) {
+        let remedy = "the store took the bucket's name for an object's: remove the bucket's name from storage.endpoint";
+        return StoreError::refused(op, key, format_args!("{remedy} ({})", failure.text));
+    }
     let kind = match e {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } if failure.is_transient() => {
             ErrorKind::Unavailable
@@ -81,11 +85,10 @@ pub(crate) fn is_not_implemented(error: &StoreError) -> bool {
     Symptoms::of(&error.reason).has(Symptom::NotImplemented)
 }
 
-/// Whether the store accepted the credentials, and denied them this request.
+/// Whether the store accepted the credentials, and denied them this request for lack of a permission.
 pub(crate) fn is_denied(error: &StoreError) -> bool {
     let symptoms = Symptoms::of(&error.reason);
-    let other_causes = [Symptom::WrongKeys, Symptom::ClockSkew, Symptom::AzureAuthenticationFailed];
-    error.kind == ErrorKind::Refused && symptoms.has(Symptom::AccessDenied) && !symptoms.has_any(&other_causes)
+    error.kind == ErrorKind::Refused && symptoms.has(Symptom::AccessDenied) && !symptoms.has_any(&OTHER_DENIALS)
 }
 
 pub(super) fn no_object(text: &str) -> bool {
@@ -158,6 +161,21 @@ impl Failure {
         } else if has(Symptom::UntrustedCertificate) {
             "the server's certificate is not trusted: add it, or its CA if it is not marked as a CA itself, to \
              SSL_CERT_FILE or, for S3, to AWS_CA_BUNDLE"
+        } else if has(Symptom::NotTls) {
+            "the server does not speak TLS: correct the port in storage.endpoint, or use http:// with storage.allow_http"
+        } else if has(Symptom::NetworkRule) {
+            "a network rule refuses this machine: allow it in the storage account's firewall, or use its private endpoint"
+        } else if has(Symptom::AccountKeysOff) {
+            "the storage account does not accept account keys: use a managed or workload identity, or allow shared key access"
+        } else if has(Symptom::ScopeMissing) {
+            "the VM's access scopes do not allow this: give it the scope cloud-platform or storage-rw"
+        } else if has(Symptom::KmsKeyDenied) {
+            "the bucket's KMS key cannot be used: enable it, and let the project's Cloud Storage service agent encrypt and \
+             decrypt with it"
+        } else if has(Symptom::Retained) {
+            "the bucket has a retention policy or a hold, and netsy must replace and delete objects: use a bucket without"
+        } else if has(Symptom::ExplicitDeny) {
+            "a policy denies this explicitly, so no grant helps: meet its conditions, such as storage.encryption, or change it"
         } else if has(Symptom::ClockSkew) {
             "this machine's clock is wrong: set it"
         } else if has(Symptom::WrongKeys) {
@@ -173,13 +191,14 @@ impl Failure {
         } else if has(Symptom::NotImplemented) {
             "the store does not implement this request: netsy needs conditional writes (If-None-Match and If-Match)"
         } else if has(Symptom::TokenExpired) {
-            "the store rejected the token: it has expired or was revoked"
+            "the store rejected the token: it has expired, was revoked, or is of another tenant"
         } else if has(Symptom::AccessDenied) && self.credentials.is_none() {
             "the credentials lack the permission: reading, writing, listing and deleting objects are needed"
         } else if has(Symptom::MetadataService) {
             "no credentials in the environment, in a profile or from the machine's metadata service: provide them"
         } else if has(Symptom::PermanentRedirect) || has(Symptom::BareRedirect) {
-            "the bucket is in another region: correct storage.region"
+            let region = element(text, "Region").map(|region| format!(" to {region:?}")).unwrap_or_default();
+            return format!("the bucket is in another region: correct storage.region{region} ({text})");
         } else {
             return text.clone();
         };
@@ -209,14 +228,14 @@ const QUOTED_ELEMENTS: [&str; 12] = [
 
 /// Redacts and truncates an error body for use in messages.
 pub(crate) fn redacted(body: &str) -> String {
-    let element = |name: &&str| {
-        let end = format!("</{name}>");
-        let from = body.find(&format!("<{name}>"))?;
-        let to = from + body[from..].find(&end)? + end.len();
-        Some(&body[from..to])
-    };
+    // For this code, Azure's detail names the token's tenant. For others, it echoes the signature.
+    let detail = (element(body, "Code") == Some("InvalidAuthenticationInfo")).then_some("AuthenticationErrorDetail");
+    let quote = |name: &str| Some(format!("<{name}>{}</{name}>", element(body, name)?));
     let mut quoted = match body.contains("<Error") {
-        true => format!("<Error>{}</Error>", QUOTED_ELEMENTS.iter().filter_map(element).collect::<String>()),
+        true => format!(
+            "<Error>{}</Error>",
+            QUOTED_ELEMENTS.into_iter().chain(detail).filter_map(quote).collect::<String>()
+        ),
         false => body.to_owned(),
     };
     quoted.truncate(quoted.floor_char_boundary(QUOTED_BYTES_MAX));
@@ -247,6 +266,29 @@ mod tests {
         let body = "<Error><Code>InvalidRequest</Code><Key>cannot obtain credentials</Key></Error>";
         let error = Failure::of_response(StatusCode::BAD_REQUEST, body).classify("get", "k", ErrorKind::Unavailable);
         assert_eq!(error.kind, ErrorKind::Refused);
+    }
+
+    #[test]
+    fn only_the_code_for_a_missing_permission_blames_one_whatever_names_the_error_quotes() {
+        for (code, message, remedy) in [
+            ("AccessDenied", "Access Denied", "the credentials lack"),
+            ("AuthorizationPermissionMismatch", "", "the credentials lack"),
+            ("AuthorizationFailure", "", "a network rule"),
+            ("KeyBasedAuthenticationNotPermitted", "", "the storage account does not"),
+            ("AccessDenied", "Provided scope(s) are not authorized", "the VM's"),
+            ("AccessDenied", "Permission denied on Cloud KMS key", "the bucket's KMS key"),
+            ("AccessDenied", "no s3:PutObject with an explicit deny", "a policy denies"),
+            ("RetentionPolicyNotMet", "", "the bucket has a retention"),
+            ("AccountProblem", "", "status code"),
+        ] {
+            for key in ["k", "AccessDenied", "SlowDown", "ExpiredToken", "explicit deny", "status code: 501"] {
+                let body = format!("<Error><Code>{code}</Code><Message>{message}</Message><Key>{key}</Key></Error>");
+                let error =
+                    Failure::of_response(StatusCode::FORBIDDEN, &body).classify("get", key, ErrorKind::Unavailable);
+                assert!(error.kind == ErrorKind::Refused && error.reason.starts_with(remedy), "{error}");
+                assert_eq!(is_denied(&error), remedy == "the credentials lack", "{error}");
+            }
+        }
     }
 
     #[test]

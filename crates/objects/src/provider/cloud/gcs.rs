@@ -10,7 +10,7 @@ use super::super::Pair;
 use super::budget::RetryBudget;
 use super::wire::{Wire, chain};
 use super::{
-    CloudBucket, Dialect, Limits, STANDARD, check_endpoint, invalid, prefix_of, require_bucket, warn_of_class,
+    CloudBucket, Dialect, Limits, STANDARD, check_endpoint, invalid, prefix_of, require_bucket, trial, warn_of_class,
 };
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
@@ -27,7 +27,12 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let endpoint = config.endpoint.clone().or_else(emulator);
     let prefix = prefix_of(config)?;
     let wire = Wire::new(credentials::TIMEOUT, None)?;
-    let credentials = credentials::gcp::provider(endpoint.as_deref(), credentials::gcp::STORAGE_SCOPE, &wire).await?;
+    let slot = credentials::TrialSlot::default();
+    let (template, once) = (builder(config, endpoint.as_deref(), &wire), Limits::control(config).once());
+    let build = move |provider| template.clone().with_retry(once.clone()).with_credentials(provider).build();
+    slot.get_or_init(|| trial(&prefix, build));
+    let credentials =
+        credentials::gcp::provider(endpoint.as_deref(), credentials::gcp::STORAGE_SCOPE, &wire, slot).await?;
     let credentials = credentials::with_fallback(credentials);
     let headers = object_headers(config)?;
     let budget = Arc::new(RetryBudget::default());
@@ -62,6 +67,19 @@ fn emulator() -> Option<String> {
     Some(if host.contains("://") { host } else { format!("http://{host}") })
 }
 
+/// A builder without retry limits or credentials.
+fn builder(config: &StorageConfig, endpoint: Option<&str>, wire: &Wire) -> GoogleCloudStorageBuilder {
+    let builder = GoogleCloudStorageBuilder::new()
+        .with_bucket_name(&config.bucket)
+        // `check_endpoint` has enforced `allow_http`.
+        .with_client_options(ClientOptions::new().with_allow_http(true))
+        .with_http_connector(wire.clone());
+    match endpoint {
+        Some(endpoint) => builder.with_base_url(endpoint.trim_end_matches('/')),
+        None => builder,
+    }
+}
+
 fn bucket(
     config: &StorageConfig,
     prefix: &str,
@@ -71,17 +89,8 @@ fn bucket(
     credentials: &GcpCredentialProvider,
     wire: &Wire,
 ) -> Result<CloudBucket> {
-    let options = ClientOptions::new().with_allow_http(true); // `check_endpoint` has enforced `allow_http`.
     let build = |retry: RetryConfig| -> Result<Arc<GoogleCloudStorage>> {
-        let mut builder = GoogleCloudStorageBuilder::new()
-            .with_bucket_name(&config.bucket)
-            .with_credentials(Arc::clone(credentials))
-            .with_client_options(options.clone())
-            .with_retry(retry)
-            .with_http_connector(wire.clone());
-        if let Some(endpoint) = endpoint {
-            builder = builder.with_base_url(endpoint.trim_end_matches('/'));
-        }
+        let builder = builder(config, endpoint, wire).with_credentials(Arc::clone(credentials)).with_retry(retry);
         Ok(Arc::new(builder.build().map_err(|e| StoreError::refused("open", "", chain(&e)))?))
     };
     Ok(CloudBucket {

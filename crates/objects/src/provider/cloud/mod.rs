@@ -11,6 +11,7 @@ mod errors;
 mod gcs;
 mod list;
 mod partition;
+mod proxy;
 mod s3;
 mod symptom;
 mod trust;
@@ -40,6 +41,7 @@ use crate::bucket::{
     Version, check_key, key_error,
 };
 use crate::config::{Provider, StorageConfig};
+use crate::credentials;
 use crate::format::FILE_BYTES_MAX;
 use crate::keys;
 use crate::read::retried;
@@ -48,7 +50,7 @@ pub(crate) use self::azure::open as open_azure;
 pub(crate) use self::errors::{is_denied, is_not_implemented, is_throttled};
 pub(crate) use self::gcs::open as open_gcs;
 pub(crate) use self::partition::dns_suffix;
-pub(crate) use self::s3::open as open_s3;
+pub(crate) use self::s3::{endpoint_note, open as open_s3};
 pub(crate) use self::wire::{Wire, chain, is_list_query};
 
 const STANDARD: &str = "STANDARD";
@@ -369,6 +371,23 @@ pub(crate) fn validate(config: &StorageConfig) -> Result<()> {
         Provider::Gcs => gcs::validate(config),
         Provider::Azure => azure::validate(config),
     }
+}
+
+/// Tries credentials with one read through the client that `build` makes for them.
+fn trial<T: Send + Sync + 'static, S: ObjectStore>(
+    prefix: &str,
+    build: impl Fn(credentials::Provider<T>) -> object_store::Result<S> + Send + Sync + 'static,
+) -> credentials::Trial<T> {
+    let key = format!("{prefix}{}", keys::CLUSTER);
+    Box::new(move |provider| {
+        let (store, key) = (build(provider), key.clone());
+        Box::pin(async move {
+            match async { store?.get(&Path::parse(&key)?).await }.await {
+                Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
+                Err(e) => Err(classify("get", &key, &e, ErrorKind::Unavailable)),
+            }
+        })
+    })
 }
 
 /// A setting that cannot work.

@@ -12,7 +12,7 @@ use super::budget::RetryBudget;
 use super::wire::{Wire, chain};
 use super::{
     CloudBucket, Dialect, Limits, STANDARD, check_endpoint, check_endpoint_of, endpoint_conflict, invalid, partition,
-    prefix_of, require_bucket, warn_of_class,
+    prefix_of, require_bucket, trial, warn_of_class,
 };
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
@@ -28,7 +28,11 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
         warn_of_class(class);
     }
     setup.extra_roots = extra_roots()?;
-    let found = credentials::aws::provider(&setup.plain_builder(), &setup.wire_for(credentials::TIMEOUT)?).await?;
+    if let Some(note) = endpoint_note(config) {
+        tracing::warn!(event = "config_warning", "{note}");
+    }
+    let (wire, slot) = (setup.wire_for(credentials::TIMEOUT)?, credentials::TrialSlot::default());
+    let found = credentials::aws::provider(&setup.plain_builder(), &wire, slot.clone()).await?;
     setup.region = setup.region.or(found.region);
     setup.check_partition()?;
     let provider = credentials::with_fallback(found.provider);
@@ -42,12 +46,45 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
             setup = other;
         }
     }
+    let template = setup.plain_builder().with_retry(Limits::control(config).once()).with_http_connector(wire);
+    slot.get_or_init(|| trial(&setup.prefix, move |provider| template.clone().with_credentials(provider).build()));
     let data = setup.bucket(Limits::data(config), &provider, setup.class.clone(), metrics)?;
     Ok((Arc::new(data), Arc::new(control(&setup)?)))
 }
 
 pub(super) fn validate(config: &StorageConfig) -> Result<()> {
     Setup::new(config)?.check_partition()
+}
+
+fn configured_endpoint(config: &StorageConfig) -> Option<String> {
+    config
+        .endpoint
+        .clone()
+        .or_else(|| ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(env))
+}
+
+/// Keys in the environment may be for another store than the profile's, and a cluster may already exist there.
+fn uses_profile() -> bool {
+    env("AWS_ACCESS_KEY_ID").is_none()
+}
+
+/// What becomes of the endpoint in an AWS profile, unless a setting or a variable names one.
+pub(crate) fn endpoint_note(config: &StorageConfig) -> Option<String> {
+    if config.provider != crate::Provider::S3 || configured_endpoint(config).is_some() {
+        return None;
+    }
+    // One with a password is refused, and must not be quoted.
+    let endpoint = credentials::aws::profile_endpoint().filter(|endpoint| !endpoint.contains('@'))?;
+    Some(if uses_profile() {
+        format!(
+            "the store is at {endpoint}, by the AWS profile's endpoint_url: set storage.endpoint, so that all nodes agree"
+        )
+    } else {
+        format!(
+            "the AWS profile's endpoint_url {endpoint} is ignored beside AWS_ACCESS_KEY_ID, so requests go to Amazon: set \
+             storage.endpoint, or AWS_IGNORE_CONFIGURED_ENDPOINT_URLS=true"
+        )
+    })
 }
 
 fn extra_roots() -> Result<Option<Vec<u8>>> {
@@ -75,12 +112,15 @@ impl<'a> Setup<'a> {
     fn new(config: &'a StorageConfig) -> Result<Setup<'a>> {
         require_bucket(config)?;
         let allow_http = config.allow_http || env("AWS_ALLOW_HTTP").is_some_and(|v| v == "true" || v == "1");
-        let endpoint = config
-            .endpoint
-            .clone()
-            .or_else(|| ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(env));
+        let mut endpoint = configured_endpoint(config);
         if let Some(endpoint) = &endpoint {
             check_endpoint(endpoint, allow_http)?;
+        } else if let Some(of_profile) = credentials::aws::profile_endpoint().filter(|_| uses_profile()) {
+            check_endpoint_of("the AWS profile's endpoint_url", &of_profile, allow_http)?;
+            endpoint = Some(of_profile);
+        }
+        if let Some(region) = config.region.as_ref().filter(|region| region.contains(char::is_control)) {
+            return Err(invalid(format!("storage.region {region:?} has a control character: remove it")));
         }
         // A bucket name with a dot matches no wildcard certificate.
         let path_style = config.path_style.unwrap_or(endpoint.is_some() || config.bucket.contains('.'));

@@ -1,6 +1,7 @@
 //! What an error from `object_store`, or the body of a store's error response, reports.
 
 use super::errors::FOREIGN_404;
+use crate::credentials::{REJECTED, UNOBTAINABLE};
 
 /// One fact that an error reports. An error can report several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +14,16 @@ pub(super) enum Symptom {
     ThrottlingCode,
     /// Status 501.
     NotImplemented,
+    /// The code with which a store denies a request. Only without one of [`OTHER_DENIALS`] does it mean a missing permission.
     AccessDenied,
+    /// The request was not sent. Any status and code are those of the credential service.
+    NoCredentials,
+    ExplicitDeny,
+    NetworkRule,
+    AccountKeysOff,
+    ScopeMissing,
+    KmsKeyDenied,
+    Retained,
     NoObject,
     NoBucket,
     /// Something else that a store reports with 404, such as a multipart upload.
@@ -36,6 +46,8 @@ pub(super) enum Symptom {
     BareRedirect,
     PermanentRedirect,
     UntrustedCertificate,
+    /// The server responded to the TLS handshake with something else.
+    NotTls,
     ClockSkew,
     WrongKeys,
     AzureAuthenticationFailed,
@@ -46,47 +58,72 @@ pub(super) enum Symptom {
     MetadataService,
 }
 
-/// The substrings of which any one shows a symptom.
-const MARKERS: &[(Symptom, &[&str])] = &[
-    (Symptom::ClientError, &["status code: 4"]),
-    (Symptom::Throttled, &["status code: 429"]),
+/// Causes of a 403 that granting a permission does not fix.
+pub(super) const OTHER_DENIALS: [Symptom; 5] =
+    [Symptom::NoCredentials, Symptom::ExplicitDeny, Symptom::ScopeMissing, Symptom::KmsKeyDenied, Symptom::Retained];
+
+type Table = &'static [(Symptom, &'static [&'static str])];
+
+/// By the start of the error's code.
+const CODES: Table = &[
     (
         Symptom::ThrottlingCode,
         &[
-            "<Code>SlowDown",
-            "<Code>Throttl",
-            "<Code>RequestThrottled",
-            "<Code>TooManyRequests",
-            "<Code>RequestLimitExceeded",
-            "<Code>BandwidthLimitExceeded",
-            "<Code>ServerBusy",
-            "RateLimitExceeded</Code>",
-            "\"rateLimitExceeded\"",
+            "SlowDown",
+            "Throttl",
+            "RequestThrottled",
+            "TooManyRequests",
+            "RequestLimitExceeded",
+            "BandwidthLimitExceeded",
+            "ServerBusy",
         ],
     ),
-    (Symptom::NotImplemented, &["status code: 501"]),
-    (Symptom::AccessDenied, &["AccessDenied", "status code: 403"]),
-    (Symptom::NoObject, &["<Code>NoSuchKey</Code>", "<Code>BlobNotFound</Code>"]),
-    (Symptom::NoBucket, &["<Code>NoSuchBucket</Code>", "<Code>ContainerNotFound</Code>"]),
-    (Symptom::NoResource, &["<Code>NoSuchUpload</Code>", "<Code>ResourceNotFound</Code>"]),
-    (Symptom::Foreign404, &[FOREIGN_404]),
+    (Symptom::AccessDenied, &["AccessDenied", "AuthorizationPermissionMismatch"]),
+    (Symptom::NetworkRule, &["AuthorizationFailure", "AuthorizationSourceIPMismatch"]),
+    (Symptom::AccountKeysOff, &["KeyBasedAuthenticationNotPermitted"]),
+    (Symptom::Retained, &["RetentionPolicyNotMet", "ObjectUnderActiveHold"]),
+    (Symptom::NoObject, &["NoSuchKey", "BlobNotFound"]),
+    (Symptom::NoResource, &["NoSuchUpload", "ResourceNotFound"]),
+    (Symptom::NoBucket, &["NoSuchBucket", "ContainerNotFound"]),
     (Symptom::BlobExists, &["BlobAlreadyExists"]),
-    (Symptom::BlobLocked, &["<Code>LeaseIdMissing", "<Code>BlobImmutable"]),
+    (Symptom::BlobLocked, &["LeaseIdMissing", "BlobImmutable"]),
     (Symptom::BodyTimeout, &["RequestTimeout"]),
     (Symptom::CorruptedInTransit, &["BadDigest", "CrcMismatch", "Md5Mismatch", "XAmzContentSHA256Mismatch"]),
     (Symptom::TokenExpired, &["AuthenticationRequired", "InvalidAuthentication"]),
-    (Symptom::OtherTransient, &["ExpiredToken", "TokenRefreshRequired", "SlowDown", "status code: 408"]),
-    (Symptom::BareRedirect, &["incorrectly configured region"]),
+    (Symptom::OtherTransient, &["ExpiredToken", "TokenRefreshRequired"]),
     (Symptom::PermanentRedirect, &["PermanentRedirect"]),
-    (Symptom::UntrustedCertificate, &["UnknownIssuer", "CaUsedAsEndEntity"]),
     (Symptom::ClockSkew, &["RequestTimeTooSkewed"]),
     (Symptom::WrongKeys, &["InvalidAccessKeyId", "SignatureDoesNotMatch"]),
     (Symptom::AzureAuthenticationFailed, &["AuthenticationFailed"]),
-    (Symptom::NoAccessTiers, &["AccessTierNotSupported", "x-ms-access-tier"]),
+    (Symptom::NoAccessTiers, &["AccessTierNotSupported", "BlobAccessTierNotSupported"]),
+];
+
+/// By a part of the error's explanation, where one code has several causes.
+const EXPLANATIONS: Table = &[
+    (Symptom::ExplicitDeny, &["explicit deny"]),
+    (Symptom::ScopeMissing, &["scope(s) are not authorized"]),
+    (Symptom::KmsKeyDenied, &["Cloud KMS"]),
+    (Symptom::Retained, &["retention policy"]),
+    (Symptom::NoAccessTiers, &["x-ms-access-tier"]),
     (Symptom::ObjectLock, &["Object Lock"]),
     (Symptom::ContentMd5, &["Content-MD5"]),
+];
+
+/// By a part of what is not a store's XML: the words of the libraries, of netsy and of Google's JSON.
+const REMARKS: Table = &[
+    (Symptom::ThrottlingCode, &["\"rateLimitExceeded\""]),
+    (Symptom::NoCredentials, &[REJECTED, UNOBTAINABLE]),
+    (Symptom::Foreign404, &[FOREIGN_404]),
+    (Symptom::BareRedirect, &["incorrectly configured region"]),
+    (Symptom::UntrustedCertificate, &["UnknownIssuer", "CaUsedAsEndEntity"]),
+    (Symptom::NotTls, &["InvalidContentType"]),
     (Symptom::MetadataService, &["169.254.169.254", "metadata.google.internal"]),
 ];
+
+/// The text of the first element with this name.
+pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    Some(xml.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0)
+}
 
 /// All the symptoms of one error.
 pub(super) struct Symptoms(Vec<Symptom>);
@@ -95,8 +132,27 @@ impl Symptoms {
     /// The only code that reads the text of a store's error. `object_store` keeps a response's status and error code in
     /// private types, and the released [`StoreError`](crate::bucket::StoreError) has no field for them.
     pub(super) fn of(text: &str) -> Self {
-        let shown = MARKERS.iter().filter(|(_, markers)| markers.iter().any(|marker| text.contains(marker)));
-        Self(shown.map(|(symptom, _)| *symptom).collect())
+        let (remarks, xml) = text.split_at(text.find("<Error").or_else(|| text.find("<Code>")).unwrap_or(text.len()));
+        let status = remarks.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
+        let code = element(xml, "Code").unwrap_or_default().trim();
+        let explanation: String = ["Message", "Details", "HeaderName"].iter().filter_map(|n| element(xml, n)).collect();
+
+        let mut found = vec![];
+        let mut add = |table: Table, shows: &dyn Fn(&str) -> bool| {
+            found.extend(table.iter().filter(|(_, all)| all.iter().any(|one| shows(one))).map(|(symptom, _)| *symptom));
+        };
+        add(CODES, &|start| code.starts_with(start));
+        add(EXPLANATIONS, &|part| explanation.contains(part));
+        add(REMARKS, &|part| remarks.contains(part));
+        let others = [
+            (Symptom::ClientError, matches!(status, Some(400..=499))),
+            (Symptom::OtherTransient, status == Some(408)),
+            (Symptom::Throttled, status == Some(429)),
+            (Symptom::NotImplemented, status == Some(501)),
+            (Symptom::ThrottlingCode, code.ends_with("RateLimitExceeded")),
+        ];
+        found.extend(others.into_iter().filter_map(|(symptom, applies)| applies.then_some(symptom)));
+        Self(found)
     }
 
     pub(super) fn has(&self, symptom: Symptom) -> bool {

@@ -22,9 +22,11 @@ use tokio::time::Instant;
 use super::super::timeout_for;
 use super::budget::{RetryBudget, Target};
 use super::errors::{FOREIGN_404, has_throttling_code, is_stores_404, redacted};
+use super::proxy::Proxies;
 use super::{checksum, trust};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
+use crate::credentials::env;
 
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Idle connections are dropped before the store is likely to close them, because a request on a closing connection
@@ -56,6 +58,7 @@ impl OutcomeSlot {
 #[derive(Debug, Clone)]
 pub(crate) struct Wire {
     client: reqwest::Client,
+    proxies: Arc<Proxies>,
     /// Limits the wait for the response headers, and then for each frame of the body.
     timeout: Duration,
     /// Set if requests go to the store, and not to a credential service.
@@ -72,7 +75,11 @@ impl Wire {
     /// `extra_roots`: PEM certificates to trust besides the system's.
     pub fn new(timeout: Duration, extra_roots: Option<&[u8]>) -> Result<Wire> {
         let fail = |why: String| StoreError::refused("open", "", format_args!("no HTTP client: {why}"));
+        let proxies = Arc::new(Proxies::of(env).map_err(|e| fail(e.to_string()))?);
+        let chosen = proxies.clone();
         let builder = reqwest::Client::builder()
+            // Replaces the library's own reading of the variables.
+            .proxy(reqwest::Proxy::custom(move |url| chosen.for_url(url).map(|proxy| proxy.url.clone())))
             .tls_backend_preconfigured(trust::client_config(extra_roots).map_err(|e| fail(e.to_string()))?)
             .user_agent(concat!("netsy/", env!("CARGO_PKG_VERSION")))
             .http1_only()
@@ -81,6 +88,7 @@ impl Wire {
             .pool_idle_timeout(IDLE_CONNECTION_MAX);
         Ok(Wire {
             client: builder.build().map_err(|e| fail(chain(&e)))?,
+            proxies,
             timeout,
             metrics: None,
             budget: None,
@@ -155,6 +163,10 @@ impl HttpService for Wire {
         let length = body.content_length() as u64;
         let url =
             parts.uri.to_string().parse::<reqwest::Url>().map_err(|e| HttpError::new(HttpErrorKind::Unknown, e))?;
+        let proxy = self.proxies.for_url(&url).map(|proxy| format!(", through {proxy}")).unwrap_or_default();
+        if let Some(metrics) = &self.metrics {
+            note_route(metrics, &url, &proxy);
+        }
         let mut request = reqwest::Request::new(parts.method.clone(), url);
         *request.headers_mut() = parts.headers;
         if creates_object(&parts.method, parts.uri.query().unwrap_or_default()) {
@@ -176,12 +188,16 @@ impl HttpService for Wire {
                 if e.is_connect() {
                     set(Outcome::NotSent);
                 }
-                return Err(http_error(e));
+                return Err(http_error(e, &proxy));
             }
             Err(_) => {
                 ended(None);
                 track_outage(None);
-                return Err(HttpError::new(HttpErrorKind::Timeout, TimedOut(self.timeout)));
+                if let Some(budget) = &self.budget {
+                    budget.record_timeout(&target);
+                }
+                let text = format!("{}{proxy}", TimedOut(self.timeout));
+                return Err(HttpError::new(HttpErrorKind::Timeout, std::io::Error::other(text)));
             }
         };
         ended(Some(response.status()));
@@ -193,6 +209,9 @@ impl HttpService for Wire {
         let plain = parts_back.status.is_success() || parts.method == Method::HEAD;
         if plain {
             record(parts_back.status, "");
+            if let Some(metrics) = self.metrics.as_ref().filter(|_| parts.uri.path().contains("probe")) {
+                metrics.traits.lock().observe(&parts_back.headers);
+            }
         }
         let body = IdleTimeoutBody { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
         let lists = parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query);
@@ -220,6 +239,16 @@ impl HttpService for Wire {
             set(Outcome::Responded(parts_back.status));
             text = format!("{FOREIGN_404}: {text}");
         }
+        if let Some(region) = parts_back.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok())
+            && parts_back.status == StatusCode::MOVED_PERMANENTLY
+        {
+            // `object_store` discards the body of a redirect, and with it the region.
+            text = format!(
+                "sent as {}: <Error><Code>PermanentRedirect</Code><Region>{region}</Region></Error>",
+                parts_back.status
+            );
+            parts_back.status = StatusCode::BAD_REQUEST;
+        }
         let is_other_4xx = parts_back.status.is_client_error() && parts_back.status != StatusCode::TOO_MANY_REQUESTS;
         if self.metrics.is_some() && is_other_4xx && has_throttling_code(&text) {
             // Some stores throttle with a 400 or a 403, which `object_store` would not retry.
@@ -230,6 +259,17 @@ impl HttpService for Wire {
         record(parts_back.status, &text);
         Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)))
     }
+}
+
+/// Records where the first request to the store goes, and logs it if a proxy applies.
+fn note_route(metrics: &StoreMetrics, url: &reqwest::Url, proxy: &str) {
+    metrics.route.get_or_init(|| {
+        let route = format!("{}{proxy}", url.origin().ascii_serialization());
+        if !proxy.is_empty() {
+            tracing::info!(event = "store_proxy", route, "requests to the store use a proxy: NO_PROXY exempts a host");
+        }
+        route
+    });
 }
 
 /// Whether the request writes an object or starts a multipart upload.
@@ -298,7 +338,8 @@ fn without_foreign_keys(page: &Bytes, format: &ListingFormat) -> Bytes {
     kept.into()
 }
 
-fn http_error(e: reqwest::Error) -> HttpError {
+/// `route` follows the error's text.
+fn http_error(e: reqwest::Error, route: &str) -> HttpError {
     let kind = if e.is_connect() {
         HttpErrorKind::Connect
     } else if e.is_timeout() {
@@ -306,7 +347,7 @@ fn http_error(e: reqwest::Error) -> HttpError {
     } else {
         HttpErrorKind::Interrupted
     };
-    let text = chain(&e.without_url());
+    let text = chain(&e.without_url()) + route;
     HttpError::new(kind, std::io::Error::other(text))
 }
 
@@ -343,7 +384,7 @@ impl Body for IdleTimeoutBody {
         let this = &mut *self;
         if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
             this.idle.as_mut().reset(Instant::now() + this.timeout);
-            return Poll::Ready(frame.map(|f| f.map_err(http_error)));
+            return Poll::Ready(frame.map(|f| f.map_err(|e| http_error(e, ""))));
         }
         ready!(this.idle.as_mut().poll(cx));
         Poll::Ready(Some(Err(HttpError::new(HttpErrorKind::Timeout, TimedOut(this.timeout)))))
