@@ -1,6 +1,7 @@
 //! Which certificates are admitted: a matrix of forms at each place of a chain.
 //!
-//! With `ETCD_BIN` set to an etcd binary, the same clients are also tried on it as the control.
+//! With `ETCD_BIN` set to an etcd binary, the same clients are also tried on it as the control. It must be built with a
+//! current Go: earlier ones lack policy constraints, and let a wildcard pass an excluded name.
 
 use netsy_peer::net::{Socket, Stream};
 use netsy_peer::tls::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, OperatorTls, Presented, Side};

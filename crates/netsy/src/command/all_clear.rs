@@ -49,3 +49,36 @@ pub fn can_stop(status: &Value, id: &str) -> anyhow::Result<()> {
     ensure!(can_stop, "the cluster may stop serving without that node: fix any problem above, or add a voter");
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_check_passes_only_without_problems_and_with_a_restorable_bucket() {
+        let states = [
+            Value::Null,
+            json!("unknown"),
+            json!("behind"),
+            json!("stale"),
+            json!("unrestorable"),
+            json!("restorable"),
+        ];
+        for state in states {
+            for (problems, is_inside) in [(0, false), (0, true), (1, false), (2, false)] {
+                let bucket = json!({ "verdict": { "state": state }, "in_data_directory": is_inside });
+                let status = json!({ "trouble": vec!["a problem"; problems], "bucket": bucket });
+                assert_eq!(judge(&status).is_ok(), state == "restorable" && problems == 0 && !is_inside, "{status}");
+            }
+        }
+        let old = json!({ "bucket": { "verdict": { "state": "unknown", "primary_too_old": true } } });
+        assert!(judge(&old).is_err_and(|error| error.to_string().contains("the Primary is too old")));
+    }
+
+    #[test]
+    fn a_node_of_an_earlier_release_lets_no_node_stop() {
+        assert!(can_stop(&json!({ "nodes": [{ "name": "n1", "can_stop": true }] }), "n1").is_ok());
+        assert!(can_stop(&json!({ "nodes": [{ "name": "n1" }] }), "n1").is_err());
+    }
+}

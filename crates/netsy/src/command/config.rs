@@ -41,7 +41,11 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
         // Otherwise a member takes the name of the cluster in the bucket.
         (config, effective.iter().any(|line| line.key == "cluster_id" && matches!(line.source, Source::File)))
     } else {
-        let mut loaded = args.cluster.load()?;
+        let mut loaded = args.cluster.load().inspect_err(|_| {
+            logs::on_stderr(
+                "The settings were read as for `netsy server`. For `netsy etcd`, which needs fewer, add --etcd.",
+            );
+        })?;
         say(&table(&loaded.effective, "default; \"voters\" with `netsy etcd`"))?;
         logs::config_warnings(&loaded.warnings);
         logs::on_stderr(

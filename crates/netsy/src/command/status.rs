@@ -467,23 +467,12 @@ mod tests {
     }
 
     #[test]
-    fn the_check_passes_only_without_problems_and_with_a_restorable_bucket() {
-        let mut status = status(1_000, 100, 50);
-        status["bucket"]["verdict"] = json!({ "state": "restorable", "checked_seconds_ago": 12.0 });
-        assert!(judge(&status).is_err(), "a voter is not connected");
-        status["trouble"] = json!([]);
-        assert!(judge(&status).is_ok());
-        status["bucket"]["in_data_directory"] = json!(true);
-        assert!(judge(&status).is_err());
-        status["bucket"]["in_data_directory"] = json!(false);
-        assert!(restorable(&status["bucket"]).ends_with("to revision 6, checked 12.0 s ago"));
-        for state in [Value::Null, json!("unknown"), json!("behind"), json!("stale"), json!("unrestorable")] {
-            status["bucket"]["verdict"]["state"] = state;
-            assert!(judge(&status).is_err(), "{status}");
-        }
-        assert!(restorable(&status["bucket"]).starts_with("no: "));
-        status["bucket"]["verdict"] = json!({ "state": "unknown", "primary_too_old": true });
-        assert!(judge(&status).is_err_and(|error| error.to_string().contains("the Primary is too old")));
+    fn the_restorable_range_follows_the_verdict() {
+        let mut bucket = status(1_000, 100, 50)["bucket"].take();
+        bucket["verdict"] = json!({ "state": "restorable", "checked_seconds_ago": 12.0 });
+        assert!(restorable(&bucket).ends_with("to revision 6, checked 12.0 s ago"));
+        bucket["verdict"]["state"] = json!("unrestorable");
+        assert!(restorable(&bucket).starts_with("no: "));
     }
 
     #[test]

@@ -103,7 +103,6 @@ impl Overdraft {
             tracing::warn!(
                 event = "prefix_quota_exceeded",
                 quota = put.pattern,
-                key = %put.key[..put.key.len().min(256)].escape_ascii(),
                 not_logged,
                 "a quota of limits.prefix_bytes_max refused a write: delete keys and compact, or raise the quota"
             );

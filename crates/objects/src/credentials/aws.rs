@@ -28,13 +28,9 @@ pub(crate) struct Found {
 }
 
 pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire, trial: TrialSlot<AwsCredential>) -> Result<Found> {
-    check_printable(&[
-        "AWS_ACCESS_KEY_ID",
-        "AWS_SECRET_ACCESS_KEY",
-        "AWS_SESSION_TOKEN",
-        "AWS_REGION",
-        "AWS_DEFAULT_REGION",
-    ])?;
+    // Among the settings of the HTTP client is a certificate of several lines.
+    let is_setting = |name: &str| name.parse().is_ok_and(|key| !matches!(key, AmazonS3ConfigKey::Client(_)));
+    check_printable(|name| name.starts_with("aws_") && is_setting(name))?;
     let files = Files::new(credential_files());
     let Found { provider, region } = from_chain(builder, wire).await?;
     let (builder, wire) = (builder.clone(), wire.clone());

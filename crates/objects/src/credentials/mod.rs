@@ -20,6 +20,7 @@ pub(crate) use self::keep::with_fallback;
 use self::reread::Files;
 pub(crate) use self::reread::{Provider, Trial, TrialSlot};
 use self::sleep::rebuilt_after_suspend;
+use crate::bucket::{Result, StoreError};
 
 /// Timeout of one call to a token or metadata service.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,13 +35,15 @@ pub(crate) fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|v| !v.is_empty())
 }
 
-/// Refuses a variable that cannot be part of a request's header. The libraries panic on one.
-pub(crate) fn check_printable(variables: &[&str]) -> crate::bucket::Result<()> {
-    match variables.iter().find(|name| env(name).is_some_and(|value| value.contains(char::is_control))) {
-        Some(name) => {
+/// Refuses a variable that cannot be part of a request's header, on which the libraries panic. `is_read` gets the names in lower
+/// case.
+fn check_printable(is_read: impl Fn(&str) -> bool) -> Result<()> {
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if is_read(&name.to_ascii_lowercase()) && value.to_string_lossy().contains(char::is_control) {
             let why = format!("{name} has a line break or another control character: remove it");
-            Err(crate::bucket::StoreError::refused("open", "", why))
+            return Err(StoreError::refused("open", "", why));
         }
-        None => Ok(()),
     }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! A call's status as gRPC headers.
 
 use http::{HeaderMap, HeaderValue};
-use std::fmt::Write as _;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 pub use netsy_service::status::{Code, Status};
 
@@ -22,16 +22,8 @@ pub(crate) fn code_value(code: Code) -> HeaderValue {
 
 /// Encodes `grpc-message`: `%` and every byte outside printable ASCII become `%XX`.
 fn percent_encoded(text: &str) -> HeaderValue {
-    let plain = |b: u8| (b' '..=b'~').contains(&b) && b != b'%';
-    let mut out = String::with_capacity(text.len());
-    for &b in text.as_bytes() {
-        if plain(b) {
-            out.push(b as char);
-        } else {
-            // Writing into a String cannot fail.
-            let _ = write!(out, "%{b:02X}");
-        }
-    }
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    let out = utf8_percent_encode(text, ESCAPED).to_string();
     HeaderValue::from_str(&out).unwrap_or_else(|_| HeaderValue::from_static("unprintable message"))
 }
 

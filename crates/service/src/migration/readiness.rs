@@ -41,9 +41,8 @@ async fn check_limits(node: &Node) -> Result<(), MigrationError> {
     let limit = node.config().request_bytes_max as u64;
     match usage.largest_keys.iter().find(|largest| largest.live_bytes > limit) {
         Some(largest) => refuse(format!(
-            "the key \"{}\" holds {} bytes, and netsy refuses writes above {limit}: raise limits.request_bytes_max or \
-             --max-request-bytes",
-            largest.key.escape_ascii(),
+            "a key holds {} bytes (see `netsy usage`), and netsy refuses writes above {limit}: raise \
+             limits.request_bytes_max or --max-request-bytes",
             largest.live_bytes
         )),
         None => Ok(()),

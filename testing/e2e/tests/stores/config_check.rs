@@ -62,12 +62,23 @@ async fn the_live_check_names_the_endpoint_the_settings_and_each_mistake() {
     for (variable, value, expected) in [
         ("AWS_ENDPOINT_URL_S3", closed.as_str(), "the store cannot be reached"),
         ("AWS_ENDPOINT_URL_S3", with_tls.as_str(), "does not speak TLS"),
-        ("AWS_ACCESS_KEY_ID", "dummy\n", "AWS_ACCESS_KEY_ID has a line break"),
-        ("AWS_SESSION_TOKEN", "dum\x01my", "AWS_SESSION_TOKEN has a line break"),
+        ("AWS_ACCESS_KEY_ID", "dum\nmy", "AWS_ACCESS_KEY_ID has a line break"),
+        ("AWS_TOKEN", "dum\x01my", "AWS_TOKEN has a line break"),
     ] {
         let (passed, output) = check(&store, &[(variable, value)], &["--live"]);
         assert!(!passed && output.contains(expected), "{variable}: {output}");
     }
+    // Reaches this machine, but does not count as loopback, for which no proxy is used.
+    let unspecified = closed.replace("127.0.0.1", "0.0.0.0");
+    let proxy = closed.replace("://", "://user:hidden@");
+    let variables =
+        [("AWS_ENDPOINT_URL_S3", unspecified.as_str()), ("HTTP_PROXY", proxy.as_str()), ("NO_PROXY", "a.test")];
+    let (passed, output) = check(&store, &variables, &["--live"]);
+    assert!(!passed && output.contains(" in HTTP_PROXY") && !output.contains("hidden"), "{output}");
+
+    store.inject(Fault::new(Calls::new(Op::List, "*"), FaultKind::Rejected(404, "NoSuchKey")));
+    let (passed, output) = check(&store, &[], &["--live"]);
+    assert!(!passed && output.contains("remove the bucket's name from storage.endpoint"), "{output}");
 }
 
 #[tokio::test]

@@ -328,5 +328,5 @@ async fn a_key_service_on_loopback_is_never_reached_through_a_proxy() {
     let key = format!("transit:https://{}/v1/transit/keys/netsy", mock.address());
     // The proxy is a closed port.
     test.set(&[(KEYS, &key), ("VAULT_TOKEN_FILE", &test.file("token", CREDENTIAL)), ("NO_PROXY", "other.test")]);
-    test.assert_serves().await;
+    test.assert_exits(&[&key, "the mock has no /v1/transit"]).await;
 }
