@@ -80,7 +80,6 @@ pub fn verify<'a>(
         damage.extend(newest.as_ref().and_then(|manifest| check_part_sizes(manifest, &sizes).err()));
         let start = newest.map_or(LogPoint::START, |manifest| manifest.covers());
         damage.extend(check_continuity(&listing, &headers, start, backup_end, reach).err());
-        damage.extend(cluster.is_none().then(|| ReadError::Missing { key: keys::CLUSTER.to_owned() }));
         Ok(damage)
     })
 }
