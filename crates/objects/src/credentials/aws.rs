@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 
-use super::{Files, TrialSlot, check_printable, env, profile_file, rebuilt_after_suspend, retry};
+use super::{Files, TrialSlot, env, profile_file, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain, dns_suffix};
 
@@ -28,9 +28,7 @@ pub(crate) struct Found {
 }
 
 pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire, trial: TrialSlot<AwsCredential>) -> Result<Found> {
-    // Among the settings of the HTTP client is a certificate of several lines.
-    let is_setting = |name: &str| name.parse().is_ok_and(|key| !matches!(key, AmazonS3ConfigKey::Client(_)));
-    check_printable(|name| name.starts_with("aws_") && is_setting(name))?;
+    check_variables()?;
     let files = Files::new(credential_files());
     let Found { provider, region } = from_chain(builder, wire).await?;
     let (builder, wire) = (builder.clone(), wire.clone());
@@ -39,6 +37,23 @@ pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire, trial: Tria
         async move { from_chain(&builder, &wire).await.map(|found| found.provider) }.boxed()
     };
     Ok(Found { provider: files.watch(provider, Box::new(make), trial), region })
+}
+
+/// Refuses a variable that cannot be part of a request's header, on which `object_store` panics.
+fn check_variables() -> Result<()> {
+    // Among the settings of the HTTP client is a certificate of several lines.
+    let is_setting = |name: &str| name.parse().is_ok_and(|key| !matches!(key, AmazonS3ConfigKey::Client(_)));
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.starts_with("AWS_")
+            && is_setting(&name.to_ascii_lowercase())
+            && value.to_string_lossy().contains(char::is_control)
+        {
+            let why = format!("{name} has a line break or another control character: remove it");
+            return Err(StoreError::refused("open", "", why));
+        }
+    }
+    Ok(())
 }
 
 /// The files that the chain may read.

@@ -38,7 +38,6 @@ impl ConnectionString {
 }
 
 pub(crate) fn provider(wire: &Wire) -> Result<AzureCredentialProvider> {
-    super::check_printable(|name| name == "azure_storage_token")?;
     let files = Files::new(env("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect());
     let (first, wire) = (from_chain(wire)?, wire.clone());
     let make = move || std::future::ready(from_chain(&wire)).boxed();

@@ -20,7 +20,6 @@ pub(crate) use self::keep::with_fallback;
 use self::reread::Files;
 pub(crate) use self::reread::{Provider, Trial, TrialSlot};
 use self::sleep::rebuilt_after_suspend;
-use crate::bucket::{Result, StoreError};
 
 /// Timeout of one call to a token or metadata service.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,17 +32,4 @@ fn retry() -> RetryConfig {
 /// An environment variable, unless it is unset or empty.
 pub(crate) fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|v| !v.is_empty())
-}
-
-/// Refuses a variable that cannot be part of a request's header, on which the libraries panic. `is_read` gets the names in lower
-/// case.
-fn check_printable(is_read: impl Fn(&str) -> bool) -> Result<()> {
-    for (name, value) in std::env::vars_os() {
-        let name = name.to_string_lossy();
-        if is_read(&name.to_ascii_lowercase()) && value.to_string_lossy().contains(char::is_control) {
-            let why = format!("{name} has a line break or another control character: remove it");
-            return Err(StoreError::refused("open", "", why));
-        }
-    }
-    Ok(())
 }

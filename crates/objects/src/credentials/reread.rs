@@ -132,11 +132,11 @@ impl<T: Send + Sync + 'static> Rereading<T> {
         let provider = (self.make)().await.map_err(|error| error.reason)?;
         provider.get_credential().await.map_err(|error| chain(&error))?;
         let current = Arc::clone(&*self.current.lock());
+        // Credentials that no longer work are not worth keeping.
         if let Some(trial) = self.trial.get()
-            && let Err(error) = trial(Arc::clone(&provider)).await
             && trial(current).await.is_ok()
         {
-            return Err(error.reason);
+            trial(Arc::clone(&provider)).await.map_err(|error| error.reason)?;
         }
         Ok(provider)
     }
