@@ -7,6 +7,7 @@ pub(crate) mod azure;
 mod failure;
 pub(crate) mod gcp;
 mod keep;
+mod profile_file;
 mod reread;
 mod sleep;
 
@@ -14,9 +15,10 @@ use std::time::Duration;
 
 use object_store::RetryConfig;
 
-pub(crate) use self::failure::{failure_kind, has_transient_code};
+pub(crate) use self::failure::{REJECTED, UNOBTAINABLE, failure_kind, has_transient_code};
 pub(crate) use self::keep::with_fallback;
 use self::reread::Files;
+pub(crate) use self::reread::{Provider, Trial, TrialSlot};
 use self::sleep::rebuilt_after_suspend;
 
 /// Timeout of one call to a token or metadata service.

@@ -1,7 +1,7 @@
 //! Routes incoming peer traffic to the node's components.
 
 use super::admission::Admission;
-use crate::api::status::primary_view;
+use crate::api::status::{health, member_list, primary_view};
 use crate::api::{Components, Node};
 use crate::cluster::description::Description;
 use crate::cluster::peer_call::PeerCall;
@@ -116,6 +116,11 @@ impl Handler for PeerHandler {
         serde_json::to_vec(&description).unwrap_or_default().into()
     }
 
+    fn members(&self) -> BoxFuture<'static, Option<Bytes>> {
+        let node = self.node.upgrade().map(Node);
+        async move { Some(member_list::to_json(&node?.members().await)) }.boxed()
+    }
+
     fn engine(&self, from: &Arc<Remote>, message: Bytes) {
         let Some(node) = self.node.upgrade() else { return };
         match message_wire::decode(message) {
@@ -136,6 +141,7 @@ impl Handler for PeerHandler {
         match PeerCall::of_path(&request.path) {
             Some(PeerCall::Clock) => ready(clock_skew::serve()).boxed(),
             Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
+            Some(PeerCall::Health) => ready(health::serve(&Node(node))).boxed(),
             Some(PeerCall::LastChunk) => async move { node.driver.serve_last_chunk(request.body).await }.boxed(),
             Some(PeerCall::LoadKey) => {
                 async move { encryption::serve(&node.registry.store, &request.body).await }.boxed()
