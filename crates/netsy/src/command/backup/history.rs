@@ -24,7 +24,7 @@ pub struct HistoryArgs {
     #[arg(long)]
     prefix: Option<OsString>,
     /// List only the changes after this revision or time, such as 08:50, yesterday or "15m ago".
-    #[arg(long, value_name = "POINT", value_parser = point::parse)]
+    #[arg(long, value_name = "POINT", value_parser = point::parse_past)]
     since: Option<Point>,
     /// Print JSON Lines, with whole keys and values in base64.
     #[arg(long, conflicts_with = "decoder")]

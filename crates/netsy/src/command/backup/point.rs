@@ -11,6 +11,8 @@ use netsy_backup::{Point, now};
 use std::path::Path;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
+/// A time that was copied from the history may be ahead of this machine's clock.
+const CLOCK_SKEW_MS: i64 = 5000;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
@@ -21,10 +23,20 @@ pub enum PointError {
     Time(TimeError),
     #[error("this machine's time zone {0:?} cannot be read: correct TZ, or write the time in UTC, like 08:50Z")]
     Zone(String),
+    #[error("{0} is in the future: choose an earlier point")]
+    Future(Point),
 }
 
 pub fn parse(text: &str) -> Result<Point, PointError> {
     parse_at(input::trim(text), now(), local_zone)
+}
+
+/// For the start of a range, where a future time would select nothing instead of failing.
+pub fn parse_past(text: &str) -> Result<Point, PointError> {
+    match parse(text)? {
+        point @ Point::Time(time) if time.0 > now().0 + CLOCK_SKEW_MS => Err(PointError::Future(point)),
+        point => Ok(point),
+    }
 }
 
 fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointError>) -> Result<Point, PointError> {
@@ -41,15 +53,19 @@ fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointErr
     if lower == "yesterday" {
         return Ok(Point::Time(UnixMillis(now.0 - DAY_MS)));
     }
-    let (yesterday, today) = (lower.strip_prefix("yesterday "), lower.strip_prefix("today "));
-    let clock = yesterday.or(today).unwrap_or(lower.as_str());
+    let (days_ago, clock) = match lower.split_once(' ') {
+        Some(("yesterday", clock)) => (Some(1), clock.trim_start()),
+        Some(("today", clock)) => (Some(0), clock.trim_start()),
+        _ => (None, lower.as_str()),
+    };
+    let clock = clock.strip_prefix("at ").unwrap_or(clock);
     let in_utc = clock.strip_suffix('z').or(clock.strip_suffix("utc"));
     let time = match time_of_day(in_utc.unwrap_or(clock).trim()) {
         Some(time) => {
             let zone = if in_utc.is_some() { TimeZone::UTC } else { zone()? };
-            recent(time, yesterday.is_some(), now, &zone).map_err(TimeError::OutOfRange)
+            recent(time, days_ago, now, &zone).map_err(TimeError::OutOfRange)
         }
-        None => time::parse(text),
+        None => time::parse(text, zone().ok().as_ref()),
     };
     time.map(|time| Point::Time(UnixMillis(time.as_millisecond()))).map_err(PointError::Time)
 }
@@ -61,10 +77,11 @@ fn time_of_day(text: &str) -> Option<Time> {
     format!("{}{text}", if hour_digits == 1 { "0" } else { "" }).parse().ok()
 }
 
-/// Fails for a time that a change of the clocks skipped or repeated.
-fn recent(time: Time, is_yesterday: bool, now: UnixMillis, zone: &TimeZone) -> Result<Timestamp, jiff::Error> {
-    let today = zone.to_datetime(Timestamp::from_millisecond(now.0)?).date();
-    let date = if is_yesterday { today.yesterday()? } else { today };
+/// Without a day, the latest occurrence. Fails for a time that a change of the clocks skipped or repeated.
+fn recent(time: Time, days_ago: Option<i8>, now: UnixMillis, zone: &TimeZone) -> Result<Timestamp, jiff::Error> {
+    let now = zone.to_datetime(Timestamp::from_millisecond(now.0)?);
+    let is_yesterday = days_ago.map_or(time > now.time(), |days| days == 1);
+    let date = if is_yesterday { now.date().yesterday()? } else { now.date() };
     zone.to_ambiguous_timestamp(date.to_datetime(time)).unambiguous()
 }
 
@@ -101,6 +118,12 @@ mod tests {
     }
 
     #[test]
+    fn a_range_cannot_start_in_the_future() {
+        assert!(matches!(parse_past("2999-01-01T00:00Z"), Err(PointError::Future(_))));
+        assert!(parse_past("0s ago").is_ok());
+    }
+
+    #[test]
     fn a_time_of_day_is_local_unless_it_says_utc() {
         // It is the 6th already in that zone.
         let now = UnixMillis("2027-01-05T23:30Z".parse::<Timestamp>().unwrap().as_millisecond());
@@ -108,6 +131,9 @@ mod tests {
         for (text, same) in [
             ("1:15", "2027-01-05T23:15Z"),
             ("Yesterday 08:50:30", "2027-01-05T06:50:30Z"),
+            ("23:50", "2027-01-05T21:50Z"),
+            ("23:50Z", "2027-01-04T23:50Z"),
+            ("yesterday at 00:10", "2027-01-04T22:10Z"),
             ("yesterday", "2027-01-04T23:30Z"),
             ("08:50Z", "2027-01-05T08:50Z"),
             ("today 08:50 UTC", "2027-01-05T08:50Z"),

@@ -4,11 +4,13 @@
 
 use jiff::Timestamp;
 use jiff::civil::{Date, Time};
-use jiff::tz::Offset;
+use jiff::tz::{Offset, TimeZone};
 
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
-/// Hours east of UTC. CST and IST are left out, because each names several zones in wide use.
+/// Each names several zones in wide use.
+const AMBIGUOUS_ZONES: [&str; 4] = ["ast", "cst", "ist", "sst"];
+/// Hours east of UTC.
 const ZONES: [(i32, &[&str]); 17] = [
     (-10, &["hst"]),
     (-9, &["akst"]),
@@ -35,6 +37,8 @@ pub enum TimeError {
     NotSeconds(String),
     #[error("{0:?} is not understood here (write a zone as an offset like +08:00)")]
     UnknownWord(String),
+    #[error("{0:?} names several time zones (write an offset like +08:00)")]
+    AmbiguousZone(String),
     #[error("it needs one year, month and day")]
     NoDate,
     #[error("it has no time of day")]
@@ -49,8 +53,9 @@ pub enum TimeError {
     OutOfRange(#[from] jiff::Error),
 }
 
-/// A time without a zone is refused, because the reader's zone may not be the writer's.
-pub fn parse(text: &str) -> Result<Timestamp, TimeError> {
+/// A time without a zone is refused, because the reader's zone may not be the writer's. So is a zone's name
+/// that has another meaning in `local`, as PST has in Manila.
+pub fn parse(text: &str, local: Option<&TimeZone>) -> Result<Timestamp, TimeError> {
     if let Ok(time) = text.parse() {
         return Ok(time);
     }
@@ -60,10 +65,24 @@ pub fn parse(text: &str) -> Result<Timestamp, TimeError> {
         return time.ok_or_else(|| TimeError::NotSeconds(seconds.to_owned()));
     }
     let mut words = Words::default();
-    for word in text.to_ascii_lowercase().split_whitespace().map(|word| word.trim_end_matches(',')) {
-        words.take(word).ok_or_else(|| TimeError::UnknownWord(word.to_owned()))?;
+    let lower = text.to_ascii_lowercase();
+    let all = || lower.split_whitespace().map(|word| word.trim_end_matches(','));
+    for word in all() {
+        match words.take(word) {
+            Some(()) => {}
+            None if AMBIGUOUS_ZONES.contains(&word) => return Err(TimeError::AmbiguousZone(word.to_owned())),
+            None => return Err(TimeError::UnknownWord(word.to_owned())),
+        }
     }
-    words.timestamp()
+    let named_offset = words.zone.filter(|_| words.offset.is_none());
+    let time = words.timestamp()?;
+    if let (Some(offset), Some(local)) = (named_offset, local.map(|local| local.to_offset_info(time)))
+        && offset != local.offset().seconds()
+        && let Some(name) = all().find(|word| word.eq_ignore_ascii_case(local.abbreviation()))
+    {
+        return Err(TimeError::AmbiguousZone(name.to_owned()));
+    }
+    Ok(time)
 }
 
 #[derive(Default)]
@@ -155,6 +174,17 @@ fn offset_seconds(word: &str) -> Option<i32> {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Timestamp, TimeError> {
+        super::parse(text, None)
+    }
+
+    #[test]
+    fn a_name_that_means_another_zone_here_is_refused() {
+        let parse_in = |rule| super::parse("2027-01-05 06:00 PST", TimeZone::posix(rule).ok().as_ref());
+        assert!(matches!(parse_in("PST-8"), Err(TimeError::AmbiguousZone(_))));
+        assert!(parse_in("PST8").is_ok() && parse_in("CET-1").is_ok());
+    }
+
     #[test]
     fn times_are_read_as_programs_print_them() {
         let expected: Timestamp = "2027-01-05T14:00:00Z".parse().unwrap();
@@ -186,7 +216,7 @@ mod tests {
     fn a_time_that_could_mean_several_is_refused() {
         for (text, problem) in [
             ("Tue Jan  5 14:00:00 2027", "no zone"),
-            ("Tue Jan  5 14:00:00 CST 2027", "\"cst\""),
+            ("Tue Jan  5 14:00:00 CST 2027", "\"cst\" names several"),
             ("Jan  5 14:00:00 UTC", "year"),
             ("Wed Jan  5 14:00:00 UTC 2027", "is a Tuesday"),
             ("2027-01-05 14:00 PM UTC", "AM and PM"),

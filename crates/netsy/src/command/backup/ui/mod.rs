@@ -25,7 +25,7 @@ pub struct UiArgs {
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:0")]
     listen: SocketAddr,
     /// Read only from the last snapshot before this revision or time, such as 08:50 or "2h ago".
-    #[arg(long, value_name = "POINT", value_parser = point::parse)]
+    #[arg(long, value_name = "POINT", value_parser = point::parse_past)]
     since: Option<Point>,
     /// The --etcd-prefix of Kubernetes' API server.
     #[arg(long, value_name = "PREFIX", default_value = Layout::DEFAULT_PREFIX)]

@@ -43,7 +43,7 @@ impl Query {
         if text.is_empty() {
             return Ok(Point::Latest);
         }
-        Ok(point::parse(&text)?)
+        Ok(point::parse_past(&text)?)
     }
 
     /// `key`, or else `prefix`.
