@@ -1,5 +1,6 @@
 //! Names a cluster on the command line: by its file, or by just its bucket.
 
+use crate::config::sources::{Overlap, Sources, fill};
 use crate::config::{self, Loaded};
 use crate::input;
 use anyhow::{Context, anyhow, ensure};
@@ -40,14 +41,39 @@ impl ClusterArgs {
 
     /// With a URL, every other setting has its default.
     pub fn load(&self) -> anyhow::Result<Loaded> {
+        if let Some(loaded) = self.merged()? {
+            return Ok(loaded);
+        }
         let mut loaded = self.read()?;
         if let (Some(given), Some(url)) = (&self.config, std::env::var_os("NETSY_STORAGE_URL"))
             && given.as_os_str() != url.as_os_str()
         {
-            let warning = "NETSY_STORAGE_URL has no effect beside --config or NETSY_CONFIG, except with `netsy etcd`";
+            let warning = "NETSY_STORAGE_URL has no effect, because --config or NETSY_CONFIG names the bucket";
             loaded.warnings.push(format!("{warning}: unset one of them"));
         }
         Ok(loaded)
+    }
+
+    /// `None` unless a file leaves the bucket to `NETSY_STORAGE_URL`.
+    fn merged(&self) -> anyhow::Result<Option<Loaded>> {
+        let cluster_file = self.config.clone().filter(|value| as_url(value).is_none());
+        let sources = Sources { storage_url: std::env::var("NETSY_STORAGE_URL").ok(), cluster_file };
+        if sources.storage_url.is_none() || sources.cluster_file.is_none() {
+            return Ok(None);
+        }
+        let mut warnings = vec![];
+        let mut merged = sources.merge(Overlap::FileWins, &mut warnings)?;
+        if !merged.uses_url {
+            return Ok(None);
+        }
+        ensure!(
+            self.cluster_id.is_none() || merged.settings["cluster_id"].is_null(),
+            "--cluster-id and cluster_id in the file both name the cluster: remove one"
+        );
+        fill(&mut merged.settings, json!({ "cluster_id": self.cluster_id.as_deref().unwrap_or(CLUSTER_ID) }));
+        let mut loaded = sources.load(&merged.settings)?;
+        loaded.warnings.extend(warnings);
+        Ok(Some(loaded))
     }
 
     fn read(&self) -> anyhow::Result<Loaded> {

@@ -10,6 +10,7 @@ pub mod location;
 mod node;
 mod quotas;
 mod reader;
+pub mod sources;
 mod storage;
 pub mod storage_url;
 pub mod values;

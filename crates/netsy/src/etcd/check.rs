@@ -19,7 +19,10 @@ pub fn is_members_environment() -> bool {
     let variables: Vec<_> = input::variables().collect();
     let sets_no_flag = Flags::default().complete(&variables, &mut vec![]).is_ok_and(|flags| flags == Flags::default());
     let has_alias = variables.iter().any(|(name, _)| name.starts_with("ETCD_NETSY_"));
-    (has_alias || !sets_no_flag) && std::env::var_os("NETSY_NODE_ID").is_none()
+    // Only a member merges a URL into a file that names a bucket too.
+    let has_both = ["NETSY_STORAGE_URL", "NETSY_CONFIG"].iter().all(|name| std::env::var_os(name).is_some())
+        && std::env::var_os("NETSY_CONFIG").is_some_and(|value| as_url(value.as_ref()).is_none());
+    (has_alias || has_both || !sets_no_flag) && std::env::var_os("NETSY_NODE_ID").is_none()
 }
 
 /// Validates `arguments` and the environment as a starting member does, but loads no certificate and writes nothing.

@@ -2,7 +2,9 @@
 
 use super::flags::Flags;
 use super::member::Member;
-use crate::config::{self, ClusterConfig, document, values};
+pub use crate::config::sources::Sources;
+use crate::config::sources::{Overlap, fill};
+use crate::config::{self, ClusterConfig, values};
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::ids::{NAME_CHARS_MAX, check_name};
 use netsy_objects::keys;
@@ -21,13 +23,6 @@ const HEARTBEAT_MS: u64 = 100;
 const HEARTBEAT_MS_MIN: u64 = 10;
 /// etcd's limit, and more than twice any heartbeat interval that etcd accepts.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
-
-/// The values of `NETSY_STORAGE_URL` and `NETSY_CONFIG`.
-#[derive(Default)]
-pub struct Sources {
-    pub storage_url: Option<String>,
-    pub cluster_file: Option<PathBuf>,
-}
 
 #[derive(Clone, Debug)]
 pub struct Cluster {
@@ -50,18 +45,7 @@ pub fn local_store(data_dir: &Path) -> PathBuf {
 
 impl Cluster {
     pub fn new(flags: &Flags, member: &Member, sources: &Sources, warnings: &mut Vec<String>) -> anyhow::Result<Self> {
-        let source = sources.cluster_file.as_deref();
-        let in_file = |problems: &[String]| match source {
-            Some(path) => anyhow!(config::in_file(path, problems)),
-            None => anyhow!("NETSY_STORAGE_URL: {}", problems.join("; ")),
-        };
-        let mut settings = match source {
-            Some(path) => {
-                let root = document::load(path).map_err(|e| in_file(&[e.to_string()]))?;
-                document::expand_dotted_keys(&root, warnings)
-            }
-            None => json!({}),
-        };
+        let mut settings = sources.merge(Overlap::Merge, warnings)?.settings;
         let has_explicit_id = !settings["cluster_id"].is_null();
         let has_explicit_replication =
             ["copies_min", "quorum"].iter().any(|key| !settings["replication"][key].is_null());
@@ -69,21 +53,11 @@ impl Cluster {
             !settings["heartbeat_interval"].is_null() || !settings["elector"]["degradation_count"].is_null();
         let names_a_store = ["bucket_name", "path", "provider"].iter().any(|key| !settings["storage"][key].is_null());
         let uses_local_store = sources.storage_url.is_none() && !names_a_store;
-        if let Some(url) = &sources.storage_url {
-            let location = config::storage_url::location("NETSY_STORAGE_URL", url)?;
-            for (key, value) in location.as_object().into_iter().flatten() {
-                let configured = &settings["storage"][key];
-                ensure!(
-                    configured.is_null() || configured == value,
-                    "NETSY_STORAGE_URL {url:?} contradicts storage.{key}, {configured}, in NETSY_CONFIG: remove one"
-                );
-            }
-            fill(&mut settings, json!({ "storage": location }));
-        } else if uses_local_store {
+        if uses_local_store {
             fill(&mut settings, json!({ "storage": local_location(member)? }));
         }
         fill(&mut settings, defaults(flags, member));
-        let loaded = config::from_json(&settings).map_err(|problems| in_file(&problems))?;
+        let loaded = sources.load(&settings)?;
         warnings.extend(loaded.warnings);
         let mut cluster = Self {
             config: loaded.config,
@@ -202,17 +176,6 @@ fn defaults(flags: &Flags, member: &Member) -> Value {
         "limits": { "db_bytes_max": QUOTA_BYTES },
         "replication": { "voters_max": 101, "copies_min": if member.is_alone() { 1 } else { 2 } },
     })
-}
-
-/// Adds what `settings` lacks.
-fn fill(settings: &mut Value, defaults: Value) {
-    match (settings, defaults) {
-        (settings @ Value::Null, defaults) => *settings = defaults,
-        (Value::Object(settings), Value::Object(defaults)) => {
-            defaults.into_iter().for_each(|(key, value)| fill(settings.entry(key).or_insert(Value::Null), value));
-        }
-        _ => {}
-    }
 }
 
 /// The token itself if it is a valid cluster id, else its readable part and a hash. Members of all releases must derive

@@ -97,7 +97,7 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, &|_| {})
 }
 
-fn sources() -> anyhow::Result<Sources> {
+pub fn sources() -> anyhow::Result<Sources> {
     let storage_url = flags::aliased_variable("NETSY_STORAGE_URL")?.map(OsString::into_string).transpose();
     Ok(Sources {
         storage_url: storage_url.map_err(|url| anyhow!("NETSY_STORAGE_URL {url:?} is not valid UTF-8: rename it"))?,

@@ -106,6 +106,11 @@ fn problem(name: &str, value: &str, command: &Command, known: &BTreeSet<&str>) -
         _ if name.starts_with("ETCD_") && command.get_name() == "check" && env::var_os("NETSY_NODE_ID").is_none() => {
             return None;
         }
+        "ETCD_NETSY_STORAGE_URL" | "ETCD_NETSY_CONFIG"
+            if command.get_arguments().any(|argument| argument.get_id() == "bucket") =>
+        {
+            return None;
+        }
         _ if name.starts_with("ETCD_") => "has no effect: netsy does not read etcd's server variables".to_owned(),
         _ if trim(name).to_ascii_uppercase().starts_with("NETSY_") => {
             let upper = name.to_ascii_uppercase();

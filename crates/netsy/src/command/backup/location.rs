@@ -1,8 +1,9 @@
 //! Names a bucket on the command line: by URL, directory or cluster file.
 
 use crate::command::cluster_args::as_url;
+use crate::config::sources::{Overlap, Sources, fill};
 use crate::config::{self, ClusterConfig, document};
-use crate::{input, logs};
+use crate::{etcd, input, logs};
 use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::{Progress, Timeline};
@@ -86,8 +87,7 @@ pub fn has_dev_store() -> bool {
 impl BucketArgs {
     /// By a flag or a variable.
     pub fn is_named(&self) -> bool {
-        let has_variable =
-            ["NETSY_STORAGE_URL", "NETSY_CONFIG"].into_iter().any(|name| std::env::var_os(name).is_some());
+        let has_variable = !matches!(etcd::sources(), Ok(Sources { storage_url: None, cluster_file: None }));
         self.bucket.is_some() || self.config.is_some() || has_variable
     }
 
@@ -97,24 +97,41 @@ impl BucketArgs {
         bucket.or(self.config.as_deref().map(|file| ("--config", file.as_os_str())))
     }
 
+    /// Finds the bucket as a node in the same environment does, unless a flag names another.
     pub fn location(&self) -> anyhow::Result<Location> {
-        match (&self.bucket, &self.config, std::env::var("NETSY_STORAGE_URL"), std::env::var_os("NETSY_CONFIG")) {
-            (Some(location), ..) => parse(location),
-            (_, Some(file), ..) => file_or_url(file),
-            (.., Ok(url), None) => parse(&url),
-            (.., Err(_), Some(file)) => file_or_url(Path::new(&file)),
-            (.., Ok(_), Some(_)) => bail!("NETSY_STORAGE_URL and NETSY_CONFIG are both set: pass --bucket or --config"),
-            (.., Err(_), None) if has_dev_store() => {
+        if let Some(location) = &self.bucket {
+            return parse(location);
+        }
+        let mut sources = etcd::sources()?;
+        let is_member = self.config.is_none() && std::env::var_os("NETSY_NODE_ID").is_none();
+        sources.cluster_file = self.config.clone().or(sources.cluster_file);
+        match (&sources.storage_url, sources.cluster_file.as_deref().map(as_url)) {
+            (None, None) if has_dev_store() => {
                 logs::on_stderr(&format!("no bucket is named: reading {DEV_STORE}, the store of `netsy dev`"));
                 parse(DEV_STORE)
             }
-            (.., Err(_), None) => bail!("no bucket is named: pass --bucket URL or --config FILE"),
+            (None, None) => bail!("no bucket is named: pass --bucket URL or --config FILE"),
+            (Some(url), Some(Some(other))) if is_member && url != other => {
+                bail!("NETSY_STORAGE_URL and NETSY_CONFIG are different URLs: unset one, or pass --bucket")
+            }
+            (_, Some(Some(url))) => parse(url),
+            // Unlike a node, a command also takes a directory or a cluster file here.
+            (Some(url), None) if local_path(url).is_some() => parse(url),
+            _ => merged(&sources, if is_member { Overlap::Merge } else { Overlap::FileWins }),
         }
     }
 }
 
-fn file_or_url(value: &Path) -> anyhow::Result<Location> {
-    as_url(value).map_or_else(|| cluster_file(value), parse)
+fn merged(sources: &Sources, overlap: Overlap) -> anyhow::Result<Location> {
+    let mut warnings = vec![];
+    let mut merged = sources.merge(overlap, &mut warnings)?;
+    if let Some(path) = sources.cluster_file.as_deref().filter(|_| !merged.uses_url) {
+        return cluster_file(path);
+    }
+    fill(&mut merged.settings, serde_json::json!({ "cluster_id": "unnamed" }));
+    let loaded = sources.load(&merged.settings)?;
+    logs::config_warnings(&[warnings, loaded.warnings].concat());
+    Ok(Location { keys: loaded.config.encryption, storage: loaded.config.storage })
 }
 
 /// Must not be called within a runtime.

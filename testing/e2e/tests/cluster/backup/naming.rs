@@ -26,6 +26,34 @@ async fn a_url_stands_for_a_cluster_file() {
 }
 
 #[tokio::test]
+async fn commands_merge_the_storage_url_with_a_file_as_a_member_does() {
+    let (nodes, client) = started(1, "").await;
+    client.put("key", "value").await;
+    let (file, store) = (nodes.directory().join("settings.jsonc"), nodes.store());
+    // Neither names the store alone.
+    let settings = serde_json::json!({ "storage": { "key_prefix": store.file_name().unwrap().to_str() } });
+    std::fs::write(&file, settings.to_string()).unwrap();
+    let url = format!("file://{}", text(store.parent().unwrap()));
+    let output = |alias: &str, args: &[&str]| {
+        let mut command = netsy(args);
+        command.env(format!("{alias}NETSY_STORAGE_URL"), &url).env(format!("{alias}NETSY_CONFIG"), &file);
+        let output = command.output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    for alias in ["", "ETCD_"] {
+        let (is_ok, printed) = output(alias, &["get", "key", "--at", "latest"]);
+        assert!(is_ok && printed.starts_with("value") && !printed.contains("no effect"), "{printed}");
+        let (is_ok, printed) = output(alias, &["config", "check"]);
+        assert!(is_ok && printed.contains("(NETSY_STORAGE_URL)"), "{printed}");
+    }
+    std::fs::write(&file, r#"{ "storage": { "provider": "file", "path": "/elsewhere" } }"#).unwrap();
+    for args in [&["history", "key"][..], &["config", "check", "--live"]] {
+        let (is_ok, printed) = output("", args);
+        assert!(!is_ok && printed.contains("contradicts storage.path"), "{printed}");
+    }
+}
+
+#[tokio::test]
 async fn netsy_dev_begins_with_its_banner_and_the_history_commands_find_its_store() {
     let (directory, address, began) = (tempfile::tempdir().unwrap(), free_address(), Instant::now());
     let history = || {
