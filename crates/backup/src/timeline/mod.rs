@@ -7,6 +7,7 @@ mod by_time;
 mod catalog;
 mod completeness;
 mod etcd_copy;
+mod interval;
 mod replay;
 
 pub(crate) use catalog::{Base, Catalog, Plan, last_chunk, start_of};

@@ -13,14 +13,14 @@ use netsy_objects::snapshot::load_snapshot;
 
 /// Where a replay ends.
 #[derive(Clone, Copy)]
-enum Stop {
+pub(super) enum Stop {
     End,
     Revision(Revision),
     Entry(LogIndex),
 }
 
 impl Stop {
-    fn includes(self, index: LogIndex, revision: Revision) -> bool {
+    pub(super) fn includes(self, index: LogIndex, revision: Revision) -> bool {
         match self {
             Self::End => true,
             Self::Revision(last) => revision <= last,
@@ -72,13 +72,18 @@ impl Replayed {
 impl Timeline {
     /// Sends the rows that make the state at `point`, from the newest snapshot before it.
     pub(crate) async fn scan(&self, point: Point, output: &Output) -> Result<Moment> {
-        let stop = match point {
-            Point::Latest if self.allows_incomplete => return self.scan_what_is_left(output).await,
+        if point == Point::Latest && self.allows_incomplete {
+            return self.scan_what_is_left(output).await;
+        }
+        self.scan_to(point, self.stop_at(point).await?, output).await
+    }
+
+    pub(super) async fn stop_at(&self, point: Point) -> Result<Stop> {
+        Ok(match point {
             Point::Latest => Stop::End,
             Point::Revision(revision) => Stop::Revision(revision),
             Point::Time(time) => Stop::Entry(self.last_entry_at(time).await?),
-        };
-        self.scan_to(point, stop, output).await
+        })
     }
 
     /// Each attempt may find more damage, and with it an earlier end.
@@ -94,7 +99,7 @@ impl Timeline {
         }
     }
 
-    async fn scan_to(&self, point: Point, stop: Stop, output: &Output) -> Result<Moment> {
+    pub(super) async fn scan_to(&self, point: Point, stop: Stop, output: &Output) -> Result<Moment> {
         let mut blocked: Option<(ChunkSeq, Option<ReadError>)> = None;
         loop {
             let catalog = self.catalog().await?;

@@ -1,6 +1,6 @@
 //! The stored changes of some keys, each with the value that it replaced.
 
-use super::selection::Scope;
+use super::subject::Subject;
 use crate::history::{Cause, scan_changes};
 use crate::{Point, Range, Result, Timeline};
 use netsy_api::ids::LeaseId;
@@ -25,14 +25,14 @@ pub struct KeyChange<'a> {
 /// Visits the changes after `since`, oldest first. Returns the ranges that were read, within which none is missing.
 pub async fn changes(
     timeline: &Timeline,
-    scope: &Scope,
+    subject: &Subject,
     since: Option<Point>,
     mut visit: impl FnMut(&KeyChange<'_>) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
-    let file = matches!(scope, Scope::Prefix(_)).then(tempfile::tempfile).transpose().map_err(name_directory)?;
+    let file = subject.only_key().is_none().then(tempfile::tempfile).transpose().map_err(name_directory)?;
     let mut latest = Latest { file, only: vec![], end: 0, slots: HashMap::new() };
     let on_change = |key: &[u8], row: &Row, cause: Cause<'_>| -> io::Result<()> {
-        if !scope.contains(key) {
+        if !subject.contains(key) {
             return Ok(());
         }
         let is_wanted = match since {

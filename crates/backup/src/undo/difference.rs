@@ -1,8 +1,9 @@
 //! What differs between two values: by field if both decode, and otherwise by line.
 
-use super::kubernetes::{decode, is_encrypted};
+use super::kubernetes::{decode, is_encrypted, is_object};
 use serde_json::Value;
 use similar::{Algorithm, DiffTag};
+use std::collections::HashMap;
 use std::hash::Hash;
 
 /// Bounds the time to align two sequences, as the product of their lengths. Longer ones are compared by position.
@@ -10,6 +11,18 @@ const CELLS_MAX: usize = 4 << 20;
 /// Every difference below a field repeats its place, so a longer one is cut.
 const PLACE_BYTES_MAX: usize = 512;
 const MANAGED_FIELDS: &str = "metadata.managedFields";
+/// The fields of a Kubernetes object that change as a consequence of others.
+const BOOKKEEPING: [&str; 7] = [
+    "status",
+    MANAGED_FIELDS,
+    "metadata.generation",
+    "metadata.resourceVersion",
+    "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration",
+    "metadata.annotations.deployment.kubernetes.io/revision",
+    "metadata.annotations.deprecated.daemonset.template.generation",
+];
+/// The fields that tell the items of Kubernetes' lists apart.
+const ITEM_NAMES: [&str; 4] = ["name", "mountPath", "type", "manager"];
 
 /// A field or a line that differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,9 +33,15 @@ pub struct Difference {
     pub before: Option<Part>,
     /// `None`: it was removed.
     pub after: Option<Part>,
+    /// It is in the status or the bookkeeping of a Kubernetes object.
+    pub is_minor: bool,
 }
 
 impl Difference {
+    fn new(place: String, before: Option<Part>, after: Option<Part>) -> Self {
+        Self { place, before, after, is_minor: false }
+    }
+
     /// If either text is longer than `shown_max`, the bytes to skip so that `context` precede the first that differs.
     pub fn skipped_bytes(&self, shown_max: usize, context: usize) -> usize {
         match (&self.before, &self.after) {
@@ -44,13 +63,23 @@ pub enum Part {
 }
 
 /// With `hide`, the result has no content but a Secret's metadata. Encrypted values have no differences.
+///
+/// For a Kubernetes object, the metadata follows the content, and minor differences come last.
 pub fn differences(before: &[u8], after: &[u8], hide: bool) -> Vec<Difference> {
     let mut found = vec![];
     if before == after || is_encrypted(before) || is_encrypted(after) {
         return found;
     }
     if let (Some(old), Some(new)) = (decode(before), decode(after)) {
-        fields("", Some(&old), Some(&new), &mut found);
+        let is_kubernetes = is_object(&old) && is_object(&new);
+        // The names of a hidden value's items are content.
+        fields("", Some(&old), Some(&new), is_kubernetes && !hide, &mut found);
+        if is_kubernetes {
+            for difference in &mut found {
+                difference.is_minor = BOOKKEEPING.iter().any(|field| is_within(&difference.place, field));
+            }
+            found.sort_by_key(|difference| (difference.is_minor, is_within(&difference.place, "metadata")));
+        }
     }
     // They only repeat which fields changed.
     if found.iter().any(|difference| !difference.place.starts_with(MANAGED_FIELDS)) {
@@ -70,7 +99,12 @@ pub fn differences(before: &[u8], after: &[u8], hide: bool) -> Vec<Difference> {
     found
 }
 
-fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, found: &mut Vec<Difference>) {
+fn is_within(place: &str, field: &str) -> bool {
+    place.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[', ',']))
+}
+
+/// With `by_name`, the items of a list are matched by their names if they have any.
+fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, by_name: bool, found: &mut Vec<Difference>) {
     if before == after {
         return;
     }
@@ -85,25 +119,56 @@ fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, found: &mu
     match (before, after) {
         (Some(Value::Object(old)), Some(Value::Object(new))) => {
             for name in old.keys().chain(new.keys().filter(|name| !old.contains_key(name.as_str()))) {
-                fields(&child(name), old.get(name), new.get(name), found);
+                fields(&child(name), old.get(name), new.get(name), by_name, found);
             }
         }
         (Some(Value::Array(old)), Some(Value::Array(new))) => {
+            if by_name && let Some((old, new)) = ITEM_NAMES.iter().find_map(|by| named(old, by).zip(named(new, by))) {
+                return named_items(place, &old, &new, found);
+            }
             for (from, to) in align(old, new) {
                 let place = format!("{place}[{}]", to.or(from).unwrap_or_default());
-                fields(&place, from.map(|at| &old[at]), to.map(|at| &new[at]), found);
+                fields(&place, from.map(|at| &old[at]), to.map(|at| &new[at]), by_name, found);
             }
         }
         (Some(Value::String(old)), Some(Value::String(new))) => lines(place, old.as_bytes(), new.as_bytes(), found),
         (Some(old), Some(new)) if has_children(old) || has_children(new) => {
-            fields(place, before, None, found);
-            fields(place, None, after, found);
+            fields(place, before, None, by_name, found);
+            fields(place, None, after, by_name, found);
         }
         (Some(only), None) | (None, Some(only)) if has_children(only) => {
             let empty = if only.is_array() { Value::Array(vec![]) } else { Value::Object(serde_json::Map::new()) };
-            fields(place, before.or(Some(&empty)), after.or(Some(&empty)), found);
+            fields(place, before.or(Some(&empty)), after.or(Some(&empty)), by_name, found);
         }
-        _ => found.push(Difference { place: place.to_owned(), before: before.map(part), after: after.map(part) }),
+        _ => found.push(Difference::new(place.to_owned(), before.map(part), after.map(part))),
+    }
+}
+
+/// The items of a list by their names, in their order.
+struct Named<'a> {
+    names: Vec<&'a str>,
+    items: HashMap<&'a str, &'a Value>,
+}
+
+/// `None` unless every item has its own value in the field `by`.
+fn named<'a>(list: &'a [Value], by: &str) -> Option<Named<'a>> {
+    let name = |item: &'a Value| item[by].as_str().filter(|name| (1..PLACE_BYTES_MAX).contains(&name.len()));
+    let names: Vec<&str> = list.iter().map(name).collect::<Option<_>>()?;
+    let items: HashMap<&str, &Value> = names.iter().copied().zip(list).collect();
+    (items.len() == names.len()).then_some(Named { names, items })
+}
+
+fn named_items(place: &str, old: &Named<'_>, new: &Named<'_>, found: &mut Vec<Difference>) {
+    let order = |own: &Named<'_>, other: &Named<'_>| {
+        let kept: Vec<&str> = own.names.iter().copied().filter(|name| other.items.contains_key(name)).collect();
+        Some(Part::Text(kept.join(", ").into_bytes()))
+    };
+    // Init containers run in their order, and a variable can use only those before it.
+    if order(old, new) != order(new, old) {
+        found.push(Difference::new(format!("{place}, order"), order(old, new), order(new, old)));
+    }
+    for name in old.names.iter().chain(new.names.iter().filter(|name| !old.items.contains_key(*name))) {
+        fields(&format!("{place}[{name}]"), old.items.get(name).copied(), new.items.get(name).copied(), true, found);
     }
 }
 
@@ -126,7 +191,7 @@ fn lines(field: &str, before: &[u8], after: &[u8], found: &mut Vec<Difference>) 
             _ => format!("{field}, line {number}"),
         };
         let (before, after) = (from.map(|at| Part::Text(old[at].to_vec())), to.map(|at| Part::Text(new[at].to_vec())));
-        found.push(Difference { place, before, after });
+        found.push(Difference::new(place, before, after));
     }
 }
 
@@ -215,8 +280,22 @@ mod tests {
         };
         let (before, after) = (secret(b"u1", b"old"), secret(b"u2", b"new"));
         let hidden =
-            ["metadata.uid: 'u1' 'u2'", "metadata.annotations.applied: hidden hidden", "2[password].2: hidden hidden"];
+            ["data.password: hidden hidden", "metadata.uid: 'u1' 'u2'", "metadata.annotations.applied: hidden hidden"];
         assert_eq!(listed(&before, &after, true), hidden);
-        assert_eq!(listed(&before, &after, false)[2], "2[password].2: 'old' 'new'");
+        assert_eq!(listed(&before, &after, false)[0], "data.password: 'old' 'new'");
+    }
+
+    #[test]
+    fn an_object_shows_its_spec_first_and_its_items_by_name_and_order() {
+        let object = |number: u8, items: [(&str, u8); 2]| {
+            let spec = serde_json::json!({ "c": items.map(|(name, v)| serde_json::json!({ "name": name, "v": v })) });
+            let metadata = format!(r#""metadata":{{"generation":{number},"uid":{number}}}"#);
+            format!(r#"{{"apiVersion":"v1","kind":"K","status":{number},{metadata},"spec":{spec}}}"#).into_bytes()
+        };
+        let (before, after) = (object(1, [("a", 0), ("b", 0)]), object(2, [("b", 1), ("a", 0)]));
+        let expected = ["spec.c, order: 'a, b' 'b, a'", "spec.c[b].v: 0 1", "metadata.uid: 1 2"];
+        assert_eq!(listed(&before, &after, false)[..3], expected);
+        let minor: Vec<bool> = differences(&before, &after, false).iter().map(|found| found.is_minor).collect();
+        assert_eq!(minor, [false, false, false, true, true]);
     }
 }

@@ -23,6 +23,8 @@ pub(super) type Span = std::ops::Range<usize>;
 /// A put or a delete.
 #[derive(Clone, Copy, Debug)]
 pub struct Record {
+    /// Its place in the index.
+    pub(super) number: u64,
     pub(super) key_id: usize,
     /// The number of the key's previous record.
     previous: Option<u64>,
@@ -61,10 +63,11 @@ impl Record {
         fields.map(i64::to_le_bytes)
     }
 
-    fn decode(bytes: &[u8; RECORD_BYTES]) -> Self {
+    fn decode(number: u64, bytes: &[u8; RECORD_BYTES]) -> Self {
         let fields = bytes.as_chunks::<8>().0;
         let field = |at: usize| i64::from_le_bytes(fields[at]);
         Self {
+            number,
             key_id: field(0) as usize,
             previous: u64::try_from(field(1)).ok(),
             revision: Revision(field(2)),
@@ -82,7 +85,7 @@ impl Record {
 pub(super) struct Key {
     pub(super) name: Box<[u8]>,
     /// The number of its newest record.
-    newest: u64,
+    pub(super) newest: u64,
 }
 
 /// The put that gives a key its value at some revision.
@@ -112,13 +115,17 @@ pub struct Index {
 }
 
 impl Index {
-    /// Reads from the last snapshot before `since`.
-    pub async fn read(timeline: &Timeline, since: Option<Point>) -> Result<Self> {
+    /// Reads the wanted keys from the last snapshot before `since`.
+    pub async fn read(
+        timeline: &Timeline,
+        since: Option<Point>,
+        wants: &(dyn Fn(&[u8]) -> bool + Sync),
+    ) -> Result<Self> {
         timeline.progress.begin("reading history");
         let mut builder = Builder::new().map_err(in_temporary)?;
         let mut causes = Causes::default();
         let consume =
-            async |batch: Batch| -> Result<()> { builder.add_batch(&mut causes, batch).map_err(in_temporary) };
+            async |batch: Batch| -> Result<()> { builder.add_batch(&mut causes, batch, wants).map_err(in_temporary) };
         let mut stretches =
             scan(&timeline.progress, async |output| timeline.replay_since(since, &output).await, consume).await?;
         let range = match stretches.pop() {
@@ -187,7 +194,31 @@ impl Index {
     pub(super) fn record(&self, number: u64) -> io::Result<Record> {
         let mut bytes = [0_u8; RECORD_BYTES];
         self.records.read_exact_at(&mut bytes, number * RECORD_BYTES as u64)?;
-        Ok(Record::decode(&bytes))
+        Ok(Record::decode(number, &bytes))
+    }
+
+    /// The put that this change replaced or deleted, if the history has it.
+    pub(super) fn previous_put(&self, record: &Record) -> io::Result<Option<Record>> {
+        let previous = record.previous.map(|number| self.record(number)).transpose()?;
+        Ok(previous.filter(|put| put.is_put() && (!record.is_put() || put.create_revision == record.create_revision)))
+    }
+
+    pub(super) fn key_of(&self, record: &Record) -> &[u8] {
+        &self.keys[self.ranks[record.key_id]].name
+    }
+
+    /// The time of the first record at or after a revision.
+    pub(super) fn time_of(&self, revision: Revision) -> io::Result<UnixMillis> {
+        let (mut low, mut high, mut time) = (0, self.count, self.range.last.time);
+        while low < high {
+            let middle = self.record(low.midpoint(high))?;
+            if middle.revision < revision {
+                low = middle.number + 1;
+            } else {
+                (high, time) = (middle.number, middle.time);
+            }
+        }
+        Ok(time)
     }
 
     pub(super) fn span(&self, scope: &Scope) -> Span {
@@ -205,7 +236,7 @@ impl Index {
             let block = &mut buffer[..count * RECORD_BYTES];
             self.records.read_exact_at(block, number * RECORD_BYTES as u64)?;
             for bytes in block.as_chunks::<RECORD_BYTES>().0 {
-                let record = Record::decode(bytes);
+                let record = Record::decode(number, bytes);
                 if record.revision > until {
                     return Ok(());
                 }
@@ -274,7 +305,7 @@ impl Builder {
         })
     }
 
-    fn add_batch(&mut self, causes: &mut Causes, batch: Batch) -> io::Result<()> {
+    fn add_batch(&mut self, causes: &mut Causes, batch: Batch, wants: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
         // A key that was deleted during a gap would otherwise seem to exist after it.
         if matches!(batch, Batch::Begin(_)) {
             *self = Self::new()?;
@@ -287,7 +318,7 @@ impl Builder {
                 self.leases.remove(id);
             }
         }
-        causes.each_change(&rows, |key, row, cause| self.add_change(key, row, cause))
+        causes.each_change(&rows, |key, row, cause| if wants(key) { self.add_change(key, row, cause) } else { Ok(()) })
     }
 
     /// Returns its offset among the values.
@@ -309,6 +340,7 @@ impl Builder {
         let writer_offset = self.add_writer(cause.writer)?;
         let old: Option<Head> = self.heads.get(key).copied();
         let mut record = Record {
+            number: self.count,
             key_id: old.map_or(self.heads.len(), |old| old.key_id),
             previous: old.map(|old| old.number),
             revision: row.revision,

@@ -1,6 +1,7 @@
 //! What Kubernetes' keys and values say about its objects.
 
-use super::{cbor, protobuf};
+use super::cbor;
+use super::protobuf::{self, Binary};
 use serde_json::Value;
 
 pub(super) const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
@@ -8,13 +9,51 @@ pub(super) const NAMESPACES: &str = "namespaces";
 pub(super) const SERVICES: &str = "services/specs";
 pub(super) const IP_ADDRESSES: &str = "ipaddresses";
 pub(super) const PODS: &str = "pods";
+pub(super) const CLAIMS: &str = "persistentvolumeclaims";
+pub(super) const EVENTS: &str = "events";
+/// What the API server sets, and refuses or misreads in a new object.
+const ASSIGNED_METADATA: [&str; 9] = [
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "generation",
+    "managedFields",
+    "ownerReferences",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+];
 
 /// The fields of a JSON, CBOR or Kubernetes protobuf value. `None` for any other value.
 pub fn decode(value: &[u8]) -> Option<Value> {
     match value.trim_ascii_start().first()? {
         b'{' | b'[' => serde_json::from_slice(value).ok(),
-        _ => protobuf::decode(value).or_else(|| cbor::decode(value)),
+        _ => protobuf::decode(value, Binary::Text).or_else(|| cbor::decode(value)),
     }
+}
+
+/// An object as `kubectl apply` accepts it: without its status, its owners and what the API server assigns.
+pub fn manifest(value: &[u8]) -> Option<Value> {
+    let mut object = protobuf::decode(value, Binary::Base64).or_else(|| decode(value)).filter(is_object)?;
+    let mut remove = |parent: &str, names: &[&str]| {
+        if let Some(fields) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
+            fields.retain(|name, _| !names.contains(&name.as_str()));
+        }
+    };
+    remove("", &["status"]);
+    remove("/metadata", &ASSIGNED_METADATA);
+    // A Job's generated selector must have the UID of the new Job.
+    if decode(value).is_some_and(|job| job["apiVersion"] == "batch/v1" && job["spec"]["manualSelector"] != true) {
+        remove("/spec", &["selector"]);
+        for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
+            remove(labels, &["controller-uid", "batch.kubernetes.io/controller-uid"]);
+        }
+    }
+    Some(object)
+}
+
+pub(super) fn is_object(document: &Value) -> bool {
+    document["kind"].is_string() && document["apiVersion"].is_string() && document["metadata"].is_object()
 }
 
 /// Whether the API server encrypted the value, so that only its key describes it.
@@ -41,46 +80,33 @@ pub struct Object {
     pub kind: String,
     pub namespace: String,
     pub uid: String,
-    /// The field manager with the newest time. The API server changes that time only when the manager's fields change.
-    pub manager: Option<String>,
     pub owners: Vec<Owner>,
     pub has_controller: bool,
     /// It has a `deletionTimestamp`.
     pub is_being_deleted: bool,
-    /// For an IPAddress: `NAMESPACE/NAME` of its Service.
-    pub service: Option<String>,
 }
 
 impl Object {
     /// `None` for a value that is no Kubernetes object, or is encrypted.
     pub fn of(value: &[u8]) -> Option<Self> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let document = decode(value)?;
+        let document = decode(value).filter(is_object)?;
         let (kind, metadata) = (document["kind"].as_str()?, &document["metadata"]);
-        if !document["apiVersion"].is_string() || !metadata.is_object() {
-            return None;
-        }
-        let (references, managers) = (list(&metadata["ownerReferences"]), list(&metadata["managedFields"]));
-        let newest = managers.iter().max_by_key(|entry| text(&entry["time"]));
+        let references = list(&metadata["ownerReferences"]);
         let owner =
             |owner: &Value| Owner { kind: text(&owner["kind"]), name: text(&owner["name"]), uid: text(&owner["uid"]) };
-        // `spec.parentRef`, by number and by name.
-        let parent = |paths: [&str; 2]| paths.into_iter().find_map(|path| document.pointer(path)).map(text);
-        let service = parent(["/2/1/3", "/spec/parentRef/namespace"]).zip(parent(["/2/1/4", "/spec/parentRef/name"]));
         Some(Self {
             kind: kind.to_owned(),
             namespace: text(&metadata["namespace"]),
             uid: text(&metadata["uid"]),
-            manager: newest.map(|entry| text(&entry["manager"])),
             owners: references.iter().map(owner).collect(),
-            has_controller: references.iter().any(|owner| owner["controller"] == true || owner["controller"] == 1),
+            has_controller: references.iter().any(|owner| owner["controller"] == true),
             is_being_deleted: !metadata["deletionTimestamp"].is_null(),
-            service: service.filter(|_| kind == "IPAddress").map(|(namespace, name)| format!("{namespace}/{name}")),
         })
     }
 }
 
-fn list(value: &Value) -> &[Value] {
+pub(super) fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
@@ -112,6 +138,25 @@ impl Layout {
 
     pub(super) fn key(&self, resource: &str, rest: &str) -> Vec<u8> {
         format!("{}{resource}/{rest}", self.root).into_bytes()
+    }
+
+    /// The keys of the namespace and the definition whose deletion deletes this object.
+    pub(super) fn containers(&self, path: KeyPath<'_>) -> impl Iterator<Item = Vec<u8>> + use<> {
+        // The API server's own groups need no definition.
+        let is_custom = |group: &str| !["services", "apiextensions.k8s.io", "apiregistration.k8s.io"].contains(&group);
+        let custom = path.resource.split_once('/').filter(|(group, _)| is_custom(group));
+        let definition = custom.map(|(group, plural)| self.key(CRDS, &format!("{plural}.{group}")));
+        path.namespace.map(|name| self.key(NAMESPACES, name)).into_iter().chain(definition)
+    }
+
+    /// Whether it is the key of a namespace or a definition.
+    pub(super) fn is_container(&self, key: &[u8]) -> bool {
+        [NAMESPACES, CRDS].contains(&self.resource(key))
+    }
+
+    /// Empty for a key that is not Kubernetes'.
+    pub fn resource<'a>(&self, key: &'a [u8]) -> &'a str {
+        self.path(key).map_or("", |path| path.resource)
     }
 
     pub(super) fn path<'a>(&self, key: &'a [u8]) -> Option<KeyPath<'a>> {

@@ -4,30 +4,47 @@
 //! Nothing here calls the cluster. The caller reads its keys into a [`Planner`], checks that the source holds that
 //! cluster's past, and sends the [`Step`]s of the [`Plan`] in their [`order`].
 
+mod aftermath;
 mod cbor;
 mod changes;
+mod comparison;
+mod deletions;
 mod difference;
+mod hazards;
 mod index;
 mod kubernetes;
+mod loss;
+mod manager;
+mod names;
 mod order;
+mod owners;
 mod plan;
 mod planner;
 mod preview;
 mod protobuf;
+mod schema;
 mod selection;
 mod source;
+mod subject;
 mod survey;
 mod undelete;
+mod wire;
 
 pub use changes::{KeyChange, changes};
+pub use comparison::{Comparison, compare};
+pub use deletions::{Deletion, Latest};
 pub use difference::{Difference, Part, differences};
+pub use hazards::{Hazards, Warnings};
 pub use index::{Index, Record};
-pub use kubernetes::{Layout, Object, Owner, decode, is_encrypted, is_secret};
-pub use order::{Wave, order};
-pub use plan::{Action, Plan, Step};
+pub use kubernetes::{Layout, Object, Owner, decode, is_encrypted, is_secret, manifest};
+pub use manager::manager;
+pub use order::{Order, Wave, order};
+pub use owners::{with_owners_of, without_owners};
+pub use plan::{Action, Plan, Skip, Step};
 pub use planner::Planner;
 pub use preview::Preview;
 pub use selection::{Scope, Selection};
 pub use source::{IdentityMatch, OtherHistory, shares_database};
+pub use subject::Subject;
 pub use survey::{Activity, Branch, Column};
-pub use undelete::{Review, Undelete, Undeleter};
+pub use undelete::{Review, Undeleter};

@@ -1,24 +1,49 @@
 //! Orders a plan's writes so that Kubernetes keeps the objects that come back.
 //!
-//! - Definitions come first, then namespaces, owners and their dependents: the garbage collector deletes an object whose
-//!   owner is missing. Deletions come last.
+//! The controllers act between the transactions, and no order suits them all. This one keeps what holds data.
+//!
+//! - Definitions come first, then namespaces, accounts, and the other passive objects, which a controller would otherwise
+//!   create again, empty. Deletions come last.
+//! - The garbage collector deletes an object whose owner is missing. So a passive object is written without its owners, and
+//!   gets them back at the end. Any other object follows its owners.
 //! - A controller that sees an owner alone creates the dependents again, with new UIDs. So they share its transaction, but
 //!   only one of each resource, because a watch on a resource resumes by revision.
-//! - An encrypted object does not show its owners. They are almost always older, so these keep their order of creation.
+//! - An encrypted object does not show its owners. They are almost always older, so these keep their order of creation. Its
+//!   claims and revisions all share a StatefulSet's transaction: they are safe neither before nor after it.
 
-use super::kubernetes::{CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SERVICES, is_encrypted};
+use super::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SERVICES, is_encrypted};
+use super::owners::without_owners;
 use super::plan::{Action, Step};
 use crate::Values;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 
-const TRANSACTION_STEPS_MAX: usize = 16;
+/// The default of `limits.txn_ops_max`.
+const TRANSACTION_STEPS_MAX: usize = 128;
 const TRANSACTION_BYTES_MAX: usize = 1 << 20;
 /// A longer chain of owners is a cycle.
 const OWNERS_DEPTH_MAX: usize = 64;
 const CRD_WAVE: usize = 0;
 const NAMESPACE_WAVE: usize = 1;
-const OBJECT_WAVE: usize = 2;
+/// The token controller deletes a Secret whose account is missing.
+const ACCOUNT_WAVE: usize = 2;
+const PASSIVE_WAVE: usize = 3;
+const OBJECT_WAVE: usize = 4;
+const REVISIONS: &str = "controllerrevisions";
+const PASSIVE: [&str; 5] = ["configmaps", "secrets", CLAIMS, "persistentvolumes", REVISIONS];
+
+/// How to write a plan in several transactions.
+#[derive(Debug, Default)]
+pub struct Order {
+    pub waves: Vec<Wave>,
+    /// The steps that are first written [`without_owners`], each with the steps of its owners.
+    pub detached: BTreeMap<usize, Vec<usize>>,
+    /// The steps that write Kubernetes' objects, in ascending order.
+    pub objects: Vec<usize>,
+    /// Those among them that a controller derives from others, and replaces when it likes.
+    pub derived: Vec<usize>,
+    pub has_encrypted: bool,
+}
 
 /// Transactions that may run in parallel, once the previous wave has finished.
 #[derive(Debug, Default)]
@@ -31,14 +56,14 @@ pub struct Wave {
 }
 
 /// `values` must be those of the steps' plan. Keys that are not Kubernetes' form one wave, in their own order.
-pub fn order(steps: &[Step], values: &Values, layout: &Layout) -> io::Result<Vec<Wave>> {
+pub fn order(steps: &[Step], values: &Values, layout: &Layout) -> io::Result<Order> {
     let mut items = Vec::with_capacity(steps.len());
     for step in steps {
         let value = step.wanted.map(|wanted| values.get(&wanted)).transpose()?.unwrap_or_default();
         let created = step.wanted.map_or(0, |wanted| wanted.create_revision.0);
         items.push(Item::new(&step.key, &value, step.action(), created, layout));
     }
-    Ok(waves(&items, layout))
+    Ok(arrange(items, layout))
 }
 
 struct Item<'a> {
@@ -49,12 +74,19 @@ struct Item<'a> {
     bytes: usize,
     object: Option<Box<Object>>,
     is_encrypted: bool,
+    is_detachable: bool,
 }
 
 impl<'a> Item<'a> {
     fn new(key: &'a [u8], value: &[u8], action: Action, created: i64, layout: &Layout) -> Self {
         let (object, bytes) = (Object::of(value).map(Box::new), 2 * key.len() + value.len());
-        Self { key, path: layout.path(key), action, created, bytes, object, is_encrypted: is_encrypted(value) }
+        let (path, is_encrypted) = (layout.path(key), is_encrypted(value));
+        let mut item = Self { key, path, action, created, bytes, object, is_encrypted, is_detachable: false };
+        item.is_detachable = action == Action::Create
+            && item.has_owners()
+            && item.early_wave().is_some_and(|wave| wave >= ACCOUNT_WAVE)
+            && without_owners(value).is_some();
+        item
     }
 
     fn is_kubernetes(&self) -> bool {
@@ -69,13 +101,15 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The wave of a definition or a namespace.
+    /// The wave of a definition, a namespace or a passive object.
     fn early_wave(&self) -> Option<usize> {
         match self.resource() {
             _ if !self.is_kubernetes() => None,
             CRDS | "CustomResourceDefinition" => Some(CRD_WAVE),
             NAMESPACES | "Namespace" => Some(NAMESPACE_WAVE),
-            _ => None,
+            _ if self.is_encrypted => None,
+            "serviceaccounts" => Some(ACCOUNT_WAVE),
+            resource => PASSIVE.contains(&resource).then_some(PASSIVE_WAVE),
         }
     }
 
@@ -83,22 +117,31 @@ impl<'a> Item<'a> {
         self.object.as_ref().is_some_and(|object| !object.owners.is_empty())
     }
 
-    /// The key of the object for which a controller creates this one, where no legible owner reference says so.
-    fn origin(&self, layout: &Layout) -> Option<Vec<u8>> {
-        if let Some(service) = self.object.as_ref().and_then(|object| object.service.as_ref()) {
-            return Some(layout.key(SERVICES, service));
-        }
-        let KeyPath { resource, namespace, name } = self.path.filter(|_| self.is_kubernetes())?;
-        let namespace = namespace?;
+    fn is_derived(&self) -> bool {
+        let name = self.path.map_or("", |path| path.name);
+        let is_replaced_pod = self.resource() == PODS && self.object.as_ref().is_none_or(|pod| pod.has_controller);
+        is_replaced_pod
+            || ["endpointslices", "services/endpoints"].contains(&self.resource())
+            || (self.resource(), name) == ("configmaps", "kube-root-ca.crt")
+    }
+
+    /// The possible keys of the object for which a controller creates this one, where no legible owner reference says so.
+    fn origins(&self, layout: &Layout) -> Vec<Vec<u8>> {
+        let Some(KeyPath { resource, namespace: Some(namespace), name }) = self.path else { return vec![] };
+        let key = |resource: &str, name: &str| layout.key(resource, &format!("{namespace}/{name}"));
+        let stem = name.rsplit_once('-').map_or("", |(stem, _)| stem);
         match (resource, name) {
+            _ if !self.is_kubernetes() => vec![],
             ("serviceaccounts", "default") | ("configmaps", "kube-root-ca.crt") => {
-                Some(layout.key(NAMESPACES, namespace))
+                vec![layout.key(NAMESPACES, namespace)]
             }
-            ("services/endpoints", _) => Some(layout.key(SERVICES, &format!("{namespace}/{name}"))),
-            ("replicasets", _) if self.is_encrypted => {
-                Some(layout.key("deployments", &format!("{namespace}/{}", name.rsplit_once('-')?.0)))
-            }
-            _ => None,
+            ("services/endpoints", _) => vec![key(SERVICES, name)],
+            _ if !self.is_encrypted => vec![],
+            ("replicasets", _) => vec![key("deployments", stem)],
+            (REVISIONS, _) => vec![key("statefulsets", stem), key("daemonsets", stem)],
+            // TEMPLATE-SET-ORDINAL, where both names may have hyphens.
+            (CLAIMS, _) => stem.match_indices('-').map(|(at, _)| key("statefulsets", &stem[at + 1..])).collect(),
+            _ => vec![],
         }
     }
 }
@@ -119,7 +162,7 @@ fn owners(items: &[Item<'_>], layout: &Layout) -> Vec<Vec<usize>> {
     let mut all = Vec::with_capacity(items.len());
     for item in items {
         let mut owners: Vec<usize> = vec![];
-        owners.extend(item.origin(layout).and_then(|key| by_key.get(key.as_slice()).copied()));
+        owners.extend(item.origins(layout).iter().find_map(|key| by_key.get(key.as_slice()).copied()));
         if let Some(object) = &item.object {
             for owner in &object.owners {
                 if let Some(index) = by_uid.get(owner.uid.as_str()) {
@@ -136,8 +179,21 @@ fn owners(items: &[Item<'_>], layout: &Layout) -> Vec<Vec<usize>> {
     all
 }
 
-fn waves(items: &[Item<'_>], layout: &Layout) -> Vec<Wave> {
-    let owners = owners(items, layout);
+fn arrange(mut items: Vec<Item<'_>>, layout: &Layout) -> Order {
+    let (mut owners, mut order) = (owners(&items, layout), Order::default());
+    for (index, item) in items.iter_mut().enumerate().filter(|(_, item)| item.is_kubernetes()) {
+        if item.is_detachable && !owners[index].is_empty() {
+            order.detached.insert(index, std::mem::take(&mut owners[index]));
+            item.object.iter_mut().for_each(|object| object.owners.clear());
+        }
+        order.objects.push(index);
+        order.derived.extend(item.is_derived().then_some(index));
+        order.has_encrypted |= item.is_encrypted;
+    }
+    Order { waves: waves(&items, owners, layout), ..order }
+}
+
+fn waves(items: &[Item<'_>], owners: Vec<Vec<usize>>, layout: &Layout) -> Vec<Wave> {
     // What depends on an encrypted object is ordered with those.
     let mut is_late: Vec<bool> = items.iter().map(|item| item.is_encrypted && item.early_wave().is_none()).collect();
     for _ in 0..OWNERS_DEPTH_MAX {
@@ -216,7 +272,7 @@ impl Placer<'_> {
         let last = after.pop();
         if let Some((wave, at)) = last
             && after.iter().all(|other| other.0 < wave)
-            && (wave >= floor || self.items[index].origin(self.layout).is_some())
+            && (wave >= floor || !self.items[index].origins(self.layout).is_empty())
             && self.may_join(index, &self.transactions[at].1)
         {
             self.transactions[at].1.push(index);
@@ -232,10 +288,12 @@ impl Placer<'_> {
     fn may_join(&self, index: usize, transaction: &[usize]) -> bool {
         let item = &self.items[index];
         let others: Vec<&Item<'_>> = transaction.iter().map(|other| &self.items[*other]).collect();
+        let may_repeat = item.is_encrypted && [CLAIMS, REVISIONS].contains(&item.resource());
         item.action == Action::Create
             && !self.needs_pause(index)
             && others.len() < TRANSACTION_STEPS_MAX
-            && others.iter().all(|other| other.action == Action::Create && other.resource() != item.resource())
+            && others.iter().all(|other| other.action == Action::Create || other.resource() == NAMESPACES)
+            && (may_repeat || others.iter().all(|other| other.resource() != item.resource()))
             && others.iter().map(|other| other.bytes).sum::<usize>() + item.bytes <= TRANSACTION_BYTES_MAX
     }
 
@@ -254,12 +312,14 @@ impl Placer<'_> {
             wave.needs_pause |= transaction.iter().any(|index| self.needs_pause(*index));
             wave.transactions.push(transaction.clone());
         }
-        let has_definitions = waves.contains_key(&CRD_WAVE);
-        let mut waves: Vec<Wave> = waves.into_values().collect();
-        if let Some(second) = waves.get_mut(1) {
-            second.needs_pause |= has_definitions;
+        // The controller of a terminating namespace may be in a pass that deletes whole collections.
+        let revives = |item: &Item<'_>| item.early_wave() == Some(NAMESPACE_WAVE) && item.action == Action::Update;
+        let paused_after =
+            [(CRD_WAVE, waves.contains_key(&CRD_WAVE)), (NAMESPACE_WAVE, self.items.iter().any(revives))];
+        for (number, _) in paused_after.into_iter().filter(|(_, needs_pause)| *needs_pause) {
+            waves.range_mut(number + 1..).take(1).for_each(|(_, next)| next.needs_pause = true);
         }
-        waves
+        waves.into_values().collect()
     }
 }
 
@@ -282,7 +342,7 @@ mod tests {
             let action = if value.is_empty() { Action::Delete } else { Action::Create };
             items.push(Item::new(key.as_bytes(), value.as_bytes(), action, created as i64, &layout));
         }
-        waves(&items, &layout).into_iter().map(|wave| (wave.needs_pause, wave.transactions)).collect()
+        arrange(items, &layout).waves.into_iter().map(|wave| (wave.needs_pause, wave.transactions)).collect()
     }
 
     #[test]
@@ -307,6 +367,24 @@ mod tests {
             (false, vec![vec![8]]),
         ];
         assert_eq!(waves, expected);
+    }
+
+    #[test]
+    fn accounts_and_claims_precede_the_set_that_owns_them() {
+        let waves = ordered(&[
+            ("/statefulsets/n/pg", object("pg", &[])),
+            ("/persistentvolumeclaims/n/data-pg-0", object("0", &["pg"])),
+            ("/persistentvolumeclaims/n/data-pg-1", object("1", &["pg"])),
+            ("/serviceaccounts/n/a", object("a", &[])),
+        ]);
+        assert_eq!(waves, [(false, vec![vec![3]]), (false, vec![vec![2], vec![1]]), (false, vec![vec![0]])]);
+    }
+
+    #[test]
+    fn encrypted_claims_share_the_transaction_of_their_set() {
+        let keys =
+            ["/statefulsets/n/my-pg", "/persistentvolumeclaims/n/a-b-my-pg-0", "/persistentvolumeclaims/n/c-my-pg-1"];
+        assert_eq!(ordered(&keys.map(|key| (key, "k8s:enc:x".to_owned()))), [(false, vec![vec![0, 1, 2]])]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The writes of a revert or an undelete.
 
+use super::selection::{Scope, Selection};
 use crate::{Moment, Result, Timeline, Values, Version};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -14,8 +15,8 @@ pub struct Plan {
     pub at: Moment,
     /// In key order.
     pub steps: Vec<Step>,
-    /// Keys whose earlier value was attached to a lease that has ended. Put back, it would never expire.
-    pub skipped: Vec<Step>,
+    /// What the plan leaves out on purpose.
+    pub skipped: Vec<(Step, Skip)>,
     /// The cluster's revision when its last key was read.
     pub cluster_revision: Revision,
     /// As in etcd's response headers.
@@ -24,7 +25,37 @@ pub struct Plan {
     pub(super) contradiction: Option<Box<[u8]>>,
 }
 
+/// Why a key is not written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Skip {
+    /// Put back without its lease, it would never expire.
+    LeaseEnded,
+    /// The lease's holder does not know that it has the key again, which may be a lock that it released.
+    Leased,
+    /// Another Service has this one's address or node port.
+    AddressTaken { address: String, holder: Box<[u8]> },
+}
+
 impl Plan {
+    /// Moves the steps for which there is a reason to `skipped`.
+    pub(super) fn skip(&mut self, mut reason: impl FnMut(&Step) -> Option<Skip>) {
+        for step in std::mem::take(&mut self.steps) {
+            match reason(&step) {
+                Some(reason) => self.skipped.push((step, reason)),
+                None => self.steps.push(step),
+            }
+        }
+    }
+
+    /// Skips the locks and election candidates that were released and are not named. Their keys end with their lease.
+    pub fn skip_released_locks(&mut self, selection: &Selection) {
+        self.skip(|step| {
+            let lease = step.wanted.map(|wanted| wanted.lease.0).filter(|lease| *lease != 0)?;
+            let is_lock = step.action() == Action::Create && step.key.ends_with(format!("/{lease:x}").as_bytes());
+            (is_lock && !selection.scopes.contains(&Scope::Key(step.key.to_vec()))).then_some(Skip::Leased)
+        });
+    }
+
     /// Reads the values that the steps write, from the source of the earlier state.
     pub async fn values(&self, source: &Timeline) -> Result<Values> {
         Values::fetch(source, self.at, self.steps.iter().flat_map(|step| &step.wanted)).await

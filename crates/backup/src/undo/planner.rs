@@ -1,6 +1,6 @@
 //! Compares a running cluster's keys with an earlier state.
 
-use super::plan::{Plan, Step};
+use super::plan::{Plan, Skip, Step};
 use crate::{Moment, State, Version};
 use netsy_api::etcdserverpb::ResponseHeader;
 use netsy_api::ids::{LeaseId, Revision};
@@ -48,10 +48,10 @@ impl Planner {
         let create = |(key, wanted)| Step { key, mod_revision: Revision(0), wanted: Some(wanted) };
         steps.extend(missing.into_iter().map(create));
         steps.sort_by(|a, b| a.key.cmp(&b.key));
-        let (skipped, steps) =
-            steps.into_iter().partition(|step| step.wanted.is_some_and(|wanted| ended.contains(&wanted.lease)));
         let (cluster_id, cluster_revision) = (header.cluster_id, Revision(header.revision));
-        Plan { at, steps, skipped, cluster_revision, cluster_id, contradiction }
+        let mut plan = Plan { at, steps, skipped: vec![], cluster_revision, cluster_id, contradiction };
+        plan.skip(|step| step.wanted.filter(|wanted| ended.contains(&wanted.lease)).map(|_| Skip::LeaseEnded));
+        plan
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
         let listed = |steps: &[Step]| steps.iter().map(|step| (step.key[0], step.action())).collect::<Vec<_>>();
         let expected = [(b'a', Action::Create), (b'b', Action::Update), (b'c', Action::Update), (b'g', Action::Delete)];
         assert_eq!(listed(&plan.steps), expected);
-        assert_eq!(listed(&plan.skipped), [(b'd', Action::Create)]);
+        assert!(matches!(&plan.skipped[..], [(step, Skip::LeaseEnded)] if step.key[0] == b'd'));
         assert_eq!(plan.check_history("c"), Ok(()));
     }
 

@@ -1,11 +1,15 @@
-//! Plans a revert or an undelete without the cluster: the end of an [`Index`] stands in for its keys and leases.
+//! Reads earlier states from an [`Index`], and plans a revert or an undelete without the cluster: the end of the index stands
+//! in for its keys and leases.
 
+use super::deletions::Deletion;
+use super::hazards::Hazards;
 use super::index::{Index, Key, Record};
-use super::kubernetes::{CRDS, Layout, NAMESPACES, Object};
+use super::kubernetes::Layout;
 use super::plan::Plan;
 use super::planner::Planner;
 use super::selection::{Scope, Selection};
-use super::undelete::{Review, Undelete, Undeleter};
+use super::subject::Subject;
+use super::undelete::{Review, Undeleter};
 use crate::{Moment, Progress, State, Values};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::ResponseHeader;
@@ -21,43 +25,62 @@ type Filter<'a> = &'a dyn Fn(&Key) -> bool;
 /// What a command would do to a cluster that has had no write since the index was read.
 pub struct Preview {
     pub plan: Plan,
-    /// Empty for a revert.
+    /// For a revert, it has only the hazards.
     pub review: Review,
-    /// The last revision before the first object in [`Review::being_deleted`] got its `deletionTimestamp`.
-    pub before_deletions: Option<Revision>,
-}
-
-impl Undelete {
-    /// The key of a namespace or of a definition also selects its objects.
-    pub fn of_scope(scope: &Scope, layout: Layout) -> Self {
-        let name_in = |resource: &str| -> Option<String> {
-            let Scope::Key(key) = scope else { return None };
-            let path = layout.path(key)?;
-            let is_named = path.resource == resource && path.namespace.is_none() && !path.name.is_empty();
-            is_named.then(|| path.name.to_owned())
-        };
-        let namespaces: Vec<String> = name_in(NAMESPACES).into_iter().collect();
-        let crds: Vec<String> = name_in(CRDS).into_iter().collect();
-        let scopes = if namespaces.is_empty() && crds.is_empty() { vec![scope.clone()] } else { vec![] };
-        Self { selection: Selection { scopes, excluded: vec![] }, namespaces, crds, layout }
-    }
 }
 
 impl Index {
-    pub fn preview_revert(&self, scope: &Scope, at: Moment, progress: &Progress) -> io::Result<Preview> {
+    /// The keys before a deletion, with the values that its own keys had when it reached them.
+    pub fn state_before(&self, deletion: &Deletion, progress: &Progress) -> io::Result<State> {
+        let mut state = self.state(&Scope::Prefix(vec![]), &|_| true, deletion.before, progress)?;
+        for (key, record) in &deletion.versions {
+            add_put(&mut state, key, *record, self.value(record)?.into());
+        }
+        Ok(state)
+    }
+
+    /// For a plan whose earlier state came from this index.
+    pub fn values_of(&self, plan: &Plan) -> io::Result<Values> {
+        let mut places: HashMap<Position, Option<(u64, usize)>> = HashMap::new();
+        for wanted in plan.steps.iter().filter_map(|step| step.wanted) {
+            let record = self.record(wanted.position.0)?;
+            places.insert(wanted.position, Some((record.offset, record.length)));
+        }
+        Ok(Values::in_file(self.values.try_clone()?, places))
+    }
+
+    pub fn preview_revert(
+        &self,
+        scope: &Scope,
+        layout: &Layout,
+        at: Moment,
+        progress: &Progress,
+    ) -> io::Result<Preview> {
         let has_changed = self.changed_after(at.revision)?;
         let mut planner = Planner::new(self.state(scope, &has_changed, at, progress)?);
         self.each_current(scope, &has_changed, progress, |_, current| planner.compare(current))?;
-        Ok(Preview { plan: self.plan_of(planner), review: Review::default(), before_deletions: None })
+        let mut plan = self.plan_of(planner);
+        plan.skip_released_locks(&Selection { scopes: vec![scope.clone()], excluded: vec![] });
+        self.with_hazards(Preview { plan, review: Review::default() }, layout, progress)
     }
 
-    pub fn preview_undelete(&self, request: &Undelete, at: Moment, progress: &Progress) -> io::Result<Preview> {
+    fn with_hazards(&self, mut preview: Preview, layout: &Layout, progress: &Progress) -> io::Result<Preview> {
+        let mut hazards = Hazards::new(&preview.plan, &self.values_of(&preview.plan)?, layout)?;
+        for scope in hazards.scopes().disjoint_scopes() {
+            self.each_current(scope, &|_| true, progress, |_, current| hazards.observe(current))?;
+        }
+        preview.review.hazards = hazards.finish(&mut preview.plan);
+        Ok(preview)
+    }
+
+    pub fn preview_undelete(&self, request: &Subject, at: Moment, progress: &Progress) -> io::Result<Preview> {
         let scope = Scope::Prefix(request.state_prefix());
         let has_changed = self.changed_after(at.revision)?;
         // A namespace's unchanged keys show where the surviving owners are.
         let is_compared = |key: &Key| has_changed(key) || request.path_in_namespaces(&key.name).is_some();
         let mut earlier = self.state(&scope, &is_compared, at, progress)?;
-        let (mut undeleter, read) = Undeleter::new(request.clone(), &mut earlier);
+        let (mut undeleter, read) = Undeleter::new(request, &mut earlier, None);
+        self.deletions(request)?.iter().for_each(|deletion| undeleter.expect_terminating(deletion));
         let mut planner = Planner::new(earlier);
         self.each_current(&scope, &|key| read.contains(&key.name), progress, |key, current| {
             undeleter.observe(current);
@@ -67,35 +90,22 @@ impl Index {
         })?;
         progress.begin("checking the plan");
         let mut plan = self.plan_of(planner);
-        undeleter.keep_absent(&mut plan);
-        let mut places: HashMap<Position, Option<(u64, usize)>> = HashMap::new();
-        for wanted in plan.steps.iter().filter_map(|step| step.wanted) {
-            let record = self.record(wanted.position.0)?;
-            places.insert(wanted.position, Some((record.offset, record.length)));
+        undeleter.narrow(&mut plan);
+        let values = self.values_of(&plan)?;
+        let mut review = undeleter.finish(&mut plan, &values)?;
+        self.review_point(request, &plan, &values, &mut review)?;
+        if !review.uids.is_empty() {
+            self.review_dependents(request, &plan, &mut review)?;
         }
-        let review = undeleter.finish(&mut plan, &Values::in_file(self.values.try_clone()?, places))?;
-        let mut marked: BTreeSet<Revision> = BTreeSet::new();
-        for key in review.being_deleted.keys() {
-            for record in self.versions(key, at.revision, usize::MAX)? {
-                if Object::of(&self.value(&record)?).is_none_or(|object| !object.is_being_deleted) {
-                    break;
-                }
-                marked.insert(record.revision);
-            }
-        }
-        Ok(Preview { plan, review, before_deletions: marked.first().map(|first| Revision(first.0 - 1)) })
+        self.with_hazards(Preview { plan, review }, &request.layout, progress)
     }
 
     /// Its versions' positions are the numbers of their records.
     fn state(&self, scope: &Scope, wants: Filter<'_>, at: Moment, progress: &Progress) -> io::Result<State> {
         progress.begin("reading the earlier keys");
         let mut state = State { at, ..State::default() };
-        self.each_live(scope, wants, at.revision, progress, |number, record, key, value| {
-            let key = Bytes::copy_from_slice(&key.name);
-            let Record { revision, time, create_revision, version, lease, .. } = record;
-            let mutation = Mutation::Put { key, value, create_revision, version, lease };
-            let (position, index, term) = (Position(number), LogIndex(0), Term(0));
-            state.apply(&Row { position, index, term, time, revision, sub: 0, mutation }, b"");
+        self.each_live(scope, wants, at.revision, progress, |record, key, value| {
+            add_put(&mut state, &key.name, record, value);
         })?;
         Ok(state)
     }
@@ -108,7 +118,7 @@ impl Index {
         mut visit: impl FnMut(&Key, &KeyValue),
     ) -> io::Result<()> {
         progress.begin("comparing the latest keys");
-        self.each_live(scope, wants, self.range.last.revision, progress, |_, record, key, value| {
+        self.each_live(scope, wants, self.range.last.revision, progress, |record, key, value| {
             visit(
                 key,
                 &KeyValue {
@@ -123,14 +133,14 @@ impl Index {
         })
     }
 
-    /// `visit` gets the number of a key's record, the record, the key and its value.
+    /// `visit` gets a key's record, the key and its value.
     fn each_live(
         &self,
         scope: &Scope,
         wants: Filter<'_>,
         revision: Revision,
         progress: &Progress,
-        mut visit: impl FnMut(u64, Record, &Key, Bytes),
+        mut visit: impl FnMut(Record, &Key, Bytes),
     ) -> io::Result<()> {
         let span = self.span(scope);
         let live = self.live_at(&span, revision)?;
@@ -138,7 +148,7 @@ impl Index {
             let Some(put) = put.filter(|_| wants(key)) else { continue };
             let record = self.record(put.number)?;
             progress.add(key.name.len() + record.length);
-            visit(put.number, record, key, Bytes::from(self.value(&record)?));
+            visit(record, key, Bytes::from(self.value(&record)?));
         }
         Ok(())
     }
@@ -147,4 +157,11 @@ impl Index {
         let ended: BTreeSet<LeaseId> = planner.leases().difference(&self.leases).copied().collect();
         planner.finish(&ResponseHeader { revision: self.range.last.revision.0, ..Default::default() }, &ended)
     }
+}
+
+fn add_put(state: &mut State, key: &[u8], record: Record, value: Bytes) {
+    let Record { number, revision, time, create_revision, version, lease, .. } = record;
+    let mutation = Mutation::Put { key: Bytes::copy_from_slice(key), value, create_revision, version, lease };
+    let (position, index, term) = (Position(number), LogIndex(0), Term(0));
+    state.apply(&Row { position, index, term, time, revision, sub: 0, mutation }, b"");
 }

@@ -1,161 +1,115 @@
-//! Reads Kubernetes' protobuf values as JSON, without their schemas.
+//! Reads Kubernetes' protobuf values as JSON.
 //!
 //! ```text
 //! "k8s\0" | 1: { 1: apiVersion, 2: kind } | 2: { 1: metadata, 2…: the kind's own fields }
 //! ```
 //!
-//! The envelope and `metadata` are the same for every kind, so their fields have names. The others keep their numbers.
+//! Fields that the [`schema`] lacks keep their numbers.
 
 use super::cbor::string;
+use super::schema::{self, FieldSchema, Shape};
+use super::wire::{Field, bytes_of, fields, number_of};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value};
 
-const MAGIC: &[u8] = b"k8s\0";
+pub(super) const MAGIC: &[u8] = b"k8s\0";
 const DEPTH_MAX: usize = 32;
 /// The longest name that Kubernetes allows.
 const LABEL_BYTES_MAX: usize = 253;
 
+/// How to write a field of bytes, such as a Secret's data.
 #[derive(Clone, Copy)]
-enum Field<'a> {
-    Number(u64),
-    Bytes(&'a [u8]),
+pub(super) enum Binary {
+    /// For people.
+    Text,
+    /// As Kubernetes' JSON does.
+    Base64,
 }
 
-#[derive(Clone, Copy)]
-enum Shape {
-    Plain,
-    Time,
-    Map,
-    List,
-    Messages(&'static [(u64, &'static str, Shape)]),
-}
-
-const OWNER: &[(u64, &str, Shape)] = &[
-    (1, "kind", Shape::Plain),
-    (3, "name", Shape::Plain),
-    (4, "uid", Shape::Plain),
-    (5, "apiVersion", Shape::Plain),
-    (6, "controller", Shape::Plain),
-    (7, "blockOwnerDeletion", Shape::Plain),
-];
-const MANAGED_FIELDS: &[(u64, &str, Shape)] = &[
-    (1, "manager", Shape::Plain),
-    (2, "operation", Shape::Plain),
-    (3, "apiVersion", Shape::Plain),
-    (4, "time", Shape::Time),
-    (6, "fieldsType", Shape::Plain),
-    (7, "fieldsV1", Shape::Plain),
-    (8, "subresource", Shape::Plain),
-];
-const METADATA: &[(u64, &str, Shape)] = &[
-    (1, "name", Shape::Plain),
-    (2, "generateName", Shape::Plain),
-    (3, "namespace", Shape::Plain),
-    (4, "selfLink", Shape::Plain),
-    (5, "uid", Shape::Plain),
-    (6, "resourceVersion", Shape::Plain),
-    (7, "generation", Shape::Plain),
-    (8, "creationTimestamp", Shape::Time),
-    (9, "deletionTimestamp", Shape::Time),
-    (10, "deletionGracePeriodSeconds", Shape::Plain),
-    (11, "labels", Shape::Map),
-    (12, "annotations", Shape::Map),
-    (13, "ownerReferences", Shape::Messages(OWNER)),
-    (14, "finalizers", Shape::List),
-    (17, "managedFields", Shape::Messages(MANAGED_FIELDS)),
-];
-
-pub(super) fn decode(value: &[u8]) -> Option<Value> {
+pub(super) fn decode(value: &[u8], binary: Binary) -> Option<Value> {
     let envelope = fields(value.strip_prefix(MAGIC)?)?;
-    let (types, mut body) = (fields(bytes_of(&envelope, 1)?)?, fields(bytes_of(&envelope, 2)?)?);
-    let kind = string(bytes_of(&types, 2)?);
+    let (types, body) = (fields(bytes_of(&envelope, 1)?)?, bytes_of(&envelope, 2)?);
+    let (api_version, kind) = (string(bytes_of(&types, 1)?), string(bytes_of(&types, 2)?));
+    bytes_of(&fields(body)?, 1)?;
+    let type_name = "meta/v1.ObjectMeta".to_owned();
+    let only_metadata = [FieldSchema { number: 1, name: "metadata", shape: Shape::One, type_name }];
+    let known = schema::of_kind(api_version.as_str()?, kind.as_str()?).unwrap_or(&only_metadata);
     // A Secret's data may parse as a message by chance, and must not become part of a field's name.
-    let depth = if kind == "Secret" { 1 } else { DEPTH_MAX };
-    let mut object = Map::new();
-    object.insert("apiVersion".to_owned(), string(bytes_of(&types, 1)?));
-    object.insert("kind".to_owned(), kind);
-    object.insert("metadata".to_owned(), named(bytes_of(&body, 1)?, METADATA)?);
-    body.retain(|field| field.0 != 1);
-    object.extend(numbered(&body, depth));
+    let decoder = Decoder { binary, guessed_depth: if kind == "Secret" { 1 } else { DEPTH_MAX } };
+    let mut object = Map::from_iter([("apiVersion".to_owned(), api_version), ("kind".to_owned(), kind)]);
+    object.extend(decoder.message(body, known, DEPTH_MAX)?.as_object_mut().map(std::mem::take)?);
     Some(Value::Object(object))
 }
 
-fn varint(input: &mut &[u8]) -> Option<u64> {
-    let length = input.iter().take(10).position(|byte| *byte < 0x80)? + 1;
-    Some(take(input, length as u64)?.iter().rev().fold(0, |sum, byte| (sum << 7) | u64::from(*byte & 0x7f)))
+struct Decoder {
+    binary: Binary,
+    guessed_depth: usize,
 }
 
-fn fields(mut input: &[u8]) -> Option<Vec<(u64, Field<'_>)>> {
-    let little_endian = |bytes: &[u8]| bytes.iter().rev().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
-    let mut fields = vec![];
-    while !input.is_empty() {
-        let tag = varint(&mut input).filter(|tag| *tag >= 8)?;
-        let field = match tag & 7 {
-            0 => Field::Number(varint(&mut input)?),
-            1 => Field::Number(little_endian(take(&mut input, 8)?)),
-            2 => {
-                let length = varint(&mut input)?;
-                Field::Bytes(take(&mut input, length)?)
+impl Decoder {
+    fn message(&self, bytes: &[u8], known: &[FieldSchema], depth: usize) -> Option<Value> {
+        let (mut object, mut unknown) = (Map::new(), vec![]);
+        for (number, field) in fields(bytes)? {
+            let own = known.iter().find(|own| own.number == number);
+            if own.and_then(|own| self.add(&mut object, own, field, depth)).is_none() {
+                unknown.push((number, field));
             }
-            5 => Field::Number(little_endian(take(&mut input, 4)?)),
-            _ => return None,
-        };
-        fields.push((tag >> 3, field));
-    }
-    Some(fields)
-}
-
-fn take<'a>(input: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
-    let whole: &'a [u8] = input;
-    let (taken, rest) = whole.split_at_checked(usize::try_from(length).ok()?)?;
-    *input = rest;
-    Some(taken)
-}
-
-fn bytes_of<'a>(fields: &[(u64, Field<'a>)], wanted: u64) -> Option<&'a [u8]> {
-    match fields.iter().find(|field| field.0 == wanted)?.1 {
-        Field::Bytes(bytes) => Some(bytes),
-        Field::Number(_) => None,
-    }
-}
-
-fn named(message: &[u8], known: &[(u64, &str, Shape)]) -> Option<Value> {
-    let (mut object, mut unknown) = (Map::new(), vec![]);
-    for (number, field) in fields(message)? {
-        let Some(&(_, name, shape)) = known.iter().find(|known| known.0 == number) else {
-            unknown.push((number, field));
-            continue;
-        };
-        let slot = object.entry(name).or_insert(Value::Null);
-        match (shape, field) {
-            (Shape::Time, Field::Bytes(time)) => *slot = timestamp(time)?,
-            (Shape::Map, Field::Bytes(entry)) => {
-                let entry = fields(entry)?;
-                let (name, value) = (string(bytes_of(&entry, 1)?), string(bytes_of(&entry, 2).unwrap_or_default()));
-                if slot.is_null() {
-                    *slot = Value::Object(Map::new());
-                }
-                slot.as_object_mut()?.insert(name.as_str()?.to_owned(), value);
-            }
-            (Shape::List, Field::Bytes(item)) => push(slot, string(item)),
-            (Shape::Messages(known), Field::Bytes(item)) => push(slot, named(item, known)?),
-            _ => *slot = guessed(field, 0),
         }
+        object.extend(numbered(&unknown, self.guessed_depth));
+        // Such a message only wraps a list.
+        Some(object.shift_remove("").unwrap_or(Value::Object(object)))
     }
-    object.extend(numbered(&unknown, DEPTH_MAX));
-    Some(Value::Object(object))
-}
 
-fn push(list: &mut Value, item: Value) {
-    match list {
-        Value::Array(items) => items.push(item),
-        _ => *list = Value::Array(vec![item]),
+    /// `None` if the field does not have its type.
+    fn add(&self, object: &mut Map<String, Value>, own: &FieldSchema, field: Field<'_>, depth: usize) -> Option<()> {
+        if own.shape == Shape::Map {
+            let Field::Bytes(entry) = field else { return None };
+            let entry = fields(entry)?;
+            let name = std::str::from_utf8(bytes_of(&entry, 1)?).ok()?;
+            let value = self.value(&own.type_name, Field::Bytes(bytes_of(&entry, 2).unwrap_or_default()), depth)?;
+            object.entry(own.name).or_insert_with(|| Map::new().into()).as_object_mut()?.insert(name.into(), value);
+            return Some(());
+        }
+        let is_zero = matches!(field, Field::Number(0) | Field::Bytes([]));
+        match (own.shape, self.value(&own.type_name, field, depth)?) {
+            (Shape::List, item) => object.entry(own.name).or_insert(Value::Array(vec![])).as_array_mut()?.push(item),
+            (_, Value::Object(inlined)) if own.name.is_empty() => object.extend(inlined),
+            (Shape::UnlessZero, value) if is_zero && !value.is_object() => {}
+            (_, Value::Null) => {}
+            (_, value) => drop(object.insert(own.name.to_owned(), value)),
+        }
+        Some(())
     }
-}
 
-/// An empty message is no time.
-fn timestamp(message: &[u8]) -> Option<Value> {
-    let Some((1, Field::Number(seconds))) = fields(message)?.first().copied() else { return Some(Value::Null) };
-    Some(Value::from(jiff::Timestamp::from_second(seconds as i64).ok()?.to_string()))
+    fn value(&self, type_name: &str, field: Field<'_>, depth: usize) -> Option<Value> {
+        let bytes = match (type_name, field) {
+            ("int", Field::Number(number)) => return Some(Value::from(number as i64)),
+            ("bool", Field::Number(number)) => return Some(Value::from(number != 0)),
+            (_, Field::Number(_)) => return None,
+            (_, Field::Bytes(bytes)) => bytes,
+        };
+        Some(match (type_name, self.binary) {
+            ("string", _) | ("bytes", Binary::Text) => string(bytes),
+            ("bytes", Binary::Base64) => BASE64_STANDARD.encode(bytes).into(),
+            ("Time" | "MicroTime" | "RawExtension" | "FieldsV1", _) if bytes.is_empty() => Value::Null,
+            ("Time" | "MicroTime", _) => {
+                let parts = fields(bytes)?;
+                let time = jiff::Timestamp::new(number_of(&parts, 1), number_of(&parts, 2) as i32).ok()?;
+                if type_name == "Time" { format!("{time:.0}") } else { format!("{time:.6}") }.into()
+            }
+            ("Duration", _) => format!("{}s", number_of(&fields(bytes)?, 1) as f64 / 1e9).into(),
+            ("Quantity", _) => string(bytes_of(&fields(bytes)?, 1)?),
+            ("IntOrString", _) => {
+                let parts = fields(bytes)?;
+                if number_of(&parts, 1) == 0 { number_of(&parts, 2).into() } else { string(bytes_of(&parts, 3)?) }
+            }
+            ("RawExtension" | "FieldsV1", _) => {
+                let raw = bytes_of(&fields(bytes)?, 1)?;
+                serde_json::from_slice(raw).unwrap_or_else(|_| string(raw))
+            }
+            _ => self.message(bytes, schema::message(type_name)?, depth.checked_sub(1)?)?,
+        })
+    }
 }
 
 /// Map entries and most list items start with their name. As a label, it keeps them apart when others come and go.
@@ -193,15 +147,8 @@ pub(super) mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Of fields with numbers below 16.
-    pub(in crate::undo) fn message(fields: &[(u8, &[u8])]) -> Vec<u8> {
-        let mut encoded = vec![];
-        for (number, bytes) in fields {
-            encoded.push(number * 8 + 2);
-            prost::encode_length_delimiter(bytes.len(), &mut encoded).unwrap();
-            encoded.extend_from_slice(bytes);
-        }
-        encoded
+    pub(in crate::undo) fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
+        fields.iter().flat_map(|(number, bytes)| crate::undo::wire::encode(*number, bytes)).collect()
     }
 
     pub(in crate::undo) fn envelope(kind: &str, metadata: &[u8], second_field: &[u8]) -> Vec<u8> {
@@ -210,14 +157,37 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn metadata_has_names_and_other_fields_have_numbers() {
+    fn a_known_kind_reads_as_its_json() {
+        let limit = message(&[(1, b"cpu"), (2, &message(&[(1, b"500m")]))]);
+        let probe = message(&[(1, &message(&[(3, &message(&[(1, b"\x08\x00\x10\x50")]))]))]);
+        let web =
+            message(&[(1, b"web"), (3, b"sh"), (5, b""), (8, &message(&[(1, &limit)])), (10, &probe), (99, b"x")]);
+        // A pointer's zero is a value, unlike that of `hostNetwork`.
+        let spec = [&message(&[(2, &web)])[..], b"\x20\x00\x58\x00"].concat();
+        let expected = json!({
+            "containers": [{
+                "name": "web",
+                "command": ["sh"],
+                "resources": { "limits": { "cpu": "500m" } },
+                "livenessProbe": { "tcpSocket": { "port": 80 } },
+                "99": "x",
+            }],
+            "terminationGracePeriodSeconds": 0,
+        });
+        assert_eq!(decode(&envelope("Pod", b"", &spec), Binary::Text).unwrap()["spec"], expected);
+        let secret = envelope("Secret", b"", &message(&[(1, b"password"), (2, b"\xff")]));
+        assert_eq!(decode(&secret, Binary::Base64).unwrap()["data"], json!({ "password": "/w==" }));
+    }
+
+    #[test]
+    fn an_unknown_kind_has_names_only_in_its_metadata() {
         let (label, owner) = (message(&[(1, b"app"), (2, b"web")]), message(&[(1, b"Job"), (4, b"u")]));
         let metadata = message(&[(1, b"p"), (9, b"\x08\x3c"), (11, &label), (13, &owner)]);
         let spec = message(&[(2, &message(&[(1, b"web"), (2, b"nginx:1"), (3, b"sh"), (3, b"-c")]))]);
-        let value = envelope("Pod", &metadata, &spec);
+        let value = envelope("Future", &metadata, &spec);
         let expected = json!({
             "apiVersion": "v1",
-            "kind": "Pod",
+            "kind": "Future",
             "metadata": {
                 "name": "p",
                 "deletionTimestamp": "1970-01-01T00:01:00Z",
@@ -226,7 +196,7 @@ pub(super) mod tests {
             },
             "2": { "2[web]": { "1": "web", "2": "nginx:1", "3": "sh", "3[1]": "-c" } },
         });
-        assert_eq!(decode(&value), Some(expected));
-        assert!((0..value.len()).all(|length| decode(&value[..length]).is_none()));
+        assert_eq!(decode(&value, Binary::Text), Some(expected));
+        assert!((0..value.len()).all(|length| decode(&value[..length], Binary::Text).is_none()));
     }
 }

@@ -41,6 +41,15 @@ pub struct Activity {
 }
 
 impl Index {
+    /// The keys that have all these words, in key order, each with whether it exists at the end.
+    pub fn search<'a>(&'a self, words: &'a [&'a [u8]]) -> impl Iterator<Item = io::Result<(&'a [u8], bool)>> {
+        let has = |key: &[u8], word: &[u8]| {
+            word.is_empty() || key.windows(word.len()).any(|own| own.eq_ignore_ascii_case(word))
+        };
+        let found = self.keys.iter().filter(move |key| words.iter().all(|word| has(&key.name, word)));
+        found.map(|key| Ok((&key.name[..], self.record(key.newest)?.is_put())))
+    }
+
     /// What is below `prefix` at a revision, largest first.
     pub fn branches(&self, prefix: &[u8], at: Revision) -> io::Result<Vec<Branch<'_>>> {
         let span = self.span(&Scope::Prefix(prefix.to_vec()));

@@ -1,135 +1,95 @@
-//! Narrows a revert to the keys that existed at the earlier point and are absent now.
+//! Narrows a revert to the keys that existed at the earlier point and are absent or terminating now.
 
-use super::kubernetes::{CRDS, IP_ADDRESSES, KeyPath, Layout, NAMESPACES, Object, Owner, PODS, SERVICES};
-use super::plan::{Action, Plan, Step};
+use super::deletions::Deletion;
+use super::hazards::Warnings;
+use super::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, Object, Owner, PODS, is_encrypted};
+use super::plan::{Action, Plan, Skip, Step};
 use super::selection::{Scope, Selection};
-use crate::history::{Cause, scan_changes};
-use crate::{Point, Result, State, Timeline, Values};
+use super::subject::Subject;
+use crate::{State, Values};
 use netsy_api::ids::Revision;
-use netsy_api::log::{Mutation, Row};
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-
-/// What to bring back: the selection, and the namespaces and definitions with their objects.
-#[derive(Clone, Debug)]
-pub struct Undelete {
-    pub selection: Selection,
-    pub namespaces: Vec<String>,
-    /// Each is `PLURAL.GROUP`.
-    pub crds: Vec<String>,
-    pub layout: Layout,
-}
-
-impl Undelete {
-    /// The parts of a key that lies in one of the selected namespaces.
-    pub(super) fn path_in_namespaces<'a>(&self, key: &'a [u8]) -> Option<KeyPath<'a>> {
-        self.layout.path(key).filter(|path| self.namespaces.iter().any(|name| Some(name.as_str()) == path.namespace))
-    }
-
-    /// The scopes that were named. One without a key at the earlier point is a mistake.
-    pub fn named_scopes(&self) -> Vec<Scope> {
-        let namespaces = self.namespaces.iter().map(|name| Scope::Key(self.layout.key(NAMESPACES, name)));
-        let crds = self.crds.iter().map(|name| Scope::Key(self.layout.key(CRDS, name)));
-        self.selection.scopes.iter().cloned().chain(namespaces).chain(crds).collect()
-    }
-
-    /// The prefix of the earlier state that [`Undeleter::new`] needs.
-    pub fn state_prefix(&self) -> Vec<u8> {
-        let mut scopes = self.named_scopes();
-        scopes.extend(self.context());
-        if !self.namespaces.is_empty() || !self.crds.is_empty() {
-            scopes.push(Scope::Prefix(self.layout.root.as_bytes().to_vec()));
-        }
-        Selection { scopes, excluded: vec![] }.common_prefix().to_vec()
-    }
-
-    /// The keys that Kubernetes' objects depend on, if any of those may be selected.
-    fn context(&self) -> Vec<Scope> {
-        let root = self.layout.root.as_bytes();
-        if !self.named_scopes().iter().any(|scope| scope.bytes().starts_with(root)) {
-            return vec![];
-        }
-        Vec::from([NAMESPACES, CRDS, IP_ADDRESSES].map(|resource| Scope::Prefix(self.layout.key(resource, ""))))
-    }
-}
 
 /// What an operator must know besides the plan's steps.
 #[derive(Debug, Default)]
 pub struct Review {
     /// Keys that were created again since the earlier point. They are left.
     pub existing: Vec<Box<[u8]>>,
-    /// Events, and Pods that a controller replaces.
+    /// Events, IPAddresses, and Pods that a controller replaces.
     pub transient: usize,
-    /// Objects that already had a `deletionTimestamp`, with their create and mod revisions. Kubernetes would finish
-    /// deleting them.
-    pub being_deleted: BTreeMap<Box<[u8]>, (Revision, Revision)>,
-    /// Namespaces and definitions that Kubernetes is still emptying.
+    /// Objects that already had a `deletionTimestamp`. Kubernetes would finish deleting them.
+    pub being_deleted: BTreeSet<Box<[u8]>>,
+    /// The last revision before their deletion began, if the history has it.
+    pub before_deletion: Option<Revision>,
+    /// Namespaces and definitions that Kubernetes is still emptying, and that the plan does not revive.
     pub terminating: BTreeSet<Vec<u8>>,
     /// Namespaces and definitions that objects of the plan need, and that neither the plan nor the cluster has.
     pub missing: BTreeSet<Vec<u8>>,
     /// Owners that are neither in the plan nor among the keys that were read from the cluster.
     pub unknown_owners: BTreeSet<Owner>,
+    /// Keys of the plan that had a newer value when they were deleted.
+    pub changed_later: BTreeSet<Box<[u8]>>,
+    /// Selected keys that were created after the earlier point, and deleted too.
+    pub created_later: BTreeSet<Box<[u8]>>,
+    /// Deleted objects that are not selected, and that objects of the plan owned.
+    pub owned_elsewhere: BTreeSet<Box<[u8]>>,
+    /// The objects that a terminating namespace or definition still has. Its controller may be about to delete them.
+    pub survivors: Vec<Box<[u8]>>,
+    /// Of the plan's legible objects.
+    pub uids: BTreeSet<String>,
     pub has_claims: bool,
-    pub has_services: bool,
+    pub hazards: Warnings,
 }
 
-impl Review {
-    /// The last revision before the first of the objects in `being_deleted` got its `deletionTimestamp`.
-    pub async fn before_deletions(&self, timeline: &Timeline) -> Result<Revision> {
-        let oldest = self.being_deleted.values().map(|revisions| revisions.0).min().unwrap_or_default();
-        let mut first = self.being_deleted.values().map(|revisions| revisions.1).min().unwrap_or_default();
-        let on_change = |key: &[u8], row: &Row, _: Cause<'_>| -> io::Result<()> {
-            if let Mutation::Put { value, create_revision, .. } = &row.mutation
-                && self.being_deleted.get(key).is_some_and(|revisions| revisions.0 == *create_revision)
-                && Object::of(value).is_some_and(|object| object.is_being_deleted)
-            {
-                first = first.min(row.revision);
-            }
-            Ok(())
-        };
-        scan_changes(timeline, Some(Point::Revision(oldest)), on_change).await?;
-        Ok(Revision(first.0 - 1))
-    }
-}
-
-/// Accompanies a [`Planner`](super::Planner): [`observe`](Self::observe) each key that it compares, call
-/// [`keep_absent`](Self::keep_absent) on its plan, fetch the values, then [`finish`](Self::finish).
-pub struct Undeleter {
-    request: Undelete,
-    /// The named scopes, and the resources of the definitions.
-    direct: Selection,
+/// Accompanies a [`Planner`](super::Planner): [`observe`](Self::observe) each key that it compares, [`narrow`](Self::narrow)
+/// its plan, fetch the values, then [`finish`](Self::finish).
+pub struct Undeleter<'a> {
+    subject: &'a Subject,
     /// The selected keys of the earlier state, with their create revisions.
     earlier: BTreeMap<Box<[u8]>, Revision>,
     existing: Vec<Box<[u8]>>,
     /// Of the cluster's objects.
     uids: BTreeSet<String>,
-    /// The cluster's namespaces and definitions, and whether each is terminating.
-    containers: BTreeMap<Vec<u8>, bool>,
+    /// The cluster's namespaces and definitions.
+    containers: BTreeSet<Vec<u8>>,
+    /// The cluster's objects that have a `deletionTimestamp`.
+    terminating: BTreeSet<Box<[u8]>>,
+    /// Those whose deletion the history shows, and which can therefore be taken back.
+    expected: BTreeSet<Box<[u8]>>,
+    survivors: Vec<Box<[u8]>>,
 }
 
-impl Undeleter {
-    /// Also returns the keys to read from the cluster, and removes all others from `earlier`.
-    pub fn new(request: Undelete, earlier: &mut State) -> (Self, Selection) {
-        let mut direct = Selection { scopes: request.named_scopes(), excluded: request.selection.excluded.clone() };
-        for (plural, group) in request.crds.iter().filter_map(|name| name.split_once('.')) {
-            direct.scopes.push(Scope::Prefix(request.layout.key(&format!("{group}/{plural}"), "")));
+impl<'a> Undeleter<'a> {
+    /// Also returns the keys to read from the cluster, and removes all others from `earlier`. With `only`, it selects just
+    /// the keys of that deletion.
+    pub fn new(subject: &'a Subject, earlier: &mut State, only: Option<&Deletion>) -> (Self, Selection) {
+        let mut scopes: BTreeSet<Scope> = subject.named_scopes().into_iter().chain(subject.context()).collect();
+        for (plural, group) in subject.crds.iter().filter_map(|name| name.split_once('.')) {
+            scopes.insert(Scope::Prefix(subject.layout.key(&format!("{group}/{plural}"), "")));
         }
-        let mut scopes: BTreeSet<Scope> = direct.scopes.iter().cloned().chain(request.context()).collect();
         let mut selected: BTreeMap<Box<[u8]>, Revision> = BTreeMap::new();
         for (key, version) in &earlier.keys {
-            let path = request.path_in_namespaces(key);
-            if let Some(path) = path {
+            if let Some(path) = subject.path_in_namespaces(key) {
                 scopes.insert(Scope::Prefix(key[..key.len() - path.name.len()].to_vec()));
             }
-            if direct.contains(key) || (path.is_some() && !direct.excludes(key)) {
+            if subject.contains(key) && only.is_none_or(|deletion| deletion.versions.contains_key(key)) {
                 selected.insert(key.clone(), version.create_revision);
             }
         }
         let read = Selection { scopes: scopes.into_iter().collect(), excluded: vec![] };
         earlier.keys.retain(|key, _| read.contains(key));
-        let (uids, containers) = (BTreeSet::new(), BTreeMap::new());
-        (Self { request, direct, earlier: selected, existing: vec![], uids, containers }, read)
+        let (existing, uids, containers, terminating, expected, survivors) = Default::default();
+        (Self { subject, earlier: selected, existing, uids, containers, terminating, expected, survivors }, read)
+    }
+
+    /// Lets the plan give the objects that are still terminating their earlier values. The deletion must have ceased.
+    pub fn expect_terminating(&mut self, deletion: &Deletion) {
+        self.expected.extend(deletion.terminating.iter().cloned());
+        if deletion.is_inferred {
+            self.terminating.extend(deletion.terminating.iter().cloned());
+        }
     }
 
     pub fn observe(&mut self, current: &KeyValue) {
@@ -137,91 +97,88 @@ impl Undeleter {
         if self.earlier.get(key).is_some_and(|created| created.0 != current.create_revision) {
             self.existing.push(key.into());
         }
-        let Some(path) = self.request.layout.path(key) else { return };
-        let object = Object::of(&current.value);
-        if [NAMESPACES, CRDS].contains(&path.resource) {
-            self.containers.insert(key.to_vec(), object.as_ref().is_some_and(|object| object.is_being_deleted));
+        if self.subject.layout.is_container(key) {
+            self.containers.insert(key.to_vec());
         }
-        self.uids.extend(object.map(|object| object.uid));
+        let layout = &self.subject.layout;
+        if let Some(path) = layout.path(key).filter(|path| ![EVENTS, PODS].contains(&path.resource))
+            && layout.containers(path).any(|container| self.expected.contains(&container[..]))
+            && self.subject.contains(key)
+            && !self.expected.contains(key)
+        {
+            self.survivors.push(key.into());
+        }
+        if let Some(object) = self.subject.layout.path(key).and_then(|_| Object::of(&current.value)) {
+            self.terminating.extend(object.is_being_deleted.then(|| key.into()));
+            self.uids.insert(object.uid);
+        }
     }
 
-    /// Keeps the absent IPAddresses too, until their values show whose they are.
-    pub fn keep_absent(&self, plan: &mut Plan) {
-        let is_address = |key: &[u8]| self.resource(key) == IP_ADDRESSES && !self.direct.excludes(key);
-        let is_selected = |step: &Step| self.earlier.contains_key(&step.key);
-        plan.steps.retain(|step| step.action() == Action::Create && (is_selected(step) || is_address(&step.key)));
-        plan.skipped.retain(|step| {
-            step.action() == Action::Create && is_selected(step) && self.resource(&step.key) != "events"
+    /// Keeps the selected keys that are absent or can be revived, and skips those with a lease unless they are named.
+    pub fn narrow(&self, plan: &mut Plan) {
+        let is_wanted = |step: &Step| match step.action() {
+            _ if !self.earlier.contains_key(&step.key) => false,
+            Action::Create => true,
+            Action::Update => self.can_revive(&step.key),
+            Action::Delete => false,
+        };
+        plan.steps.retain(is_wanted);
+        plan.skipped.retain(|(step, _)| is_wanted(step) && self.subject.layout.resource(&step.key) != EVENTS);
+        plan.skip(|step| {
+            let is_leased = step.wanted.is_some_and(|wanted| wanted.lease.0 != 0);
+            let is_event = self.subject.layout.resource(&step.key) == EVENTS;
+            (is_leased && !is_event && !self.subject.names(&step.key)).then_some(Skip::Leased)
         });
     }
 
-    fn resource<'a>(&self, key: &'a [u8]) -> &'a str {
-        self.request.layout.path(key).map_or("", |path| path.resource)
+    /// A prefix alone changes no existing key, and a kubelet does not take back a Pod that it has begun to stop.
+    fn can_revive(&self, key: &[u8]) -> bool {
+        let by_prefix = self.subject.selection.contains(key) && !self.subject.names(key);
+        self.expected.contains(key)
+            && self.terminating.contains(key)
+            && !by_prefix
+            && self.subject.layout.resource(key) != PODS
+            && self.existing.iter().all(|other| **other != *key)
     }
 
     /// Removes the steps that their values rule out.
     pub fn finish(self, plan: &mut Plan, values: &Values) -> io::Result<Review> {
-        let planned: BTreeSet<Vec<u8>> = plan
-            .steps
-            .iter()
-            .filter(|step| self.earlier.contains_key(&step.key))
-            .map(|step| step.key.to_vec())
-            .collect();
-        let (mut review, mut uids) = (Review::default(), BTreeSet::new());
-        let mut needed: BTreeSet<Vec<u8>> = BTreeSet::new();
+        let (subject, layout) = (self.subject, &self.subject.layout);
+        let (mut review, mut needed) = (Review::default(), BTreeSet::<Vec<u8>>::new());
         for step in std::mem::take(&mut plan.steps) {
             let Some(wanted) = step.wanted else { continue };
             let value = values.get(&wanted)?;
             let object = Object::of(&value);
-            if !self.is_selected(&step.key, object.as_ref(), &planned) {
+            // The key only suggests the namespace, but an encrypted value has nothing else.
+            let is_in_namespaces = object.as_ref().is_none_or(|object| subject.namespaces.contains(&object.namespace));
+            if !subject.covers_directly(&step.key) && !is_in_namespaces {
                 continue;
             }
-            let path = self.request.layout.path(&step.key).filter(|_| object.is_some() || super::is_encrypted(&value));
+            let path = layout.path(&step.key).filter(|_| object.is_some() || is_encrypted(&value));
             let resource = path.map_or("", |path| path.resource);
             let is_replaced = resource == PODS && object.as_ref().is_some_and(|object| object.has_controller);
-            let is_named = || self.request.selection.scopes.contains(&Scope::Key(step.key.to_vec()));
-            if (resource == "events" || is_replaced) && !is_named() {
+            if ([EVENTS, IP_ADDRESSES].contains(&resource) || is_replaced) && !subject.names(&step.key) {
                 review.transient += 1;
                 continue;
             }
-            review.has_claims |= resource == "persistentvolumeclaims";
-            review.has_services |= resource == SERVICES;
-            needed.extend(path.and_then(|path| path.namespace).map(|name| self.request.layout.key(NAMESPACES, name)));
-            // The API server's own groups need no definition.
-            if let Some((group, plural)) = resource.split_once('/')
-                && !["services", "apiextensions.k8s.io", "apiregistration.k8s.io"].contains(&group)
-            {
-                needed.insert(self.request.layout.key(CRDS, &format!("{plural}.{group}")));
-            }
+            review.has_claims |= resource == CLAIMS;
+            needed.extend(path.into_iter().flat_map(|path| layout.containers(path)));
             if let Some(object) = object {
-                if object.is_being_deleted {
-                    review.being_deleted.insert(step.key.clone(), (wanted.create_revision, wanted.mod_revision));
-                }
-                uids.insert(object.uid);
+                review.being_deleted.extend(object.is_being_deleted.then(|| step.key.clone()));
+                review.uids.insert(object.uid);
                 review.unknown_owners.extend(object.owners);
             }
             plan.steps.push(step);
         }
-        review.unknown_owners.retain(|owner| !uids.contains(&owner.uid) && !self.uids.contains(&owner.uid));
-        for (key, is_terminating) in &self.containers {
-            let is_named = || self.direct.scopes.contains(&Scope::Key(key.clone()));
-            if *is_terminating && (needed.contains(key) || is_named()) {
+        review.unknown_owners.retain(|owner| !review.uids.contains(&owner.uid) && !self.uids.contains(&owner.uid));
+        let is_planned = |key: &[u8]| plan.steps.binary_search_by(|step| step.key[..].cmp(key)).is_ok();
+        let named = subject.named_scopes();
+        for key in self.containers.iter().filter(|key| self.terminating.contains(&key[..]) && !is_planned(key)) {
+            if needed.contains(key) || named.contains(&Scope::Key(key.clone())) {
                 review.terminating.insert(key.clone());
             }
         }
-        needed.retain(|key| !planned.contains(key) && !self.containers.contains_key(key));
-        Ok(Review { existing: self.existing, missing: needed, ..review })
-    }
-
-    fn is_selected(&self, key: &[u8], object: Option<&Object>, planned: &BTreeSet<Vec<u8>>) -> bool {
-        if self.direct.contains(key) {
-            return true;
-        }
-        if self.resource(key) == IP_ADDRESSES {
-            let service = object.and_then(|object| object.service.as_ref());
-            return service.is_some_and(|service| planned.contains(&self.request.layout.key(SERVICES, service)));
-        }
-        // The key only suggests the namespace, but an encrypted value has nothing else.
-        object.is_none_or(|object| self.request.namespaces.contains(&object.namespace))
+        needed.retain(|key| !is_planned(key) && !self.containers.contains(key));
+        Ok(Review { existing: self.existing, survivors: self.survivors, missing: needed, ..review })
     }
 }

@@ -1,12 +1,13 @@
 //! `netsy diff`.
 
 use super::source::{self, SourceArgs};
-use super::value_view::ViewArgs;
+use super::subject::SubjectArgs;
+use super::value_view::ChangeViewArgs;
 use super::{freshness, output, point, progress};
 use crate::logs;
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::Scope;
+use netsy_backup::undo::{self, Comparison};
 use netsy_backup::{Change, Point, Values, Version};
 use serde_json::json;
 use std::ffi::OsString;
@@ -20,9 +21,14 @@ pub struct DiffArgs {
     /// Another point.
     #[arg(value_name = "TO", value_parser = point::parse)]
     second: Point,
+    /// Compare only this key, or a Kubernetes object like deployment/web.
+    #[arg(value_name = "KEY", conflicts_with = "prefix")]
+    name: Option<OsString>,
     /// Compare only keys that start with this.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "namespace")]
     prefix: Option<OsString>,
+    #[command(flatten)]
+    subject: SubjectArgs,
     /// Print JSON Lines, with whole keys and values in base64.
     #[arg(long, conflicts_with = "decoder")]
     json: bool,
@@ -30,32 +36,32 @@ pub struct DiffArgs {
     #[arg(long)]
     allow_stale: bool,
     #[command(flatten)]
-    view: ViewArgs,
+    view: ChangeViewArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
 
 pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
-    let (prefix, source) = (args.prefix.as_deref().unwrap_or_default().as_encoded_bytes(), args.source.find()?);
+    let source = args.source.find()?;
     let (diff, values) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
         if args.allow_stale {
             timeline.allow_stale();
         }
-        let diff = netsy_backup::diff(&timeline, args.first, args.second, prefix).await?;
-        if diff.changes.is_empty() && !prefix.is_empty() {
-            let (point, scope) = (Point::Revision(diff.to.revision), Scope::Prefix(prefix.to_vec()));
-            source::warn_of_unmatched(&timeline, point, &[scope]).await?;
+        let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
+        let (points, outer) = ([args.first, args.second], subject.outer_scopes());
+        let Comparison { diff, values, has_keys } =
+            undo::compare(&timeline, points, outer.common_prefix(), &|key| subject.contains(key)).await?;
+        if diff.changes.is_empty() && !has_keys && !outer.common_prefix().is_empty() {
+            source::warn_of_unmatched(&timeline, Point::Revision(diff.to.revision), &subject.named_scopes()).await?;
         }
-        let before = Values::fetch(&timeline, diff.from, diff.changes.iter().flat_map(|change| &change.before)).await?;
-        let after = Values::fetch(&timeline, diff.to, diff.changes.iter().flat_map(|change| &change.after)).await?;
         progress::warn_of_damage(&timeline);
         for (point, reached) in [(args.first, diff.from), (args.second, diff.to)] {
             if point == Point::Latest {
                 freshness::warn_if_behind(&timeline, reached);
             }
         }
-        Ok((diff, [before, after]))
+        Ok((diff, values))
     })?;
     let mut out = io::BufWriter::new(io::stdout().lock());
     let printed = diff.changes.iter().try_for_each(|change| writeln!(out, "{}", line(change, &values, args)?));
@@ -89,7 +95,10 @@ fn line(change: &Change, [old, new]: &[Values; 2], args: &DiffArgs) -> io::Resul
         );
     }
     let key = &change.key[..];
-    let values: Vec<_> = before.iter().chain(&after).map(|kv| args.view.summary(key, &kv.value, kv.lease)).collect();
+    let manager = after.as_ref().and_then(|new| undo::manager(before.as_ref().map(|kv| &kv.value[..]), &new.value));
+    let summary = |kv: &KeyValue, manager| args.view.summary(key, &kv.value, kv.lease, manager);
+    let values = [before.as_ref().map(|kv| summary(kv, None)), after.as_ref().map(|kv| summary(kv, manager))];
+    let values: Vec<String> = values.into_iter().flatten().collect();
     let details =
         args.view.details(key, before.as_ref().map(|kv| &kv.value[..]), after.as_ref().map(|kv| &kv.value[..]))?;
     Ok(format!("{mark} {}  {}{details}", output::text(key), values.join(" -> ")))

@@ -2,11 +2,12 @@
 
 use super::output::{self, escaped};
 use super::source::{self, SourceArgs};
+use super::subject::SubjectArgs;
 use super::value_view::ViewArgs;
-use super::{freshness, point, progress};
+use super::{freshness, point, progress, yaml};
 use crate::logs;
-use anyhow::{bail, ensure};
-use clap::Args;
+use anyhow::{Context, bail, ensure};
+use clap::{Args, ValueEnum};
 use netsy_api::printable;
 use netsy_backup::undo::{self, Scope};
 use netsy_backup::{Point, Values};
@@ -15,12 +16,17 @@ use std::io::{IsTerminal, Write};
 
 #[derive(Args)]
 pub struct GetArgs {
-    /// The key, exactly as stored.
+    /// The key, exactly as stored, or a Kubernetes object like deployment/web.
     #[arg(value_name = "KEY")]
     name: OsString,
     /// A revision, a time like 08:50 or 2027-01-05T10:00Z, "15m ago", or latest.
     #[arg(long, value_name = "POINT", value_parser = point::parse)]
     at: Point,
+    /// Print a Kubernetes object as `kubectl apply` accepts it.
+    #[arg(long, short, value_name = "FORMAT", conflicts_with = "decoder")]
+    output: Option<Format>,
+    #[command(flatten)]
+    subject: SubjectArgs,
     /// Use the bucket's last state if it is not known to be complete up to the requested time.
     #[arg(long)]
     allow_stale: bool,
@@ -30,15 +36,22 @@ pub struct GetArgs {
     source: SourceArgs,
 }
 
+#[derive(Clone, Copy, ValueEnum)]
+enum Format {
+    Yaml,
+    Json,
+}
+
 pub fn run(args: &GetArgs) -> anyhow::Result<()> {
-    let key = args.name.as_encoded_bytes();
-    ensure!(!key.is_empty(), "the key is empty: name one key, or use `netsy diff` for many");
+    ensure!(!args.name.is_empty(), "the key is empty: name one key, or use `netsy diff` for many");
     let source = args.source.find()?;
-    let (at, version, value) = progress::run(async |progress| {
+    let (key, at, version, value) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
         if args.allow_stale {
             timeline.allow_stale();
         }
+        let scopes = args.subject.resolve_one(&timeline, Some(&args.name), None).await?.named_scopes();
+        let key = scopes.first().context("no key is named")?.bytes();
         let state = timeline.state(args.at, key).await?;
         let Some(version) = state.keys.get(key).copied() else {
             let (point, scope) = (Point::Revision(state.at.revision), Scope::Key(key.to_vec()));
@@ -49,13 +62,25 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
         if args.at == Point::Latest {
             freshness::warn_if_behind(&timeline, state.at);
         }
-        Ok((state.at, version, value))
+        Ok((key.to_vec(), state.at, version, value))
     })?;
-    let name = output::text(key);
+    let (key, name) = (&key[..], output::text(&key));
     ensure!(!args.view.hides(key, &value), "{name} is a Kubernetes Secret: pass --show-secrets to print it");
     let (mut value, mut out) = (args.view.decoded(key, &value)?, std::io::stdout().lock());
-    // A pipe or a file gets the exact bytes.
-    if out.is_terminal() {
+    if let Some(format) = args.output {
+        ensure!(
+            !undo::is_encrypted(&value),
+            "Kubernetes has encrypted {name}: bring it back with `netsy undelete` or `revert`"
+        );
+        let object =
+            undo::manifest(&value).with_context(|| format!("{name} is no Kubernetes object: leave out --output"))?;
+        value = match format {
+            Format::Yaml => yaml::document(&object),
+            Format::Json => printable::lines(&format!("{object:#}\n")).into_owned(),
+        }
+        .into_bytes();
+    } else if out.is_terminal() {
+        // A pipe or a file gets the exact bytes.
         value = legible(&value).into_bytes();
     }
     output::unless_closed(out.write_all(&value).and_then(|()| out.flush()).map_err(Into::into))?;

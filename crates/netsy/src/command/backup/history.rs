@@ -1,28 +1,34 @@
 //! `netsy history`.
 
 use super::source::{self, SourceArgs};
-use super::value_view::ViewArgs;
-use super::{freshness, output, point, progress};
+use super::subject::{self, SubjectArgs};
+use super::value_view::ChangeViewArgs;
+use super::{deleted, freshness, output, point, progress, shell};
 use crate::logs;
 use anyhow::ensure;
 use clap::Args;
 use netsy_api::log::Mutation;
 use netsy_api::mvccpb::KeyValue;
 use netsy_api::printable;
-use netsy_backup::undo::{self, KeyChange, Scope};
-use netsy_backup::{Point, utc};
+use netsy_backup::undo::{self, Index, KeyChange, Subject};
+use netsy_backup::{Point, Range, Timeline, utc};
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::{self, Write};
 
 #[derive(Args)]
 pub struct HistoryArgs {
-    /// The key, exactly as stored.
-    #[arg(value_name = "KEY", required_unless_present = "prefix", conflicts_with = "prefix")]
+    /// The key, exactly as stored, or a Kubernetes object like deployment/web.
+    #[arg(value_name = "KEY", required_unless_present_any = ["prefix", "namespace", "deleted"], conflicts_with = "prefix")]
     name: Option<OsString>,
     /// List the changes of all keys that start with this.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "namespace")]
     prefix: Option<OsString>,
+    #[command(flatten)]
+    subject: SubjectArgs,
+    /// List the deletions, each with its writer, its size and the command that undoes it.
+    #[arg(long, conflicts_with_all = ["decoder", "all_fields"])]
+    deleted: bool,
     /// List only the changes after this revision or time, such as 08:50, yesterday or "15m ago".
     #[arg(long, value_name = "POINT", value_parser = point::parse_past)]
     since: Option<Point>,
@@ -30,46 +36,72 @@ pub struct HistoryArgs {
     #[arg(long, conflicts_with = "decoder")]
     json: bool,
     #[command(flatten)]
-    view: ViewArgs,
+    view: ChangeViewArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
 
 pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
-    let bytes = args.name.as_deref().or(args.prefix.as_deref()).unwrap_or_default().as_encoded_bytes().to_vec();
-    ensure!(args.prefix.is_some() || !bytes.is_empty(), "the key is empty: name one key, or pass --prefix for many");
-    let name = output::text(&bytes);
-    let (name, scope) = if args.prefix.is_some() {
-        (format!("the prefix {name}"), Scope::Prefix(bytes))
-    } else {
-        (name, Scope::Key(bytes))
-    };
+    ensure!(
+        args.name.as_ref().is_none_or(|name| !name.is_empty()),
+        "the key is empty: name one key, or pass --prefix for many"
+    );
     let source = args.source.find()?;
     output::unless_closed(progress::run(async |progress| {
-        let (timeline, mut changes) = (source.open(progress).await?, 0);
-        let print = |change: &KeyChange<'_>| -> io::Result<()> {
-            changes += 1;
-            let line = line(change, args)?;
-            progress::clear();
-            writeln!(io::stdout(), "{line}")
+        let timeline = source.open(progress).await?;
+        let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
+        let (listed, ranges) = match args.deleted {
+            true => list_deletions(args, &timeline, &subject).await?,
+            false => list_changes(args, &timeline, &subject).await?,
         };
-        let ranges = undo::changes(&timeline, &scope, args.since, print).await?;
-        if changes == 0 {
-            source::warn_of_unmatched(&timeline, Point::Latest, std::slice::from_ref(&scope)).await?;
+        if listed == 0 {
+            source::warn_of_unmatched(&timeline, Point::Latest, &subject.named_scopes()).await?;
         }
         progress::warn_of_damage(&timeline);
         if let Some(range) = ranges.last() {
             freshness::warn_if_behind(&timeline, range.last);
         }
         let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
-        let (changes, ranges) = (output::count(changes, "change"), ranges.join(", and from "));
+        let listed = output::count(listed, if args.deleted { "deletion" } else { "change" });
+        let (name, ranges) = (subject::name(&subject), ranges.join(", and from "));
         let since = args.since.map(|since| format!(" after {since}")).unwrap_or_default();
-        logs::on_stderr(&format!("{changes} of {name}{since}; the history is complete from {ranges}"));
+        logs::on_stderr(&format!("{listed} of {name}{since}; the history is complete from {ranges}"));
         Ok(())
     }))
 }
 
-fn line(change: &KeyChange<'_>, args: &HistoryArgs) -> io::Result<String> {
+/// Returns their number, and the ranges that were read.
+async fn list_changes(
+    args: &HistoryArgs,
+    timeline: &Timeline,
+    subject: &Subject,
+) -> anyhow::Result<(usize, Vec<Range>)> {
+    let mut changes = 0;
+    let print = |change: &KeyChange<'_>| -> io::Result<()> {
+        changes += 1;
+        let line = line(change, args, subject.only_key().is_none())?;
+        progress::clear();
+        writeln!(io::stdout(), "{line}")
+    };
+    let ranges = undo::changes(timeline, subject, args.since, print).await?;
+    Ok((changes, ranges))
+}
+
+async fn list_deletions(
+    args: &HistoryArgs,
+    timeline: &Timeline,
+    subject: &Subject,
+) -> anyhow::Result<(usize, Vec<Range>)> {
+    let index = Index::read(timeline, args.since, &|key| subject.depends_on(key)).await?;
+    let (deletions, flags) = (deleted::after(&index, subject, args.since)?, shell::source_flags(&args.source));
+    progress::clear();
+    for deletion in &deletions {
+        writeln!(io::stdout(), "{}", deleted::entry(deletion, subject, &args.subject.etcd_prefix, &flags, args.json))?;
+    }
+    Ok((deletions.len(), vec![index.range]))
+}
+
+fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::Result<String> {
     let (key, revision, time) = (change.key, change.row.revision.0, utc(change.row.time));
     let mut kv = KeyValue { key: key.to_vec().into(), mod_revision: revision, ..KeyValue::default() };
     if let Mutation::Put { value, create_revision, version, lease, .. } = &change.row.mutation {
@@ -94,12 +126,14 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs) -> io::Result<String> {
         }
         return Ok(printable::line(&object.to_string()).into_owned());
     }
-    let name = if args.prefix.is_some() { format!("  {}", output::text(key)) } else { String::new() };
+    let name = if has_many_keys { format!("  {}", output::text(key)) } else { String::new() };
     let cause = output::cause(change.writer, ended_lease).map(|cause| format!("  {cause}")).unwrap_or_default();
     if !is_put {
         return Ok(format!("{revision:>8}  {time}  delete{name}{cause}"));
     }
-    let summary = args.view.summary(key, &kv.value, kv.lease);
+    let is_comparable = change.previous.is_some() || kv.version == 1;
+    let manager = undo::manager(change.previous.as_deref(), &kv.value).filter(|_| is_comparable);
+    let summary = args.view.summary(key, &kv.value, kv.lease, manager);
     let details = args.view.details(key, change.previous.as_deref(), Some(&kv.value[..]))?;
     Ok(format!("{revision:>8}  {time}  put   {name}{cause}  {summary}{details}"))
 }

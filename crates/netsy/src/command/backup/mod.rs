@@ -2,6 +2,7 @@
 
 mod accept;
 pub mod copy;
+mod deleted;
 pub mod diff;
 mod follow;
 mod follow_metrics;
@@ -17,9 +18,16 @@ pub mod revert;
 pub(super) mod revert_identity;
 mod revert_read;
 mod revert_write;
+mod shell;
 mod source;
+mod subject;
 mod time;
 pub mod ui;
 pub mod undelete;
+mod undelete_check;
+mod undelete_history;
+mod undo;
+mod undo_report;
 mod value_view;
 pub mod verify;
+mod yaml;

@@ -3,23 +3,47 @@
 use crate::command::node_connection::Connected;
 use crate::command::range_pages::RangePages;
 use anyhow::Context;
-use netsy_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
+use netsy_api::etcdserverpb::{
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
+};
 use netsy_api::mvccpb::KeyValue;
 use netsy_backup::undo::{Plan, Planner, Scope, Selection};
 use netsy_backup::{Progress, State};
 use std::collections::BTreeSet;
 
-/// `earlier` must have only the selected keys.
+/// Compares `earlier` with the keys in the scopes for which `observe` returns true. It must have only such keys.
 pub async fn plan(
     node: &Connected,
-    selection: &Selection,
+    scopes: &Selection,
     earlier: State,
-    observe: &mut dyn FnMut(&KeyValue),
+    mut observe: impl FnMut(&KeyValue) -> bool,
     progress: &Progress,
 ) -> anyhow::Result<Plan> {
+    let (mut planner, mut ended) = (Planner::new(earlier), BTreeSet::new());
+    let compare = |kv: &KeyValue| {
+        if observe(kv) {
+            planner.compare(kv);
+        }
+    };
+    let header = each_key(node, scopes, progress, compare).await?;
+    for id in planner.leases() {
+        let request = LeaseTimeToLiveRequest { id: id.0, keys: false };
+        let lease: LeaseTimeToLiveResponse = node.call("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
+        ended.extend((lease.ttl < 0).then_some(id));
+    }
+    Ok(planner.finish(&header, &ended))
+}
+
+/// Returns the header of the last response.
+pub async fn each_key(
+    node: &Connected,
+    selection: &Selection,
+    progress: &Progress,
+    mut visit: impl FnMut(&KeyValue),
+) -> anyhow::Result<ResponseHeader> {
     progress.begin("reading the cluster");
     let send = async |request: RangeRequest| node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
-    let (mut planner, mut header) = (Planner::new(earlier), None);
+    let mut header = None;
     for scope in selection.disjoint_scopes() {
         let mut pages = match scope {
             Scope::Key(key) => RangePages::new(key.clone(), vec![]),
@@ -29,21 +53,17 @@ pub async fn plan(
         while let Some(page) = pages.next(&send).await? {
             for kv in &page.kvs {
                 progress.add(kv.key.len() + kv.value.len());
-                observe(kv);
-                if !selection.excludes(&kv.key) {
-                    planner.compare(kv);
-                }
+                visit(kv);
             }
             header = page.header;
         }
     }
-    let (header, mut ended) = (header.context("the response has no header")?, BTreeSet::new());
-    for id in planner.leases() {
-        let request = LeaseTimeToLiveRequest { id: id.0, keys: false };
-        let lease: LeaseTimeToLiveResponse = node.call("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
-        ended.extend((lease.ttl < 0).then_some(id));
-    }
-    Ok(planner.finish(&header, &ended))
+    header.context("the response has no header")
+}
+
+pub async fn current(node: &Connected, key: &[u8]) -> anyhow::Result<Option<KeyValue>> {
+    let request = RangeRequest { key: key.to_vec().into(), ..Default::default() };
+    Ok(node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await?.kvs.pop())
 }
 
 /// A zero byte means no end.

@@ -1,133 +1,258 @@
 //! `netsy undelete`.
 
-use super::output::{count, escaped, text};
-use super::revert::{UndoArgs, describe};
-use super::revert_write::Left;
-use super::{progress, source};
+use super::output::{self, count, text};
+use super::revert_write::Written;
+use super::undelete_history::{History, Reader};
+use super::undo::{Prepared, UndoArgs};
+use super::{point, progress, revert_read, source, subject, undelete_check, undo_report};
 use crate::command::terminal::say;
 use crate::logs;
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
-use netsy_api::mvccpb::KeyValue;
-use netsy_backup::Point;
-use netsy_backup::undo::{self, Review, Scope, Undelete, Undeleter};
+use netsy_backup::undo::{Deletion, Index, Plan, Review, Scope, Subject, Undeleter};
+use netsy_backup::{Point, Progress, State, Timeline, Values, utc};
 use std::ffi::OsString;
+use std::time::Duration;
 
-/// Of a longer list, a message names only the start.
-const NAMED_MAX: usize = 5;
+/// Without a point, the latest deletion must be in the bucket.
+const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
+/// With a point, later writes only add to the warnings.
+const OPTIONAL_UPLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
+/// An earlier deletion that ended this shortly before may belong to the same mistake.
+const RELATED_MS_MAX: i64 = 15 * 60 * 1000;
 
 #[derive(Args)]
 pub struct UndeleteArgs {
-    /// Keys to recreate, exactly as stored.
+    /// Keys to recreate, exactly as stored, or Kubernetes objects like deployment/web.
     #[arg(value_name = "KEY", required_unless_present_any = ["prefix", "namespace", "crd"])]
     names: Vec<OsString>,
     /// Recreate the keys that start with this. Can be repeated.
     #[arg(long)]
     prefix: Vec<OsString>,
-    /// Recreate this Kubernetes namespace and its objects. Can be repeated.
-    #[arg(long, value_name = "NAME")]
-    namespace: Vec<String>,
     /// Recreate this CustomResourceDefinition, such as dbs.example.com, and its objects. Can be repeated.
     #[arg(long, value_name = "NAME")]
     crd: Vec<String>,
+    /// A revision, a time like 08:50 or 2027-01-05T10:00Z, or "15m ago". Defaults to just before the latest deletion.
+    #[arg(long, visible_alias = "at", value_name = "POINT", value_parser = point::parse)]
+    to: Option<Point>,
+    /// Look for the latest deletion only from the last snapshot before this point, which is faster.
+    #[arg(long, value_name = "POINT", value_parser = point::parse_past, conflicts_with = "to")]
+    since: Option<Point>,
     #[command(flatten)]
     undo: UndoArgs,
 }
 
 pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
-    let (selection, layout) = (args.undo.selection(&args.names, &args.prefix)?, args.undo.layout());
-    let request = Undelete { selection, namespaces: args.namespace.clone(), crds: args.crd.clone(), layout };
-    let source = args.undo.source.find()?;
-    let (plan, values, waves, review) = progress::run(async |progress| {
-        let (timeline, mut earlier) = args.undo.earlier(&source, &request.state_prefix(), progress).await?;
-        let mut empty: Vec<Scope> = request.named_scopes();
+    let (selection, source) = (args.undo.selection(&args.names, &args.prefix)?, args.undo.source.find()?);
+    let (prepared, review) = progress::run(async |progress| {
+        let mut timeline = source.open(progress).await?;
+        // The cluster's revision shows whether the bucket is stale.
+        timeline.allow_stale();
+        args.undo.check_identity(&timeline).await?;
+        let mut subject = args.undo.subject.resolve(&timeline, selection).await?;
+        subject.crds.extend(args.crd.iter().cloned());
+        let planning = Planning { args: &args.undo, timeline: &timeline, subject: &subject, progress };
+        let (plan, values, mut review) = match args.to {
+            Some(point) => planning.at_point(point).await?,
+            None => planning.before_latest_deletion(args.since).await?,
+        };
+        if let Some(refusal) = undo_report::refusal(&plan, &review) {
+            bail!("{refusal}");
+        }
+        planning.review_dependents(&plan, &mut review).await?;
+        let (prepared, hazards) = args.undo.prepare(plan, values, &subject.layout, progress).await?;
+        progress::warn_of_damage(&timeline);
+        Ok((prepared, Review { hazards, ..review }))
+    })?;
+    let plan = &prepared.plan;
+    let mut lines = format!("Undeleting from {}:\n{}", plan.at, undo_report::describe(plan));
+    for key in &review.existing {
+        lines += &format!("  leave   {} (it exists again)\n", text(key));
+    }
+    if review.transient > 0 {
+        lines += &format!("  skip    {} ({})\n", count(review.transient, "key"), undo_report::TRANSIENT);
+    }
+    say(&format!("{lines}{} to undelete.\n", count(plan.steps.len(), "key")))?;
+    undo_report::warn(plan, &review, &prepared.order);
+    match args.undo.apply(&prepared)? {
+        Some(written) => check(&args.undo, &prepared, &written, &review),
+        None => Ok(()),
+    }
+}
+
+fn check(args: &UndoArgs, prepared: &Prepared, written: &[Written], review: &Review) -> anyhow::Result<()> {
+    let problems = progress::run(async |progress| {
+        undelete_check::problems(&args.connect().await?, prepared, written, review, progress).await
+    })
+    .context("the plan was written, but it is not known whether the objects have stayed")?;
+    let plan = &prepared.plan;
+    let is_planned = |key: &[u8]| plan.steps.binary_search_by(|step| step.key[..].cmp(key)).is_ok();
+    let back = plan.steps.len() - problems.iter().filter(|problem| is_planned(problem.key)).count();
+    say(&format!("Undeleted {}.\n", count(back, "key")))?;
+    for problem in &problems {
+        let verdict = if problem.is_derived { "left to its controller" } else { "not undeleted" };
+        logs::on_stderr(&format!("{verdict}: {}: {}", text(problem.key), problem.reason));
+    }
+    let failed = problems.iter().filter(|problem| !problem.is_derived).count();
+    ensure!(
+        failed == 0,
+        "{} not undeleted: stop whatever writes or deletes them, remove any replacements, and run the command again with \
+         --to {}",
+        count(failed, "key"),
+        plan.at.revision
+    );
+    Ok(())
+}
+
+struct Planning<'a> {
+    args: &'a UndoArgs,
+    timeline: &'a Timeline,
+    subject: &'a Subject,
+    progress: &'a Progress,
+}
+
+impl<'a> Planning<'a> {
+    fn reader(&self, upload_wait_max: Duration) -> Reader<'a> {
+        let Self { args, timeline, subject, progress } = *self;
+        Reader { args, timeline, subject, upload_wait_max, progress }
+    }
+
+    async fn at_point(&self, point: Point) -> anyhow::Result<(Plan, Values, Review)> {
+        let (timeline, subject, reader) = (self.timeline, self.subject, self.reader(OPTIONAL_UPLOAD_WAIT_MAX));
+        let is_current = reader.await_upload().await?;
+        let earlier = timeline.state(point, &subject.state_prefix()).await?;
+        self.check_scopes(&earlier, subject.named_scopes()).await?;
+        let history = reader.read(Some(Point::Revision(earlier.at.revision)), is_current).await;
+        let history = optional(history, "the changes after the point")?;
+        let (mut plan, undeleter) = self.compare(earlier, history.as_ref(), None, Some(point)).await?;
+        let values = plan.values(timeline).await?;
+        let mut review = undeleter.finish(&mut plan, &values)?;
+        if let Some(history) = &history {
+            history.index.review_point(subject, &plan, &values, &mut review)?;
+        }
+        // The deletion may have begun before the snapshot from which the history was read.
+        if !review.being_deleted.is_empty() {
+            let index = Index::read(timeline, None, &|key| subject.depends_on(key)).await;
+            if let Some(index) = optional(index.map_err(Into::into), "the start of the deletion")? {
+                index.review_point(subject, &plan, &values, &mut review)?;
+            }
+        }
+        Ok((plan, values, review))
+    }
+
+    async fn before_latest_deletion(&self, since: Option<Point>) -> anyhow::Result<(Plan, Values, Review)> {
+        let (name, reader) = (self.timeline.name(), self.reader(UPLOAD_WAIT_MAX));
+        let history = reader.read(since, reader.await_upload().await?).await?;
+        let range = history.index.range;
+        if !history.is_current {
+            let behind = format!("{name} ends at {}, and may lack the cluster's latest deletion", range.last);
+            ensure!(!reader.is_live(), "{behind}: wait for the upload, correct the bucket, or give a point with --to");
+            logs::on_stderr(&format!("warning: {behind}"));
+        }
+        let latest = history.index.latest_deletion(self.subject)?;
+        let (Some(deletion), []) = (latest.deletion, &latest.intact[..]) else {
+            let names: Vec<String> = latest.intact.iter().map(|scope| text(scope.bytes())).collect();
+            let hints = source::unmatched(self.timeline, Point::Latest, &latest.intact).await?;
+            bail!(
+                "the history from {range} has no deletion of {}{}. Keys on leases, Events and a controller's Pods count only \
+                 if they are named. `netsy history --deleted` lists the deletions",
+                names.join(", "),
+                hints.iter().map(|hint| format!("; {hint}")).collect::<String>()
+            );
+        };
+        let earlier = history.index.state_before(&deletion, self.progress)?;
+        self.check_scopes(&earlier, vec![]).await?;
+        announce(&deletion, latest.earlier.as_ref(), self.subject);
+        if deletion.before.revision < range.first.revision {
+            logs::on_stderr(&format!(
+                "warning: the history is complete only from {}, so keys may be missing",
+                range.first
+            ));
+        }
+        let (mut plan, undeleter) = self.compare(earlier, Some(&history), Some(&deletion), None).await?;
+        let values = history.index.values_of(&plan)?;
+        let review = undeleter.finish(&mut plan, &values)?;
+        Ok((plan, values, review))
+    }
+
+    /// Fails unless these scopes and the exclusions all have keys.
+    async fn check_scopes(&self, earlier: &State, mut scopes: Vec<Scope>) -> anyhow::Result<()> {
         // A mistyped exclusion would recreate the keys that it was meant to leave.
-        empty.extend(request.selection.excluded.iter().cloned().map(Scope::Prefix));
-        empty.retain(|scope| !earlier.keys.keys().any(|key| scope.contains(key)));
-        let mistakes = source::unmatched(&timeline, Point::Revision(earlier.at.revision), &empty).await?;
+        scopes.extend(self.subject.selection.excluded.iter().cloned().map(Scope::Prefix));
+        scopes.retain(|scope| !earlier.keys.keys().any(|key| scope.contains(key)));
+        let mistakes = source::unmatched(self.timeline, Point::Revision(earlier.at.revision), &scopes).await?;
         ensure!(
             mistakes.is_empty(),
             "{}. Correct the selection, or choose a point before the deletion",
             mistakes.join("; ")
         );
-        let (mut undeleter, read) = Undeleter::new(request.clone(), &mut earlier);
-        let mut observe = |current: &KeyValue| undeleter.observe(current);
-        let mut plan = args.undo.plan(&timeline, &read, earlier, &mut observe, progress).await?;
-        undeleter.keep_absent(&mut plan);
-        let values = plan.values(&timeline).await?;
-        let review = undeleter.finish(&mut plan, &values)?;
-        if !review.being_deleted.is_empty() {
-            let before = review.before_deletions(&timeline).await?;
-            bail!(
-                "at {}, Kubernetes was already deleting {}, and would do so again: choose an earlier point, such as \
-                 --to {before}, or pass --exclude",
-                plan.at,
-                listed(review.being_deleted.keys().map(|key| text(key)).collect())
-            );
+        Ok(())
+    }
+
+    async fn compare(
+        &self,
+        mut earlier: State,
+        history: Option<&History>,
+        only: Option<&Deletion>,
+        requested: Option<Point>,
+    ) -> anyhow::Result<(Plan, Undeleter<'a>)> {
+        let (mut undeleter, read) = Undeleter::new(self.subject, &mut earlier, only);
+        if let Some(history) = history.filter(|history| history.is_current) {
+            history.index.deletions(self.subject)?.iter().for_each(|deletion| undeleter.expect_terminating(deletion));
         }
-        ensure!(
-            review.terminating.is_empty(),
-            "{} is still terminating, so Kubernetes would delete its objects again: wait until it is gone",
-            listed(review.terminating.iter().map(|key| text(key)).collect())
-        );
-        let waves = undo::order(&plan.steps, &values, &request.layout)?;
-        progress::warn_of_damage(&timeline);
-        Ok((plan, values, waves, review))
-    })?;
-    let mut lines = format!("Undeleting from {}:\n{}", plan.at, describe(&plan));
-    for key in &review.existing {
-        lines += &format!("  leave   {} (it exists again)\n", text(key));
+        let node = self.args.connect().await?;
+        let observe = |current: &_| {
+            undeleter.observe(current);
+            true
+        };
+        let mut plan = revert_read::plan(&node, &read, earlier, observe, self.progress).await?;
+        self.args.check_source(self.timeline, &node, &plan, requested).await?;
+        undeleter.narrow(&mut plan);
+        Ok((plan, undeleter))
     }
-    if review.transient > 0 {
-        lines +=
-            &format!("  skip    {} (Events, and Pods that a controller replaces)\n", count(review.transient, "key"));
-    }
-    say(&format!("{lines}{} to undelete.\n", count(plan.steps.len(), "key")))?;
-    for warning in warnings(&review) {
-        logs::on_stderr(&format!("warning: {warning}"));
-    }
-    let Some(left) = args.undo.apply(&plan, &waves, &values)? else { return Ok(()) };
-    say(&format!("Undeleted {}.\n", count(plan.steps.len() - left.len(), "key")))?;
-    let mut failed = 0;
-    for (step, reason) in &left {
-        match reason {
-            Left::Changed => logs::on_stderr(&format!("left {}: it exists again", text(&step.key))),
-            Left::Failed(reason) => {
-                failed += 1;
-                logs::on_stderr(&format!("not undeleted: {}: {reason}", text(&step.key)));
-            }
+
+    async fn review_dependents(&self, plan: &Plan, review: &mut Review) -> anyhow::Result<()> {
+        if review.uids.is_empty() {
+            return Ok(());
         }
+        let since = Some(Point::Revision(plan.at.revision));
+        let index = Index::read(self.timeline, since, &|key| self.subject.may_own(key)).await;
+        if let Some(index) = optional(index.map_err(Into::into), "the objects that the plan's objects owned")? {
+            index.review_dependents(self.subject, plan, review)?;
+        }
+        Ok(())
     }
-    ensure!(failed == 0, "{} not undeleted: run the command again for a new plan", count(failed, "key"));
-    Ok(())
 }
 
-fn listed(mut names: Vec<String>) -> String {
-    let more = names.len().saturating_sub(NAMED_MAX);
-    names.truncate(NAMED_MAX);
-    if more == 0 { names.join(", ") } else { format!("{} and {more} more", names.join(", ")) }
+/// Damage after the point need not keep the keys from coming back.
+fn optional<T>(read: anyhow::Result<T>, what: &str) -> anyhow::Result<Option<T>> {
+    match read {
+        Err(error) if error.is::<netsy_backup::Error>() => {
+            progress::clear();
+            logs::on_stderr(&format!("warning: {what} cannot be checked: {error:#}"));
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
 }
 
-pub fn warnings(review: &Review) -> Vec<String> {
-    let mut warnings = vec![];
-    if !review.missing.is_empty() {
-        let keys = listed(review.missing.iter().map(|key| text(key)).collect());
-        warnings.push(format!("objects of the plan need {keys}, which the cluster lacks: add --namespace or --crd"));
+fn announce(deletion: &Deletion, earlier: Option<&Deletion>, subject: &Subject) {
+    progress::clear();
+    let by = output::cause(&deletion.writer, None).map(|cause| format!(", {cause}")).unwrap_or_default();
+    logs::on_stderr(&format!(
+        "The latest deletion in {} began at {}{by}.",
+        subject::name(subject),
+        utc(deletion.before.time)
+    ));
+    if deletion.is_inferred {
+        logs::on_stderr("Kubernetes has encrypted the values, so that was inferred from the order of the changes.");
     }
-    if !review.unknown_owners.is_empty() {
-        let names = review.unknown_owners.iter().map(|owner| format!("{} {}", owner.kind, owner.name));
-        warnings.push(format!(
-            "the plan lacks the owners {}: if one is gone or has a new UID, Kubernetes deletes its dependents again",
-            listed(names.map(|name| escaped(name.as_bytes())).collect())
+    if let Some(earlier) = earlier.filter(|earlier| deletion.before.time.0 - earlier.last.time.0 < RELATED_MS_MAX) {
+        logs::on_stderr(&format!(
+            "An earlier deletion of {} ended at {}. To undo it too, pass --to {}.",
+            count(earlier.count, "key"),
+            utc(earlier.last.time),
+            earlier.before.revision
         ));
     }
-    if review.has_claims {
-        warnings.push(
-            "a claim's PersistentVolume may have been deleted, and a volume's data does not come back".to_owned(),
-        );
-    }
-    if review.has_services {
-        warnings.push("another Service may have taken a restored Service's address or node port".to_owned());
-    }
-    warnings
 }

@@ -24,47 +24,19 @@ pub struct ViewArgs {
     show_secrets: bool,
 }
 
+/// For the commands that compare values.
+#[derive(Args, Default)]
+pub struct ChangeViewArgs {
+    #[command(flatten)]
+    view: ViewArgs,
+    /// Also show what changed in the status and the bookkeeping of Kubernetes objects.
+    #[arg(long)]
+    all_fields: bool,
+}
+
 impl ViewArgs {
     pub fn hides(&self, key: &[u8], value: &[u8]) -> bool {
         !self.show_secrets && undo::is_secret(key, value)
-    }
-
-    /// The value in one line.
-    pub fn summary(&self, key: &[u8], value: &[u8], lease: i64) -> String {
-        let what = match Object::of(value) {
-            Some(Object { kind, manager: Some(manager), .. }) => format!("{kind}, manager {manager}"),
-            Some(object) => object.kind,
-            None if undo::is_encrypted(value) => "encrypted by Kubernetes".to_owned(),
-            None if self.hides(key, value) => "hidden".to_owned(),
-            None => return output::value(value, lease),
-        };
-        format!("{} ({} bytes){}", escaped(what.as_bytes()), value.len(), output::lease(lease))
-    }
-
-    /// What follows the summaries of a change. Scripts read one line for each change, and take a short value from its end,
-    /// so only a terminal or a decoder gets more lines.
-    pub fn details(&self, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) -> io::Result<String> {
-        let is_expanded = self.decoder.is_some() || io::stdout().is_terminal();
-        let hide = before.into_iter().chain(after).any(|value| self.hides(key, value));
-        let is_whole = |value: &[u8]| value.len() <= output::PRINTED_BYTES_MAX && Object::of(value).is_none();
-        let (found, is_legible) = match (before, after) {
-            _ if self.decoder.is_some() && !hide => {
-                let decoded = |value: Option<&[u8]>| value.map_or(Ok(vec![]), |value| self.decoded(key, value));
-                (undo::differences(&decoded(before)?, &decoded(after)?, false), false)
-            }
-            (Some(before), Some(after)) => {
-                (undo::differences(before, after, hide), is_whole(before) && is_whole(after))
-            }
-            _ => return Ok(String::new()),
-        };
-        if found.is_empty() || (is_legible && (!is_expanded || found[0].place.is_empty())) {
-            return Ok(String::new());
-        }
-        let mut lines: Vec<String> = found.iter().take(DIFFERENCES_MAX).map(line).collect();
-        if found.len() > DIFFERENCES_MAX {
-            lines.push(format!("and {} more: see `netsy get`", found.len() - DIFFERENCES_MAX));
-        }
-        Ok(if is_expanded { format!("\n    {}", lines.join("\n    ")) } else { format!("  | {}", lines.join(" | ")) })
     }
 
     /// The decoder's output. Without a decoder, and for a value that it rejects, the value itself.
@@ -88,6 +60,49 @@ impl ViewArgs {
             run.status
         ));
         Ok(value.to_vec())
+    }
+}
+
+impl ChangeViewArgs {
+    /// The value in one line.
+    pub fn summary(&self, key: &[u8], value: &[u8], lease: i64, manager: Option<String>) -> String {
+        let what = match Object::of(value) {
+            Some(object) => object.kind + &manager.map(|name| format!(", manager {name}")).unwrap_or_default(),
+            None if undo::is_encrypted(value) => "encrypted by Kubernetes".to_owned(),
+            None if self.view.hides(key, value) => "hidden".to_owned(),
+            None => return output::value(value, lease),
+        };
+        format!("{} ({} bytes){}", escaped(what.as_bytes()), value.len(), output::lease(lease))
+    }
+
+    /// What follows the summaries of a change. Scripts read one line for each change, and take a short value from its end,
+    /// so only a terminal or a decoder gets more lines.
+    pub fn details(&self, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) -> io::Result<String> {
+        let is_expanded = self.view.decoder.is_some() || io::stdout().is_terminal();
+        let hide = before.into_iter().chain(after).any(|value| self.view.hides(key, value));
+        let is_whole = |value: &[u8]| value.len() <= output::PRINTED_BYTES_MAX && Object::of(value).is_none();
+        let (mut found, is_legible) = match (before, after) {
+            _ if self.view.decoder.is_some() && !hide => {
+                let decoded = |value: Option<&[u8]>| value.map_or(Ok(vec![]), |value| self.view.decoded(key, value));
+                (undo::differences(&decoded(before)?, &decoded(after)?, false), false)
+            }
+            (Some(before), Some(after)) => {
+                (undo::differences(before, after, hide), is_whole(before) && is_whole(after))
+            }
+            _ => return Ok(String::new()),
+        };
+        if found.is_empty() || (is_legible && (!is_expanded || found[0].place.is_empty())) {
+            return Ok(String::new());
+        }
+        let folded = found.extract_if(.., |difference| difference.is_minor && !self.all_fields).count();
+        let mut lines: Vec<String> = found.iter().take(DIFFERENCES_MAX).map(line).collect();
+        if found.len() > DIFFERENCES_MAX {
+            lines.push(format!("and {} more: see `netsy get`", found.len() - DIFFERENCES_MAX));
+        }
+        if folded > 0 {
+            lines.push(format!("({} of status or bookkeeping: pass --all-fields)", output::count(folded, "field")));
+        }
+        Ok(if is_expanded { format!("\n    {}", lines.join("\n    ")) } else { format!("  | {}", lines.join(" | ")) })
     }
 }
 
@@ -115,7 +130,7 @@ mod tests {
     #[test]
     fn a_change_at_the_end_of_a_long_line_is_shown() {
         let [before, after] = ["short", "endless"].map(|end| format!("{}{end}", "x".repeat(500)));
-        let details = ViewArgs::default().details(b"k", Some(before.as_bytes()), Some(after.as_bytes())).unwrap();
+        let details = ChangeViewArgs::default().details(b"k", Some(before.as_bytes()), Some(after.as_bytes())).unwrap();
         assert!(details.contains("xshort\" -> …\"") && details.ends_with("xendless\""), "{details}");
     }
 
@@ -125,7 +140,7 @@ mod tests {
         let (before, after) = (secret("first"), secret("second"));
         let details = |decoder: &str, show_secrets: bool| {
             let view = ViewArgs { decoder: Some(decoder.to_owned()), show_secrets };
-            view.details(b"k", Some(before.as_bytes()), Some(after.as_bytes()))
+            ChangeViewArgs { view, all_fields: false }.details(b"k", Some(before.as_bytes()), Some(after.as_bytes()))
         };
         assert_eq!(details("tr a-z A-Z", false).unwrap(), "\n    data: changed (hidden; pass --show-secrets)");
         assert_eq!(details("tr a-z A-Z", true).unwrap(), "\n    DATA: \"FIRST\" -> \"SECOND\"");

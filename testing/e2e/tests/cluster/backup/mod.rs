@@ -2,8 +2,10 @@
 
 mod backups;
 mod copies;
+mod deletions;
 mod identity;
 mod incomplete;
+mod kubernetes;
 mod naming;
 mod retention;
 mod revert;
@@ -48,6 +50,11 @@ fn run(args: &[&str]) -> Result<String, String> {
     let output = netsy(args).output().unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     if output.status.success() { Ok(printed) } else { Err(printed) }
+}
+
+/// The node names its bucket.
+fn on(nodes: &Nodes, args: &[&str]) -> Result<String, String> {
+    run(&[args, &["--endpoints", &nodes.endpoints()]].concat())
 }
 
 fn backup(source: &Nodes, to: &Path) -> Result<String, String> {

@@ -119,7 +119,7 @@ async fn the_ui_needs_its_token_and_a_loopback_host_and_hides_secrets() {
         let response = ui.get(route).to_string();
         assert!(!response.contains("-password"), "{response}");
     }
-    let hidden = json!([{ "place": "data.p", "before": "(hidden)", "after": "(hidden)" }]);
+    let hidden = json!([{ "place": "data.p", "before": "(hidden)", "after": "(hidden)", "is_minor": false }]);
     assert_eq!(ui.get(&routes[0])["rows"][0]["differences"], hidden);
     let showing = Ui::start(&nodes, &["--show-secrets"]).await;
     assert_ne!(showing.token, ui.token);
@@ -160,11 +160,19 @@ async fn the_ui_explains_a_deletion_and_its_command_undoes_it() {
     let causes = json!([format!("(lease {lease:016x} revoked by 127.0.0.1)"), "by 127.0.0.1"]);
     assert_eq!(each(&ui.get("versions?key=/app/lock")["rows"], "cause"), causes);
 
+    let deletions = ui.get("deletions");
+    assert_eq!(each(&deletions["rows"], "id"), json!(["/app/many/"]));
+    assert_eq!(deletions["rows"][0]["before"]["revision"], json!(good.to_string()));
+    assert_eq!(each(&ui.get("search?text=APP%20/l")["rows"], "exists"), json!([true, false]));
+
     let root = ui.get("tree");
     assert_eq!(each(&root["rows"], "text"), json!(["/app/", r"-it\'s $HOME\n\xff"]));
     let id = root["rows"][1]["id"].as_str().unwrap();
     let newest = ui.get(&format!("versions?key={id}"));
-    assert_eq!(newest["rows"][19]["differences"], json!([{ "place": "", "before": "\"old\"", "after": "\"0\"" }]));
+    assert_eq!(
+        newest["rows"][19]["differences"],
+        json!([{ "place": "", "before": "\"old\"", "after": "\"0\"", "is_minor": false }])
+    );
     let oldest = ui.get(&format!("versions?key={id}&until={}", newest["next"].as_str().unwrap()));
     assert_eq!(each(&oldest["rows"], "version"), json!([1]));
 
@@ -216,15 +224,19 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     browser.emulate_screen(1280, 800, "light");
     browser.open(&format!("{origin}#{}", ui.token));
 
+    await_text(&mut browser, "#deletions .chosen", "13 keys below \"/registry/configmaps/shop/\"").await;
+    click(&mut browser, "tree", "All keys").await;
     click(&mut browser, "tree", markup).await;
     click(&mut browser, "versions", "Value").await;
     await_text(&mut browser, "#versions pre", markup).await;
     assert_eq!(browser.evaluate("document.images.length"), 0);
-    assert_eq!(browser.evaluate("location.href"), json!(origin));
+    assert!(!browser.evaluate("location.href").to_string().contains(&ui.token));
 
-    click(&mut browser, "tree", "/registry/").await;
-    click(&mut browser, "timeline", "Before the largest deletion").await;
+    // A shared address has the view, and the tab has kept the token.
+    browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=Configmap/web'"));
+    await_text(&mut browser, "#search .gone", web).await;
     await_text(&mut browser, "#plan", "create 13 keys").await;
+    await_text(&mut browser, "#plan", "13 configmaps").await;
     await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
     await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
     await_text(&mut browser, "#tree", "configmaps/shop/").await;

@@ -5,17 +5,12 @@ use netsy_api::etcdserverpb::PutRequest;
 use netsy_e2e::ops::{delete_range, put};
 use serde_json::{Value, json};
 
-/// The node names its bucket.
-fn on(nodes: &Nodes, args: &[&str]) -> Result<String, String> {
-    run(&[args, &["--endpoints", &nodes.endpoints()]].concat())
-}
-
 fn object(kind: &str, metadata: Value) -> String {
     json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata }).to_string()
 }
 
 #[tokio::test]
-async fn undelete_restores_a_namespace_and_a_definition_with_owners_first() {
+async fn undelete_restores_a_namespace_and_a_definition_in_order() {
     let (nodes, client) = started(1, "").await;
     let owned = json!({ "namespace": "shop", "ownerReferences": [{ "uid": "d", "controller": true }] });
     let restored = [
@@ -44,7 +39,9 @@ async fn undelete_restores_a_namespace_and_a_definition_with_owners_first() {
     let late = client.put("/registry/namespaces/shop", terminating.as_str()).await.to_string();
     let undelete =
         |to: &str| on(&nodes, &["undelete", "--namespace", "shop", "--crd", "dbs.example.com", "--yes", "--to", to]);
-    assert!(undelete(&good).unwrap_err().contains("is still terminating"));
+    client.delete("/registry/deployments/shop/web").await;
+    let refused = on(&nodes, &["undelete", "-n", "shop", "deployment/web", "--dry-run", "--to", &good]).unwrap_err();
+    assert!(refused.contains("is still terminating"), "{refused}");
     client.delete_range(delete_range("/", "0")).await.unwrap();
     client.put("/registry/configmaps/shop/again", "new").await;
     let refused = undelete(&late).unwrap_err();
@@ -56,10 +53,10 @@ async fn undelete_restores_a_namespace_and_a_definition_with_owners_first() {
     for (key, value) in &restored {
         let found = client.get(format!("/registry/{key}")).await.unwrap();
         assert_eq!(&found.value[..], value.as_bytes());
-        revisions.push(found.mod_revision);
+        revisions.push(found.create_revision);
     }
     let (definition, namespace, owner) = (revisions[0], revisions[1], revisions[3]);
-    assert!(definition < namespace && namespace < owner && owner == revisions[4], "{revisions:?}");
+    assert!(definition < namespace && namespace < revisions[4] && revisions[4] < owner, "{revisions:?}");
     assert_eq!(keys_at(&client, 0).await.len(), 7);
     assert_eq!(client.get("/registry/configmaps/shop/again").await.unwrap().value, "new");
 }
@@ -67,20 +64,19 @@ async fn undelete_restores_a_namespace_and_a_definition_with_owners_first() {
 #[tokio::test]
 async fn both_commands_order_a_namespace_below_another_etcd_prefix() {
     let (nodes, client) = started(1, "").await;
-    let managers = [("first", 1), ("newest", 3), ("second", 2)]
-        .map(|(name, hour)| json!({ "manager": name, "time": format!("2027-01-05T0{hour}:00:00Z") }));
-    let inside = json!({ "namespace": "shop", "managedFields": managers });
+    let inside = json!({ "namespace": "shop", "managedFields": [{ "manager": "creator" }] });
     let (config, namespace) = ("/k8s/configmaps/shop/web", "/k8s/namespaces/shop");
     client.put(config, object("ConfigMap", inside.clone())).await;
     client.put("/k8s/persistentvolumeclaims/shop/data", object("PersistentVolumeClaim", inside.clone())).await;
     client.put("/k8s/services/specs/shop/web", object("Service", inside)).await;
     let good = client.put(namespace, object("Namespace", json!({}))).await.to_string();
     let history = on(&nodes, &["history", config]).unwrap();
-    assert!(history.contains("ConfigMap, manager newest"), "{history}");
+    assert!(history.contains("ConfigMap, manager creator"), "{history}");
 
     for (command, selection, expected) in [
-        ("undelete", "--namespace=shop", &["Undeleted 4 keys.", "a volume's data does not come back", "node port"][..]),
+        ("undelete", "--namespace=shop", &["Undeleted 4 keys.", "a volume's data does not come back"][..]),
         ("revert", "--prefix=/k8s/", &["Reverted 4 keys."]),
+        ("revert", "--namespace=shop", &["Reverted 4 keys."]),
     ] {
         client.delete_range(delete_range("/", "0")).await.unwrap();
         let output = on(&nodes, &[command, selection, "--etcd-prefix=/k8s", "--yes", "--to", &good]).unwrap();

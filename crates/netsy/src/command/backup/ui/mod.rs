@@ -3,15 +3,14 @@
 mod query;
 mod routes;
 mod server;
-mod shell;
 
 use super::source::SourceArgs;
-use super::{freshness, point, progress};
+use super::{freshness, point, progress, shell};
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use netsy_backup::undo::{Index, Layout};
+use netsy_backup::undo::{Index, Layout, Scope, Subject};
 use netsy_backup::{Point, Timeline};
 use routes::History;
 use server::{Phase, Site};
@@ -83,7 +82,7 @@ fn new_token() -> anyhow::Result<String> {
 
 async fn load(opened: anyhow::Result<Timeline>, args: &UiArgs) -> anyhow::Result<History> {
     let timeline = opened?;
-    let index = Index::read(&timeline, args.since).await?;
+    let index = Index::read(&timeline, args.since, &|_| true).await?;
     let mut warnings: Vec<String> = vec![];
     for damage in timeline.damage() {
         warnings.push(format!("{damage}; continued without it"));
@@ -92,7 +91,9 @@ async fn load(opened: anyhow::Result<Timeline>, args: &UiArgs) -> anyhow::Result
         warnings.push(format!("the history has a gap, so this page omits {range}: read that with `netsy history`"));
     }
     warnings.extend(freshness::warning(&timeline, index.range.last));
+    let everything = Subject::of_scope(&Scope::Prefix(vec![]), Layout::new(&args.etcd_prefix));
     Ok(History {
+        deletions: index.deletions(&everything)?,
         index,
         cluster: timeline.cluster_id().to_owned(),
         warnings,

@@ -3,18 +3,21 @@
 //! Revisions are strings, because JavaScript rounds large numbers. An `id` is a key or prefix as a parameter's value.
 
 use super::query::{self, Query};
-use super::shell;
 use crate::command::backup::output::{self, escaped};
-use crate::command::backup::{get, undelete};
+use crate::command::backup::{deleted, get, shell, undo_report, yaml};
 use anyhow::{Context, bail};
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{self, Action, Difference, Index, Layout, Object, Part, Preview, Record, Scope, Undelete};
+use netsy_backup::undo::{
+    self, Action, Deletion, Difference, Index, Layout, Object, Part, Preview, Record, Scope, Subject,
+};
 use netsy_backup::{Moment, Progress, utc};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
 const ROWS_PER_PAGE: usize = 100;
+const DELETIONS_PER_PAGE: usize = 8;
 const VERSIONS_PER_PAGE: usize = 20;
 /// For one pair of values.
 const DIFFERENCES_MAX: usize = 100;
@@ -32,6 +35,8 @@ type PlanRequest = (Scope, Revision, bool);
 /// A bucket's history as it was read, and how to show it.
 pub struct History {
     pub index: Index,
+    /// Oldest first.
+    pub deletions: Vec<Deletion>,
     pub cluster: String,
     pub warnings: Vec<String>,
     pub show_secrets: bool,
@@ -51,6 +56,35 @@ impl History {
             "last": moment(self.index.range.last),
             "warnings": self.warnings,
         })
+    }
+
+    /// Newest first.
+    pub fn deletions(&self, query: &Query) -> anyhow::Result<Value> {
+        let mut rows: Vec<Value> = vec![];
+        for deletion in self.deletions.iter().rev().skip(query.offset()?).take(DELETIONS_PER_PAGE) {
+            let own = Subject::of_scope(&deletion.scope, Layout::new(&self.etcd_prefix));
+            let place = deleted::place(deletion, &own);
+            rows.push(json!({
+                "before": moment(deletion.before),
+                "keys": deletion.count,
+                "place": &place[..place.floor_char_boundary(TEXT_BYTES_MAX)],
+                "cause": output::cause(&deletion.writer, None),
+                "id": query::encode(deletion.scope.bytes()),
+                "is_key": matches!(deletion.scope, Scope::Key(_)),
+            }));
+        }
+        Ok(json!({ "rows": rows, "total": self.deletions.len(), "page_size": DELETIONS_PER_PAGE }))
+    }
+
+    /// The first page of the keys that have every word of `text`.
+    pub fn search(&self, query: &Query) -> anyhow::Result<Value> {
+        let words: Vec<&[u8]> = query.bytes("text").split(|byte| b" /".contains(byte)).collect();
+        let (mut found, mut rows) = (self.index.search(&words), vec![]);
+        for key in found.by_ref().take(ROWS_PER_PAGE) {
+            let (key, exists) = key?;
+            rows.push(json!({ "id": query::encode(key), "text": shown(key), "exists": exists }));
+        }
+        Ok(json!({ "rows": rows, "has_more": found.next().is_some() }))
     }
 
     pub fn tree(&self, query: &Query) -> anyhow::Result<Value> {
@@ -127,13 +161,15 @@ impl History {
         let value = self.index.value(record)?;
         let object = Object::of(&value);
         let mut found: Vec<Difference> = vec![];
+        let mut manager = undo::manager(None, &value).filter(|_| record.version == 1);
         if let Some(previous) = previous.filter(|previous| previous.is_put() && record.is_put()) {
             let before = self.index.value(previous)?;
+            manager = undo::manager(Some(&before), &value);
             found = undo::differences(&before, &value, self.hides(key, &before) || self.hides(key, &value));
         }
         let differences: Vec<Value> = found.iter().take(DIFFERENCES_MAX).map(difference).collect();
         let kind = object.as_ref().map(|object| shown(object.kind.as_bytes()));
-        let manager = object.and_then(|object| object.manager).map(|manager| shown(manager.as_bytes()));
+        let manager = manager.map(|manager| shown(manager.as_bytes()));
         let lease = (record.lease.0 != 0).then(|| format!("{:016x}", record.lease.0));
         let ended_lease = (!record.is_put() && record.lease.0 != 0).then_some(record.lease.0);
         let cause = output::cause(&self.index.writer(record)?, ended_lease);
@@ -160,7 +196,11 @@ impl History {
         if self.hides(key, &value) {
             bail!("this is a Kubernetes Secret: start netsy ui with --show-secrets to see it");
         }
-        let text = get::legible(&value);
+        let mut object = Object::of(&value).and_then(|_| undo::decode(&value));
+        if let Some(metadata) = object.as_mut().and_then(|object| object["metadata"].as_object_mut()) {
+            metadata.shift_remove("managedFields");
+        }
+        let text = object.map_or_else(|| get::legible(&value), |object| yaml::document(&object));
         let (start, rest) = text.split_at(text.floor_char_boundary(VALUE_BYTES_MAX));
         Ok(json!({ "text": start, "is_cut": !rest.is_empty() }))
     }
@@ -177,40 +217,40 @@ impl History {
         }
         let (scope, offset) = (query.scope(), query.offset()?);
         let at = self.index.moment(query.point()?)?;
-        let undelete = (!is_revert).then(|| Undelete::of_scope(&scope, Layout::new(&self.etcd_prefix)));
+        let layout = Layout::new(&self.etcd_prefix);
+        let undelete = (!is_revert).then(|| Subject::of_scope(&scope, layout.clone()));
         let request: PlanRequest = (scope.clone(), at.revision, is_revert);
         let mut last_plan = self.last_plan.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = last_plan.take().filter(|last| last.0 == request);
         let preview = match (kept, &undelete) {
             (Some((_, preview)), _) => preview,
             (None, Some(undelete)) => self.index.preview_undelete(undelete, at, progress)?,
-            (None, None) => self.index.preview_revert(&scope, at, progress)?,
+            (None, None) => self.index.preview_revert(&scope, &layout, at, progress)?,
         };
         let command = shell::command(&scope, undelete.as_ref(), at.revision, &self.etcd_prefix, &self.source_flags);
-        let page = plan_page(&preview, command, offset);
+        let page = plan_page(&preview, &layout, command, offset);
         *last_plan = Some((request, preview));
         Ok(page)
     }
 }
 
-fn plan_page(preview: &Preview, command: Option<String>, offset: usize) -> Value {
-    let Preview { plan, review, before_deletions } = preview;
-    let steps = plan.steps.iter().map(|step| (step.action().name(), &step.key));
-    let skipped = plan.skipped.iter().map(|step| ("skip", &step.key));
-    let existing = review.existing.iter().map(|key| ("leave", key));
+fn plan_page(preview: &Preview, layout: &Layout, command: Option<String>, offset: usize) -> Value {
+    let Preview { plan, review } = preview;
+    let steps = plan.steps.iter().map(|step| (step.action().name(), &step.key, None));
+    let skipped = plan.skipped.iter().map(|(step, skip)| ("skip", &step.key, Some(undo_report::reason(skip))));
+    let existing = review.existing.iter().map(|key| ("leave", key, Some("it exists again".to_owned())));
     let mut rows: Vec<Value> = vec![];
-    for (action, key) in steps.chain(skipped).chain(existing).skip(offset).take(ROWS_PER_PAGE) {
-        rows.push(json!({ "action": action, "id": query::encode(key), "text": shown(key) }));
+    for (action, key, reason) in steps.chain(skipped).chain(existing).skip(offset).take(ROWS_PER_PAGE) {
+        rows.push(json!({ "action": action, "id": query::encode(key), "text": shown(key), "reason": reason }));
     }
-    let refusal: Option<String> = if let Some(key) = review.being_deleted.keys().next() {
-        Some(format!("Kubernetes was already deleting {}, and would do so again: choose an earlier point", shown(key)))
-    } else if let Some(key) = review.terminating.first() {
-        Some(format!("{} is still terminating: wait until it is gone, then read the bucket again", shown(key)))
-    } else if command.is_none() {
-        Some("no command line can hold a zero byte: select a prefix that ends before it".to_owned())
-    } else {
-        None
-    };
+    let mut by_resource: BTreeMap<&str, usize> = BTreeMap::new();
+    for resource in plan.steps.iter().map(|step| layout.resource(&step.key)).filter(|resource| !resource.is_empty()) {
+        *by_resource.entry(resource).or_default() += 1;
+    }
+    let total_of = |(name, keys): (&str, usize)| json!({ "text": shown(name.as_bytes()), "keys": keys });
+    let resources: Vec<Value> = by_resource.into_iter().take(ROWS_PER_PAGE).map(total_of).collect();
+    let zero_byte = "no command line can hold a zero byte: select a prefix that ends before it";
+    let refusal = undo_report::refusal(plan, review).or_else(|| command.is_none().then(|| zero_byte.to_owned()));
     let command = command.filter(|_| refusal.is_none() && !plan.steps.is_empty());
     let count = |action: Action| plan.steps.iter().filter(|step| step.action() == action).count();
     let total = plan.steps.len() + plan.skipped.len() + review.existing.len();
@@ -220,9 +260,10 @@ fn plan_page(preview: &Preview, command: Option<String>, offset: usize) -> Value
         "update": count(Action::Update),
         "delete": count(Action::Delete),
         "transient": review.transient,
-        "warnings": undelete::warnings(review),
+        "resources": resources,
+        "warnings": undo_report::warnings(plan, review),
         "refusal": refusal,
-        "earlier": before_deletions.map(|revision| revision.to_string()),
+        "earlier": review.before_deletion.map(|revision| revision.to_string()),
         "command": command,
         "rows": rows,
         "total": total,
@@ -252,5 +293,5 @@ fn difference(found: &Difference) -> Value {
         Part::Hidden => "(hidden)".to_owned(),
     };
     let (before, after) = (found.before.as_ref().map(text), found.after.as_ref().map(text));
-    json!({ "place": shown(found.place.as_bytes()), "before": before, "after": after })
+    json!({ "place": shown(found.place.as_bytes()), "before": before, "after": after, "is_minor": found.is_minor })
 }

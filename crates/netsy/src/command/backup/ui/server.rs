@@ -165,6 +165,8 @@ fn run_query(site: &Site, path: &str, parameters: &str) -> Reply {
         Err(error) => return refusal(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     let result: anyhow::Result<Value> = match path {
+        "/api/deletions" => history.deletions(&query),
+        "/api/search" => history.search(&query),
         "/api/tree" => history.tree(&query),
         "/api/timeline" => history.timeline(&query),
         "/api/versions" => history.versions(&query),

@@ -2,15 +2,41 @@
 
 const POLL_MS = 400;
 // `prefix` and `key` are percent-encoded, as the server sends them. `after` and `until` are the timeline's revisions.
-const START = { prefix: "", key: "", at: "", after: "", until: "", command: "undelete", treeOffset: 0, planOffset: 0, older: "" };
+const START = {
+  prefix: "", key: "", at: "", after: "", until: "", command: "undelete", name: "", older: "",
+  deletionsOffset: 0, treeOffset: 0, planOffset: 0,
+};
 
-// The token leaves the address bar, so that a bookmark or a screenshot does not have it.
-if (location.hash) {
+// The fragment is a token, which netsy ui prints, or else a view.
+const hasToken = () => /^#\w+$/.test(location.hash);
+
+// The token leaves the address bar, so that a bookmark, a screenshot or a shared address does not have it.
+if (hasToken()) {
   sessionStorage.setItem("token", location.hash.slice(1));
-  history.replaceState(null, "", location.pathname);
+  history.replaceState(null, "", location.pathname + (sessionStorage.getItem("shared") ?? ""));
+  sessionStorage.removeItem("shared");
 }
 const token = sessionStorage.getItem("token") ?? "";
-let view = history.state ?? START;
+// A shared view waits in this tab for the address with the token.
+if (!token) sessionStorage.setItem("shared", location.hash);
+
+function viewOfAddress() {
+  const given = new URLSearchParams(location.hash.slice(1));
+  // Other text could add parameters to a request.
+  const read = (name, initial) => {
+    const text = given.get(name) ?? initial;
+    if (typeof initial === "number") return Math.max(0, parseInt(text, 10) || 0);
+    return ["at", "name"].includes(name) || !/[&#]/.test(text) ? text : initial;
+  };
+  return Object.fromEntries(Object.entries(START).map(([name, initial]) => [name, read(name, initial)]));
+}
+
+function addressOf(view) {
+  const changed = new URLSearchParams(Object.entries(view).filter(([name, value]) => value !== START[name])).toString();
+  return location.pathname + (changed && `#${changed.replaceAll("%2F", "/")}`);
+}
+
+let view = viewOfAddress();
 // By panel: its latest request's path, and the controller that aborts it.
 const requests = new Map();
 
@@ -86,12 +112,19 @@ async function fill(id, path, draw) {
 // A step that the browser's Back button undoes.
 function go(change) {
   view = { ...view, planOffset: 0, ...change };
-  history.pushState(view, "");
+  history.pushState(null, "", addressOf(view));
   render();
 }
 
 const openPrefix = prefix => go({ prefix, key: "", treeOffset: 0 });
-const openKey = key => go({ key, older: "" });
+function openKey(key) {
+  go({ key, older: "" });
+  byId("versions-section").scrollIntoView({ block: "nearest" });
+}
+const viewOfDeletion = row => ({
+  at: row.before.revision, key: row.is_key ? row.id : "", prefix: row.is_key ? "" : row.id,
+  command: "undelete", older: "", treeOffset: 0,
+});
 const goTo = at => go({ at, treeOffset: 0 });
 
 function render() {
@@ -99,7 +132,10 @@ function render() {
   const at = `at=${encodeURIComponent(view.at)}`;
   byId("point").value = view.at;
   byId("command").value = view.command;
+  byId("name").value = view.name;
   // The fragments are not sent. They redraw a panel whose highlight has moved.
+  fill("deletions", `deletions?offset=${view.deletionsOffset}#${scope}&${at}`, drawDeletions);
+  fill("search", view.name && `search?text=${encodeURIComponent(view.name)}`, drawSearch);
   fill("timeline", `timeline?prefix=${view.prefix}&after=${view.after}&until=${view.until}#${at}`, drawTimeline);
   fill("tree", `tree?prefix=${view.prefix}&${at}&offset=${view.treeOffset}#${view.key}`, drawTree);
   fill("plan", view.at && `plan?${scope}&${at}&command=${view.command}&offset=${view.planOffset}`, drawPlan);
@@ -112,6 +148,28 @@ function pager(page, field) {
   const turn = (text, to) => Object.assign(button("", text, () => go({ [field]: to })), { disabled: to < 0 || to >= page.total });
   const range = `${number(offset + 1)} to ${number(offset + page.rows.length)} of ${number(page.total)}`;
   return element("div", "tools", element("p", "soft", range), turn("Previous", offset - page.page_size), turn("Next", offset + page.page_size));
+}
+
+function drawDeletions(page) {
+  if (!page.total) return [element("p", "soft", "The history has no deletion, other than of leased keys, Events and a controller's Pods.")];
+  const rows = page.rows.map(row => {
+    const own = viewOfDeletion(row);
+    const isChosen = ["at", "key", "prefix"].every(name => own[name] === view[name]);
+    const what = button("link", `${count(row.keys, "key")} ${row.place}`, () => go(own));
+    const cause = element("span", "soft", row.cause && ` ${row.cause}`);
+    return element("tr", isChosen ? "chosen" : "", element("td", "", clock(row.before.time)), element("td", "", what, cause));
+  });
+  return [element("table", "", element("tbody", "", rows)), pager(page, "deletionsOffset")];
+}
+
+function drawSearch(found) {
+  if (!found) return [element("p", "soft", "Finds the keys, deleted or not, that have every word.")];
+  const link = row => button(`link key ${row.exists ? "" : "gone"}`, row.text, () => openKey(row.id));
+  const rows = found.rows.map(row => element("tr", "", element("td", "", link(row))));
+  return [
+    rows.length ? element("div", "scroll", element("table", "", element("tbody", "", rows))) : element("p", "", "No key has these words."),
+    found.has_more && element("p", "soft", `These are the first ${rows.length}: add a word.`),
+  ];
 }
 
 function drawTimeline({ text, start_ms, column_ms, columns }) {
@@ -135,7 +193,6 @@ function drawTimeline({ text, start_ms, column_ms, columns }) {
     }
     return made;
   });
-  const largest = used.find(column => column.deletes && column.deletes === peak("deletes"));
   const legend = (kind, side, noun) => element("span", side, `${count(sum(kind), noun)}, up to ${number(peak(kind))} a bar`);
   return [
     element("div", "scale", name, element("span", "", legend("puts", "up", "put"), " · ", legend("deletes", "down", "delete"))),
@@ -147,7 +204,6 @@ function drawTimeline({ text, start_ms, column_ms, columns }) {
       element("p", "soft", chosen ? describe(chosen) : "Click a bar to go to the point before its first delete or put."),
       chosen && button("", "Zoom in", () => go({ after: chosen.before, until: chosen.last })),
       whole,
-      largest && Object.assign(button("", "Before the largest deletion", () => goTo(pointOf(largest))), { id: "largest" }),
       view.at && button("", "Latest", () => goTo("")),
     ),
   ];
@@ -175,11 +231,10 @@ function drawTree(tree) {
 }
 
 function drawPlan(plan) {
-  if (!plan) return [element("p", "soft", "Choose a point before the mistake, and the prefix or key to bring back.")];
+  if (!plan) return [element("p", "soft", "Choose a deletion, or a point before the mistake and the prefix or key to bring back.")];
   const counts = ["create", "update", "delete"].filter(action => plan[action]).map(action => `${action} ${count(plan[action], "key")}`);
-  const reasons = { skip: " its lease has ended", leave: " it exists again" };
   const rows = plan.rows.map(row => {
-    const key = element("td", "", button("link key", row.text, () => openKey(row.id)), element("span", "soft", reasons[row.action]));
+    const key = element("td", "", button("link key", row.text, () => openKey(row.id)), element("span", "soft", row.reason && ` ${row.reason}`));
     return element("tr", "", element("td", row.action, row.action), key);
   });
   const command = plan.command && element("pre", "", plan.command);
@@ -190,7 +245,8 @@ function drawPlan(plan) {
   copy.id = "copy";
   return [
     element("p", "", `To ${moment(plan.at)}: `, element("strong", "", counts.join(", ") || "nothing to write"), "."),
-    plan.transient && element("p", "soft", `It skips ${count(plan.transient, "key")}: Events, and Pods that a controller replaces.`),
+    plan.resources.length && element("p", "soft", plan.resources.map(({ text, keys }) => `${number(keys)} ${text}`).join(", ")),
+    plan.transient && element("p", "soft", `It skips ${count(plan.transient, "key")}: Events, IPAddresses, and Pods that a controller replaces.`),
     plan.refusal && notice("bad", plan.refusal, " ", plan.earlier && button("link", `Go to revision ${plan.earlier}`, () => goTo(plan.earlier))),
     plan.warnings.map(warning => notice("", warning)),
     command,
@@ -219,6 +275,7 @@ function drawVersion(row) {
   const facts = row.version
     ? [row.kind, row.manager && `manager ${row.manager}`, row.is_encrypted && "encrypted by Kubernetes", size(row.bytes), row.lease && `lease ${row.lease}`]
     : [];
+  const minor = row.differences.filter(difference => difference.is_minor);
   const action = ["delete", "create"][row.version] ?? "update";
   return element(
     "div",
@@ -232,7 +289,8 @@ function drawVersion(row) {
       row.version && button("link", "Go to this point", () => goTo(row.revision)),
     ),
     element("div", "soft", present([row.cause, facts, row.is_hidden && row.version && "hidden without --show-secrets"]).join(", ")),
-    row.differences.map(drawDifference),
+    row.differences.filter(difference => !difference.is_minor).map(drawDifference),
+    minor.length && element("details", "", element("summary", "", `${count(minor.length, "field")} of status or bookkeeping`), minor.map(drawDifference)),
     row.more_differences && element("p", "soft", `and ${number(row.more_differences)} more`),
     value,
   );
@@ -270,6 +328,11 @@ async function load(again) {
     byId("cluster").textContent = status.cluster;
     byId("source").textContent = `${status.bucket}, ${moment(status.first)} to ${moment(status.last)}`;
     notices.replaceChildren(...status.warnings.map(warning => notice("", warning)));
+    if (!location.hash) {
+      const [latest] = (await api("deletions")).rows;
+      if (latest) view = { ...START, ...viewOfDeletion(latest) };
+      history.replaceState(null, "", addressOf(view));
+    }
     byId("main").hidden = false;
     render();
   } catch (error) {
@@ -286,12 +349,13 @@ function onSubmit(id, action) {
 
 onSubmit("point", text => goTo(text.trim()));
 onSubmit("prefix", text => openPrefix(encodeURIComponent(text)));
+onSubmit("name", text => go({ name: text.trim() }));
 byId("command").addEventListener("change", event => go({ command: event.target.value }));
 byId("reload").addEventListener("click", () => load(true));
-addEventListener("popstate", event => {
+addEventListener("popstate", () => {
   // Opening a new address of the same port changes only the fragment.
-  if (location.hash) return location.reload();
-  view = event.state ?? START;
+  if (hasToken()) return location.reload();
+  view = viewOfAddress();
   render();
 });
 load(false);

@@ -1,8 +1,8 @@
-//! Writes the command that the page offers to copy. It is printable ASCII, whatever the keys are.
+//! Writes a command for the operator to copy. It is printable ASCII, whatever the keys are.
 
 use crate::command::backup::source::SourceArgs;
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{Layout, Scope, Undelete};
+use netsy_backup::undo::{Layout, Scope, Subject};
 
 /// One word for a shell. Bytes other than printable ASCII need `$'…'`, which bash, zsh and ksh read.
 fn quoted(word: &[u8]) -> String {
@@ -42,7 +42,7 @@ pub fn source_flags(source: &SourceArgs) -> String {
 /// A revert of the scope, unless `undelete` is given. `None` for a zero byte, which no argument can have.
 pub fn command(
     scope: &Scope,
-    undelete: Option<&Undelete>,
+    undelete: Option<&Subject>,
     to: Revision,
     etcd_prefix: &str,
     source_flags: &str,

@@ -1,0 +1,93 @@
+//! Reads the history of what is to be undeleted, once the bucket has it and Kubernetes has ceased deleting.
+
+use super::undo::UndoArgs;
+use super::{progress, subject};
+use crate::logs;
+use anyhow::ensure;
+use netsy_api::etcdserverpb::{RangeRequest, RangeResponse};
+use netsy_api::ids::Revision;
+use netsy_backup::undo::{Index, Subject};
+use netsy_backup::{Point, Progress, Timeline, now};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const UPLOAD_POLL: Duration = Duration::from_millis(250);
+/// Without a delete for this long, the garbage collector is taken to be done.
+const QUIET: Duration = Duration::from_secs(3);
+/// The same for a terminating namespace, whose controller waits 5 s before it begins.
+const TERMINATING_QUIET: Duration = Duration::from_secs(10);
+/// In a large selection, the deletes of normal operation may never pause.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const TERMINATING_WAIT_MAX: Duration = Duration::from_secs(600);
+
+pub struct Reader<'a> {
+    pub args: &'a UndoArgs,
+    pub timeline: &'a Timeline,
+    pub subject: &'a Subject,
+    pub upload_wait_max: Duration,
+    pub progress: &'a Progress,
+}
+
+pub struct History {
+    pub index: Index,
+    /// It has every write that the cluster had made when the read began.
+    pub is_current: bool,
+}
+
+impl Reader<'_> {
+    /// Whether the source is the cluster's own bucket, which will receive its writes.
+    pub fn is_live(&self) -> bool {
+        !self.timeline.is_backup() && !self.args.allow_other_cluster
+    }
+
+    /// Returns whether the source has reached the cluster's present revision.
+    pub async fn await_upload(&self) -> anyhow::Result<bool> {
+        // The caller may have the right to read only the selected keys.
+        let key = self.subject.named_scopes().first().map(|scope| scope.bytes().to_vec()).filter(|key| !key.is_empty());
+        let request = RangeRequest { key: key.unwrap_or(vec![0]).into(), count_only: true, ..Default::default() };
+        let response: RangeResponse = self.args.connect().await?.call("/etcdserverpb.KV/Range", &request).await?;
+        let revision = Revision(response.header.unwrap_or_default().revision);
+        self.progress.begin("waiting for the upload");
+        let deadline = Instant::now() + self.upload_wait_max;
+        loop {
+            let is_uploaded = self.timeline.ranges().await?.last().is_some_and(|range| range.last.revision >= revision);
+            if is_uploaded || !self.is_live() || Instant::now() >= deadline {
+                return Ok(is_uploaded);
+            }
+            sleep(UPLOAD_POLL).await;
+        }
+    }
+
+    /// `is_current` is the result of [`await_upload`](Self::await_upload).
+    pub async fn read(&self, since: Option<Point>, mut is_current: bool) -> anyhow::Result<History> {
+        let (started, mut seen) = (Instant::now(), None);
+        loop {
+            let read_at = now();
+            let index = Index::read(self.timeline, since, &|key| self.subject.depends_on(key)).await?;
+            let deletions = index.deletions(self.subject)?;
+            let Some(last) = deletions.iter().rfind(|deletion| deletion.is_kubernetes) else {
+                return Ok(History { index, is_current });
+            };
+            let is_terminating = !last.terminating.is_empty();
+            let age = Duration::from_millis(read_at.0.saturating_sub(last.last.time.0).max(0).unsigned_abs());
+            let rest = if is_terminating { TERMINATING_QUIET } else { QUIET }.saturating_sub(age);
+            // The Primary's clock may be ahead, so an unchanged history counts too.
+            if rest.is_zero() || seen == Some(last.last.revision) || !is_current || !self.is_live() {
+                return Ok(History { index, is_current });
+            }
+            progress::clear();
+            let activity = format!("Kubernetes may still be deleting objects of {}", subject::name(self.subject));
+            if self.args.dry_run || (!is_terminating && started.elapsed() > WAIT_MAX) {
+                logs::on_stderr(&format!("warning: {activity}"));
+                return Ok(History { index, is_current });
+            }
+            ensure!(started.elapsed() < TERMINATING_WAIT_MAX, "{activity}: run the command again when it has ceased");
+            if seen.replace(last.last.revision).is_none() {
+                logs::on_stderr(&format!("{activity}: waiting until that has ceased"));
+            }
+            self.progress.begin("waiting for the deletion to cease");
+            sleep(rest).await;
+            is_current = self.await_upload().await?;
+        }
+    }
+}

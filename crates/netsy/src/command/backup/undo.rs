@@ -1,0 +1,139 @@
+//! What `netsy revert` and `netsy undelete` share: their flags, and the steps from an earlier state to the writes.
+
+use super::output::text;
+use super::revert_write::{self, Written};
+use super::source::SourceArgs;
+use super::subject::SubjectArgs;
+use super::{progress, revert_identity, revert_read, undo_report};
+use crate::command::node_connection::Connected;
+use anyhow::{Context, ensure};
+use clap::Args;
+use netsy_backup::undo::{Hazards, Layout, Order, Plan, Scope, Selection, Warnings};
+use netsy_backup::{Point, Progress, Timeline, Values};
+use std::ffi::OsString;
+use std::io::Write;
+
+#[derive(Args)]
+pub struct UndoArgs {
+    #[command(flatten)]
+    pub subject: SubjectArgs,
+    /// Leave the keys that start with this. Can be repeated.
+    #[arg(long, value_name = "PREFIX")]
+    exclude: Vec<OsString>,
+    /// Apply the plan without asking.
+    #[arg(long, short)]
+    yes: bool,
+    /// Only print the plan.
+    #[arg(long, conflicts_with = "yes")]
+    pub dry_run: bool,
+    /// Accept the bucket or backup of another cluster, such as the one that this cluster was restored from.
+    #[arg(long)]
+    pub allow_other_cluster: bool,
+    /// Write values that Kubernetes encrypted with a key that no live value uses.
+    #[arg(long)]
+    allow_retired_key: bool,
+    #[command(flatten)]
+    pub source: SourceArgs,
+}
+
+/// A plan that is ready to be written.
+pub struct Prepared {
+    pub plan: Plan,
+    pub values: Values,
+    pub order: Order,
+}
+
+impl UndoArgs {
+    pub fn selection(&self, keys: &[OsString], prefixes: &[OsString]) -> anyhow::Result<Selection> {
+        ensure!(keys.iter().all(|key| !key.is_empty()), "a key is empty: name it, or pass --prefix '' for all keys");
+        ensure!(
+            self.exclude.iter().all(|prefix| !prefix.is_empty()),
+            "--exclude is empty, and would exclude every key"
+        );
+        let bytes = |word: &OsString| word.as_encoded_bytes().to_vec();
+        for key in keys.iter().map(bytes) {
+            ensure!(
+                !prefixes.iter().any(|prefix| key.starts_with(&bytes(prefix))),
+                "--prefix already selects the key {}: leave it out, or give it an --exclude of its own to protect it",
+                text(&key)
+            );
+        }
+        let scopes = keys.iter().map(bytes).map(Scope::Key).chain(prefixes.iter().map(bytes).map(Scope::Prefix));
+        Ok(Selection { scopes: scopes.collect(), excluded: self.exclude.iter().map(bytes).collect() })
+    }
+
+    /// Each step connects again, because a long step or a question may have outlasted the token.
+    pub async fn connect(&self) -> anyhow::Result<Connected> {
+        Ok(self.source.node.connect().await?.accepting_largest_values())
+    }
+
+    pub async fn check_identity(&self, timeline: &Timeline) -> anyhow::Result<()> {
+        if self.allow_other_cluster {
+            return Ok(());
+        }
+        revert_identity::check_identity(timeline, &self.connect().await?).await
+    }
+
+    /// Checks that `timeline` is the cluster's past, up to the requested point if there is one.
+    pub async fn check_source(
+        &self,
+        timeline: &Timeline,
+        node: &Connected,
+        plan: &Plan,
+        requested: Option<Point>,
+    ) -> anyhow::Result<()> {
+        if let Some(requested) = requested {
+            ensure!(
+                !plan.is_source_stale(timeline, requested).await?,
+                "{} ends at {}, and the cluster is at revision {}: wait for the upload, correct the bucket, or give --to \
+                 as a revision",
+                timeline.name(),
+                plan.at,
+                plan.cluster_revision
+            );
+        }
+        if !self.allow_other_cluster {
+            revert_identity::check_history(timeline, node, plan)?;
+        }
+        Ok(())
+    }
+
+    /// Skips or refuses what would harm Kubernetes' live objects, and orders the rest.
+    pub async fn prepare(
+        &self,
+        mut plan: Plan,
+        values: Values,
+        layout: &Layout,
+        progress: &Progress,
+    ) -> anyhow::Result<(Prepared, Warnings)> {
+        let mut hazards = Hazards::new(&plan, &values, layout)?;
+        let scopes = hazards.scopes();
+        if !scopes.scopes.is_empty() {
+            revert_read::each_key(&self.connect().await?, &scopes, progress, |kv| hazards.observe(kv)).await?;
+        }
+        let warnings = hazards.finish(&mut plan);
+        if let Some(refusal) = undo_report::retired_keys(&warnings) {
+            ensure!(self.allow_retired_key || self.dry_run, "{refusal}");
+        }
+        let order = netsy_backup::undo::order(&plan.steps, &values, layout)?;
+        Ok((Prepared { plan, values, order }, warnings))
+    }
+
+    /// Asks, and writes. Returns the result of each step; `None` for a dry run and for an empty plan.
+    pub fn apply(&self, prepared: &Prepared) -> anyhow::Result<Option<Vec<Written>>> {
+        if prepared.plan.steps.is_empty() || self.dry_run {
+            return Ok(None);
+        }
+        ensure!(self.yes || confirmed()?, "nothing was changed; confirm with y, or pass --yes");
+        progress::run(async |progress| revert_write::write_plan(&self.connect().await?, prepared, progress).await)
+            .context("some keys may be reverted already; run the command again for the rest")
+            .map(Some)
+    }
+}
+
+fn confirmed() -> anyhow::Result<bool> {
+    let _ = write!(std::io::stderr(), "Apply this plan? [y/N] ");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).context("reading the confirmation")?;
+    Ok(matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+}

@@ -1,0 +1,120 @@
+//! Puts a plan, and what it leaves out or endangers, into words.
+
+use super::output::{count, escaped, text};
+use crate::logs;
+use netsy_backup::undo::{Order, Plan, Review, Skip, Warnings};
+
+/// Of a longer list, a message names only the start.
+const NAMED_MAX: usize = 5;
+pub const TRANSIENT: &str = "Events, IPAddresses, and Pods that a controller replaces";
+
+/// One line for each key.
+pub fn describe(plan: &Plan) -> String {
+    let mut lines = String::new();
+    for step in &plan.steps {
+        let lease = super::output::lease(step.wanted.map_or(0, |wanted| wanted.lease.0));
+        lines += &format!("  {}  {}{lease}\n", step.action().name(), text(&step.key));
+    }
+    for (step, skip) in &plan.skipped {
+        lines += &format!("  skip    {} ({})\n", text(&step.key), reason(skip));
+    }
+    lines
+}
+
+pub fn reason(skip: &Skip) -> String {
+    match skip {
+        Skip::LeaseEnded => "its lease has ended".to_owned(),
+        Skip::Leased => "it was attached to a lease, like a lock: name the key to write it".to_owned(),
+        Skip::AddressTaken { address, holder } => {
+            format!("{} has its {} now", text(holder), escaped(address.as_bytes()))
+        }
+    }
+}
+
+fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let named = names.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    if more == 0 { named } else { format!("{named} and {more} more") }
+}
+
+fn keys<K: AsRef<[u8]>>(keys: &std::collections::BTreeSet<K>) -> Option<String> {
+    (!keys.is_empty()).then(|| listed(keys.iter().map(|key| text(key.as_ref()))))
+}
+
+/// Why Kubernetes would delete the plan's objects again.
+pub fn refusal(plan: &Plan, review: &Review) -> Option<String> {
+    if let Some(keys) = keys(&review.being_deleted) {
+        let example = review.before_deletion.map(|before| format!(" such as --to {before},")).unwrap_or_default();
+        return Some(format!(
+            "at {}, Kubernetes was already deleting {keys}, and would do so again: choose an earlier point,{example} or \
+             pass --exclude",
+            plan.at
+        ));
+    }
+    keys(&review.terminating).map(|keys| {
+        format!(
+            "{keys} is still terminating, so Kubernetes would delete its objects again: select it with --namespace or \
+             --crd, or wait until it is gone"
+        )
+    })
+}
+
+pub fn retired_keys(hazards: &Warnings) -> Option<String> {
+    keys(&hazards.retired_keys).map(|names| {
+        format!(
+            "the plan has values under Kubernetes' encryption key {names}, which no live value uses any more. One value \
+             that it cannot decrypt keeps the API server from listing that resource: check that every API server has the \
+             key, then pass --allow-retired-key"
+        )
+    })
+}
+
+pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
+    let owners = review.unknown_owners.iter().map(|owner| escaped(format!("{} {}", owner.kind, owner.name).as_bytes()));
+    let taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. })).count();
+    let later = "leave out --to to get the keys as they were just before their deletion";
+    let all = [
+        keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {later}")),
+        keys(&review.created_later).map(|keys| format!("the plan lacks {keys}, created after its point: {later}")),
+        keys(&review.missing)
+            .map(|keys| format!("objects of the plan need {keys}, which the cluster lacks: add --namespace or --crd")),
+        (!review.unknown_owners.is_empty()).then(|| {
+            format!(
+                "the plan lacks the owners {}: if one is gone or has a new UID, Kubernetes deletes its dependents again",
+                listed(owners)
+            )
+        }),
+        keys(&review.owned_elsewhere)
+            .map(|keys| format!("objects of the plan owned {keys}, which the plan leaves deleted: select them too")),
+        (taken > 0).then(|| {
+            format!(
+                "the plan skips {} whose address or node port is taken: create each again from `netsy get -o yaml`, \
+                 without that field",
+                count(taken, "Service")
+            )
+        }),
+        review.hazards.has_encrypted_services.then(|| {
+            "Services are encrypted, so it is not known whether another has taken a restored address or node port".into()
+        }),
+        retired_keys(&review.hazards),
+        keys(&review.hazards.unconfirmed_keys).map(|names| {
+            format!("no live value uses Kubernetes' encryption key {names}: check that every API server still has it")
+        }),
+        review
+            .has_claims
+            .then(|| "a claim's PersistentVolume may have been deleted, and a volume's data does not come back".into()),
+    ];
+    all.into_iter().flatten().collect()
+}
+
+pub fn warn(plan: &Plan, review: &Review, order: &Order) {
+    for warning in warnings(plan, review) {
+        logs::on_stderr(&format!("warning: {warning}"));
+    }
+    if order.objects.len() > 1 {
+        logs::on_stderr(
+            "warning: the objects are written one after another, and a running controller can replace or delete one \
+             meanwhile: to rule that out, stop kube-controller-manager and any operators first",
+        );
+    }
+}

@@ -1,0 +1,152 @@
+//! The commands on Kubernetes' objects. The tests play the API server and the controllers.
+
+use super::*;
+use serde_json::{Value, json};
+
+const NAMESPACE: &str = "/registry/namespaces/shop";
+
+fn object(kind: &str, metadata: Value, spec: Value) -> String {
+    let mut object = json!({ "apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec });
+    object["metadata"]["namespace"] = "shop".into();
+    object.to_string()
+}
+
+fn marked(kind: &str) -> String {
+    object(kind, json!({ "deletionTimestamp": "2027-01-05T10:00:00Z" }), json!({}))
+}
+
+async fn value(client: &Client, key: &str) -> String {
+    String::from_utf8(client.get(key).await.expect(key).value.to_vec()).unwrap()
+}
+
+#[tokio::test]
+async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
+    let (nodes, client) = started(1, "").await;
+    let (claim, set) = ("/registry/persistentvolumeclaims/shop/data", "/registry/statefulsets/shop/pg");
+    let objects = [
+        (NAMESPACE, object("Namespace", json!({}), json!({}))),
+        (claim, object("PersistentVolumeClaim", json!({}), json!({}))),
+        (set, object("StatefulSet", json!({ "uid": "pg" }), json!({}))),
+    ];
+    let (cleaned, volume) = ("/registry/configmaps/shop/cleaned", "/registry/persistentvolumes/v");
+    client.put(cleaned, object("ConfigMap", json!({}), json!({}))).await;
+    client.put(volume, object("PersistentVolume", json!({ "ownerReferences": [{ "uid": "pg" }] }), json!({}))).await;
+    for (key, value) in &objects {
+        client.put(*key, value.as_str()).await;
+    }
+    client.delete(cleaned).await;
+    client.put(NAMESPACE, marked("Namespace")).await;
+    client.put(claim, marked("PersistentVolumeClaim")).await;
+    client.put(set, object("StatefulSet", json!({ "uid": "pg" }), json!({ "degraded": true }))).await;
+    client.delete(set).await;
+    client.delete(volume).await;
+
+    let listed = on(&nodes, &["history", "--deleted", "--namespace=shop"]).unwrap();
+    assert!(listed.contains("3 keys in the namespace \"shop\", still terminating"), "{listed}");
+    let output = on(&nodes, &["undelete", "namespace/shop", "--yes"]).unwrap();
+    assert!(output.contains("Undeleted 3 keys.") && output.contains(&format!("owned \"{volume}\"")), "{output}");
+    for (key, expected) in &objects {
+        assert_eq!(&value(&client, key).await, expected);
+    }
+    assert!(client.get(cleaned).await.is_none());
+}
+
+#[tokio::test]
+async fn the_order_of_changes_shows_when_an_encrypted_namespace_was_marked() {
+    let (nodes, client) = started(1, "").await;
+    let encrypted = |text: &str| format!("k8s:enc:aescbc:v1:key:{text}");
+    let (account, secret) = ("/registry/serviceaccounts/shop/default", "/registry/secrets/shop/s");
+    let mut late = 0;
+    for (key, text) in [
+        (NAMESPACE, "created"),
+        (NAMESPACE, "labelled"),
+        (account, "created"),
+        (secret, "created"),
+        (secret, "rotated"),
+        (NAMESPACE, "marked"),
+        (NAMESPACE, "waits for Pods"),
+    ] {
+        late = client.put(key, encrypted(text)).await;
+    }
+    client.delete(secret).await;
+    client.delete(account).await;
+    client.put(NAMESPACE, encrypted("emptied")).await;
+    client.delete(NAMESPACE).await;
+
+    let refused = on(&nodes, &["undelete", "--namespace=shop", "--yes", "--to", &late.to_string()]).unwrap_err();
+    assert!(refused.contains(&format!("such as --to {},", late - 2)), "{refused}");
+    on(&nodes, &["undelete", "--namespace=shop", "--yes"]).unwrap();
+    assert_eq!(value(&client, NAMESPACE).await, encrypted("labelled"));
+    assert_eq!(value(&client, secret).await, encrypted("rotated"));
+}
+
+#[tokio::test]
+async fn a_taken_address_is_skipped_and_a_retired_key_is_refused() {
+    let (nodes, client) = started(1, "").await;
+    let key = |name: &str| format!("/registry/services/specs/shop/{name}");
+    let service =
+        |ip: &str, port: u16| object("Service", json!({}), json!({ "clusterIP": ip, "ports": [{ "nodePort": port }] }));
+    let secret = "/registry/secrets/shop/old";
+    client.put(secret, "k8s:enc:aescbc:v1:first:x").await;
+    for (name, ip, port) in [("ip", "10.0.0.1", 0), ("port", "10.0.0.2", 30001), ("headless", "None", 0)] {
+        client.put(key(name), service(ip, port)).await;
+    }
+    client.delete_range(netsy_e2e::ops::delete_range("/", "0")).await.unwrap();
+    client.put(key("new"), service("10.0.0.1", 30001)).await;
+    client.put(key("new-headless"), service("None", 0)).await;
+    client.put("/registry/secrets/other/new", "k8s:enc:aescbc:v1:second:x").await;
+
+    let refused = on(&nodes, &["undelete", "--namespace=shop", "--yes"]).unwrap_err();
+    assert!(refused.contains("aescbc:v1:first") && client.get(secret).await.is_none(), "{refused}");
+    let output = on(&nodes, &["undelete", "--namespace=shop", "--yes", "--allow-retired-key"]).unwrap();
+    for expected in ["new\" has its address 10.0.0.1", "new\" has its node port 30001", "Undeleted 2 keys."] {
+        assert!(output.contains(expected), "{output}");
+    }
+    assert!(client.get(key("headless")).await.is_some() && client.get(key("ip")).await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undelete_fails_if_an_object_does_not_stay() {
+    let (nodes, client) = started(1, "").await;
+    let key = "/registry/secrets/shop/s";
+    client.put(key, object("Secret", json!({}), json!({}))).await;
+    client.delete(key).await;
+    let endpoints = nodes.endpoints();
+    let undelete = tokio::task::spawn_blocking(move || run(&["undelete", key, "--yes", "--endpoints", &endpoints]));
+    while client.get(key).await.is_none() {
+        assert!(!undelete.is_finished(), "{:?}", undelete.await);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    client.delete(key).await;
+    let output = undelete.await.unwrap().unwrap_err();
+    assert!(output.contains("it was deleted again") && output.contains("Undeleted 0 keys."), "{output}");
+}
+
+#[tokio::test]
+async fn objects_are_named_as_for_kubectl_and_their_status_is_folded() {
+    let (nodes, client) = started(1, "").await;
+    let web = |replicas: u8| {
+        let metadata = json!({ "name": "web", "uid": "u", "generation": replicas });
+        object("Deployment", metadata, json!({ "replicas": replicas }))
+    };
+    let first = client.put("/registry/deployments/shop/web", web(3)).await.to_string();
+    client.put("/registry/deployments/shop/web", web(0)).await;
+    client.put("/registry/deployments/default/web", web(7)).await;
+
+    for command in [&["diff", &first, "latest"][..], &["history"]] {
+        for selection in [&["-n", "shop", "deploy/web"][..], &["--namespace=shop"]] {
+            let output = on(&nodes, &[command, selection].concat()).unwrap();
+            assert!(
+                output.contains("| spec.replicas: 3 -> 0 | (1 field of") && !output.contains("default"),
+                "{output}"
+            );
+        }
+        assert!(on(&nodes, &[command, &["-nshop", "--all-fields"]].concat()).unwrap().contains("generation: 3 -> 0"));
+    }
+    let get = || on(&nodes, &["get", "deployment/web", "--at=latest", "-oyaml"]);
+    let expected =
+        "apiVersion: v1\nkind: Deployment\nmetadata:\n  name: web\n  namespace: shop\nspec:\n  replicas: 7\n";
+    assert!(get().unwrap().starts_with(expected), "{:?}", get());
+    client.put("deployment/web", "a key of its own").await;
+    assert!(get().unwrap_err().contains("\"deployment/web\" is no Kubernetes object"));
+}
