@@ -19,8 +19,8 @@ UNSTORED = {"admission", "apidiscovery", "authentication", "authorization", "eve
 SCALARS = {"string": "string", "bytes": "bytes", "bool": "bool", "int32": "int", "int64": "int"}
 # Messages whose JSON is not an object of their fields.
 SPECIAL = {"Time", "MicroTime", "Duration", "Quantity", "IntOrString", "RawExtension", "FieldsV1"}
-PROTO_FIELD = re.compile(r"^\s*(?:(optional|repeated) (\S+)|map<string, (\S+)>) \w+ = (\d+);", re.M)
-GO_FIELD = re.compile(r"^\t(?!//)(.*?)`(.*protobuf:\"\w+,(\d+),.*)`", re.M)
+PROTO_FIELD = re.compile(r"^\s*(?:(optional|repeated) (\S+)|map<string, (\S+)>) \w+ = (\d+);", re.MULTILINE)
+GO_FIELD = re.compile(r"^\t(?!//)(.*?)`(.*protobuf:\"\w+,(\d+),.*)`", re.MULTILINE)
 
 # The number, the name in JSON, the shape and the type.
 Field = tuple[str, str, str, str]
@@ -43,10 +43,10 @@ def read_package(directory: Path) -> dict[str, list[Field]]:
     """The proto file has the types. Only Go's tags have the names in JSON, and say what JSON omits."""
     package = f"{directory.parent.name}/{directory.name}"
     go = "".join(path.read_text() for path in sorted(directory.glob("*.go")) if "generated" not in path.name)
-    structs = dict(re.findall(r"^type (\w+) struct \{\n(.*?)^\}", go, re.M | re.S))
+    structs = dict(re.findall(r"^type (\w+) struct \{\n(.*?)^\}", go, re.MULTILINE | re.DOTALL))
     messages = {}
     proto = (directory / "generated.proto").read_text()
-    for message, body in re.findall(r"^message (\w+) \{\n(.*?)^\}", proto, re.M | re.S):
+    for message, body in re.findall(r"^message (\w+) \{\n(.*?)^\}", proto, re.MULTILINE | re.DOTALL):
         tags = {number: (declared, tag) for declared, tag, number in GO_FIELD.findall(structs.get(message, ""))}
         fields = []
         for label, written, map_value, number in PROTO_FIELD.findall(body):

@@ -53,13 +53,13 @@ is_encrypted() {
   done
 }
 
-# Pods are left out, because their controllers replace them. The API server replaces an encrypted IPAddress.
+# Pods are left out, because their controllers replace them. The API server replaces an IPAddress.
 # The EndpointSlice controller may see a Service before its slice, create a second one, and keep either.
 uids() {
   {
     kubectl get namespace/shop crd/dbs.example.com -o json && kubectl get dbs,ipaddresses --all-namespaces -o json &&
       kubectl get --namespace=shop deployments,replicasets,configmaps,secrets,services,endpointslices,serviceaccounts -o json
-  } | jq -r --arg trial "$name" '.items[] | if .kind == "IPAddress" and $trial == "encrypted" then del(.metadata.uid) else . end |
+  } | jq -r '.items[] | if .kind == "IPAddress" then del(.metadata.uid) else . end |
     if .kind == "EndpointSlice" then .metadata |= .ownerReferences[0] else . end |
     "\(.kind) \(.metadata.name) \(.metadata.uid)"' | sort
 }
@@ -75,7 +75,7 @@ is_uploaded() { curl --fail --silent $kubernetes_store/status | jq -e ".bucket.r
 
 # A revert would also undo the changes in `other`.
 delete() {
-  uids >"$dir/uids.before" && before="$(revision)" &&
+  uids >"$dir/uids.before" &&
     kubectl delete configmap --namespace=other deleted && kubectl create configmap --namespace=other created &&
     deleted="$(revision)" && kubectl delete --wait=false namespace/shop crd/dbs.example.com && within 60 is_uploaded "$deleted"
 }
@@ -83,7 +83,7 @@ delete() {
 recipe() {
   # shellcheck disable=SC2016 # The backticks are Markdown.
   sed -n '/^```sh,kubernetes$/,/^```$/{/^```/!p}' "$root/docs/backup.md" >"$dir/recipe" && [[ -s "$dir/recipe" ]] &&
-    before="$before" bash -e "$dir/recipe" 2>&1 | tee "$dir/recipe.log"
+    bash -e "$dir/recipe" 2>&1 | tee "$dir/recipe.log"
 }
 
 keeps_uids() { uids >"$dir/uids.after" && diff "$dir/uids.before" "$dir/uids.after"; }

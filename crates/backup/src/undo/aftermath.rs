@@ -44,10 +44,6 @@ impl Index {
         Ok(())
     }
 
-    fn exists(&self, key: &[u8]) -> io::Result<bool> {
-        Ok(self.versions(key, self.range.last.revision, 1)?.first().is_some_and(|record| record.is_put()))
-    }
-
     /// Finds the objects outside the subject that the plan's objects owned, and that were deleted after its point.
     pub fn review_dependents(&self, subject: &Subject, plan: &Plan, review: &mut Review) -> io::Result<()> {
         let has_changed = self.changed_after(plan.at.revision)?;

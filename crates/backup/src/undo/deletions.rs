@@ -4,7 +4,7 @@
 //! - Other deletes form a burst while they follow each other closely, and no lost key was written between them.
 
 use super::index::{Index, Record};
-use super::kubernetes::NAMESPACES;
+use super::kubernetes::{EVENTS, IP_ADDRESSES, NAMESPACES, PODS};
 use super::loss::Loss;
 use super::selection::{Scope, Selection};
 use super::subject::Subject;
@@ -13,6 +13,7 @@ use netsy_api::ids::Revision;
 use netsy_api::writer::Writer;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
+use std::ops::Range;
 
 /// Between the deletes of one burst.
 const BURST_GAP_MS: i64 = 5000;
@@ -41,7 +42,7 @@ pub struct Deletion {
 pub struct Latest {
     /// Merges the latest deletion of each part of the subject, and those that overlap with it.
     pub deletion: Option<Deletion>,
-    /// The newest of the others.
+    /// The one before it, if that has more keys to bring back.
     pub earlier: Option<Deletion>,
     /// The parts of the subject that have no deletion.
     pub intact: Vec<Scope>,
@@ -83,8 +84,15 @@ impl Index {
             chosen.push(latest);
             others.extend(found.pop());
         }
+        let deletion = chosen.into_iter().reduce(Deletion::merge);
         let earlier = others.into_iter().max_by_key(|other| other.last.revision);
-        Ok(Latest { deletion: chosen.into_iter().reduce(Deletion::merge), earlier, intact })
+        let mut has_more = false;
+        for (key, put) in earlier.iter().flat_map(|earlier| &earlier.versions) {
+            let is_routine = put.lease.0 != 0 || [EVENTS, IP_ADDRESSES, PODS].contains(&subject.layout.resource(key));
+            let is_chosen = deletion.as_ref().is_some_and(|deletion| deletion.versions.contains_key(key));
+            has_more = has_more || (!is_routine && !is_chosen && !self.exists(key)?);
+        }
+        Ok(Latest { deletion, earlier: earlier.filter(|_| has_more), intact })
     }
 
     fn find_deletions(&self, subject: &Subject, by_place: bool) -> io::Result<Vec<Deletion>> {
@@ -107,12 +115,12 @@ impl Index {
                 losses.extend(container.delete.map(|_| container));
                 continue;
             };
-            let end = container.delete.map_or(Revision(i64::MAX), |delete| delete.revision);
+            let end = container.settled().unwrap_or(Revision(i64::MAX));
             let mut own = vec![container];
             own.extend(members.iter().filter(|loss| (mark.revision..=end).contains(&loss.end().revision)));
             taken.extend(own.iter().map(|loss| loss.end().number));
             if container.delete.is_none() {
-                own.extend(self.survivors(&container, mark.revision, subject)?);
+                own.extend(self.survivors(&container, mark.revision..end, subject)?);
             }
             found.extend(self.deletion(subject, mark, &own, Some(container.key))?);
         }
@@ -138,7 +146,7 @@ impl Index {
 
     /// Every delete that concerns the subject, and the namespaces, definitions and named objects that may be terminating.
     fn losses(&self, subject: &Subject) -> io::Result<Vec<Loss<'_>>> {
-        let mut ends: Vec<Record> = vec![];
+        let (mut ends, mut updates): (Vec<Record>, Vec<Record>) = (vec![], vec![]);
         self.each_until(self.range.last.revision, |number, record| {
             let key = &self.keys[self.ranks[record.key_id]];
             let is_end = match record.is_put() {
@@ -146,8 +154,12 @@ impl Index {
                 false => subject.depends_on(&key.name),
             };
             ends.extend(is_end.then_some(*record));
+            updates.extend((record.version > 1 && subject.layout.is_container(&key.name)).then_some(*record));
         })?;
         let mut losses = vec![];
+        for update in updates {
+            losses.extend(self.revived_by(update, subject)?);
+        }
         for end in ends {
             let may_be_marked = |loss: &Loss<'_>| loss.is_encrypted && subject.layout.is_container(loss.key);
             let has_begun = |loss: &Loss<'_>| loss.delete.is_some() || loss.mark.is_some() || may_be_marked(loss);
@@ -157,12 +169,12 @@ impl Index {
     }
 
     /// The objects of a terminating namespace or definition that wait for a finalizer.
-    fn survivors(&self, container: &Loss<'_>, marked: Revision, subject: &Subject) -> io::Result<Vec<Loss<'_>>> {
+    fn survivors(&self, container: &Loss<'_>, marked: Range<Revision>, subject: &Subject) -> io::Result<Vec<Loss<'_>>> {
         let (layout, mut survivors) = (&subject.layout, vec![]);
         for key in &self.keys {
             if layout.path(&key.name).is_some_and(|path| layout.containers(path).any(|own| own == container.key)) {
                 let newest = self.record(key.newest)?;
-                if newest.is_put() && newest.revision > marked {
+                if newest.is_put() && marked.contains(&newest.revision) {
                     survivors
                         .extend(self.loss(newest, subject)?.filter(|loss| loss.mark.is_some() || loss.is_encrypted));
                 }
@@ -188,7 +200,7 @@ impl Index {
                 continue;
             };
             versions.insert(Box::from(loss.key), put);
-            terminating.extend(loss.delete.is_none().then(|| Box::from(loss.key)));
+            terminating.extend(loss.settled().is_none().then(|| Box::from(loss.key)));
             if !loss.is_routine {
                 began = std::cmp::min_by_key(began, own, |record| record.number);
                 counted.push(loss);

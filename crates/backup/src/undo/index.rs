@@ -203,6 +203,11 @@ impl Index {
         Ok(previous.filter(|put| put.is_put() && (!record.is_put() || put.create_revision == record.create_revision)))
     }
 
+    /// At the end of the range.
+    pub(super) fn exists(&self, key: &[u8]) -> io::Result<bool> {
+        Ok(self.versions(key, self.range.last.revision, 1)?.first().is_some_and(Record::is_put))
+    }
+
     pub(super) fn key_of(&self, record: &Record) -> &[u8] {
         &self.keys[self.ranks[record.key_id]].name
     }

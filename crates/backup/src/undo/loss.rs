@@ -21,6 +21,8 @@ pub(super) struct Loss<'a> {
     pub(super) last_put: Record,
     /// `None`: the key still exists.
     pub(super) delete: Option<Record>,
+    /// The revision that took its mark back.
+    pub(super) revived: Option<Revision>,
     /// The put that marked it, if the values are legible.
     pub(super) mark: Option<Record>,
     pub(super) is_encrypted: bool,
@@ -33,6 +35,11 @@ impl Loss<'_> {
     /// Its last change.
     pub(super) fn end(&self) -> Record {
         self.delete.unwrap_or(self.last_put)
+    }
+
+    /// The revision at which it stopped terminating, if it has.
+    pub(super) fn settled(&self) -> Option<Revision> {
+        self.delete.map(|delete| delete.revision).or(self.revived)
     }
 
     /// Only the deletion of their namespace removes these for good.
@@ -66,7 +73,29 @@ impl Index {
         }
         let is_routine = (is_transient || last_put.lease.0 != 0) && !subject.names(key);
         let delete = Some(record).filter(|record| !record.is_put());
-        Ok(Some(Loss { key, path, last_put, delete, mark, is_encrypted, has_controller, is_routine }))
+        Ok(Some(Loss { key, path, last_put, delete, revived: None, mark, is_encrypted, has_controller, is_routine }))
+    }
+
+    /// The loss that this put ended by taking a mark back.
+    pub(super) fn revived_by(&self, put: Record, subject: &Subject) -> io::Result<Option<Loss<'_>>> {
+        let is_unmarked = Object::of(&self.value(&put)?).is_some_and(|object| !object.is_being_deleted);
+        let Some(previous) = self.previous_put(&put)?.filter(|_| is_unmarked) else { return Ok(None) };
+        let loss = self.loss(previous, subject)?.filter(|loss| loss.mark.is_some());
+        Ok(loss.map(|loss| Loss { revived: Some(put.revision), ..loss }))
+    }
+
+    /// The latest update of one of the subject's encrypted namespaces or definitions that is their last change. It may be a
+    /// mark on which Kubernetes has not acted yet.
+    pub fn possible_mark(&self, subject: &Subject) -> io::Result<Option<Record>> {
+        let mut updates = vec![];
+        for key in self.keys.iter().filter(|key| subject.layout.is_container(&key.name) && subject.contains(&key.name))
+        {
+            let newest = self.record(key.newest)?;
+            if newest.version > 1 && is_encrypted(&self.value(&newest)?) {
+                updates.push(newest);
+            }
+        }
+        Ok(updates.into_iter().max_by_key(|update| update.number))
     }
 
     /// The mark of an object that was deleted on its own. An encrypted volume, claim or Pod is always marked first.

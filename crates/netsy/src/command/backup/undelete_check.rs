@@ -67,7 +67,7 @@ pub async fn problems<'a>(
         Ok(Some(Problem { key, reason: reason.to_owned(), is_derived }))
     };
     let found: Vec<Option<Problem<'a>>> =
-        stream::iter(watched).map(&check).buffered(READS_PARALLEL).try_collect().await?;
+        stream::iter(watched).map(check).buffered(READS_PARALLEL).try_collect().await?;
     problems.extend(found.into_iter().flatten());
     Ok(problems)
 }

@@ -35,7 +35,7 @@ async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
         client.put(*key, value.as_str()).await;
     }
     client.delete(cleaned).await;
-    client.put(NAMESPACE, marked("Namespace")).await;
+    let before = client.put(NAMESPACE, marked("Namespace")).await - 1;
     client.put(claim, marked("PersistentVolumeClaim")).await;
     client.put(set, object("StatefulSet", json!({ "uid": "pg" }), json!({ "degraded": true }))).await;
     client.delete(set).await;
@@ -49,6 +49,8 @@ async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
         assert_eq!(&value(&client, key).await, expected);
     }
     assert!(client.get(cleaned).await.is_none());
+    let listed = on(&nodes, &["history", "--deleted", "--namespace=shop"]).unwrap();
+    assert!(listed.contains(&format!("shop\"  by 127.0.0.1\n    netsy undelete --to={before} ")), "{listed}");
 }
 
 #[tokio::test]
