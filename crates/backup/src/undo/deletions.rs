@@ -4,7 +4,7 @@
 //! - Other deletes form a burst while they follow each other closely, and no lost key was written between them.
 
 use super::index::{Index, Record};
-use super::kubernetes::{EVENTS, IP_ADDRESSES, NAMESPACES, PODS};
+use super::kubernetes::{EVENTS, IP_ADDRESSES, NAMESPACES, PODS, SLICES};
 use super::loss::Loss;
 use super::selection::{Scope, Selection};
 use super::subject::Subject;
@@ -88,7 +88,8 @@ impl Index {
         let earlier = others.into_iter().max_by_key(|other| other.last.revision);
         let mut has_more = false;
         for (key, put) in earlier.iter().flat_map(|earlier| &earlier.versions) {
-            let is_routine = put.lease.0 != 0 || [EVENTS, IP_ADDRESSES, PODS].contains(&subject.layout.resource(key));
+            let is_routine =
+                put.lease.0 != 0 || [EVENTS, IP_ADDRESSES, PODS, SLICES].contains(&subject.layout.resource(key));
             let is_chosen = deletion.as_ref().is_some_and(|deletion| deletion.versions.contains_key(key));
             has_more = has_more || (!is_routine && !is_chosen && !self.exists(key)?);
         }

@@ -1,7 +1,7 @@
 //! The deletion of one key. Kubernetes may first mark an object with a `deletionTimestamp`, and delete its key much later.
 
 use super::index::{Index, Record};
-use super::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, KeyPath, Object, PODS, is_encrypted};
+use super::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, KeyPath, Object, PODS, SLICES, is_encrypted};
 use super::subject::Subject;
 use netsy_api::ids::Revision;
 use std::io;
@@ -61,7 +61,7 @@ impl Index {
         let path = path.filter(|_| object.is_some() || is_encrypted);
         let has_controller = object.as_ref().is_some_and(|object| object.has_controller);
         let is_transient = match path.map_or("", |path| path.resource) {
-            PODS => has_controller || is_encrypted,
+            PODS | SLICES => has_controller || is_encrypted,
             resource => [EVENTS, IP_ADDRESSES].contains(&resource),
         };
         let mut mark = object.is_some_and(|object| object.is_being_deleted).then_some(last_put);

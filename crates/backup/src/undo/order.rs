@@ -11,7 +11,7 @@
 //! - An encrypted object does not show its owners. They are almost always older, so these keep their order of creation. Its
 //!   claims and revisions all share a StatefulSet's transaction: they are safe neither before nor after it.
 
-use super::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SERVICES, is_encrypted};
+use super::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SERVICES, SLICES, is_encrypted};
 use super::owners::without_owners;
 use super::plan::{Action, Step};
 use crate::Values;
@@ -121,7 +121,7 @@ impl<'a> Item<'a> {
         let name = self.path.map_or("", |path| path.name);
         let is_replaced_pod = self.resource() == PODS && self.object.as_ref().is_none_or(|pod| pod.has_controller);
         is_replaced_pod
-            || ["endpointslices", "services/endpoints"].contains(&self.resource())
+            || [SLICES, "services/endpoints"].contains(&self.resource())
             || (self.resource(), name) == ("configmaps", "kube-root-ca.crt")
     }
 

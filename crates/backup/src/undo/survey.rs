@@ -1,6 +1,6 @@
 //! Sums an [`Index`] by prefix and by time.
 
-use super::index::Index;
+use super::index::{Index, Record};
 use super::selection::Scope;
 use netsy_api::ids::{Revision, UnixMillis};
 use std::cmp::Reverse;
@@ -83,6 +83,22 @@ impl Index {
         }
         branches.sort_by_key(|branch| Reverse(branch.bytes));
         Ok(branches)
+    }
+
+    /// Visits the scope's changes after one revision and up to another, oldest first.
+    pub fn each_change(
+        &self,
+        scope: &Scope,
+        after: Revision,
+        until: Revision,
+        mut visit: impl FnMut(&[u8], &Record),
+    ) -> io::Result<()> {
+        let span = self.span(scope);
+        self.each_until(until, |_, record| {
+            if record.revision > after && span.contains(&self.ranks[record.key_id]) {
+                visit(self.key_of(record), record);
+            }
+        })
     }
 
     /// The scope's changes after one revision and up to another. The intervals are the same for every scope.

@@ -98,7 +98,8 @@ pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
         }),
         retired_keys(&review.hazards),
         keys(&review.hazards.unconfirmed_keys).map(|names| {
-            format!("no live value uses Kubernetes' encryption key {names}: check that every API server still has it")
+            format!("no live value of the same resource uses Kubernetes' encryption key {names}: check that every API \
+                 server still has it")
         }),
         review
             .has_claims

@@ -40,6 +40,12 @@ async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
     client.put(set, object("StatefulSet", json!({ "uid": "pg" }), json!({ "degraded": true }))).await;
     client.delete(set).await;
     client.delete(volume).await;
+    // What a controller replaces by itself is no deletion.
+    let (slice, controlled) =
+        ("/registry/endpointslices/other/s", json!({ "ownerReferences": [{ "controller": true }] }));
+    client.put(slice, object("EndpointSlice", controlled, json!({}))).await;
+    client.delete(slice).await;
+    assert!(!on(&nodes, &["history", "--deleted"]).unwrap().contains(slice));
 
     let listed = on(&nodes, &["history", "--deleted", "--namespace=shop"]).unwrap();
     assert!(listed.contains("3 keys in the namespace \"shop\", still terminating"), "{listed}");

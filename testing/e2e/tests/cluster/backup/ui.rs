@@ -160,6 +160,8 @@ async fn the_ui_explains_a_deletion_and_its_command_undoes_it() {
     let causes = json!([format!("(lease {lease:016x} revoked by 127.0.0.1)"), "by 127.0.0.1"]);
     assert_eq!(each(&ui.get("versions?key=/app/lock")["rows"], "cause"), causes);
 
+    let changes = ui.get(&format!("changes?prefix=/app/&after={good}&until={}", good + 1));
+    assert_eq!((&changes["total"], &changes["rows"][99]["text"]), (&json!(120), &json!("/app/many/099")));
     let deletions = ui.get("deletions");
     assert_eq!(each(&deletions["rows"], "id"), json!(["/app/many/"]));
     assert_eq!(deletions["rows"][0]["before"]["revision"], json!(good.to_string()));
@@ -201,7 +203,11 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     let (nodes, client) = started(1, "").await;
     let markup = "<img src=x onerror=alert(1)>";
     client.put(markup, markup).await;
-    client.put("/registry/namespaces/shop", object("Namespace", "kubectl-create", json!({}))).await;
+    let namespace = "/registry/namespaces/shop";
+    client.put(namespace, object("Namespace", "kubectl-create", json!({}))).await;
+    for (resource, kind) in [("deployments", "Deployment"), ("secrets", "Secret"), ("services/specs", "Service")] {
+        client.put(format!("/registry/{resource}/shop/web"), object(kind, "helm", json!({}))).await;
+    }
     let config = |number: usize| {
         let data = json!({ "settings": "x".repeat(4000 / (number + 2)) });
         (format!("/registry/configmaps/shop/app-{number}"), object("ConfigMap", "helm", data))
@@ -216,7 +222,14 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
             client.put(web, object("ConfigMap", "kubectl-edit", data)).await;
         } else if round == 45 {
             good = revision;
-            client.delete_range(delete_range("/registry/configmaps/", "/registry/configmaps0")).await.unwrap();
+            let metadata = json!({ "deletionTimestamp": "2027-01-05T10:00:00Z" });
+            client
+                .put(namespace, json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata }).to_string())
+                .await;
+            for (start, end) in [("/registry/c", "/registry/e"), ("/registry/s", "/registry/t")] {
+                client.delete_range(delete_range(start, end)).await.unwrap();
+            }
+            client.delete(namespace).await;
         }
     }
     let ui = Ui::start(&nodes, &[]).await;
@@ -224,7 +237,14 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     browser.emulate_screen(1280, 800, "light");
     browser.open(&format!("{origin}#{}", ui.token));
 
-    await_text(&mut browser, "#deletions .chosen", "13 keys below \"/registry/configmaps/shop/\"").await;
+    await_text(&mut browser, "#deletions .chosen", "17 keys in the namespace \"shop\"").await;
+    await_text(&mut browser, "#plan pre", " --namespace=shop").await;
+    browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
+    if let Some(path) = std::env::var_os("NETSY_SCREENSHOT") {
+        std::fs::write(Path::new(&path).with_file_name("ui.png"), browser.screenshot()).unwrap();
+    }
+    browser.evaluate("document.querySelector('.chart .deletes').click()");
+    await_text(&mut browser, "#bar .delete", "delete").await;
     click(&mut browser, "tree", "All keys").await;
     click(&mut browser, "tree", markup).await;
     click(&mut browser, "versions", "Value").await;
@@ -235,7 +255,7 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     // A shared address has the view, and the tab has kept the token.
     browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=Configmap/web'"));
     await_text(&mut browser, "#search .gone", web).await;
-    await_text(&mut browser, "#plan", "create 13 keys").await;
+    await_text(&mut browser, "#plan", "create 17 keys").await;
     await_text(&mut browser, "#plan", "13 configmaps").await;
     await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
     await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
@@ -244,10 +264,6 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     await_text(&mut browser, "#versions", "by 127.0.0.1, ConfigMap, manager kubectl-edit").await;
     await_text(&mut browser, "#versions .added", "nginx:1.30").await;
     await_text(&mut browser, "#plan pre", &format!(" -- {web}")).await;
-    browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
-    if let Some(path) = std::env::var_os("NETSY_SCREENSHOT") {
-        std::fs::write(Path::new(&path).with_file_name("ui.png"), browser.screenshot()).unwrap();
-    }
 
     browser.emulate_screen(360, 740, "dark");
     assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);

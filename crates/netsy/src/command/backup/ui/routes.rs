@@ -145,6 +145,18 @@ impl History {
         }))
     }
 
+    /// The first page of the changes in one of the timeline's columns.
+    pub fn changes(&self, query: &Query) -> anyhow::Result<Value> {
+        let (after, mut rows, mut total) = (Revision(query.number("after")?.unwrap_or_default()), vec![], 0_usize);
+        self.index.each_change(&query.scope(), after, until(query)?, |key, record| {
+            total += 1;
+            if rows.len() < ROWS_PER_PAGE {
+                rows.push(json!({ "id": query::encode(key), "text": shown(key), "version": record.version }));
+            }
+        })?;
+        Ok(json!({ "rows": rows, "total": total }))
+    }
+
     pub fn versions(&self, query: &Query) -> anyhow::Result<Value> {
         let key = query.bytes("key");
         // One more gives the last row its differences, and begins the next page.

@@ -169,6 +169,7 @@ fn run_query(site: &Site, path: &str, parameters: &str) -> Reply {
         "/api/search" => history.search(&query),
         "/api/tree" => history.tree(&query),
         "/api/timeline" => history.timeline(&query),
+        "/api/changes" => history.changes(&query),
         "/api/versions" => history.versions(&query),
         "/api/value" => history.value(&query),
         "/api/plan" => history.plan(&query, &site.planning),

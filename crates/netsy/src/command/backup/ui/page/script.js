@@ -176,14 +176,15 @@ function drawTimeline({ text, start_ms, column_ms, columns }) {
   const name = element("code", "", text || "all keys");
   const whole = view.after && button("", "Show all", () => go({ after: "", until: "" }));
   const used = columns.filter(column => column.puts || column.deletes);
-  if (!used.length) return [element("div", "tools", element("p", "soft", "No change of ", name, " in this range."), whole)];
   const pointOf = column => column.before_deletes ?? column.before;
+  const chosen = used.find(column => pointOf(column) === view.at);
+  fill("bar", chosen ? `changes?prefix=${view.prefix}&after=${chosen.before}&until=${chosen.last}` : "", drawBar);
+  if (!used.length) return [element("div", "tools", element("p", "soft", "No change of ", name, " in this range."), whole)];
   const timeOf = column => clock(start_ms + columns.indexOf(column) * column_ms);
   const describe = column => `${timeOf(column)}: ${count(column.puts, "put")}, ${count(column.deletes, "delete")}`;
   // Each kind has its own scale, or steady puts would flatten a mass deletion.
   const peak = kind => Math.max(...used.map(column => column[kind]));
   const sum = kind => used.reduce((total, column) => total + column[kind], 0);
-  const chosen = used.find(column => pointOf(column) === view.at);
   const bars = columns.map(column => {
     const made = button(column === chosen ? "chosen" : "", "", () => goTo(pointOf(column)));
     made.title = describe(column);
@@ -201,11 +202,25 @@ function drawTimeline({ text, start_ms, column_ms, columns }) {
     element(
       "div",
       "tools",
-      element("p", "soft", chosen ? describe(chosen) : "Click a bar to go to the point before its first delete or put."),
+      element("p", "soft", chosen ? describe(chosen) : "Click a bar to see its changes, and to go to the point before its first delete or put."),
       chosen && button("", "Zoom in", () => go({ after: chosen.before, until: chosen.last })),
       whole,
       view.at && button("", "Latest", () => goTo("")),
     ),
+  ];
+}
+
+const actionOf = row => ["delete", "create"][row.version] ?? "update";
+
+function drawBar(changes) {
+  if (!changes) return [];
+  const rows = changes.rows.map(row => {
+    const key = element("td", "", button("link key", row.text, () => openKey(row.id)));
+    return element("tr", "", element("td", actionOf(row), actionOf(row)), key);
+  });
+  return [
+    element("div", "scroll", element("table", "", element("tbody", "", rows))),
+    changes.total > rows.length && element("p", "soft", `and ${number(changes.total - rows.length)} more: zoom in`),
   ];
 }
 
@@ -276,7 +291,7 @@ function drawVersion(row) {
     ? [row.kind, row.manager && `manager ${row.manager}`, row.is_encrypted && "encrypted by Kubernetes", size(row.bytes), row.lease && `lease ${row.lease}`]
     : [];
   const minor = row.differences.filter(difference => difference.is_minor);
-  const action = ["delete", "create"][row.version] ?? "update";
+  const action = actionOf(row);
   return element(
     "div",
     "version",
