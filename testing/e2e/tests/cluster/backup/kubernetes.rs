@@ -42,7 +42,7 @@ async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
     client.delete(volume).await;
     // What a controller replaces by itself is no deletion.
     let (slice, controlled) =
-        ("/registry/endpointslices/other/s", json!({ "ownerReferences": [{ "controller": true }] }));
+        ("/registry/endpointslices/other/s", json!({ "ownerReferences": [{ "uid": "s", "controller": true }] }));
     client.put(slice, object("EndpointSlice", controlled, json!({}))).await;
     client.delete(slice).await;
     assert!(!on(&nodes, &["history", "--deleted"]).unwrap().contains(slice));

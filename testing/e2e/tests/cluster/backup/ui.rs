@@ -241,7 +241,10 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     await_text(&mut browser, "#plan pre", " --namespace=shop").await;
     browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
     if let Some(path) = std::env::var_os("NETSY_SCREENSHOT") {
+        let lower = "document.querySelectorAll('main > :nth-child(n+3)')";
+        browser.evaluate(&format!("{lower}.forEach(part => part.hidden = true)"));
         std::fs::write(Path::new(&path).with_file_name("ui.png"), browser.screenshot()).unwrap();
+        browser.evaluate(&format!("{lower}.forEach(part => part.hidden = false)"));
     }
     browser.evaluate("document.querySelector('.chart .deletes').click()");
     await_text(&mut browser, "#bar .delete", "delete").await;
@@ -256,7 +259,7 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=Configmap/web'"));
     await_text(&mut browser, "#search .gone", web).await;
     await_text(&mut browser, "#plan", "create 17 keys").await;
-    await_text(&mut browser, "#plan", "13 configmaps").await;
+    await_text(&mut browser, "#plan", "configmaps: 13").await;
     await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
     await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
     await_text(&mut browser, "#tree", "configmaps/shop/").await;

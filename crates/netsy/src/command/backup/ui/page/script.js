@@ -260,7 +260,7 @@ function drawPlan(plan) {
   copy.id = "copy";
   return [
     element("p", "", `To ${moment(plan.at)}: `, element("strong", "", counts.join(", ") || "nothing to write"), "."),
-    plan.resources.length && element("p", "soft", plan.resources.map(({ text, keys }) => `${number(keys)} ${text}`).join(", ")),
+    plan.resources.length && element("p", "soft", plan.resources.map(({ text, keys }) => `${text}: ${number(keys)}`).join(", ")),
     plan.transient && element("p", "soft", `It skips ${count(plan.transient, "key")}: Events, IPAddresses, and Pods that a controller replaces.`),
     plan.refusal && notice("bad", plan.refusal, " ", plan.earlier && button("link", `Go to revision ${plan.earlier}`, () => goTo(plan.earlier))),
     plan.warnings.map(warning => notice("", warning)),
