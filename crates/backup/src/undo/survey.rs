@@ -1,6 +1,6 @@
 //! Sums an [`Index`] by prefix and by time.
 
-use super::index::Index;
+use super::index::{Index, Record};
 use super::selection::Scope;
 use netsy_api::ids::{Revision, UnixMillis};
 use std::cmp::Reverse;
@@ -41,6 +41,15 @@ pub struct Activity {
 }
 
 impl Index {
+    /// The keys that have all these words, in key order, each with whether it exists at the end.
+    pub fn search<'a>(&'a self, words: &'a [&'a [u8]]) -> impl Iterator<Item = io::Result<(&'a [u8], bool)>> {
+        let has = |key: &[u8], word: &[u8]| {
+            word.is_empty() || key.windows(word.len()).any(|own| own.eq_ignore_ascii_case(word))
+        };
+        let found = self.keys.iter().filter(move |key| words.iter().all(|word| has(&key.name, word)));
+        found.map(|key| Ok((&key.name[..], self.record(key.newest)?.is_put())))
+    }
+
     /// What is below `prefix` at a revision, largest first.
     pub fn branches(&self, prefix: &[u8], at: Revision) -> io::Result<Vec<Branch<'_>>> {
         let span = self.span(&Scope::Prefix(prefix.to_vec()));
@@ -74,6 +83,22 @@ impl Index {
         }
         branches.sort_by_key(|branch| Reverse(branch.bytes));
         Ok(branches)
+    }
+
+    /// Visits the scope's changes after one revision and up to another, oldest first.
+    pub fn each_change(
+        &self,
+        scope: &Scope,
+        after: Revision,
+        until: Revision,
+        mut visit: impl FnMut(&[u8], &Record),
+    ) -> io::Result<()> {
+        let span = self.span(scope);
+        self.each_until(until, |_, record| {
+            if record.revision > after && span.contains(&self.ranks[record.key_id]) {
+                visit(self.key_of(record), record);
+            }
+        })
     }
 
     /// The scope's changes after one revision and up to another. The intervals are the same for every scope.

@@ -165,8 +165,11 @@ fn run_query(site: &Site, path: &str, parameters: &str) -> Reply {
         Err(error) => return refusal(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     let result: anyhow::Result<Value> = match path {
+        "/api/deletions" => history.deletions(&query),
+        "/api/search" => history.search(&query),
         "/api/tree" => history.tree(&query),
         "/api/timeline" => history.timeline(&query),
+        "/api/changes" => history.changes(&query),
         "/api/versions" => history.versions(&query),
         "/api/value" => history.value(&query),
         "/api/plan" => history.plan(&query, &site.planning),
