@@ -68,6 +68,8 @@ pub struct RefusedPut {
     pub bytes: u32,
     /// What the version that it would replace costs; `None` for a new key.
     pub replaced_bytes: Option<u32>,
+    /// How far it would take its prefix beyond the limit.
+    pub excess_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -216,14 +218,15 @@ impl Store {
             // Updates get a margin, because Kubernetes deletes many objects by first updating them.
             let margin = if *version > 1 { account.quota.bytes_max / 4 } else { 0 };
             let limit = account.quota.bytes_max.saturating_add(margin);
-            if account.counters.get(&charge.prefix).is_some_and(|bytes| *bytes > limit) {
+            let excess_bytes = account.counters.get(&charge.prefix).map_or(0, |bytes| bytes.saturating_sub(limit));
+            if excess_bytes > 0 {
                 account.refusals += u64::from(self.ledger.refused.is_empty());
                 let replaced =
                     self.index.get(key).and_then(|all| all.before(Position(position))).filter(|_| *version > 1);
                 let replaced_bytes =
                     replaced.and_then(|old| self.ledger.charges.get(&old.position)).map(|old| old.bytes);
                 let (pattern, key, bytes) = (account.quota.pattern.clone(), key.clone(), charge.bytes);
-                self.ledger.refused.push(RefusedPut { pattern, key, bytes, replaced_bytes });
+                self.ledger.refused.push(RefusedPut { pattern, key, bytes, replaced_bytes, excess_bytes });
             }
         }
         if self.ledger.refused.is_empty() { Ok(()) } else { Err(Error::NoSpace) }

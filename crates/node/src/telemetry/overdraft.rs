@@ -30,6 +30,8 @@ const REVISION_DIGITS_MAX: usize = 19;
 #[derive(Debug, Default)]
 pub(crate) struct Overdraft {
     drawn: Mutex<Drawn>,
+    /// The least excess seen under each configured pattern. A quota that was lowered starts with a large one.
+    least_excess: Mutex<BTreeMap<String, u64>>,
     /// The last refusal of each configured pattern.
     refused_at: Mutex<BTreeMap<String, Instant>>,
     log: LogRateLimit,
@@ -58,6 +60,16 @@ impl Overdraft {
     /// Whether the `puts` of one request may exceed their quotas. The overdraft never exceeds the database's `free_bytes`, so it
     /// takes at most half of the space that was free.
     pub(crate) fn allows_updates(&self, puts: &[RefusedPut], compacted: Revision, free_bytes: u64) -> bool {
+        // A compaction that frees nothing must not renew it.
+        let has_grown_too_far = |put: &RefusedPut| {
+            let mut least_excess = self.least_excess.lock();
+            let least = least_excess.entry(put.pattern.clone()).or_insert(put.excess_bytes);
+            *least = put.excess_bytes.min(*least);
+            put.excess_bytes - *least > free_bytes
+        };
+        if puts.iter().any(has_grown_too_far) {
+            return false;
+        }
         let mut drawn = self.drawn.lock();
         let drawn = drawn.since(compacted);
         let after = |put: &RefusedPut| {
@@ -121,7 +133,7 @@ mod tests {
     use super::*;
 
     fn put(key: u64, bytes: u32, replaced_bytes: Option<u32>) -> [RefusedPut; 1] {
-        [RefusedPut { pattern: "/".into(), key: key.to_string().into(), bytes, replaced_bytes }]
+        [RefusedPut { pattern: "/".into(), key: key.to_string().into(), bytes, replaced_bytes, excess_bytes: 1 }]
     }
 
     #[test]
@@ -139,6 +151,18 @@ mod tests {
             assert!(passed * u64::from(growth) <= keys * GROWTH_BYTES_MAX);
             assert!(overdraft.allows_updates(&put(0, size, Some(size)), Revision(2), free), "a compaction renews it");
         }
+    }
+
+    #[test]
+    fn compactions_that_free_nothing_do_not_renew_it() {
+        let (overdraft, mut free, mut excess_bytes) = (Overdraft::default(), 1_u64 << 20, 5 << 20);
+        for round in 0..5_000 {
+            let [update] = put(round, 1_000, Some(1_000));
+            if overdraft.allows_updates(&[RefusedPut { excess_bytes, ..update }], Revision(round as i64), free) {
+                (free, excess_bytes) = (free - 1_000, excess_bytes + 1_000);
+            }
+        }
+        assert!(free.abs_diff(1 << 19) <= 1_000, "{free} bytes are left");
     }
 
     #[test]

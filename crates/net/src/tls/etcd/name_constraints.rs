@@ -25,15 +25,23 @@ pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
 
 fn is_allowed(name: &GeneralName<'_>, permitted: &[GeneralSubtree<'_>], excluded: &[GeneralSubtree<'_>]) -> bool {
     match name {
-        GeneralName::DNSName(_) | GeneralName::IPAddress(_) => {}
-        GeneralName::URI(uri) if domain_of(uri).is_some() => {}
-        GeneralName::RFC822Name(mailbox) if mailbox.contains('@') => {}
-        GeneralName::URI(_) | GeneralName::RFC822Name(_) | GeneralName::Invalid(..) => return false,
+        GeneralName::IPAddress(_) => {}
+        GeneralName::DNSName(domain) if is_well_formed(domain) => {}
+        GeneralName::URI(uri) if domain_of(uri).is_some_and(is_well_formed) => {}
+        GeneralName::RFC822Name(mailbox) if mailbox.rsplit_once('@').is_some_and(|(_, at)| is_well_formed(at)) => {}
+        GeneralName::DNSName(_) | GeneralName::URI(_) | GeneralName::RFC822Name(_) | GeneralName::Invalid(..) => {
+            return false;
+        }
         _ => return true,
     }
     let mut of_kind = permitted.iter().filter(|subtree| discriminant(&subtree.base) == discriminant(name)).peekable();
     (of_kind.peek().is_none() || of_kind.any(|subtree| is_within(name, &subtree.base)))
         && !excluded.iter().any(|subtree| is_within(name, &subtree.base) || can_stand_for(name, &subtree.base))
+}
+
+/// A name with a trailing dot means the same host, but would match no excluded domain.
+fn is_well_formed(domain: &str) -> bool {
+    domain.split('.').all(|label| !label.is_empty())
 }
 
 fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
@@ -74,4 +82,23 @@ fn domain_of(uri: &str) -> Option<&str> {
     let authority = uri.split_once("://")?.1.split(['/', '?', '#']).next()?;
     let host = authority.rsplit('@').next()?.split(':').next()?;
     (!host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err()).then_some(host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_spelling_escapes_an_excluded_domain() {
+        let bases = [GeneralName::DNSName, GeneralName::URI, GeneralName::RFC822Name];
+        let excluded = bases.map(|kind| GeneralSubtree { base: kind("prod.test") });
+        for (host, allowed) in
+            [("a.other.test", true), ("a.prod.test", false), ("a.PROD.test.", false), ("a.prod..test", false)]
+        {
+            let (uri, mailbox) = (format!("spiffe://{host}/x"), format!("user@{host}"));
+            for name in [GeneralName::DNSName(host), GeneralName::URI(&uri), GeneralName::RFC822Name(&mailbox)] {
+                assert_eq!(is_allowed(&name, &[], &excluded), allowed, "{name}");
+            }
+        }
+    }
 }

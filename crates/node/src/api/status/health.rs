@@ -27,6 +27,9 @@ pub struct NodeHealth {
     /// The patterns of the quotas by prefix that have lately refused a write.
     #[prost(string, repeated, tag = "3")]
     pub refusing_quotas: Vec<String>,
+    /// Why it cannot use the bucket. A replica stays ready meanwhile, but no Elector could make it the Primary.
+    #[prost(string, optional, tag = "4")]
+    pub bucket_trouble: Option<String>,
 }
 
 type Reports = BTreeMap<NodeId, NodeHealth>;
@@ -52,12 +55,14 @@ impl Node {
     async fn request_health(&self, of: &NodeId) -> Option<(NodeId, NodeHealth)> {
         // A refusal is prompt, so only silence outlasts the shorter timeout.
         let call = self.0.peers.call(of, PeerCall::Health, Bytes::new(), 2 * REQUEST_TIMEOUT);
-        let health = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
+        let mut health = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
             Ok(response) => NodeHealth::decode(response?).ok()?,
             Err(_) => {
                 NodeHealth { unfit: Some(format!("no response within {REQUEST_TIMEOUT:?}")), ..Default::default() }
             }
         };
+        // The status has this node's own trouble in another field.
+        health.problems.extend(health.bucket_trouble.iter().map(|trouble| format!("object storage: {trouble}")));
         Some((of.clone(), health))
     }
 
@@ -67,6 +72,7 @@ impl Node {
             unfit: damage.or(self.status().ready.err()),
             problems: [self.archive_status().trouble(), self.integrity_status().trouble()].concat(),
             refusing_quotas: self.0.metrics.overdraft.refusing(),
+            bucket_trouble: self.0.health.faults.of_bucket().or_else(|| self.0.health.outage()),
         }
     }
 }

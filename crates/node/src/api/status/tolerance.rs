@@ -50,16 +50,18 @@ impl Node {
     #[doc(hidden)]
     pub fn tolerance(&self, overview: &Overview, health: &BTreeMap<NodeId, NodeHealth>) -> Tolerance {
         let cluster = &overview.cluster;
+        let is_delegated = self.elects_without_bucket();
+        // A voter without a report may have a full disk.
+        let is_fit = |health: &NodeHealth| health.unfit.is_none() && (is_delegated || health.bucket_trouble.is_none());
         let healthy = cluster.nodes.iter().zip(&overview.progress).filter(|(node, progress)| {
             let votes = node.votes_with.is_some() && node.votes_with == node.database;
             // Without a quorum of disks, the Primary does not track the replicas.
             let lags = progress.and_then(|progress| progress.lag).is_some_and(|lag| lag > LAG_ENTRIES_MAX);
-            votes && node.answers && !lags && health.get(&node.node_id).is_none_or(|health| health.unfit.is_none())
+            votes && node.answers && !lags && health.get(&node.node_id).is_some_and(is_fit)
         });
         let voters = cluster.nodes.iter().filter(|node| node.votes_with.is_some()).count();
         let rule = QuorumRule::new(voters, cluster.quorum, cluster.copies_min);
-        let needed =
-            needed(voters, rule, self.elections(), overview.bucket.trouble.is_none(), self.elects_without_bucket());
+        let needed = needed(voters, rule, self.elections(), overview.bucket.trouble.is_none(), is_delegated);
         Tolerance {
             healthy: healthy.map(|(node, _)| node.node_id.clone()).collect(),
             needed: needed.filter(|_| cluster.primary.is_some() && cluster.quorum_lost.is_none()),
