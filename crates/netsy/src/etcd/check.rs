@@ -6,6 +6,7 @@ use super::member::Member;
 use super::security::{self, TlsPlan};
 use crate::command::cluster_args::{ClusterArgs, as_url};
 use crate::command::server::ServerArgs;
+use crate::config::sources::Overlap;
 use crate::config::{ClusterConfig, Effective, Source, document, in_file, values};
 use crate::input;
 use anyhow::{bail, ensure};
@@ -21,7 +22,9 @@ pub fn is_members_environment() -> bool {
     let has_alias = variables.iter().any(|(name, _)| name.starts_with("ETCD_NETSY_"));
     // Only a member merges a URL into a file that names a bucket too.
     let has_both = ["NETSY_STORAGE_URL", "NETSY_CONFIG"].iter().all(|name| std::env::var_os(name).is_some())
-        && std::env::var_os("NETSY_CONFIG").is_some_and(|value| as_url(value.as_ref()).is_none());
+        && std::env::var_os("NETSY_CONFIG").is_some_and(|value| as_url(value.as_ref()).is_none())
+        // `netsy server` starts although the two contradict each other.
+        && super::sources().is_ok_and(|sources| sources.merge(Overlap::Merge, &mut vec![]).is_ok());
     (has_alias || has_both || !sets_no_flag) && std::env::var_os("NETSY_NODE_ID").is_none()
 }
 

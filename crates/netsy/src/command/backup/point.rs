@@ -13,6 +13,8 @@ use std::path::Path;
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// A time that was copied from the history may be ahead of this machine's clock.
 const CLOCK_SKEW_MS: i64 = 5000;
+/// A time without a day that is only this far ahead comes from a clock that differs, and does not mean yesterday.
+const JUST_NOW: jiff::SignedDuration = jiff::SignedDuration::from_mins(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
@@ -80,7 +82,8 @@ fn time_of_day(text: &str) -> Option<Time> {
 /// Without a day, the latest occurrence. Fails for a time that a change of the clocks skipped or repeated.
 fn recent(time: Time, days_ago: Option<i8>, now: UnixMillis, zone: &TimeZone) -> Result<Timestamp, jiff::Error> {
     let now = zone.to_datetime(Timestamp::from_millisecond(now.0)?);
-    let is_yesterday = days_ago.map_or(time > now.time(), |days| days == 1);
+    let date_time = now.date().to_datetime(time);
+    let is_yesterday = days_ago.map_or(date_time > now.saturating_add(JUST_NOW), |days| days == 1);
     let date = if is_yesterday { now.date().yesterday()? } else { now.date() };
     zone.to_ambiguous_timestamp(date.to_datetime(time)).unambiguous()
 }
@@ -133,6 +136,7 @@ mod tests {
             ("Yesterday 08:50:30", "2027-01-05T06:50:30Z"),
             ("23:50", "2027-01-05T21:50Z"),
             ("23:50Z", "2027-01-04T23:50Z"),
+            ("23:31Z", "2027-01-05T23:31Z"),
             ("yesterday at 00:10", "2027-01-04T22:10Z"),
             ("yesterday", "2027-01-04T23:30Z"),
             ("08:50Z", "2027-01-05T08:50Z"),

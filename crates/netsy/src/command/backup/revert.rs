@@ -35,6 +35,13 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
         // The cluster's revision shows whether the bucket is stale.
         timeline.allow_stale();
         let subject = args.undo.subject.resolve(&timeline, selection).await?;
+        ensure!(
+            subject.namespaces.is_empty()
+                || !args.undo.subject.has_namespace()
+                || args.names.is_empty() && args.prefix.is_empty(),
+            "--namespace would revert the whole namespace, beside the keys and prefixes: name its objects like deployment/web, \
+             or leave out --namespace"
+        );
         let plan = plan(args, &timeline, &subject, progress).await?;
         let values = plan.values(&timeline).await?;
         let prepared = args.undo.prepare(plan, values, &subject.layout, progress).await?;

@@ -142,9 +142,12 @@ impl Writer<'_> {
         }
         for _ in 0..ATTACH_ATTEMPTS_MAX {
             let kv = current(self.node, &step.key).await?.filter(|kv| kv.create_revision == created.0);
-            let Some(kv) = kv.filter(|kv| Object::of(&kv.value).is_none_or(|object| object.owners.is_empty())) else {
-                return Ok((index, Written::At(*created)));
+            let Some(kv) = kv else {
+                return Ok((index, Written::Failed("it was deleted again".to_owned())));
             };
+            if Object::of(&kv.value).is_some_and(|object| !object.owners.is_empty()) {
+                return Ok((index, Written::At(*created)));
+            }
             let Some(value) = undo::with_owners_of(&kv.value, &original.value) else {
                 return failed("its encoding has changed");
             };

@@ -20,6 +20,10 @@ pub struct SubjectArgs {
 }
 
 impl SubjectArgs {
+    pub fn has_namespace(&self) -> bool {
+        !self.namespace.is_empty()
+    }
+
     /// The subject, with each `KIND/NAME` replaced by its key. Without a namespace, a key that is spelled that way comes first.
     pub async fn resolve(&self, timeline: &Timeline, selection: Selection) -> anyhow::Result<Subject> {
         let layout = Layout::new(&self.etcd_prefix);

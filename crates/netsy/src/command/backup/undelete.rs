@@ -9,7 +9,7 @@ use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use netsy_backup::undo::{Deletion, Index, Plan, Review, Scope, Subject, Undeleter};
+use netsy_backup::undo::{Deletion, Index, Plan, Review, Scope, Skip, Subject, Undeleter};
 use netsy_backup::{Point, Progress, State, Timeline, Values, utc};
 use std::ffi::OsString;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub struct UndeleteArgs {
 
 pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
     let (selection, source) = (args.undo.selection(&args.names, &args.prefix)?, args.undo.source.find()?);
-    let (prepared, review) = progress::run(async |progress| {
+    let (prepared, review, named) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
         // The cluster's revision shows whether the bucket is stale.
         timeline.allow_stale();
@@ -62,7 +62,7 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
         planning.review_dependents(&plan, &mut review).await?;
         let (prepared, hazards) = args.undo.prepare(plan, values, &subject.layout, progress).await?;
         progress::warn_of_damage(&timeline);
-        Ok((prepared, Review { hazards, ..review }))
+        Ok((prepared, Review { hazards, ..review }, subject.selection.scopes.clone()))
     })?;
     let plan = &prepared.plan;
     let mut lines = format!("Undeleting from {}:\n{}", plan.at, undo_report::describe(plan));
@@ -74,17 +74,29 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
     }
     say(&format!("{lines}{} to undelete.\n", count(plan.steps.len(), "key")))?;
     undo_report::warn(plan, &review, &prepared.order);
-    match args.undo.apply(&prepared)? {
-        Some(written) => check(&args.undo, &prepared, &written, &review),
+    let is_named = |key: &[u8]| named.iter().any(|scope| matches!(scope, Scope::Key(named) if named[..] == *key));
+    if let Some(written) = args.undo.apply(&prepared)? {
+        check(&args.undo, &prepared, &written, &review, is_named)?;
+    }
+    match plan.skipped.iter().find(|(step, skip)| matches!(skip, Skip::AddressTaken { .. }) && is_named(&step.key)) {
+        Some((step, _)) => bail!("{} cannot be undeleted while another Service has its address", text(&step.key)),
         None => Ok(()),
     }
 }
 
-fn check(args: &UndoArgs, prepared: &Prepared, written: &[Written], review: &Review) -> anyhow::Result<()> {
-    let problems = progress::run(async |progress| {
+fn check(
+    args: &UndoArgs,
+    prepared: &Prepared,
+    written: &[Written],
+    review: &Review,
+    is_named: impl Fn(&[u8]) -> bool,
+) -> anyhow::Result<()> {
+    let mut problems = progress::run(async |progress| {
         undelete_check::problems(&args.connect().await?, prepared, written, review, progress).await
     })
     .context("the plan was written, but it is not known whether the objects have stayed")?;
+    // The operator who names a key wants that very object.
+    problems.iter_mut().for_each(|problem| problem.is_derived &= !is_named(problem.key));
     let plan = &prepared.plan;
     let is_planned = |key: &[u8]| plan.steps.binary_search_by(|step| step.key[..].cmp(key)).is_ok();
     let back = plan.steps.len() - problems.iter().filter(|problem| is_planned(problem.key)).count();

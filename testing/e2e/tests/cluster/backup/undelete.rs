@@ -84,6 +84,11 @@ async fn both_commands_order_a_namespace_below_another_etcd_prefix() {
         let (namespace, config) = (client.get(namespace).await.unwrap(), client.get(config).await.unwrap());
         assert!(namespace.mod_revision < config.mod_revision, "{command}");
     }
+    for narrower in [config, "--prefix=/k8s/configmaps/"] {
+        let refused =
+            on(&nodes, &["revert", "--namespace=shop", narrower, "--etcd-prefix=/k8s", "--yes", "--to", &good]);
+        assert!(refused.unwrap_err().contains("would revert the whole namespace"), "{narrower}");
+    }
 }
 
 #[tokio::test]
