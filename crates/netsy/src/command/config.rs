@@ -31,7 +31,7 @@ pub struct CheckArgs {
 
 pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     let ConfigCommand::Check(args) = command;
-    let is_implied = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment();
+    let is_implied = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment(args.live);
     let (config, is_named) = if args.etcd || !args.flags.is_empty() || is_implied {
         let mut warnings = vec![];
         let (config, effective) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;

@@ -16,15 +16,15 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// Whether variables configure an etcd member, and none names a node of `netsy server`.
-pub fn is_members_environment() -> bool {
+pub fn is_members_environment(is_live: bool) -> bool {
     let variables: Vec<_> = input::variables().collect();
     let sets_no_flag = Flags::default().complete(&variables, &mut vec![]).is_ok_and(|flags| flags == Flags::default());
     let has_alias = variables.iter().any(|(name, _)| name.starts_with("ETCD_NETSY_"));
     // Only a member merges a URL into a file that names a bucket too.
     let has_both = ["NETSY_STORAGE_URL", "NETSY_CONFIG"].iter().all(|name| std::env::var_os(name).is_some())
         && std::env::var_os("NETSY_CONFIG").is_some_and(|value| as_url(value.as_ref()).is_none())
-        // `netsy server` starts although the two contradict each other.
-        && super::sources().is_ok_and(|sources| sources.merge(Overlap::Merge, &mut vec![]).is_ok());
+        // `netsy server` starts although the two contradict each other, but a live check must not guess the store.
+        && (is_live || super::sources().is_ok_and(|sources| sources.merge(Overlap::Merge, &mut vec![]).is_ok()));
     (has_alias || has_both || !sets_no_flag) && std::env::var_os("NETSY_NODE_ID").is_none()
 }
 

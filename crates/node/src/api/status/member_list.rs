@@ -1,6 +1,6 @@
 //! The members in the JSON of etcd's `GET /members`.
 
-use crate::MemberInfo;
+use crate::api::members::MemberInfo;
 use bytes::Bytes;
 use serde_json::{Value, json};
 

@@ -28,8 +28,8 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
         warn_of_class(class);
     }
     setup.extra_roots = extra_roots()?;
-    if let Some(note) = endpoint_note(config) {
-        tracing::warn!(event = "config_warning", "{note}");
+    if let Some(warning) = endpoint_note(config) {
+        tracing::warn!(event = "config_warning", "{warning}");
     }
     let (wire, slot) = (setup.wire_for(credentials::TIMEOUT)?, credentials::TrialSlot::default());
     let found = credentials::aws::provider(&setup.plain_builder(), &wire, slot.clone()).await?;

@@ -51,6 +51,9 @@ async fn commands_merge_the_storage_url_with_a_file_as_a_member_does() {
         let (is_ok, printed) = output("", args);
         assert!(!is_ok && printed.contains("contradicts storage.path"), "{printed}");
     }
+    std::fs::write(&file, r#"{ "cluster_id": "c", "storage": { "provider": "file", "path": "/elsewhere" } }"#).unwrap();
+    let (is_ok, printed) = output("", &["config", "check"]);
+    assert!(is_ok && printed.contains("no effect"), "{printed}");
 }
 
 #[tokio::test]
