@@ -172,7 +172,7 @@ pub struct StoreMetrics {
     pub requests: Requests,
     #[doc(hidden)]
     pub outage: Outage,
-    pub(crate) traits: parking_lot::Mutex<BucketTraits>,
+    pub(crate) traits: std::sync::Mutex<BucketTraits>,
     pub(crate) route: std::sync::OnceLock<String>,
 }
 
@@ -180,7 +180,7 @@ impl StoreMetrics {
     /// What the responses for the probe's objects have revealed.
     #[doc(hidden)]
     pub fn bucket_traits(&self) -> BucketTraits {
-        self.traits.lock().clone()
+        self.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
     /// The server and any proxy that the first request went to.

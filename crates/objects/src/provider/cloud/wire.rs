@@ -210,7 +210,7 @@ impl HttpService for Wire {
         if plain {
             record(parts_back.status, "");
             if let Some(metrics) = self.metrics.as_ref().filter(|_| parts.uri.path().contains("probe")) {
-                metrics.traits.lock().observe(&parts_back.headers);
+                metrics.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).observe(&parts_back.headers);
             }
         }
         let body = IdleTimeoutBody { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
