@@ -11,13 +11,15 @@ use netsy_sim::scenario::{DiskFate, Fault, Scenario, Weather};
 const FROM: u64 = 8_000;
 /// How long the fault lasts.
 const LENGTH: u64 = 9_000;
-/// When the observation ends.
-const END: u64 = FROM + LENGTH + 3_000;
+/// How long the observation continues after the fault.
+const AFTER: u64 = 3_000;
 /// The longest pause in writes where the cluster must recover by itself, even if the fault persists.
 const PAUSE_MAX: u64 = 5_000;
-/// With object storage alone, a survivor may have to wait out the Elector's lock and then the read lease. A Primary
-/// that loses the bucket takes longest: a request's timeout of 4 s, 2 s of failures, an election, and the lease of 2 s.
+/// With object storage alone, a survivor may have to wait out the Elector's lock and then the read lease.
 const STORE_PAUSE_MAX: u64 = 8_500;
+/// A Primary that loses the bucket takes longer: two requests that time out after up to 3 s, 2 s of failures, an election, and
+/// the lease of 2 s.
+const CUT_PAUSE_MAX: u64 = 10_500;
 
 /// The effect of a fault on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,8 @@ struct Row {
     what: &'static str,
     nodes: usize,
     faults: Vec<(u64, Fault)>,
+    length: u64,
+    store_pause_max: u64,
     /// The expected effect with `quorum` -1 (majority) or 1 (one receipt).
     quorum: Availability,
     /// The expected effect with `quorum` 0 (object storage).
@@ -46,7 +50,7 @@ struct Row {
 
 fn row(what: &'static str, quorum: Availability, store: Availability, faults: &[Fault]) -> Row {
     let faults = faults.iter().map(|fault| (FROM, *fault)).collect();
-    Row { what, nodes: 3, faults, quorum, store, voters: quorum }
+    Row { what, nodes: 3, faults, length: LENGTH, store_pause_max: STORE_PAUSE_MAX, quorum, store, voters: quorum }
 }
 
 fn crash(node: usize, disk: DiskFate) -> Fault {
@@ -55,6 +59,7 @@ fn crash(node: usize, disk: DiskFate) -> Fault {
 
 fn rows() -> Vec<Row> {
     let (kept, wiped, length) = (DiskFate::Kept, DiskFate::Wiped, LENGTH);
+    let long = CUT_PAUSE_MAX + 1_500;
     let slow = Weather { store_ms: (200, 900), store_lost: 50, store_unanswered: 50, ..Weather::FAIR };
     let thrown_away = (0..3).map(|node| (FROM + LENGTH - 500, Fault::Wipe { node }));
     let jump = |node| (FROM + 50, Fault::Clock { node, by: 3_600_000 });
@@ -81,7 +86,16 @@ fn rows() -> Vec<Row> {
         ),
         row("the bucket is unavailable", Continues, Waits, &[Fault::StoreDown { length }]),
         row("the bucket is slow, or fails intermittently", Continues, Continues, &[Fault::Weather(slow)]),
-        row("only the Primary cannot reach the bucket", Continues, Continues, &[Fault::CutStore { node: 0, length }]),
+        Row {
+            length: long,
+            store_pause_max: CUT_PAUSE_MAX,
+            ..row(
+                "only the Primary cannot reach the bucket",
+                Continues,
+                Continues,
+                &[Fault::CutStore { node: 0, length: long }],
+            )
+        },
         row("the network is partitioned", Continues, Continues, &[Fault::Isolate { node: 0, length }]),
         row("a process pauses, then resumes", Continues, Continues, &[Fault::Pause { node: 0, length }]),
         Row {
@@ -95,7 +109,8 @@ fn rows() -> Vec<Row> {
 
 /// Runs a row with a put through each node four times a second.
 fn run_row(row: &Row, quorum: i32, elections: Elections) -> RunResult {
-    let mut scenario = Scenario::scripted(32, row.nodes, quorum, END + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
+    let end = FROM + row.length + AFTER;
+    let mut scenario = Scenario::scripted(32, row.nodes, quorum, end + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
     // Another node becomes the Elector. A Primary that is also the Elector adds the lock's timeout to some pauses.
     scenario.faults.push((0, Fault::CutStore { node: 0, length: 1_000 }));
     scenario.faults.extend(row.faults.iter().copied());
@@ -104,7 +119,7 @@ fn run_row(row: &Row, quorum: i32, elections: Elections) -> RunResult {
         let (key, value) = (format!("row{node}"), at.to_string());
         (at, node, Request::Put(PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() }))
     };
-    scenario.requests = (FROM..END).step_by(250).flat_map(|at| (0..row.nodes).map(move |node| put(at, node))).collect();
+    scenario.requests = (FROM..end).step_by(250).flat_map(|at| (0..row.nodes).map(move |node| put(at, node))).collect();
     run(scenario, None, false)
 }
 
@@ -118,12 +133,13 @@ fn each_row_of_the_guarantees_in_each_mode() {
         {
             let (finding, case) =
                 (run_row(&row, quorum, elections), format!("{}, quorum {quorum}, {elections:?}", row.what));
-            let inside: Vec<u64> = finding.puts.iter().copied().filter(|at| (FROM..END).contains(at)).collect();
-            let marks: Vec<u64> = [FROM].into_iter().chain(inside.iter().copied()).chain([END]).collect();
+            let (healed, end) = (FROM + row.length, FROM + row.length + AFTER);
+            let inside: Vec<u64> = finding.puts.iter().copied().filter(|at| (FROM..end).contains(at)).collect();
+            let marks: Vec<u64> = [FROM].into_iter().chain(inside.iter().copied()).chain([end]).collect();
             let pause = marks.windows(2).map(|two| two[1] - two[0]).max().unwrap_or_default();
             // Writes in flight when the fault began may still be acknowledged shortly afterwards.
-            let meanwhile = inside.iter().filter(|at| (FROM + 1_500..FROM + LENGTH - 500).contains(at)).count();
-            let later = inside.iter().filter(|at| **at >= FROM + LENGTH).count();
+            let meanwhile = inside.iter().filter(|at| (FROM + 1_500..healed - 500).contains(at)).count();
+            let later = inside.iter().filter(|at| **at >= healed).count();
             let seen = match (meanwhile, later) {
                 _ if finding.halted => Halts,
                 (0, 1..) => Waits,
@@ -133,7 +149,9 @@ fn each_row_of_the_guarantees_in_each_mode() {
             if !finding.violations.is_empty() {
                 wrong.push(format!("{case}: not kept: {:?}", finding.violations));
             }
-            if seen != expected || seen == Continues && pause > if quorum == 0 { STORE_PAUSE_MAX } else { PAUSE_MAX } {
+            if seen != expected
+                || seen == Continues && pause > if quorum == 0 { row.store_pause_max } else { PAUSE_MAX }
+            {
                 wrong.push(format!("{case}: {seen:?}, with a pause of {pause} ms"));
             }
         }
