@@ -2,7 +2,7 @@
 
 use super::etcd_mode::members::{await_log, member};
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{netsy_only, retry};
+use netsy_e2e::{eventually, netsy_only, retry};
 
 #[tokio::test]
 async fn no_healthy_voter_can_stop_while_another_is_down() {
@@ -13,6 +13,9 @@ async fn no_healthy_voter_can_stop_while_another_is_down() {
     let primary = nodes.primary().await;
     let (lost, other) = (primary % 3 + 1, (primary + 1) % 3 + 1);
     let can_stop = |nodes: &Nodes, asked, node| nodes.command(asked, &["status", "--can-stop", &format!("n{node}")]);
+    // A replica learns of the third voter, and gets its report, later than the Primary.
+    let knows_all = || can_stop(&nodes, other, other).is_ok_and(|output| output.contains("healthy voters: 3"));
+    eventually("the replica counts every voter", knows_all).await;
     for node in 1..=3 {
         let output = retry(30, async || can_stop(&nodes, other, node)).await;
         assert!(output.contains("healthy voters: 3; the cluster survives the loss of 1"), "{output}");
