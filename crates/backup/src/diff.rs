@@ -55,13 +55,14 @@ pub struct Values {
     places: HashMap<Position, Option<(u64, usize)>>,
 }
 
+/// Explains a failure to store values in a temporary file.
+pub(crate) fn in_temporary(error: io::Error) -> Error {
+    Error::unusable(std::env::temp_dir().display(), format_args!("{error}: set TMPDIR to a directory with free space"))
+}
+
 impl Values {
     /// The versions must be those of the state `at`.
     pub async fn fetch(timeline: &Timeline, at: Moment, versions: impl Iterator<Item = &Version>) -> Result<Self> {
-        let in_temporary = |error: io::Error| {
-            let directory = std::env::temp_dir();
-            Error::unusable(directory.display(), format_args!("{error}: set TMPDIR to a directory with free space"))
-        };
         let mut places: HashMap<_, _> = versions.map(|version| (version.position, None)).collect();
         let (mut file, mut offset) = (BufWriter::new(tempfile::tempfile().map_err(in_temporary)?), 0);
         if !places.is_empty() {

@@ -1,12 +1,13 @@
 //! Compares two points in memory that follows the changes between them, not the number of keys.
 
+use crate::diff::in_temporary;
 use crate::scan::{Batch, scan};
-use crate::{Change, Diff, Error, Point, Result, State, Timeline, Values};
+use crate::{Change, Diff, Point, Result, State, Timeline, Values};
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::{Mutation, Row};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 
 /// The result of [`compare`].
 pub struct Comparison {
@@ -120,8 +121,4 @@ impl Recorder {
         let file = self.file.into_inner().map_err(|error| in_temporary(error.into_error()))?;
         Ok((self.state, Values::in_file(file, self.places)))
     }
-}
-
-fn in_temporary(error: io::Error) -> Error {
-    Error::unusable(std::env::temp_dir().display(), format_args!("{error}: set TMPDIR to a directory with free space"))
 }

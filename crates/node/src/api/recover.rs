@@ -5,6 +5,7 @@ use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::description::responding_voters;
 use crate::cluster::identity::fnv1a;
+use crate::cluster::member_list::is_same_start;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
@@ -138,7 +139,7 @@ impl Node {
         let known = node.registry.registrations();
         for gone in known.iter().filter(|r| lost.contains(&r.node_id) && !is_running(&r.node_id)) {
             let mark = |found: &mut Registration| {
-                if (found.incarnation, found.boot) == (gone.incarnation, gone.boot) {
+                if is_same_start(found, gone) {
                     found.set_lost(true);
                 }
             };

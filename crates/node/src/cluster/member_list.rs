@@ -104,7 +104,7 @@ impl MemberList {
     }
 }
 
-fn is_same_start(one: &Registration, other: &Registration) -> bool {
+pub(crate) fn is_same_start(one: &Registration, other: &Registration) -> bool {
     (one.incarnation, one.boot) == (other.incarnation, other.boot)
 }
 

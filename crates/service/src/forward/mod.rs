@@ -41,11 +41,16 @@ pub(crate) fn charge(gate: &Arc<Gate>, rpc: Rpc, bytes: usize) -> Result<Option<
 }
 
 /// Admits or queues a key write. Forwarded calls share one ordered stream, so the Primary's own gate would be too late.
-fn enter(gate: &Arc<Gate>, client: &Writer, request: &Request, bytes: usize) -> Result<Option<Admission>, Status> {
+fn enter(
+    gate: &Arc<Gate>,
+    client: impl FnOnce() -> Writer,
+    request: &Request,
+    bytes: usize,
+) -> Result<Option<Admission>, Status> {
     let admission = match request {
-        Request::Put(put) => gate.enter(bytes as u64, || Flow::of(client, &put.key)),
-        Request::DeleteRange(delete) => gate.enter(bytes as u64, || Flow::of(client, &delete.key)),
-        Request::Txn(txn) => gate.enter(bytes as u64, || Flow::of_txn(client, txn)),
+        Request::Put(put) => gate.enter(bytes as u64, || Flow::of(&client(), &put.key)),
+        Request::DeleteRange(delete) => gate.enter(bytes as u64, || Flow::of(&client(), &delete.key)),
+        Request::Txn(txn) => gate.enter(bytes as u64, || Flow::of_txn(&client(), txn)),
         _ => return Ok(None),
     };
     admission.map(Some).map_err(unavailable)
@@ -61,7 +66,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
     let rpc = request.rpc();
     let (mut decoded, mut result_bytes, mut permit) = (Some(request), 0, None);
     if !service.node.is_primary() {
-        let entered = decoded.as_ref().map(|request| enter(&service.forwarding, &cx.writer(), request, body.len()));
+        let entered = decoded.as_ref().map(|request| enter(&service.forwarding, || cx.writer(), request, body.len()));
         let admission = entered.transpose()?.flatten();
         permit = match admission {
             Some(Admission::Now(permit)) => Some(permit),
@@ -217,7 +222,7 @@ mod tests {
     #[test]
     fn writes_that_wait_for_another_node_are_bounded_in_bytes() {
         let (gate, put) = (Gate::new(10_000), Request::Put(Default::default()));
-        let refusal = |request: &Request| enter(&gate, &Writer::Unknown, request, 6_000).err();
+        let refusal = |request: &Request| enter(&gate, || Writer::Unknown, request, 6_000).err();
         let first = charge(&gate, Rpc::Put, 6_000).expect("space");
         assert_eq!(refusal(&put).expect("refused").message, "etcdserver: too many requests");
         assert!(refusal(&Request::LeaseKeepAlive(Default::default())).is_none(), "renewals are not held up");

@@ -41,12 +41,21 @@ impl Node {
             let began = tokio::time::Instant::now();
             node.driver.observe_registrations(began, node.registry.store.registrations().await?);
         }
-        Ok(self.draft_in(turn))
+        let (list, mut members) = (node.driver.member_list(), node.registry.registrations().to_vec());
+        let starts = self.unrecorded_starts(&list, &members);
+        members.retain(|r| !list.omits(r) || r.is_removed() || starts.contains_key(&r.node_id));
+        // A change must not commit the registration of a process that has not connected.
+        for member in members.iter_mut().filter(|r| r.membership().is_some()) {
+            if let Some(record) = starts.get(&member.node_id).and_then(Option::as_ref).or(list.get(&member.node_id)) {
+                member.clone_from(record);
+            }
+        }
+        Ok(Draft { node: self, list, members, starts, _turn: turn })
     }
 
-    fn draft_in<'a>(&'a self, turn: MutexGuard<'a, ()>) -> Draft<'a> {
-        let (registry, list, connected) = (&self.0.registry, self.0.driver.member_list(), self.0.peers.connected());
-        let (mut members, manifest) = (registry.registrations().to_vec(), registry.store.newest());
+    fn unrecorded_starts(&self, list: &MemberList, known: &[Registration]) -> Changes {
+        let (registry, connected) = (&self.0.registry, self.0.peers.connected());
+        let manifest = registry.store.newest();
         let is_running = |r: &Registration| {
             registry.is_own(r) || connected.iter().any(|to| r.names_process(to.incarnation, to.session))
         };
@@ -55,15 +64,7 @@ impl Node {
             rests_on_disks: manifest.as_ref().is_some_and(rests_on_disks),
             is_running: &is_running,
         };
-        let starts = list.changes(&members, &seen);
-        members.retain(|r| !list.omits(r) || r.is_removed() || starts.contains_key(&r.node_id));
-        // A change must not commit the registration of a process that has not connected.
-        for member in members.iter_mut().filter(|r| r.membership().is_some()) {
-            if let Some(record) = starts.get(&member.node_id).and_then(Option::as_ref).or(list.get(&member.node_id)) {
-                member.clone_from(record);
-            }
-        }
-        Draft { node: self, list, members, starts, _turn: turn }
+        list.changes(known, &seen)
     }
 
     /// Records the starts of members while this node is the Primary. A log without entries stays so, because it marks a
@@ -79,8 +80,9 @@ impl Node {
             if node.registry.membership().is_some() && !node.driver.member_list().has_members() {
                 node.driver.registrations(Duration::ZERO).await;
             }
-            let Ok(turn) = node.membership_change.try_lock() else { continue };
-            let Draft { list, starts, _turn, .. } = self.draft_in(turn);
+            let Ok(_turn) = node.membership_change.try_lock() else { continue };
+            let list = node.driver.member_list();
+            let starts = self.unrecorded_starts(&list, &node.registry.registrations());
             if !starts.is_empty()
                 && let Err(error) = self.propose_records(&list, &starts).await
             {
@@ -127,9 +129,7 @@ impl Draft<'_> {
         if node.registry.lists_in_log() {
             self.starts.extend(changed.iter().map(|record| (record.node_id.clone(), Some(record.clone()))));
             self.starts.extend(forgotten.iter().map(|node| (node.clone(), None)));
-            if !self.starts.is_empty() {
-                self.node.propose_records(&self.list, &self.starts).await?;
-            }
+            self.node.propose_records(&self.list, &self.starts).await?;
             if !matches!(tokio::time::timeout(COPY_TIMEOUT, copy).await, Ok(Ok(()))) {
                 store.guard.suspected.notify_one();
             }

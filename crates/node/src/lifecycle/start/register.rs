@@ -100,8 +100,12 @@ impl Inquiry<'_> {
         let (settings, config, store) = (self.settings, &self.settings.config, self.store);
         let cache = self.cache.filter(|cache| cache.node_id == config.node_id);
         // The bucket may have lost it, but a database with entries is still the same member.
-        let (cache, found_only) = (cache.filter(|_| found.is_some() || self.binding.has_entries), found.cloned());
-        let known = cache.map_or_else(|| found_only.as_slice().to_vec(), |cache| cache.complete(found_only.as_slice()));
+        let cache = cache.filter(|_| found.is_some() || self.binding.has_entries);
+        let stored = Vec::from_iter(found.cloned());
+        let known = match cache {
+            Some(cache) => cache.complete(&stored),
+            None => stored,
+        };
         let earlier = known.iter().find(|r| r.node_id == config.node_id);
         let mut registration = Registration {
             schema_version: SCHEMA_VERSION,
