@@ -33,6 +33,8 @@ type product struct{ name, server, program string }
 type topology struct {
 	nodes int
 	tls   bool
+	// Starts netsy as `netsy etcd`, which gets no cluster file.
+	etcdCommandLine bool
 	// Settings for netsy's cluster file.
 	settings map[string]any
 	// More variables for the nodes, as NAME=value.
@@ -74,6 +76,8 @@ func startCluster(p product, t topology) (*cluster, error) {
 			args = append(args, "--listen-client-http-urls=https://127.0.0.1:0")
 		}
 		args = append(args, strings.Fields(*etcdFlags)...)
+	} else if t.etcdCommandLine {
+		args = append(args, "--command-line=etcd", fmt.Sprint("--quota-bytes=", quotaBytes))
 	} else {
 		settings := map[string]any{"limits.db_bytes_max": quotaBytes, "replication.copies_min": min(t.nodes, 2)}
 		maps.Copy(settings, t.settings)

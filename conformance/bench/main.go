@@ -52,6 +52,7 @@ type mode struct {
 }
 
 var modes = []mode{
+	{[]string{"slow", "rounds", "seconds", "only", "baseline"}, reportSlowMembers},
 	{[]string{"sizes", "seconds", "memory-mib", "page-cache-mib", "random-bytes", "idle-snapshot", "config"}, reportSizes},
 	{[]string{"snapshot-cost", "config"}, reportSnapshotCost},
 	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
@@ -122,11 +123,7 @@ func parseFlags() (selected []row, products []product) {
 		}
 		selected = append(selected, rows[slices.Index(names, name)])
 	}
-	products = []product{{"etcd", "etcd", *etcd}, {"netsy", "netsy", *netsy}}
-	if *baseline != "" {
-		products[0] = product{"baseline", "netsy", *baseline}
-	}
-	products = slices.DeleteFunc(products, func(p product) bool { return *only != "" && p.name != *only })
+	products = selectedProducts()
 	switch {
 	case flag.NArg() > 0:
 		log.Fatalf("unexpected argument %q: see -help", flag.Arg(0))
@@ -151,6 +148,14 @@ func parseFlags() (selected []row, products []product) {
 		log.Fatal("-chart needs two products: remove -only")
 	}
 	return selected, products
+}
+
+func selectedProducts() []product {
+	products := []product{{"etcd", "etcd", *etcd}, {"netsy", "netsy", *netsy}}
+	if *baseline != "" {
+		products[0] = product{"baseline", "netsy", *baseline}
+	}
+	return slices.DeleteFunc(products, func(p product) bool { return *only != "" && p.name != *only })
 }
 
 // sampleDuration returns the value of -seconds.

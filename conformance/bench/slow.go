@@ -1,0 +1,134 @@
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"math"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+var slowNames = flag.String("slow", "", "instead of the rows, slow members down in these `rows`: all, or any of "+slowRowNames())
+
+func slowRowNames() string {
+	var names []string
+	for _, r := range slowRows {
+		names = append(names, r.name)
+	}
+	return strings.Join(names, ",")
+}
+
+func selectedSlowRows() (selected []slowRow, err error) {
+	if *slowNames == "all" {
+		selected = slices.Clone(slowRows)
+	} else {
+		for name := range strings.SplitSeq(*slowNames, ",") {
+			index := slices.IndexFunc(slowRows, func(r slowRow) bool { return r.name == name })
+			if index < 0 {
+				return nil, fmt.Errorf("-slow has %q: give all, or choose from %s", name, slowRowNames())
+			}
+			selected = append(selected, slowRows[index])
+		}
+	}
+	flag.Visit(func(f *flag.Flag) {
+		for i := 0; f.Name == "seconds" && i < len(selected); i++ {
+			selected[i].seconds = *seconds
+		}
+	})
+	if *seconds < recoveryWindow.Seconds() {
+		return nil, fmt.Errorf("-seconds is %g: with -slow, give at least %g", *seconds, recoveryWindow.Seconds())
+	}
+	return selected, nil
+}
+
+// reportSlowMembers prints each row as soon as it is measured. A row that fails does not stop the others.
+func reportSlowMembers(product) (failures error) {
+	selected, err := selectedSlowRows()
+	if err != nil {
+		return err
+	}
+	// The three disks and the pacer block in system calls, and Go can take milliseconds to reassign their processors.
+	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 4)
+	products := selectedProducts()
+	header := "| condition | measure |"
+	for _, p := range products {
+		header += " " + p.name + " |"
+	}
+	fmt.Print(header, " target |\n", strings.Repeat("|---", len(products)+3), "|\n")
+	for _, r := range selected {
+		readings, err := runSlowRow(r, products)
+		if err != nil {
+			failures = errors.Join(failures, fmt.Errorf("%s failed: %w", r.name, err))
+			fmt.Printf("| %s | **failed** |%s\n", r.title, strings.Repeat(" |", len(products)+1))
+			continue
+		}
+		fmt.Print(slowLines(r, readings))
+	}
+	return failures
+}
+
+// runSlowRow returns the readings by product and round.
+func runSlowRow(r slowRow, products []product) ([][][]reading, error) {
+	readings := make([][][]reading, len(products))
+	for round := range *rounds {
+		for turn := range products {
+			index := (round + turn) % len(products)
+			log.Printf("%s: round %d of %d, %s", r.name, round+1, *rounds, products[index].name)
+			taken, err := runTrial(r, products[index])
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", products[index].name, err)
+			}
+			readings[index] = append(readings[index], taken)
+		}
+	}
+	return readings, nil
+}
+
+func runTrial(r slowRow, p product) ([]reading, error) {
+	c, err := startSlowCluster(p, r.instruments)
+	if err != nil {
+		return nil, err
+	}
+	defer c.close()
+	t := &trial{slowCluster: c, instruments: r.instruments, length: time.Duration(r.seconds * float64(time.Second))}
+	if t.prober, err = newProber(c.cluster); err == nil {
+		unix.Sync()
+		err = r.measure(t)
+	}
+	return t.readings, errors.Join(err, c.check())
+}
+
+// slowLines formats the median of the rounds, with the highest in parentheses.
+func slowLines(r slowRow, readings [][][]reading) (text string) {
+	format := func(value float64) string {
+		switch {
+		case math.IsInf(value, 1):
+			return fmt.Sprint("> ", r.seconds)
+		case value <= 0 || value == math.Trunc(value):
+			return fmt.Sprintf("%.0f", value)
+		}
+		return number(value)
+	}
+	for line, first := range readings[0][0] {
+		cells := []string{r.title, first.measure}
+		for _, rounds := range readings {
+			var values []float64
+			for _, round := range rounds {
+				values = append(values, round[line].value)
+			}
+			cell := format(median(values))
+			if len(values) > 1 {
+				cell += " (" + format(slices.Max(values)) + ")"
+			}
+			cells = append(cells, cell)
+		}
+		text += "| " + strings.Join(append(cells, first.target), " | ") + " |\n"
+	}
+	return text
+}
