@@ -10,6 +10,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -98,7 +99,7 @@ func (p *prober) send(ctx context.Context, member int,
 		seen := p.revision
 		p.lock.Unlock()
 		header, err := attempt(etcdserverpb.NewKVClient(p.connections[member]), seen)
-		if err != nil && (!isOverload(err) || ctx.Err() != nil) {
+		if err != nil && (!isTransient(err) || ctx.Err() != nil) {
 			return fmt.Errorf("member %d: %w", member+1, err)
 		}
 		p.lock.Lock()
@@ -111,6 +112,11 @@ func (p *prober) send(ctx context.Context, member int,
 		p.lock.Unlock()
 		time.Sleep(retryPause)
 	}
+}
+
+// etcd drops proposals during a leadership transfer, and gives that error no code.
+func isTransient(err error) bool {
+	return isOverload(err) || status.Convert(err).Message() == "raft proposal dropped"
 }
 
 // run sends each request when it is due, however many still wait, and returns when all have their responses.

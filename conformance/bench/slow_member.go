@@ -9,6 +9,7 @@ import (
 	"log"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -123,15 +124,17 @@ func useOneCore() error {
 
 // startSlowCluster has the harness start this binary in place of the product's.
 func startSlowCluster(p product, with instruments) (*slowCluster, error) {
-	self, err := os.Executable()
-	if err != nil {
+	self, selfErr := os.Executable()
+	// A member runs in its own directory.
+	program, programErr := filepath.Abs(p.program)
+	if err := errors.Join(selfErr, programErr); err != nil {
 		return nil, err
 	}
 	socket, err := net.ListenUnix("unixpacket", &net.UnixAddr{Name: "@bench-" + rand.Text()})
 	if err != nil {
 		return nil, err
 	}
-	settings, _ := json.Marshal(memberSettings{with, p.program, socket.Addr().String()})
+	settings, _ := json.Marshal(memberSettings{with, program, socket.Addr().String()})
 	c, accepted := &slowCluster{}, make(chan error)
 	go func() { accepted <- c.acceptMembers(socket) }()
 	c.cluster, err = startCluster(product{p.name, p.server, self},

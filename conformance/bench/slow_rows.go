@@ -172,7 +172,8 @@ func recovery(f fault) func(*trial) error {
 		}
 		healthy, slow = healthy.except(member).puts(), slow.except(member).puts()
 		t.record("median put elsewhere in the first second, ms", slow.between(0, time.Second).ms(50), "")
-		t.recordMedian("put elsewhere at the end", healthy, slow.between(t.length-healthyLength, t.length))
+		// The end of the load shows where the latency has settled.
+		t.recordMedian("put elsewhere", healthy, slow.between(t.length-healthyLength, t.length))
 		t.record("time until the median recovered, s", slow.recoverySeconds(healthy.ms(50), t.length), "15")
 		t.recordCounts("")
 		return nil
