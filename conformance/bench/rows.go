@@ -31,6 +31,9 @@ var (
 
 	neighbourRate = measure{"neighbour's requests/s", true, func(s sample) float64 { return s.NeighbourPerSecond }}
 
+	written  = measure{"written KB/request", false, func(s sample) float64 { return s.WrittenKB }}
+	resident = measure{"resident, MiB", false, func(s sample) float64 { return s.ResidentMiB }}
+
 	loadPeak    = measure{"peak while loading, MiB", false, func(s sample) float64 { return s.LoadPeakMiB }}
 	restartPeak = measure{"peak after a restart, MiB", false, func(s sample) float64 { return s.RestartPeakMiB }}
 	anonymous   = measure{"without mapped files, MiB", false, func(s sample) float64 { return s.AnonymousMiB }}
@@ -52,6 +55,8 @@ var rows = []row{
 		prepare: compareAndPuts(500), targets: []target{{cpu, 0.5}, {p99, 0}, {switches, 0}}},
 	{name: "txn", title: "compare-and-put 4 KiB, 100 clients", topology: threeNodes,
 		prepare: compareAndPuts(0), targets: []target{{cpu, 0.25}, {throughput, 0}}},
+	{name: "compaction", title: "compare-and-put 4 KiB with compaction, one node", topology: oneNode,
+		prepare: compactedWrites, targets: []target{{cpu, 0.65}, {written, 0}}},
 	{name: "get", title: "linearizable get 4 KiB, 100 clients", topology: threeNodes,
 		prepare: gets, targets: []target{{cpu, 0.25}, {throughput, 0}}},
 	{name: "list-page", title: "list 1,000 × 4 KiB, one node, plain text", topology: oneNode,
@@ -80,6 +85,8 @@ var rows = []row{
 		prepare: idle, targets: []target{{storeCPU, 1}}},
 	{name: "memory", title: "memory with 256 B values, one node", topology: oneNode,
 		prepare: restarts, targets: []target{{loadPeak, 0.5}, {restartPeak, 0}, {anonymous, 0}, {restartTime, 1}}},
+	{name: "idle-memory", title: "idle with 100,000 values of 512 B, one node", topology: oneNode,
+		prepare: idleMemory, targets: []target{{resident, 1.1}, {anonymous, 0}, {loadPeak, 0}}},
 	{name: "kubernetes", title: "kube-apiserver, Pod and Lease churn", topology: threeNodes,
 		prepare: churn, targets: []target{{storeCPU, 0.55}, {storeP99, 0.6}, {storeMean, 0}}},
 }

@@ -47,6 +47,10 @@ type sample struct {
 	OtherPercent float64
 	// Successful requests of the neighbour, in the rows that have one.
 	NeighbourPerSecond float64 `json:",omitempty"`
+	// What the server passed to write calls per request, in the compaction row.
+	WrittenKB float64 `json:",omitempty"`
+	// The idle-memory row sets this, LoadPeakMiB and AnonymousMiB.
+	ResidentMiB float64 `json:",omitempty"`
 	// The memory row sets these, and no others.
 	RestartSeconds, LoadPeakMiB, RestartPeakMiB, AnonymousMiB float64 `json:",omitempty"`
 }
