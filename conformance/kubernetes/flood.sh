@@ -8,16 +8,11 @@ set -euo pipefail
 
 # shellcheck source=conformance/kubernetes/cluster.sh
 source "$(dirname "${BASH_SOURCE[0]}")/cluster.sh"
+# shellcheck source=conformance/kubernetes/requests.sh
+source "$root/conformance/kubernetes/requests.sh"
 
 nodes=20
-# A kubelet renews its Lease at this interval, and gives up on a request after as long.
-renewal_seconds=10
-api="https://127.0.0.1:${apiserver_ports[cached]}"
-leases=/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases
 refusal='database space exceeded'
-
-# kubectl would spend more CPU on starting than the servers do on its request.
-request() { curl --silent --no-progress-meter --cacert "$dir/cached/apiserver.crt" --oauth2-bearer admin "$@"; }
 
 # The control has the same main quota, and none by prefix.
 start_cluster() {
@@ -42,28 +37,15 @@ cycle_pod() { pod "$1" && delete_pod "$1"; }
 
 fill() {
   kubectl create namespace flood && kubectl create namespace quiet &&
-    within 120 kubectl get serviceaccount --namespace=quiet default && pod earlier &&
-    jq -n --argjson count $nodes 'range(1; $count + 1) | {apiVersion: "coordination.k8s.io/v1", kind: "Lease",
-      metadata: {name: "node-\(.)", namespace: "kube-node-lease"}, spec: {holderIdentity: "node-\(.)", leaseDurationSeconds: 40}}' |
-    create
-}
-
-# Logs the status and the duration of each renewal.
-start_renewals() {
-  while sleep 1 && [[ ! -e "$dir/renewals.stop" ]]; do
-    request --parallel --max-time $renewal_seconds --request PATCH --header 'Content-Type: application/merge-patch+json' \
-      --data "{\"spec\": {\"renewTime\": \"$(date -u +%FT%T.%6NZ)\"}}" --output /dev/null \
-      --write-out '%{http_code} %{time_total} %{url}\n' "$api$leases/node-[1-$nodes]" || true
-  done >"$dir/renewals.log" 2>&1 &
-  pids[renewals]=$!
+    within 120 kubectl get serviceaccount --namespace=quiet default && pod earlier && create_leases
 }
 
 # Keeps 16 creates of 100 KB in flight, also once they are refused. API Priority and Fairness exempts this user.
 start_flood() {
   jq -n '{apiVersion: "v1", kind: "ConfigMap", metadata: {generateName: "flood-"}, data: {data: ("x" * 100000)}}' >"$dir/configmap.json"
   while [[ ! -e "$dir/flood.stop" ]]; do
-    request --parallel --parallel-max 16 --max-time 60 --header 'Content-Type: application/json' --data "@$dir/configmap.json" \
-      "$api/api/v1/namespaces/flood/configmaps?fieldManager=flood-[1-64]" | grep -o "$refusal" || true
+    request cached '/api/v1/namespaces/flood/configmaps?fieldManager=flood-[1-64]' --parallel --parallel-max 16 --max-time 60 \
+      --header 'Content-Type: application/json' --data "@$dir/configmap.json" | grep -o "$refusal" || true
   done >"$dir/flood.log" 2>&1 &
   pids[flood]=$!
 }
@@ -75,18 +57,7 @@ start_pods() {
   pids[pods]=$!
 }
 
-# end_loop NAME: lets the requests in flight finish, so that its log has them.
-end_loop() {
-  touch "$dir/$1.stop"
-  wait "${pids[$1]}"
-  unset "pids[$1]"
-}
-
 refusals() { grep -c "$refusal" "$dir/flood.log"; }
-
-renewals() { wc -l <"$dir/renewals.log"; }
-
-exceeds() { (($("$2") > $1)); }
 
 # Lasts for two of a kubelet's intervals, and until every node has tried again.
 flood_continues() {
@@ -95,10 +66,6 @@ flood_continues() {
   refused="$(refusals)" && renewed="$(renewals)" && within 60 exceeds "$refused" refusals &&
     within 60 exceeds $((renewed + 2 * nodes)) renewals
 }
-
-renewed_on_time() { ! grep -v '^200 ' "$dir/renewals.log"; }
-
-slowest_renewal() { awk '$2 > slowest { slowest = $2 } END { printf "%.2f", slowest }' "$dir/renewals.log"; }
 
 pods_cycled() { grep -q '^ok$' "$dir/pods.log" && ! grep -B1 '^failed$' "$dir/pods.log"; }
 
@@ -118,7 +85,7 @@ fails() { ! "$@"; }
 trial() {
   check "$name: the API server and the controllers start" start_cluster || return
   check "$name: $nodes nodes have Leases, and another namespace has a Pod" fill || return
-  start_renewals
+  start_renewals cached
   check "$name: the Leases are renewed" within 60 exceeds $nodes renewals || return
   start_flood
   start_pods
