@@ -1,5 +1,8 @@
 //! Protobuf's wire format, for messages without generated code.
 
+use bytes::Buf;
+use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
+
 #[derive(Clone, Copy)]
 pub(super) enum Field<'a> {
     Number(u64),
@@ -44,36 +47,23 @@ pub(super) fn number_of(fields: &[(u64, Field<'_>)], wanted: u64) -> i64 {
 /// A field that holds a string or a message.
 pub(super) fn encode(number: u32, bytes: &[u8]) -> Vec<u8> {
     let mut encoded = vec![];
-    prost::encoding::encode_key(number, prost::encoding::WireType::LengthDelimited, &mut encoded);
-    prost::encoding::encode_varint(bytes.len() as u64, &mut encoded);
+    encode_key(number, WireType::LengthDelimited, &mut encoded);
+    encode_varint(bytes.len() as u64, &mut encoded);
     encoded.extend_from_slice(bytes);
     encoded
 }
 
 fn next<'a>(input: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
-    let little_endian = |bytes: &[u8]| bytes.iter().rev().fold(0_u64, |sum, byte| (sum << 8) | u64::from(*byte));
-    let tag = varint(input).filter(|tag| *tag >= 8)?;
-    let field = match tag & 7 {
-        0 => Field::Number(varint(input)?),
-        1 => Field::Number(little_endian(take(input, 8)?)),
-        2 => {
-            let length = varint(input)?;
-            Field::Bytes(take(input, length)?)
+    let (number, wire_type) = decode_key(input).ok()?;
+    let field = match wire_type {
+        WireType::Varint => Field::Number(decode_varint(input).ok()?),
+        WireType::SixtyFourBit => Field::Number(input.try_get_u64_le().ok()?),
+        WireType::ThirtyTwoBit => Field::Number(input.try_get_u32_le().ok()?.into()),
+        WireType::LengthDelimited => {
+            let length = usize::try_from(decode_varint(input).ok()?).ok()?;
+            Field::Bytes(input.split_off(..length)?)
         }
-        5 => Field::Number(little_endian(take(input, 4)?)),
-        _ => return None,
+        WireType::StartGroup | WireType::EndGroup => return None,
     };
-    Some((tag >> 3, field))
-}
-
-fn varint(input: &mut &[u8]) -> Option<u64> {
-    let length = input.iter().take(10).position(|byte| *byte < 0x80)? + 1;
-    Some(take(input, length as u64)?.iter().rev().fold(0, |sum, byte| (sum << 7) | u64::from(*byte & 0x7f)))
-}
-
-fn take<'a>(input: &mut &'a [u8], length: u64) -> Option<&'a [u8]> {
-    let whole: &'a [u8] = input;
-    let (taken, rest) = whole.split_at_checked(usize::try_from(length).ok()?)?;
-    *input = rest;
-    Some(taken)
+    Some((number.into(), field))
 }

@@ -4,6 +4,7 @@ use crate::stores::setup::environment;
 use netsy_e2e::{Kind, netsy_only};
 use netsy_fakestore::{BUCKET, Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 use std::process::Command;
+use std::time::Duration;
 
 /// Whether the command succeeded, and its output.
 fn check(store: &FakeStore, variables: &[(&str, &str)], arguments: &[&str]) -> (bool, String) {
@@ -46,6 +47,20 @@ async fn the_live_check_gives_the_cost_or_what_is_missing() {
     let (passed, output) = check(&store, &[("NETSY_ENCRYPTION_KEYS", key.as_str())], &["--live"]);
     assert!(!passed && output.contains("missing permission: s3:PutObject"), "{output}");
     assert!(output.lines().any(|line| line.contains("FAILED") && line.ends_with(&key)), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_slow_writes_do_not_decide_the_cost() {
+    netsy_only!();
+    let store = FakeStore::start(Dialect::S3).await.unwrap();
+    let delay = |key| Fault::new(Calls::new(Op::Put, key), FaultKind::Delay(Duration::from_secs(1)));
+    let delayed = [store.inject(delay("*/timed-0")), store.inject(delay("*/timed-4")), store.inject(delay("*").once())];
+    let (passed, output) = check(&store, &[], &["--live"]);
+    assert!(passed && delayed.iter().all(|fault| fault.hits() == 1), "{output}");
+    let line = output.lines().find(|line| line.contains("through the bucket")).expect(&output);
+    let dollars = line.split(['$', ' ']).find_map(|word| word.parse::<u32>().ok());
+    // A write of a second gives $18, and the mean of the nine gives $73.
+    assert!(dollars > Some(100), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,8 +3,9 @@
 use http::StatusCode;
 use object_store::Error;
 
-use super::symptom::{OTHER_DENIALS, Symptom, Symptoms, element};
+use super::symptom::{OTHER_DENIALS, Symptom, Symptoms};
 use super::wire::{Outcome, OutcomeSlot, chain};
+use super::xml::element;
 use crate::bucket::{ErrorKind, StoreError};
 use crate::credentials;
 

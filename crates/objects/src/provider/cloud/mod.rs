@@ -17,6 +17,7 @@ mod symptom;
 mod trust;
 mod upload;
 mod wire;
+mod xml;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ use object_store::{
 
 use self::errors::{NotWritten, classify, classify_conditional, no_object};
 use self::upload::CloudUpload;
-use self::wire::OutcomeSlot;
+use self::wire::{OfProbe, OutcomeSlot};
 use crate::bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
     Version, check_key, key_error,
@@ -165,6 +166,7 @@ impl CloudBucket {
         let note = OutcomeSlot::default();
         let mut options = PutOptions { mode, attributes: self.attributes(), ..PutOptions::default() };
         options.extensions.insert(note.clone());
+        OfProbe::mark(key, &mut options.extensions);
         match self.once.put_opts(&path, PutPayload::from_bytes(bytes), options).await {
             Ok(put) => match self.version(put.e_tag, put.version) {
                 Some(version) => Ok(Some(version)),
@@ -178,8 +180,9 @@ impl CloudBucket {
     }
 
     /// `None` if there is no such object.
-    async fn get_with(&self, op: &'static str, key: &str, options: GetOptions) -> Result<Option<GetResult>> {
+    async fn get_with(&self, op: &'static str, key: &str, mut options: GetOptions) -> Result<Option<GetResult>> {
         let path = self.path(op, key)?;
+        OfProbe::mark(key, &mut options.extensions);
         match self.retrying.get_opts(&path, options).await {
             Ok(found) => Ok(Some(found)),
             Err(e @ Error::NotFound { .. }) if no_object(&chain(&e)) => Ok(None),

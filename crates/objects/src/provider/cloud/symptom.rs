@@ -1,6 +1,7 @@
 //! What an error from `object_store`, or the body of a store's error response, reports.
 
 use super::errors::FOREIGN_404;
+use super::xml::element;
 use crate::credentials::{REJECTED, UNOBTAINABLE};
 
 /// One fact that an error reports. An error can report several.
@@ -119,11 +120,6 @@ const REMARKS: Table = &[
     (Symptom::NotTls, &["InvalidContentType"]),
     (Symptom::MetadataService, &["169.254.169.254", "metadata.google.internal"]),
 ];
-
-/// The text of the first element with this name.
-pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    Some(xml.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0)
-}
 
 /// All the symptoms of one error.
 pub(super) struct Symptoms(Vec<Symptom>);

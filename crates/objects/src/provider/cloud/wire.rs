@@ -15,7 +15,6 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
-use object_store::path::Path;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -23,10 +22,11 @@ use super::super::timeout_for;
 use super::budget::{RetryBudget, Target};
 use super::errors::{FOREIGN_404, has_throttling_code, is_stores_404, redacted};
 use super::proxy::Proxies;
-use super::{checksum, trust};
+use super::{checksum, trust, xml};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
 use crate::credentials::env;
+use crate::probe::PROBE_PREFIX;
 
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Idle connections are dropped before the store is likely to close them, because a request on a closing connection
@@ -52,6 +52,19 @@ pub(crate) struct OutcomeSlot(Arc<Mutex<Option<Outcome>>>);
 impl OutcomeSlot {
     pub fn get(&self) -> Option<Outcome> {
         self.0.lock().clone()
+    }
+}
+
+/// A request extension that marks a read or write of a probe's object. Only those responses show the bucket's current
+/// settings, because other objects may be older than a setting.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct OfProbe;
+
+impl OfProbe {
+    pub(super) fn mark(key: &str, extensions: &mut http::Extensions) {
+        if key.starts_with(PROBE_PREFIX) {
+            extensions.insert(Self);
+        }
     }
 }
 
@@ -209,7 +222,7 @@ impl HttpService for Wire {
         let plain = parts_back.status.is_success() || parts.method == Method::HEAD;
         if plain {
             record(parts_back.status, "");
-            if let Some(metrics) = self.metrics.as_ref().filter(|_| parts.uri.path().contains("probe")) {
+            if let Some(metrics) = self.metrics.as_ref().filter(|_| parts.extensions.get::<OfProbe>().is_some()) {
                 metrics.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).observe(&parts_back.headers);
             }
         }
@@ -217,11 +230,8 @@ impl HttpService for Wire {
         let lists = parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query);
         if plain && lists {
             let page = http_body_util::BodyExt::collect(body).await?.to_bytes();
-            if let Some(format) = listing_format(&page) {
-                return Ok(HttpResponse::from_parts(
-                    parts_back,
-                    HttpResponseBody::from(without_foreign_keys(&page, format)),
-                ));
+            if let Some(listing) = xml::own_listing(&page) {
+                return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(listing)));
             }
             // Report it as a server error, so that it is retried.
             parts_back.status = StatusCode::INTERNAL_SERVER_ERROR;
@@ -293,49 +303,6 @@ async fn error_text(body: IdleTimeoutBody) -> String {
 /// Whether a GET with this query lists objects.
 pub(crate) fn is_list_query(query: &str) -> bool {
     query.split('&').any(|pair| pair.starts_with("list-type=") || pair == "comp=list")
-}
-
-/// The XML tags of a listing.
-struct ListingFormat {
-    root: &'static str,
-    object: (&'static str, &'static str),
-    key: (&'static str, &'static str),
-}
-
-/// S3 and GCS, then Azure.
-static LISTING_FORMATS: [ListingFormat; 2] = [
-    ListingFormat { root: "ListBucketResult", object: ("<Contents>", "</Contents>"), key: ("<Key>", "</Key>") },
-    ListingFormat { root: "EnumerationResults", object: ("<Blob>", "</Blob>"), key: ("<Name>", "</Name>") },
-];
-
-/// The page's format, or `None` if it is not a listing.
-///
-/// Amazon S3 may return an error body with status 200, which `object_store` reads as an empty last page. The log would
-/// then seem to end early, and snapshot parts would seem unreferenced.
-fn listing_format(page: &[u8]) -> Option<&'static ListingFormat> {
-    (0..page.len()).find_map(|at| LISTING_FORMATS.iter().find(|format| page[at..].starts_with(format.root.as_bytes())))
-}
-
-/// Removes keys that netsy cannot have written from a page of a listing.
-///
-/// A key that is not a valid `object_store` path, such as `a//b`, would fail the whole listing, and a directory marker,
-/// `a/`, would be reported as `a`.
-fn without_foreign_keys(page: &Bytes, format: &ListingFormat) -> Bytes {
-    let (start, end) = format.object;
-    let Ok(mut rest) = std::str::from_utf8(page) else { return page.clone() };
-    // Control characters are escaped as `&#…;`.
-    let has_path = |key: &str| !key.ends_with('/') && !key.contains("&#") && Path::parse(key).is_ok();
-    let mut kept = String::with_capacity(rest.len());
-    while let Some(begin) = rest.find(start)
-        && let Some(length) = rest[begin..].find(end)
-    {
-        let (object, after) = rest.split_at(begin + length + end.len());
-        let key = object.split_once(format.key.0).and_then(|(_, key)| key.split_once(format.key.1));
-        kept.push_str(if key.is_none_or(|(key, _)| has_path(key)) { object } else { &object[..begin] });
-        rest = after;
-    }
-    kept.push_str(rest);
-    kept.into()
 }
 
 /// `route` follows the error's text.

@@ -1,10 +1,13 @@
 //! The parameters of a request. They are percent-encoded bytes, since a key need not be text.
 
 use crate::command::backup::point;
-use anyhow::{Context, bail};
+use anyhow::{bail, ensure};
 use netsy_backup::Point;
 use netsy_backup::undo::Scope;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::collections::BTreeMap;
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'-').remove(b'_');
 
 pub struct Query(BTreeMap<String, Vec<u8>>);
 
@@ -13,8 +16,11 @@ impl Query {
         let mut parameters = BTreeMap::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let value = decode(value).with_context(|| format!("{name} has a % without two hexadecimal digits"))?;
-            parameters.insert(name.to_owned(), value);
+            let bytes: Vec<u8> = percent_decode_str(value).collect();
+            // Each escape is two bytes shorter once decoded. The library keeps a malformed one as it is.
+            let is_valid = bytes.len() + 2 * value.matches('%').count() == value.len();
+            ensure!(is_valid, "{name} has a % without two hexadecimal digits");
+            parameters.insert(name.to_owned(), bytes);
         }
         Ok(Self(parameters))
     }
@@ -55,28 +61,7 @@ impl Query {
 
 /// As a parameter's value.
 pub fn encode(bytes: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) {
-            text.push(char::from(*byte));
-        } else {
-            text += &format!("%{byte:02X}");
-        }
-    }
-    text
-}
-
-fn decode(text: &str) -> Option<Vec<u8>> {
-    let (mut rest, mut bytes) = (text.bytes(), Vec::new());
-    while let Some(byte) = rest.next() {
-        if byte == b'%' {
-            let (high, low) = (char::from(rest.next()?).to_digit(16)?, char::from(rest.next()?).to_digit(16)?);
-            bytes.push((high * 16 + low) as u8);
-        } else {
-            bytes.push(byte);
-        }
-    }
-    Some(bytes)
+    percent_encode(bytes, ESCAPED).to_string()
 }
 
 #[cfg(test)]

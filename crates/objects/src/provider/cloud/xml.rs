@@ -1,0 +1,106 @@
+//! What netsy reads of a store's XML before `object_store` does.
+
+use bytes::Bytes;
+use object_store::path::Path;
+use quick_xml::Reader;
+use quick_xml::escape::unescape;
+use quick_xml::events::Event;
+
+/// Azure sends one, and the reader's positions would not count it.
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// The text of the first element with this name, still escaped. An error's XML may be truncated or badly escaped.
+pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let xml = xml.trim_start_matches(BYTE_ORDER_MARK);
+    let mut reader = Reader::from_str(xml);
+    let config = reader.config_mut();
+    (config.allow_dangling_amp, config.allow_unmatched_ends, config.check_end_names) = (true, true, false);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) if tag.local_name().as_ref() == name.as_bytes() => {
+                let span = reader.read_to_end(tag.name()).ok()?;
+                return xml.get(span.start as usize..span.end as usize);
+            }
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
+/// A page of a listing without the keys that netsy cannot have written, or `None` if it is not a listing.
+///
+/// A key that is not a valid `object_store` path, such as `a//b`, would fail the whole listing, and a directory marker,
+/// `a/`, would be reported as `a`. Amazon S3 may return an error body with status 200, which `object_store` reads as an
+/// empty last page. The log would then seem to end early, and snapshot parts would seem unreferenced.
+pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
+    let page = String::from_utf8_lossy(page);
+    let page = page.trim_start_matches(BYTE_ORDER_MARK);
+    let has_path = |key: &str| unescape(key).is_ok_and(|key| !key.ends_with('/') && Path::parse(key).is_ok());
+    let (mut reader, mut is_listing) = (Reader::from_str(page), false);
+    reader.config_mut().allow_dangling_amp = true;
+    let (mut kept, mut copied) = (String::with_capacity(page.len()), 0);
+    loop {
+        let start = reader.buffer_position() as usize;
+        let tag = match reader.read_event().ok()? {
+            Event::Start(tag) | Event::Empty(tag) if !is_listing => {
+                is_listing = matches!(tag.local_name().as_ref(), b"ListBucketResult" | b"EnumerationResults");
+                is_listing.then_some(tag)?
+            }
+            Event::Start(tag) => tag,
+            Event::Eof => return is_listing.then(|| (kept + &page[copied..]).into()),
+            _ => continue,
+        };
+        // S3 and GCS, then Azure.
+        let key = match tag.local_name().as_ref() {
+            b"Contents" => "Key",
+            b"Blob" => "Name",
+            _ => continue,
+        };
+        reader.read_to_end(tag.name()).ok()?;
+        let end = reader.buffer_position() as usize;
+        if !element(page.get(start..end)?, key).is_none_or(has_path) {
+            kept.push_str(&page[copied..start]);
+            copied = end;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_loses_exactly_its_foreign_keys() {
+        for (root, object, key) in [("ListBucketResult", "Contents", "Key"), ("EnumerationResults", "Blob", "Name")] {
+            let page = |keys: &[&str]| {
+                let objects: Vec<_> = keys
+                    .iter()
+                    .map(|text| format!("<{object}><{key}>{text}</{key}><Size>1</Size></{object}>"))
+                    .collect();
+                format!("<?xml version=\"1.0\"?><{root} xmlns=\"x\"><Name>b/</Name>{}</{root}>", objects.concat())
+            };
+            let all = page(&["a/", "é/a", "a//b", "a&#1;", "a&#0;", "a&#43;b", "a/../b", "z", "z&#47;"]);
+            for start in ["", "\u{feff}"] {
+                let own = own_listing(format!("{start}{all}").as_bytes());
+                assert_eq!(own, Some(page(&["é/a", "a&#43;b", "z"]).into()));
+            }
+            assert!(own_listing(format!("<{root}/>").as_bytes()).is_some());
+            for other in
+                [String::new(), format!("<Error><Message>no {root}</Message></Error>"), format!("<a><{root}/></a>")]
+            {
+                assert_eq!(own_listing(other.as_bytes()), None, "{other}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_element_is_found_in_malformed_errors_too() {
+        for xml in [
+            "\u{feff}<?xml version=\"1.0\"?><Error><Code>a</Code></Error>",
+            "<Error><!-- <Code>b</Code> --><Code xmlns=\"x\">a</Code><Message>cut sho",
+            "status 403: <Error><Message>R&D<br></Message></b><Code>a</Code>",
+        ] {
+            assert_eq!((element(xml, "Code"), element(xml, "Key")), (Some("a"), None), "{xml}");
+        }
+    }
+}
