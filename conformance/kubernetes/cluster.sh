@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Shared by the checks here: `netsy etcd` under kube-apiserver and its controllers, without kubelets.
+# Shared by the scripts of this directory: `netsy etcd` under kube-apiserver and its controllers, without kubelets.
 
 # shellcheck source=conformance/clients/common.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../clients/common.sh"
