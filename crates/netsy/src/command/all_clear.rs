@@ -38,15 +38,79 @@ pub fn tolerance(status: &Value) -> String {
     format!("healthy voters: {healthy}; {spare}\n")
 }
 
+/// The IDs and client URLs of the voters that make no report to other nodes, as those of earlier releases do not.
+pub fn unreported(status: &Value) -> Vec<(String, Vec<String>)> {
+    let nodes = list(&status["nodes"]).iter().filter(|node| node.get("healthy").is_some_and(Value::is_null));
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    nodes
+        .filter_map(|node| Some((text(&node["name"])?, list(&node["client_urls"]).iter().filter_map(text).collect())))
+        .collect()
+}
+
+/// Judges such a voter by its `own` status. If the voter does not count, the reason joins the problems.
+pub fn add_own_status(status: &mut Value, id: &str, own: anyhow::Result<Value>) {
+    let checked = own.and_then(|own| {
+        let is_same = own["seen_by"] == id && ["id", "uid"].iter().all(|f| own["cluster"][f] == status["cluster"][f]);
+        ensure!(is_same, "another node responds at its client URL");
+        if [&own, &*status].iter().all(|seen| seen["cluster"]["primary"] == id) && voters(&own) == voters(status) {
+            status["cluster"]["voters_confirmed"] = true.into();
+        }
+        // A status has one problem for each voter that is not connected. If both nodes miss it, neither is at fault.
+        let (problems, missed) = (list(&own["trouble"]), missed_voters(status));
+        let excused = missed_voters(&own).iter().filter(|name| missed.contains(name)).count();
+        let texts: Vec<_> = problems.iter().filter_map(Value::as_str).collect();
+        ensure!(problems.len() <= excused, "{}", texts.join("; "));
+        Ok(())
+    });
+    let nodes = status["nodes"].as_array_mut().into_iter().flatten();
+    nodes.filter(|node| node["name"] == id).for_each(|node| node["healthy"] = checked.is_ok().into());
+    let healthy = list(&status["nodes"]).iter().filter(|node| node["healthy"] == true).count() as u64;
+    let cluster = &mut status["cluster"];
+    let needed = cluster["needed_voters"].as_u64().filter(|_| cluster["voters_confirmed"] == true);
+    cluster["healthy_voters"] = healthy.into();
+    cluster["spare_voters"] = needed.map_or(0, |needed| healthy.saturating_sub(needed)).into();
+    if let Err(error) = checked {
+        let problem = format!("voter {id} was asked directly, and does not count as healthy: {error:#}");
+        status["trouble"] = [list(&status["trouble"]), &[problem.into()]].concat().into();
+    }
+}
+
+fn missed_voters(status: &Value) -> Vec<&Value> {
+    let nodes = list(&status["nodes"]).iter();
+    nodes.filter(|node| node["voter"] == true && node["connected"] == false).map(|node| &node["name"]).collect()
+}
+
+/// What decides how many voters are needed.
+fn voters(status: &Value) -> Vec<&Value> {
+    let nodes = list(&status["nodes"]).iter().filter(|node| node["voter"] == true || node["voter_lost"] == true);
+    let settings = ["quorum", "copies_min", "elections"].map(|name| &status["cluster"][name]);
+    nodes.flat_map(|node| [&node["name"], &node["voter"]]).chain(settings).collect()
+}
+
+/// Whether the responding node has a Primary, but may have missed a change of the voters.
+pub fn is_unconfirmed(status: &Value) -> bool {
+    !status["cluster"]["primary"].is_null() && status["cluster"]["voters_confirmed"] == false
+}
+
 /// Fails unless the cluster keeps serving without the node that has this ID.
 pub fn can_stop(status: &Value, id: &str) -> anyhow::Result<()> {
     let nodes = list(&status["nodes"]);
-    let node = nodes.iter().find(|node| node["name"] == id).with_context(|| {
+    if !nodes.iter().any(|node| node["name"] == id) {
         let names: Vec<_> = nodes.iter().filter_map(|n| n["member_name"].as_str().or(n["name"].as_str())).collect();
-        format!("--can-stop {id:?} is not a node of this cluster: use one of {}", printable::line(&names.join(", ")))
-    })?;
-    let can_stop = node["can_stop"].as_bool().context("the responding node is too old to tell: ask an upgraded one")?;
-    ensure!(can_stop, "the cluster may stop serving without that node: fix any problem above, or add a voter");
+        bail!("--can-stop {id:?} is not a node of this cluster: use one of {}", printable::line(&names.join(", ")));
+    }
+    let needed = status["cluster"].get("needed_voters");
+    let needed = needed.context("the responding node is too old to tell: ask an upgraded one")?;
+    ensure!(
+        !is_unconfirmed(status),
+        "the Primary has not confirmed that the responding node knows the current voters: fix any problem above, or ask the \
+         Primary"
+    );
+    let others = nodes.iter().filter(|node| node["name"] != id && node["healthy"] == true).count() as u64;
+    ensure!(
+        needed.as_u64().is_some_and(|needed| others >= needed),
+        "the cluster may stop serving without that node: fix any problem above, or add a voter"
+    );
     Ok(())
 }
 
@@ -76,9 +140,65 @@ mod tests {
         assert!(judge(&old).is_err_and(|error| error.to_string().contains("the Primary is too old")));
     }
 
+    /// As n3 sees a cluster in which the Primary n1, and n2, run an earlier release.
+    fn during_upgrade() -> Value {
+        let node = |name: &str, healthy: Option<bool>| json!({ "name": name, "voter": true, "healthy": healthy });
+        json!({
+            "cluster": { "uid": "u", "primary": "n1", "quorum": -1, "healthy_voters": 1, "needed_voters": 2, "voters_confirmed": false },
+            "nodes": [node("n1", None), node("n2", None), node("n3", Some(true))],
+            "trouble": [],
+        })
+    }
+
+    #[test]
+    fn a_voter_of_an_earlier_release_counts_only_by_its_own_status() {
+        type Change = fn(&mut Value);
+        // The node whose status differs, and whether n1, n2 and n3 can stop.
+        let cases: [(&str, Change, [bool; 3]); 9] = [
+            ("n1", |_| {}, [true; 3]),
+            ("n2", |own| own["trouble"] = json!(["the disk is full"]), [false, true, false]),
+            ("n1", |own| own["trouble"] = json!(["the disk is full"]), [true, false, false]),
+            ("n2", |own| own["seen_by"] = json!("n3"), [false, true, false]),
+            ("n2", |own| own["cluster"]["uid"] = json!("another"), [false, true, false]),
+            ("n2", |own| own["cluster"]["quorum"] = json!(2), [true; 3]),
+            ("n1", |own| own["cluster"]["quorum"] = json!(2), [false; 3]),
+            ("n1", |own| own["cluster"]["primary"] = json!("n2"), [false; 3]),
+            ("n1", |own| own["nodes"][1]["voter"] = json!(false), [false; 3]),
+        ];
+        for (case, (changed, change, expected)) in cases.into_iter().enumerate() {
+            let mut status = during_upgrade();
+            for (id, _) in unreported(&status) {
+                let mut own = during_upgrade();
+                own["seen_by"] = json!(id);
+                if id == changed {
+                    change(&mut own);
+                }
+                add_own_status(&mut status, &id, Ok(own));
+            }
+            assert_eq!(["n1", "n2", "n3"].map(|id| can_stop(&status, id).is_ok()), expected, "case {case}");
+            assert_eq!(status["cluster"]["spare_voters"] == 1, expected == [true; 3], "case {case}");
+        }
+        let mut status = during_upgrade();
+        add_own_status(&mut status, "n2", Err(anyhow::anyhow!("connection refused")));
+        assert!(status["trouble"][0].as_str().is_some_and(|problem| problem.ends_with("connection refused")));
+        assert_eq!(status["cluster"]["healthy_voters"], 1);
+    }
+
+    #[test]
+    fn a_missing_voter_counts_against_another_only_if_the_responding_node_reaches_it() {
+        for (is_missed_by_both, problems, is_healthy) in [(true, 1, true), (true, 2, false), (false, 1, false)] {
+            let (mut status, mut own) = (during_upgrade(), during_upgrade());
+            status["nodes"][1]["connected"] = json!(!is_missed_by_both);
+            own["nodes"][1]["connected"] = json!(false);
+            (own["seen_by"], own["trouble"]) = (json!("n1"), json!(vec!["a problem"; problems]));
+            add_own_status(&mut status, "n1", Ok(own));
+            assert_eq!(can_stop(&status, "n2").is_ok(), is_healthy, "{status}");
+        }
+    }
+
     #[test]
     fn a_node_of_an_earlier_release_lets_no_node_stop() {
-        assert!(can_stop(&json!({ "nodes": [{ "name": "n1", "can_stop": true }] }), "n1").is_ok());
-        assert!(can_stop(&json!({ "nodes": [{ "name": "n1" }] }), "n1").is_err());
+        let refusal = can_stop(&json!({ "nodes": [{ "name": "n1" }] }), "n1").unwrap_err();
+        assert!(refusal.to_string().contains("too old"));
     }
 }

@@ -20,6 +20,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PREFIXES_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `--check` waits for a verdict on the bucket. A new Primary begins its first check after five seconds.
 const VERDICT_WAIT_MAX: Duration = Duration::from_secs(15);
+/// How long `--can-stop` waits for a replica to learn of a change of the voters. It reads the manifest every two seconds.
+const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 const UNKNOWN: &str = "unknown";
 
 #[derive(Args)]
@@ -101,7 +103,19 @@ async fn check(args: &StatusArgs) -> anyhow::Result<()> {
 }
 
 async fn can_stop(args: &StatusArgs, name: &str) -> anyhow::Result<()> {
-    let status = fetch(&args.node).await?;
+    let began = tokio::time::Instant::now();
+    // A node keeps the reports of the others for a second, so those in the first status may predate this command.
+    fetch(&args.node).await?;
+    let status = loop {
+        tokio::time::sleep(PAUSE).await;
+        let mut status = fetch(&args.node).await?;
+        for (id, client_urls) in all_clear::unreported(&status) {
+            all_clear::add_own_status(&mut status, &id, fetch(&args.node.for_member(&client_urls)).await);
+        }
+        if !all_clear::is_unconfirmed(&status) || began.elapsed() >= CONFIRMATION_WAIT_MAX {
+            break status;
+        }
+    };
     say(&if args.json { format!("{status:#}\n") } else { problems(&status) + &tolerance(&status) })?;
     all_clear::can_stop(&status, &MemberNames::of(&status).id(name))?;
     if args.json { Ok(()) } else { say(&format!("{name} can be stopped\n")) }

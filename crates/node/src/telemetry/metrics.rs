@@ -2,7 +2,6 @@
 
 use super::alarm_causes::AlarmCauses;
 use super::etcd::EtcdMetrics;
-use super::overdraft::Overdraft;
 use super::quota::Usage;
 use crate::error::{NodeError, Unavailable};
 use netsy_api::ids::NodeId;
@@ -256,7 +255,6 @@ pub struct Metrics {
     /// The database usage that is checked against the quota.
     pub(crate) usage: Usage,
     pub(crate) alarm_causes: AlarmCauses,
-    pub(crate) overdraft: Overdraft,
     local_fault: Mutex<Option<String>>,
 }
 

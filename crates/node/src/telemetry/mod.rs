@@ -7,7 +7,6 @@ pub(crate) mod faults;
 pub mod metrics;
 pub(crate) mod operations;
 pub(crate) mod outage;
-pub(crate) mod overdraft;
 pub(crate) mod quota;
 pub mod trace;
 

@@ -7,6 +7,7 @@
 mod batch;
 mod no_op;
 mod nospace;
+pub(crate) mod overdraft;
 pub(crate) mod primary;
 pub(crate) mod proposal;
 pub(crate) mod publisher;
@@ -21,6 +22,7 @@ use crate::admission::Permit;
 use crate::error::{LogStopped, NodeError, Unavailable};
 use crate::host::Host;
 use crate::telemetry::trace;
+use crate::write::overdraft::Overdraft;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Claim, Proposal, Responder, Response};
 use crate::write::queue::OpQueue;
@@ -76,6 +78,7 @@ pub(crate) enum Command {
 pub(crate) struct LogThread {
     /// Operations that the engine requested.
     pub(crate) queue: OpQueue,
+    pub(crate) overdraft: Overdraft,
     commands: mpsc::Sender<Command>,
     /// Incremented when a task starts and when it ends, so it is odd while one runs.
     tasks: AtomicU64,
@@ -90,7 +93,8 @@ impl LogThread {
     pub(crate) fn new(host: Arc<Host>) -> (Self, mpsc::Receiver<Command>) {
         let (commands, receiver) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let (tasks, paused, durable) = (AtomicU64::new(0), AtomicBool::new(false), watch::Sender::new(LocalSeq(0)));
-        (Self { queue: OpQueue::default(), commands, tasks, paused, durable, host }, receiver)
+        let (queue, overdraft) = (OpQueue::default(), Overdraft::default());
+        (Self { queue, overdraft, commands, tasks, paused, durable, host }, receiver)
     }
 
     /// Proposes a write and waits for it to commit. If `cancelled` resolves before evaluation begins, the write fails

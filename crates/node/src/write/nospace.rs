@@ -22,7 +22,7 @@ impl LogWorker {
             return result;
         }
         let (overdraft, refused, compacted) =
-            (&self.metrics.overdraft, store.take_refused_puts(), store.compact_revision());
+            (&self.handle.overdraft, store.take_refused_puts(), store.compact_revision());
         let free_bytes = self.db_bytes_max.saturating_sub(self.metrics.usage.bytes());
         match refused.first() {
             Some(_) if overdraft.allows_updates(&refused, compacted, free_bytes) => {

@@ -30,6 +30,22 @@ async fn no_healthy_voter_can_stop_while_another_is_down() {
 }
 
 #[tokio::test]
+async fn a_replica_judges_by_the_quorum_that_the_primary_has_just_set() {
+    netsy_only!();
+    let mut nodes = Nodes::new(3, "");
+    nodes.start().await;
+    nodes.await_voters(1, 3).await;
+    let primary = nodes.primary().await;
+    let can_stop = || nodes.command(primary % 3 + 1, &["status", "--can-stop", "n1"]);
+    eventually("the replica counts every voter", || can_stop().is_ok_and(|output| output.contains("voters: 3"))).await;
+    for (quorum, spare) in [(0, 2), (-1, 1)].repeat(3) {
+        nodes.command(primary, &["cluster", "set", &format!("--quorum={quorum}")]).unwrap();
+        let output = can_stop().unwrap();
+        assert!(output.contains(&format!("survives the loss of {spare}")), "quorum {quorum}: {output}");
+    }
+}
+
+#[tokio::test]
 async fn a_store_in_the_data_directory_gets_no_all_clear() {
     netsy_only!();
     let mut server = member("solo", "http", &[]);

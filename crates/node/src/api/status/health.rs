@@ -1,5 +1,6 @@
 //! What is wrong with each node, as that node itself knows it. A verdict on the cluster must not rest on one node's view.
 
+use super::tolerance::Voters;
 use crate::api::Node;
 use crate::cluster::peer_call::PeerCall;
 use bytes::Bytes;
@@ -30,6 +31,9 @@ pub struct NodeHealth {
     /// Why it cannot use the bucket. A replica stays ready meanwhile, but no Elector could make it the Primary.
     #[prost(string, optional, tag = "4")]
     pub bucket_trouble: Option<String>,
+    /// Only from the Primary, which makes every change of them (R10).
+    #[prost(message, optional, tag = "5")]
+    pub(super) voters: Option<Voters>,
 }
 
 type Reports = BTreeMap<NodeId, NodeHealth>;
@@ -71,8 +75,9 @@ impl Node {
         NodeHealth {
             unfit: damage.or(self.status().ready.err()),
             problems: [self.archive_status().trouble(), self.integrity_status().trouble()].concat(),
-            refusing_quotas: self.0.metrics.overdraft.refusing(),
+            refusing_quotas: self.0.log_thread.overdraft.refusing(),
             bucket_trouble: self.0.health.faults.of_bucket().or_else(|| self.0.health.outage()),
+            voters: Voters::of_primary(self),
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::health::NodeHealth;
 use super::overview::Overview;
 use crate::api::Node;
+use crate::api::operator::ClusterView;
 use netsy_api::ids::NodeId;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::quorum::QuorumRule;
@@ -16,19 +17,57 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 pub struct Tolerance {
     /// The voters that are connected, have the database that holds their vote, store writes and have caught up.
     pub healthy: BTreeSet<NodeId>,
-    /// How many of them the cluster needs; `None` while it could not replace its Primary with any number.
+    /// The voters that would be healthy, except that they made no report, as those of earlier releases do not.
+    pub unreported: BTreeSet<NodeId>,
+    /// How many healthy voters the cluster needs; `None` while it could not replace its Primary with any number.
     pub needed: Option<usize>,
+    /// Whether the Primary has the same voters and quorum as this node, whose manifest may be outdated.
+    pub is_confirmed: bool,
 }
 
 impl Tolerance {
     /// How many of the healthy voters may fail.
     pub fn spare(&self) -> usize {
-        self.needed.map_or(0, |needed| self.healthy.len().saturating_sub(needed))
+        self.needed.filter(|_| self.is_confirmed).map_or(0, |needed| self.healthy.len().saturating_sub(needed))
+    }
+}
+
+/// The part of the manifest on which a [`Tolerance`] rests.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Voters {
+    /// By node ID.
+    #[prost(btree_map = "string, string", tag = "1")]
+    incarnations: BTreeMap<String, String>,
+    #[prost(sint32, tag = "2")]
+    quorum: i32,
+    #[prost(uint64, tag = "3")]
+    copies_min: u64,
+    #[prost(string, tag = "4")]
+    elections: String,
+}
+
+impl Voters {
+    /// `None` on a replica.
+    pub(super) fn of_primary(node: &Node) -> Option<Self> {
+        let manifest = node.0.driver.status().manifest.filter(|_| node.is_primary())?;
+        let voters = manifest.voters.iter().map(|voter| (voter.node_id.to_string(), voter.incarnation.to_string()));
+        Some(Self {
+            incarnations: voters.collect(),
+            quorum: manifest.quorum,
+            copies_min: manifest.copies_min as u64,
+            elections: node.elections().name().to_owned(),
+        })
     }
 
-    /// Whether the other voters suffice.
-    pub fn can_stop(&self, node: &NodeId) -> bool {
-        self.needed.is_some_and(|needed| self.healthy.iter().filter(|voter| *voter != node).count() >= needed)
+    fn of_view(cluster: &ClusterView, elections: Elections) -> Self {
+        let voters =
+            cluster.nodes.iter().filter_map(|node| Some((node.node_id.to_string(), node.votes_with?.to_string())));
+        Self {
+            incarnations: voters.collect(),
+            quorum: cluster.quorum,
+            copies_min: cluster.copies_min as u64,
+            elections: elections.name().to_owned(),
+        }
     }
 }
 
@@ -50,21 +89,32 @@ impl Node {
     #[doc(hidden)]
     pub fn tolerance(&self, overview: &Overview, health: &BTreeMap<NodeId, NodeHealth>) -> Tolerance {
         let cluster = &overview.cluster;
-        let is_delegated = self.elects_without_bucket();
-        // A voter without a report may have a full disk.
-        let is_fit = |health: &NodeHealth| health.unfit.is_none() && (is_delegated || health.bucket_trouble.is_none());
-        let healthy = cluster.nodes.iter().zip(&overview.progress).filter(|(node, progress)| {
+        let (elections, is_delegated) = (self.elections(), self.elects_without_bucket());
+        let (mut healthy, mut unreported) = (BTreeSet::new(), BTreeSet::new());
+        for (node, progress) in cluster.nodes.iter().zip(&overview.progress) {
             let votes = node.votes_with.is_some() && node.votes_with == node.database;
             // Without a quorum of disks, the Primary does not track the replicas.
             let lags = progress.and_then(|progress| progress.lag).is_some_and(|lag| lag > LAG_ENTRIES_MAX);
-            votes && node.answers && !lags && health.get(&node.node_id).is_some_and(is_fit)
-        });
-        let voters = cluster.nodes.iter().filter(|node| node.votes_with.is_some()).count();
-        let rule = QuorumRule::new(voters, cluster.quorum, cluster.copies_min);
-        let needed = needed(voters, rule, self.elections(), overview.bucket.trouble.is_none(), is_delegated);
+            if !votes || !node.answers || lags {
+                continue;
+            }
+            match health.get(&node.node_id) {
+                Some(report) if report.unfit.is_some() || (report.bucket_trouble.is_some() && !is_delegated) => {}
+                Some(_) => healthy.extend([node.node_id.clone()]),
+                // It may have a full disk.
+                None => unreported.extend([node.node_id.clone()]),
+            }
+        }
+        let voters = Voters::of_view(cluster, elections);
+        let count = voters.incarnations.len();
+        let rule = QuorumRule::new(count, cluster.quorum, cluster.copies_min);
+        let needed = needed(count, rule, elections, overview.bucket.trouble.is_none(), is_delegated);
+        let of_primary = cluster.primary.as_ref().and_then(|primary| health.get(primary)?.voters.as_ref());
         Tolerance {
-            healthy: healthy.map(|(node, _)| node.node_id.clone()).collect(),
+            healthy,
+            unreported,
             needed: needed.filter(|_| cluster.primary.is_some() && cluster.quorum_lost.is_none()),
+            is_confirmed: of_primary == Some(&voters),
         }
     }
 }
