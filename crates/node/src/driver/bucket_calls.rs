@@ -2,6 +2,7 @@
 
 use crate::cluster::control::Response;
 use crate::driver::{Driver, Workers};
+use crate::error::StartError;
 use crate::telemetry::faults::Subject;
 use netsy_api::ids::Term;
 use netsy_protocol::command::StoreCall;
@@ -61,6 +62,11 @@ impl Driver {
                 tested.inspect_err(|error| tracing::debug!(%error, "the bucket failed its test")).unwrap_or(false);
             driver.handle(Input::BucketTested { term, passed });
         });
+    }
+
+    /// The same test for an operator, without a report to the engine.
+    pub(crate) async fn is_bucket_usable(&self) -> Result<bool, StartError> {
+        self.workers.control.test_bucket().await
     }
 
     /// Whether the object log is being loaded or sealed, which are the calls that can be cancelled.

@@ -51,13 +51,14 @@ async fn check_limits(node: &Node) -> Result<(), MigrationError> {
 
 async fn check_bucket(node: &Node) -> Result<(), MigrationError> {
     let began = Instant::now();
+    let unusable = |why| refuse(format!("netsy cannot use its bucket ({why}): see `netsy config check --live`"));
     loop {
         if let Some(trouble) = node.overview().await.bucket.trouble {
-            return refuse(format!("netsy cannot use its bucket ({trouble}): see `netsy config check --live`"));
+            return unusable(trouble);
         }
         let verdict = node.restorability().await;
         match verdict.state {
-            RestoreState::Restorable => return Ok(()),
+            RestoreState::Restorable => return node.test_bucket().await.or_else(unusable),
             RestoreState::Unknown if began.elapsed() < VERDICT_WAIT_MAX => sleep(VERDICT_POLL_INTERVAL).await,
             RestoreState::Unknown => return refuse("netsy's bucket has not been checked: see `netsy status --check`"),
             _ => return refuse(format!("netsy's bucket is not restorable: {}", verdict.problems.join("; "))),

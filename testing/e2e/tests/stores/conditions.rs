@@ -10,7 +10,7 @@ use std::time::Duration;
 const SETTING: Setting = Setting { prefix: "conditions", quorum: 0, snapshot_records: 1_000_000 };
 
 /// A `netsy etcd` member that is not started yet.
-fn member(store: &FakeStore, name: &str, peer_url: &str, initial_cluster: &str) -> Server {
+pub(super) fn member(store: &FakeStore, name: &str, peer_url: &str, initial_cluster: &str) -> Server {
     let mut env = environment();
     env.extend([
         ("NETSY_STORAGE_URL".into(), format!("s3://{BUCKET}/members")),

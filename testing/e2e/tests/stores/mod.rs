@@ -6,6 +6,7 @@
 mod backup;
 mod conditions;
 mod config_check;
+mod cutover;
 mod damaged;
 mod everything;
 mod inspect;

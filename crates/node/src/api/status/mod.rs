@@ -15,6 +15,8 @@ use netsy_api::log::AlarmKind;
 use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
+const BUCKET_TESTS_MAX: usize = 3;
+
 /// What Status and health checks report.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
@@ -109,6 +111,18 @@ impl Node {
     #[doc(hidden)]
     pub fn is_store_in_data_dir(&self) -> bool {
         is_inside(&self.0.object_log.bucket().describe(), &self.0.config.data_dir)
+    }
+
+    /// Reads, lists and writes the bucket now. An idle node may not have written for minutes, so it knows of no fault.
+    #[doc(hidden)]
+    pub async fn test_bucket(&self) -> Result<(), String> {
+        // A test fails if another one rewrites this node's registration meanwhile.
+        for _ in 0..BUCKET_TESTS_MAX {
+            if self.0.driver.is_bucket_usable().await.map_err(|error| error.to_string())? {
+                return Ok(());
+            }
+        }
+        Err("it lacks the manifest, the end of the log or this node's registration".to_owned())
     }
 
     /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object
