@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "netsy/peer.proto",
         "netsy/engine.proto",
         "netsy/operator.proto",
+        "netsy/plan.proto",
         "netsy/record.proto",
     ];
     let mut descriptors = protox::compile(etcd, ["proto"])?;

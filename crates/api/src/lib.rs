@@ -9,6 +9,8 @@ pub mod log;
 pub mod log_wire;
 mod migration;
 #[doc(hidden)]
+pub mod plan;
+#[doc(hidden)]
 pub mod printable;
 pub mod revision_bump;
 mod statistics;
@@ -52,6 +54,9 @@ mod generated {
         }
         pub mod operator {
             tonic::include_proto!("netsy.operator");
+        }
+        pub mod plan {
+            tonic::include_proto!("netsy.plan");
         }
         pub mod record {
             tonic::include_proto!("netsy.record");

@@ -18,7 +18,8 @@ pub struct Entry {
     pub term: Term,
     /// The Primary's wall-clock time when it was created.
     pub time: UnixMillis,
-    /// The store's revision after this entry, which is the main revision of all its key changes.
+    /// The store's revision after this entry, which is the main revision of all its key changes. Only in the plan of an
+    /// undelete or a revert does each take a revision of its own, up to this one.
     pub revision: Revision,
     /// Never empty. The key changes get sub revisions in this order, from 0.
     pub mutations: Vec<Mutation>,
@@ -172,7 +173,7 @@ pub struct Row {
     pub term: Term,
     /// That entry's time.
     pub time: UnixMillis,
-    /// That entry's revision.
+    /// That entry's revision, or in a plan that of this change.
     pub revision: Revision,
     /// The sub revision of a key change, or 0 for other mutations.
     pub sub: u32,
@@ -210,23 +211,14 @@ impl<W> RowMeta<W> {
 impl Entry {
     /// The rows of this entry, with positions from `first`.
     pub fn rows(&self, first: Position) -> impl Iterator<Item = Row> + '_ {
-        let mut sub = 0;
-        self.mutations.iter().enumerate().map(move |(i, mutation)| {
-            let row_sub = if mutation.is_key_change() {
-                sub += 1;
-                sub - 1
-            } else {
-                0
-            };
-            Row {
-                position: Position(first.0 + i as u64),
-                index: self.index,
-                term: self.term,
-                time: self.time,
-                revision: self.revision,
-                sub: row_sub,
-                mutation: mutation.clone(),
-            }
+        self.numbered().enumerate().map(move |(i, (revision, sub, mutation))| Row {
+            position: Position(first.0 + i as u64),
+            index: self.index,
+            term: self.term,
+            time: self.time,
+            revision,
+            sub,
+            mutation: mutation.clone(),
         })
     }
 

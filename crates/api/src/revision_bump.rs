@@ -42,6 +42,7 @@ impl Entry {
     pub fn follows_revision(&self, previous: Revision) -> bool {
         match self.bumped_from() {
             Some(from) => from == previous,
+            None if self.is_plan() => self.revision_before() == previous,
             None => matches!(self.revision.0.checked_sub(previous.0), Some(0 | 1)),
         }
     }

@@ -141,7 +141,11 @@ impl Readers {
                 next = row.position.next();
                 bytes += row.mutation.payload_bytes();
                 match entries.last_mut() {
-                    Some((_, entry)) if !begins => entry.mutations.push(row.mutation),
+                    Some((_, entry)) if !begins => {
+                        // The rows of a plan have ascending revisions.
+                        entry.revision = row.revision;
+                        entry.mutations.push(row.mutation);
+                    }
                     _ => entries.push((
                         row.position,
                         Entry {

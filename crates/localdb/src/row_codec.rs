@@ -270,11 +270,9 @@ pub(crate) fn insert_entry(
         revision: entry.revision,
         sub: 0,
     };
-    let (mut key_changes, mut footprint) = (0, 0);
-    for (place, mutation) in entry.mutations.iter().enumerate() {
-        head.position = Position(first.0 + place as u64);
-        head.sub = if mutation.is_key_change() { key_changes } else { 0 };
-        key_changes += u32::from(mutation.is_key_change());
+    let mut footprint = 0;
+    for (place, (revision, sub, mutation)) in entry.numbered().enumerate() {
+        (head.position, head.revision, head.sub) = (Position(first.0 + place as u64), revision, sub);
         let columns = Columns::of(head, mutation);
         *digest = digest.wrapping_add(insert_row(insert, &columns)?);
         footprint += columns.footprint();

@@ -200,7 +200,7 @@ impl Writer {
                 revision = revision.min(Revision(from));
             }
             compaction = this.map(|to| (row.head.index, to));
-            // An entry that changes keys has advanced the revision by one.
+            // The first key change has advanced the revision by one.
             revision = revision.min(Revision(row.head.revision.0 - i64::from(row.is_key_change())));
             row_digest = row_digest.wrapping_sub(checksum);
             footprint = footprint.saturating_sub(row.footprint());

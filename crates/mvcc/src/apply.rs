@@ -29,7 +29,7 @@ impl Store {
         } else if self.head.index == LogIndex(0) && entry.revision > before {
             // A cluster that imports another's keys continues from that cluster's revision, so that its clients never
             // see the revision go backwards.
-            self.head.revision = Revision(entry.revision.0 - 1);
+            self.head.revision = before.max(Revision(entry.revision.0 - entry.revisions_taken().max(1)));
         }
         let applied = self.apply_next(entry);
         if applied.is_err() {
@@ -72,8 +72,7 @@ impl Store {
         if entry.mutations.is_empty() || entry.mutations.len() > MUTATIONS_MAX {
             return Err(ApplyError::MutationCount { index: entry.index, mutations: entry.mutations.len() });
         }
-        let changes = entry.mutations.iter().any(Mutation::is_key_change);
-        let expected = if changes { self.head.revision.next() } else { self.head.revision };
+        let expected = Revision(self.head.revision.0.saturating_add(entry.revisions_taken()));
         if entry.revision != expected {
             return Err(ApplyError::RevisionMismatch { index: entry.index, expected, got: entry.revision });
         }

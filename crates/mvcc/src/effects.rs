@@ -24,8 +24,9 @@ pub(crate) struct Effects<'a> {
     pub(crate) store: &'a mut Store,
     index: LogIndex,
     first: Position,
-    /// The revision of the entry's key changes.
+    /// The revision of the entry's key changes, or in a plan that of the latest.
     main: Revision,
+    is_plan: bool,
     sub: u32,
     mutations: Vec<Mutation>,
     undo: Vec<Undo>,
@@ -54,6 +55,7 @@ impl<'a> Effects<'a> {
             index: head.index.next(),
             first: head.next_position,
             main: head.revision.next(),
+            is_plan: false,
             sub: 0,
             mutations: Vec::with_capacity(mutations),
             undo: Vec::new(),
@@ -70,8 +72,11 @@ impl<'a> Effects<'a> {
         self
     }
 
-    /// Call it before a key change that can no longer fail. The record is short, and is not charged.
-    fn record_new_writer(&mut self) {
+    /// Call it before a key change that can no longer fail. The writer's record is short, and is not charged.
+    fn begin_change(&mut self) {
+        if self.is_plan && self.has_changes() {
+            self.main = self.main.next();
+        }
         if let Some(writer) = self.new_writer.take() {
             self.record_writer(&writer.encode());
         }
@@ -121,7 +126,7 @@ impl<'a> Effects<'a> {
         first: Option<(Revision, i64)>,
     ) -> Result<(Revision, i64), Error> {
         self.charge(PUT_FRAME_BYTES + key.len() + value.len())?;
-        self.record_new_writer();
+        self.begin_change();
         let position = self.position();
         let mut version = Version::put(position, self.main, lease);
         (version.create, version.version) = first.unwrap_or((version.create, version.version));
@@ -177,7 +182,7 @@ impl<'a> Effects<'a> {
     /// Adds a tombstone after `before`, the key's live version.
     pub(crate) fn tombstone(&mut self, key: Bytes, before: Option<Version>) -> Result<(), Error> {
         self.charge(DELETE_FRAME_BYTES + key.len())?;
-        self.record_new_writer();
+        self.begin_change();
         let position = self.position();
         let store = &mut *self.store;
         let gone = Version::delete(position, self.main);
@@ -282,10 +287,22 @@ impl<'a> Effects<'a> {
         self.mutations.push(Mutation::Alarm { member_id, alarm, active });
     }
 
+    /// Gives each key change a revision of its own. Call it first.
+    pub(crate) fn begin_plan(&mut self) {
+        self.is_plan = true;
+        self.dead_row(self.position());
+        self.undo.push(Undo::Plan);
+        self.mutations.push(Record::PLAN.into());
+    }
+
     /// Sets or deletes a system record.
     pub(crate) fn record(&mut self, record: Record<'_>) -> Result<(), RecordError> {
         if record.name == Writer::RECORD {
             self.record_writer(record.value);
+            return Ok(());
+        }
+        if record == Record::PLAN && self.mutations.is_empty() {
+            self.begin_plan();
             return Ok(());
         }
         let row = self.position();

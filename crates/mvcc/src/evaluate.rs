@@ -91,6 +91,10 @@ impl Store {
                 (false, false)
             }
         };
+        self.check_alarms_for(adds, changes)
+    }
+
+    pub(crate) fn check_alarms_for(&self, adds: bool, changes: bool) -> Result<(), Error> {
         if changes && self.alarms.is_active(AlarmKind::Corrupt) {
             Err(Error::Corrupt)
         } else if adds && !self.ledger.is_waived && self.alarms.is_active(AlarmKind::NoSpace) {

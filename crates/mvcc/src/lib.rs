@@ -34,6 +34,8 @@ mod load;
 #[doc(hidden)]
 pub mod mirror;
 mod pins;
+#[doc(hidden)]
+pub mod plan;
 mod prefix_quota;
 mod prefix_usage;
 mod range_reader;

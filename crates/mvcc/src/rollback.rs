@@ -66,7 +66,7 @@ impl Store {
             // The compaction revision itself is restored with the head's `Mark`.
             Undo::Compact(row) => self.compact_row = row,
             Undo::Record(Some(before)) => self.head_records = before,
-            Undo::Record(None) => {}
+            Undo::Record(None) | Undo::Plan => {}
             Undo::Writer(before) => self.writer.undo(before),
             Undo::Alarm(member_id, alarm, before) => {
                 self.alarms.set(member_id, alarm, before);

@@ -67,6 +67,8 @@ pub(crate) enum Undo {
     /// The first record of an entry keeps the system records before it.
     Record(Option<Arc<SystemRecords>>),
     Writer(Option<WriterRow>),
+    /// The start of a plan, which changes no state.
+    Plan,
 }
 
 /// An entry that is not yet visible to readers.

@@ -51,9 +51,9 @@ impl SystemRecords {
 
     /// Applies the record in `row`, and returns the row that it replaces. An error leaves the state untouched.
     ///
-    /// A writer is skipped: it describes the log, so no restored cluster inherits it.
+    /// A writer and the start of a plan are skipped: they describe the log, so no restored cluster inherits them.
     pub fn apply(&mut self, record: Record<'_>, row: Position) -> Result<Option<Position>, RecordError> {
-        if record.name == Writer::RECORD {
+        if record.name == Writer::RECORD || record == Record::PLAN {
             return Ok(None);
         }
         if record.name.starts_with(Record::MEMBER_PREFIX.as_bytes()) {

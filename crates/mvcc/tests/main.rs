@@ -7,6 +7,7 @@ mod grant_records;
 mod lifecycle;
 mod mirror;
 mod mismatches;
+mod plans;
 mod prefix_usage;
 mod random_operations;
 mod writers;

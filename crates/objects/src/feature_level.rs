@@ -6,7 +6,7 @@
 //! | 2 | JSON objects of schema 3, which carry a checksum; system records and revision bumps in the log |
 //! | 3 | every node checks the cluster's identity and the log's reach; elections by the voters; encryption |
 //! | 4 | the system record `writer` |
-//! | 5 | the member list, in the system records `member/…` |
+//! | 5 | the member list, in the system records `member/…`; plans, whose entries span several revisions |
 //!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 

@@ -20,6 +20,7 @@ const FORMATS: [RecordFormat; 2] = [RecordFormat::Inline, RecordFormat::PerGrant
 const NO_OP_PATH: &str = "tests/fixtures/chunk-v2-no-op.netsy";
 const WRITERS_PATH: &str = "tests/fixtures/chunk-v2-writers.netsy";
 const MEMBERS_PATH: &str = "tests/fixtures/chunk-v2-members.netsy";
+const PLAN_PATH: &str = "tests/fixtures/chunk-v2-plan.netsy";
 const PASSWORD_HASH: &str = "fixture-password-hash";
 const TOKEN_KEY: &str = "fixture-token-key";
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
@@ -120,6 +121,24 @@ fn members() -> Vec<Arc<Entry>> {
     (1..).zip(records).map(entry).collect()
 }
 
+/// A put, a plan of three changes, and a delete.
+fn plan() -> Vec<Arc<Entry>> {
+    let put = |key: &'static str, created| Mutation::Put {
+        key: key.into(),
+        value: "v".into(),
+        create_revision: Revision(created),
+        version: 1,
+        lease: LeaseId(0),
+    };
+    let delete = |key: &'static str| Mutation::Delete { key: key.into() };
+    let writer = Record { name: Writer::RECORD, value: &Writer::Embedded.encode() }.into();
+    let plan = vec![Record::PLAN.into(), writer, put("b", 3), delete("a"), put("c", 5)];
+    let entry = |(index, revision, mutations)| {
+        Arc::new(Entry { index: LogIndex(index), term: Term(1), time: TIME, revision: Revision(revision), mutations })
+    };
+    [(1, 2, vec![put("a", 2)]), (2, 5, plan), (3, 6, vec![delete("b")])].map(entry).into()
+}
+
 #[test]
 #[ignore = "writes the fixture"]
 fn write_fixture() {
@@ -135,6 +154,26 @@ fn write_fixture() {
     if !std::fs::exists(MEMBERS_PATH).expect("the directory") {
         std::fs::write(MEMBERS_PATH, encode_entries("n1", &members())).expect("write");
     }
+    if !std::fs::exists(PLAN_PATH).expect("the directory") {
+        std::fs::write(PLAN_PATH, encode_entries("n1", &plan())).expect("write");
+    }
+}
+
+#[test]
+fn the_plan_of_the_level_5_fixture_spans_three_revisions() {
+    let chunk = decode_chunk(&std::fs::read(PLAN_PATH).expect("the fixture").into()).expect("decode");
+    assert_eq!(chunk.entries, plan(), "the encoding of plans has changed");
+    let rows: Vec<_> = chunk.entries[1].rows(Position(2)).map(|row| (row.revision.0, row.sub)).collect();
+    assert_eq!(rows, [(3, 0), (3, 0), (3, 0), (4, 0), (5, 0)]);
+    assert_eq!(
+        [1, 2, 3, 4].map(|before| chunk.entries[1].follows_revision(Revision(before))),
+        [false, true, false, false]
+    );
+    let mut store = Store::new(StoreConfig::default());
+    for entry in chunk.entries {
+        store.apply(entry).expect("apply");
+    }
+    assert_eq!((store.head_revision(), store.live_key_count()), (Revision(6), 1));
 }
 
 #[test]

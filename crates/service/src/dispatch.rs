@@ -249,6 +249,7 @@ impl Service {
             Request::OperatorRecover(request) => operator::recover(self, cx, request).await,
             Request::OperatorPrefixes(_) => operator::prefixes(self, cx).await,
             Request::OperatorUsage(request) => Box::pin(operator::usage(self, cx, request)).await,
+            Request::WritePlan(request) => Box::pin(kv::plan::write_plan(self, cx, request)).await,
             Request::OperatorTop(_) => Ok(operator::top(self)),
             Request::Authenticate(request) => admin::authenticate(self, cx, request).await,
             Request::Downgrade(request) => Err(maintenance::downgrade(self, &request)),

@@ -2,15 +2,16 @@
 
 use crate::errors::{request_too_large, status};
 use crate::kv::deep_txn::decode_txn;
+use crate::kv::plan::{check_plan, decode_plan};
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::alarm_request::AlarmAction;
-use netsy_api::{etcdserverpb as pb, health, operator, v3electionpb, v3lockpb};
+use netsy_api::{etcdserverpb as pb, health, operator, plan, v3electionpb, v3lockpb};
 use prost::Message;
 
 /// etcd counts its own envelope in the size of a write, and it is about this large.
-const ETCD_ENVELOPE_BYTES: usize = 32;
+pub(crate) const ETCD_ENVELOPE_BYTES: usize = 32;
 
 macro_rules! requests {
     ($($rpc:ident($message:ty) $(by $decode:path)?,)*) => {
@@ -105,6 +106,7 @@ requests! {
     OperatorCheckCutover(operator::CheckCutoverRequest),
     OperatorUsage(operator::UsageRequest),
     OperatorTop(operator::TopRequest),
+    WritePlan(plan::WritePlanRequest) by decode_plan,
 }
 
 /// A request together with its encoding, so that forwarding and retries need no copy.
@@ -126,6 +128,8 @@ impl Envelope {
             Request::Put(put) => netsy_mvcc::check_put(put),
             Request::DeleteRange(delete) => netsy_mvcc::check_delete(delete),
             Request::Txn(txn) => netsy_mvcc::check_txn(txn, txn_ops_max),
+            // It has a size limit of its own.
+            Request::WritePlan(plan) => return check_plan(plan),
             _ => Ok(()),
         };
         checked.map_err(|error| status(error.into()))?;
@@ -178,6 +182,7 @@ impl Request {
             | Self::OperatorMigrate(_)
             | Self::OperatorCheckCutover(_)
             | Self::OperatorMigrationBarrier(_)
+            | Self::WritePlan(_)
             | Self::OperatorRemoveNode(_) => true,
             other => other.rpc().changes_auth(),
         }

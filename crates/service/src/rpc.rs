@@ -131,6 +131,7 @@ rpcs! {
     OperatorCheckCutover = "netsy.operator.Operator" / "CheckCutover", Unary;
     OperatorUsage = "netsy.operator.Operator" / "Usage", Unary;
     OperatorTop = "netsy.operator.Operator" / "Top", Unary;
+    WritePlan = "netsy.plan.Plans" / "WritePlan", Unary;
 }
 
 impl Rpc {

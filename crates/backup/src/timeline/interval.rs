@@ -39,6 +39,7 @@ impl Timeline {
         let mut log = start_of(base);
         let plan = catalog.plan(log.seq);
         let (mut pieces, mut later, mut is_past) = (self.log.read(plan.objects), None, false);
+        let mut is_rounded = [false; 2];
         while !is_past && let Some(piece) = pieces.next().await {
             let mut position = log.next_position;
             let Ok(piece) = piece else { return Ok(None) };
@@ -47,6 +48,7 @@ impl Timeline {
                 self.progress.add(entry.payload_bytes());
                 let [in_first, in_second] = stops.map(|stop| stop.includes(entry.index, entry.revision));
                 is_past |= !in_first && !in_second;
+                is_rounded = [0, 1].map(|side| is_rounded[side] || stops[side].cuts(entry));
                 for row in entry.rows(position) {
                     position = Position(position.0 + 1);
                     if in_first != in_second {
@@ -73,7 +75,7 @@ impl Timeline {
         };
         let is_reached = match stops[side] {
             Stop::End => true,
-            Stop::Revision(revision) => revision == end.revision,
+            Stop::Revision(revision) => revision == end.revision || is_rounded[side],
             Stop::Entry(last) => last == index,
         };
         let start = (points[1 - side], stops[1 - side]);

@@ -7,6 +7,7 @@ use crate::point::{Moment, Point, Range};
 use crate::scan::{Batch, Output};
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision};
+use netsy_api::log::Entry;
 use netsy_objects::object_log::{LogPoint, Source};
 use netsy_objects::read::ReadError;
 use netsy_objects::snapshot::load_snapshot;
@@ -28,10 +29,15 @@ impl Stop {
         }
     }
 
+    /// Whether the point lies inside this plan. It then rounds down, since no client saw part of a plan as the latest state.
+    pub(super) fn cuts(self, entry: &Entry) -> bool {
+        matches!(self, Self::Revision(revision) if entry.is_cut_by(revision))
+    }
+
     fn is_reached_by(self, replayed: &Replayed) -> bool {
         match self {
             Self::End => replayed.gap.is_none(),
-            Self::Revision(revision) => replayed.range.last.revision == revision,
+            Self::Revision(revision) => replayed.range.last.revision == revision || replayed.is_rounded,
             Self::Entry(index) => replayed.last_index == index,
         }
     }
@@ -56,6 +62,8 @@ pub(crate) struct Replayed {
     last_index: LogIndex,
     /// An entry beyond the point was met.
     passed_point: bool,
+    /// That entry is a plan with the point inside.
+    is_rounded: bool,
     /// Has seen what was sent.
     copy: EtcdCopy,
     /// What stopped it before the point and the end of the log.
@@ -166,7 +174,15 @@ impl Timeline {
             copy.end_snapshot(snapshot.revision);
         }
         let (range, log) = (Range { first, last: first }, start_of(base));
-        let mut replayed = Replayed { range, log, last_index: log.last_index, passed_point: false, copy, gap: None };
+        let mut replayed = Replayed {
+            range,
+            log,
+            last_index: log.last_index,
+            passed_point: false,
+            is_rounded: false,
+            copy,
+            gap: None,
+        };
         loop {
             let plan = catalog.plan(replayed.log.seq);
             let obstacle = match (self.follow(plan.objects, stop, &mut replayed, output).await, plan.gap) {
@@ -197,6 +213,7 @@ impl Timeline {
             let entries: Vec<_> =
                 new.iter().take_while(|entry| stop.includes(entry.index, entry.revision)).cloned().collect();
             replayed.passed_point = entries.len() < new.len();
+            replayed.is_rounded = new.get(entries.len()).is_some_and(|entry| stop.cuts(entry));
             for entry in &entries {
                 replayed.copy.see(entry);
             }

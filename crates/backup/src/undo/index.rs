@@ -109,6 +109,8 @@ pub struct Index {
     pub(super) ranks: Vec<usize>,
     /// Those that exist at the end of the range.
     pub(super) leases: BTreeSet<LeaseId>,
+    /// The revisions before and after each plan.
+    plans: Vec<(Revision, Revision)>,
     pub(super) values: File,
     records: File,
     count: u64,
@@ -136,13 +138,14 @@ impl Index {
         builder.finish(timeline.name(), range, omitted).map_err(in_temporary)
     }
 
-    /// The last key change at or before `point`, or else the start of the range.
+    /// The last key change at or before `point`, or else the start of the range. A point inside a plan rounds down.
     pub fn moment(&self, point: Point) -> Result<Moment> {
         let Range { first, last } = self.range;
         let (until, latest_time) = match point {
             Point::Latest => return Ok(last),
             Point::Revision(revision) if (first.revision..=last.revision).contains(&revision) => {
-                (revision, UnixMillis(i64::MAX))
+                let cut = self.plans.iter().find(|(before, after)| (*before..*after).contains(&revision));
+                (cut.map_or(revision, |(before, _)| *before), UnixMillis(i64::MAX))
             }
             Point::Time(time) if time >= first.time => (last.revision, time),
             _ => {
@@ -288,6 +291,7 @@ struct Head {
 struct Builder {
     heads: BTreeMap<Box<[u8]>, Head>,
     leases: BTreeSet<LeaseId>,
+    plans: Vec<(Revision, Revision)>,
     values: BufWriter<File>,
     value_bytes: u64,
     /// The last writer among the values, and its offset.
@@ -302,6 +306,7 @@ impl Builder {
         Ok(Self {
             heads: BTreeMap::new(),
             leases: BTreeSet::new(),
+            plans: vec![],
             values,
             value_bytes: 0,
             writer: None,
@@ -314,6 +319,10 @@ impl Builder {
         // A key that was deleted during a gap would otherwise seem to exist after it.
         if matches!(batch, Batch::Begin(_)) {
             *self = Self::new()?;
+        }
+        if let Batch::Entries(_, entries) = &batch {
+            let plans = entries.iter().filter(|entry| entry.is_plan());
+            self.plans.extend(plans.map(|entry| (entry.revision_before(), entry.revision)));
         }
         let rows = causes.rows_of(batch);
         for row in &rows {
@@ -380,6 +389,17 @@ impl Builder {
             ranks[head.key_id] = keys.len();
             keys.push(Key { name: key, newest: head.number });
         }
-        Ok(Index { name, range, omitted, keys, ranks, leases: self.leases, values, records, count: self.count })
+        Ok(Index {
+            name,
+            range,
+            omitted,
+            keys,
+            ranks,
+            leases: self.leases,
+            plans: self.plans,
+            values,
+            records,
+            count: self.count,
+        })
     }
 }

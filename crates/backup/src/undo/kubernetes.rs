@@ -160,6 +160,12 @@ impl Layout {
         self.path(key).map_or("", |path| path.resource)
     }
 
+    /// The namespace that a key or prefix lies in, or that it is the key of.
+    pub fn namespace<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
+        let path = self.path(key)?;
+        path.namespace.or((path.resource == NAMESPACES && !path.name.is_empty()).then_some(path.name))
+    }
+
     pub(super) fn path<'a>(&self, key: &'a [u8]) -> Option<KeyPath<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(self.root.as_str())?;
         let (first, rest) = path.split_once('/')?;

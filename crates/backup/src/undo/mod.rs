@@ -2,11 +2,12 @@
 //! [`State`](crate::State). Everything here returns data: the caller prints it.
 //!
 //! Nothing here calls the cluster. The caller reads its keys into a [`Planner`], checks that the source holds that
-//! cluster's past, and sends the [`Step`]s of the [`Plan`] in their [`order`].
+//! cluster's past, and sends the [`Step`]s of the [`Plan`] as its [`commits`].
 
 mod aftermath;
 mod cbor;
 mod changes;
+mod commits;
 mod comparison;
 mod deletions;
 mod difference;
@@ -16,8 +17,6 @@ mod kubernetes;
 mod loss;
 mod manager;
 mod names;
-mod order;
-mod owners;
 mod plan;
 mod planner;
 mod preview;
@@ -31,6 +30,7 @@ mod undelete;
 mod wire;
 
 pub use changes::{KeyChange, changes};
+pub use commits::{Commit, Commits, commits};
 pub use comparison::{Comparison, compare};
 pub use deletions::{Deletion, Latest};
 pub use difference::{Difference, Part, differences};
@@ -38,8 +38,6 @@ pub use hazards::{Hazards, Warnings};
 pub use index::{Index, Record};
 pub use kubernetes::{Layout, Object, Owner, decode, is_encrypted, is_secret, manifest};
 pub use manager::manager;
-pub use order::{Order, Wave, order};
-pub use owners::{with_owners_of, without_owners};
 pub use plan::{Action, Plan, Skip, Step};
 pub use planner::Planner;
 pub use preview::Preview;

@@ -7,6 +7,7 @@ use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use netsy_api::ids::Revision;
+use netsy_api::plan::PlannedWrite;
 use std::io;
 
 /// What differs between a cluster and an earlier state.
@@ -104,6 +105,13 @@ impl Step {
         let Some(wanted) = &self.wanted else { return Ok(None) };
         let (key, value) = (Bytes::copy_from_slice(&self.key), values.get(wanted)?.into());
         Ok(Some(PutRequest { key, value, lease: wanted.lease.0, ..Default::default() }))
+    }
+
+    /// As part of a single commit. `values` must be those of the step's plan.
+    pub fn planned_write(&self, values: &Values) -> io::Result<PlannedWrite> {
+        let PutRequest { value, lease, .. } = self.put(values)?.unwrap_or_default();
+        let (key, delete) = (Bytes::copy_from_slice(&self.key), self.wanted.is_none());
+        Ok(PlannedWrite { key, mod_revision: self.mod_revision.0, delete, value, lease })
     }
 
     /// Writes the result of [`put`](Self::put), unless the key has changed since the plan was made.

@@ -148,7 +148,11 @@ pub(super) mod tests {
     use serde_json::json;
 
     pub(in crate::undo) fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
-        fields.iter().flat_map(|(number, bytes)| crate::undo::wire::encode(*number, bytes)).collect()
+        let mut encoded = vec![];
+        for (number, bytes) in fields {
+            prost::encoding::bytes::encode(*number, &bytes.to_vec(), &mut encoded);
+        }
+        encoded
     }
 
     pub(in crate::undo) fn envelope(kind: &str, metadata: &[u8], second_field: &[u8]) -> Vec<u8> {

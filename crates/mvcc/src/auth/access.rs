@@ -7,6 +7,7 @@ use crate::store::Store;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 use netsy_api::ids::LeaseId;
+use netsy_api::plan::PlannedWrite;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -166,7 +167,19 @@ impl Store {
             WriteRequest::LeaseRevoke { id } => leases.extend([*id]),
             _ => return Err(AuthError::PermissionDenied),
         }
-        // Using a lease requires write permission for every key that is attached to it.
+        self.authorize_leases(&limits, leases)
+    }
+
+    /// Like [`authorize`](Self::authorize). A write's guard reads its key, as a compare does.
+    #[doc(hidden)]
+    pub fn authorize_plan(&self, caller: &Caller, writes: &[PlannedWrite]) -> Result<(), AuthError> {
+        let Some(limits) = self.head_records.auth.limits(caller)? else { return Ok(()) };
+        writes.iter().try_for_each(|write| limits.write(&write.key, &[], true))?;
+        self.authorize_leases(&limits, writes.iter().map(|write| LeaseId(write.lease)).collect())
+    }
+
+    /// Using a lease requires write permission for every key that is attached to it.
+    fn authorize_leases(&self, limits: &Limited<'_>, leases: BTreeSet<LeaseId>) -> Result<(), AuthError> {
         let mut attached = leases.into_iter().filter_map(|id| self.lessor.get(id)).flat_map(|lease| lease.keys.iter());
         attached.try_for_each(|key| limits.write(key, &[], false))
     }

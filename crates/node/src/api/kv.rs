@@ -10,11 +10,17 @@ use crate::write::proposal::{Change, Proposal, Written};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
+use netsy_api::plan::WritePlanResponse;
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::{AuthError, Caller};
+use netsy_mvcc::plan::Plan;
 use netsy_mvcc::{RangeResult, ResultEstimate, TxnResult, WriteRequest};
+use netsy_objects::feature_level::FeatureLevel;
 use std::future::Future;
 use std::sync::Arc;
+
+/// The lowest level at which an entry may span several revisions.
+const PLANS: FeatureLevel = FeatureLevel(5);
 
 impl Node {
     /// Proposes a write and waits for it to commit. After an `Unavailable` error other than `TooManyRequests` and
@@ -59,6 +65,25 @@ impl Node {
     ) -> impl Future<Output = Result<Result<Written, AuthError>, NodeError>> {
         let proposal = Proposal { caller, writer, change: Change::Write(request) };
         futures::TryFutureExt::map_ok(self.0.proposer.propose(proposal, reservation), Written::permitted)
+    }
+
+    /// Whether the log may hold [plans](netsy_api::plan).
+    #[doc(hidden)]
+    pub fn accepts_plans(&self) -> bool {
+        self.feature_level() >= PLANS
+    }
+
+    /// Like [`Self::write_by`], for a plan. Check [`Self::accepts_plans`] first.
+    #[doc(hidden)]
+    pub async fn write_plan(
+        &self,
+        caller: Caller,
+        writer: Writer,
+        plan: Plan,
+    ) -> Result<Result<WritePlanResponse, AuthError>, NodeError> {
+        let proposal = Proposal { caller, writer, change: Change::Plan(Box::new(plan)) };
+        let written = self.0.proposer.propose(proposal, &mut Reservation::default()).await?.permitted();
+        Ok(written.map(|done| WritePlanResponse { revision: done.revision.0, conflicts: done.conflicts.into() }))
     }
 
     /// Waits until the applied state includes everything that was committed at the time of the call.

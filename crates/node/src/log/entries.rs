@@ -18,8 +18,7 @@ pub(crate) fn entry_cost(entry: &Entry) -> usize {
 
 /// The next position and the revision of the state just before `entry`.
 pub(crate) fn before_entry(first: Position, entry: &Entry) -> (Position, Revision) {
-    let changes_keys = entry.mutations.iter().any(netsy_api::log::Mutation::is_key_change);
-    (first, entry.bumped_from().unwrap_or(Revision(entry.revision.0 - i64::from(changes_keys))))
+    (first, entry.revision_before())
 }
 
 /// The term runs of consecutive entries.

@@ -12,6 +12,7 @@ use netsy_api::etcdserverpb::compare::TargetUnion;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use netsy_api::log::{Entry, Mutation};
+use netsy_api::plan::PlannedWrite;
 use netsy_localdb::{self as localdb, Readers};
 use netsy_mvcc::WriteRequest;
 use parking_lot::Mutex;
@@ -191,6 +192,11 @@ fn txn_bytes(txn: &TxnRequest) -> u64 {
         bytes.sum::<u64>()
     };
     branch(&txn.success).max(branch(&txn.failure))
+}
+
+/// The cost of these writes of a plan.
+pub(crate) fn plan_bytes<'a>(writes: impl Iterator<Item = &'a PlannedWrite>) -> u64 {
+    writes.map(|write| put_bytes(write.key.len() + write.value.len())).sum()
 }
 
 fn put_request_bytes(put: &PutRequest) -> u64 {

@@ -89,8 +89,8 @@ impl WatchHub {
 
     /// Publishes committed events to the watchers.
     ///
-    /// Pass the events of each entry that has any, once and in order, right after they become visible. All events of an
-    /// entry have its revision as `mod_revision`. A gap in the revisions means that they arrived in a snapshot, and
+    /// Pass the events of each entry that has any, once and in order, right after they become visible. An event's
+    /// revision is its `mod_revision`, which ascends within a plan. A gap in the revisions means that they arrived in a snapshot, and
     /// watchers replay them from the database.
     ///
     /// The cost is proportional to the number of matching watchers. The call waits only for the hub's lock, which is
@@ -99,8 +99,15 @@ impl WatchHub {
         let mut wakers = Vec::new();
         let mut state = self.0.0.state.lock();
         for events in committed {
-            let Some(first) = events.first() else { continue };
-            state.publish_one(CommittedEvents { revision: first.kv.mod_revision, events }, &mut wakers);
+            let Some(revision) = events.first().map(|first| first.kv.mod_revision) else { continue };
+            if events.last().is_some_and(|last| last.kv.mod_revision == revision) {
+                state.publish_one(CommittedEvents { revision, events }, &mut wakers);
+                continue;
+            }
+            for event in events {
+                state
+                    .publish_one(CommittedEvents { revision: event.kv.mod_revision, events: vec![event] }, &mut wakers);
+            }
         }
         state.flush(&mut wakers);
         let replay = state.has_waiting();

@@ -22,6 +22,7 @@ use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::RecordFormat;
 use netsy_mvcc::mirror::{Mirror, Step};
+use netsy_mvcc::plan::Plan;
 use netsy_mvcc::{Applied, Evaluated, Outcome, TxnResult, WriteRequest};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::engine::Creating;
@@ -156,6 +157,10 @@ impl LogWorker {
             _ if store.is_migrating() && !matches!(change, Change::Write(WriteRequest::Alarm { .. })) => {
                 return Err(Unavailable::NotPrimary.into());
             }
+            Change::Plan(plan) => match store.authorize_plan(&caller, &plan.request.writes) {
+                Err(refusal) => Err(refusal),
+                Ok(()) => return self.plan(primary, batch, store, &writer, &plan),
+            },
             Change::Auth(change) => {
                 let has_grant_records = self.registry.store.feature_level() >= GRANT_RECORDS;
                 let format = if has_grant_records { RecordFormat::PerGrant } else { RecordFormat::Inline };
@@ -197,8 +202,31 @@ impl LogWorker {
                 term: primary.term,
                 created_entry: false,
                 refusal: Some(refusal),
+                conflicts: Box::default(),
             },
         })
+    }
+
+    /// A plan that does not fit is refused without an alarm, which would stop the writes that still fit.
+    fn plan(
+        &self,
+        primary: &Primary,
+        batch: &mut Batch,
+        store: &mut LockedStore,
+        writer: &Writer,
+        plan: &Plan,
+    ) -> Result<Written, NodeError> {
+        let bytes = quota::plan_bytes(plan.request.writes.iter().filter(|write| !write.delete));
+        if bytes > 0 && batch.enforces_quota && self.is_full(bytes) {
+            return Err(netsy_mvcc::Error::NoSpace.into());
+        }
+        let result = store.evaluate_plan(writer, primary.term, unix_millis(), plan);
+        if let Some(put) = store.take_refused_puts().first() {
+            self.handle.overdraft.note_refusal(put);
+        }
+        let (evaluated, conflicts) = result?;
+        evaluated.entry.iter().for_each(|entry| self.metrics.etcd.operations.applied(entry));
+        Ok(Written { conflicts: conflicts.into(), ..self.take(primary, batch, evaluated) })
     }
 
     /// The quota does not apply, because etcd has already acknowledged these writes.
@@ -220,7 +248,7 @@ impl LogWorker {
             .try_for_each(|step| mirror.step(step))
             .map_err(|error| NodeError::Storage(error.to_string()))?;
         let (revision, created_entry) = (store.head_revision(), store.last_index() > before);
-        Ok(Written { outcome: outcome(), revision, term, created_entry, refusal: None })
+        Ok(Written { outcome: outcome(), revision, term, created_entry, refusal: None, conflicts: Box::default() })
     }
 
     async fn finish(&mut self, primary: &Primary, batch: Batch) -> Result<(), NotStored> {
@@ -292,7 +320,7 @@ impl LogWorker {
             }
             batch.entries.push((first_position, entry));
         }
-        Written { outcome, revision, term: primary.term, created_entry, refusal: None }
+        Written { outcome, revision, term: primary.term, created_entry, refusal: None, conflicts: Box::default() }
     }
 
     /// Whether `bytes` more would bring the database to its quota.

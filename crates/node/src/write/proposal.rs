@@ -3,12 +3,15 @@
 use crate::admission::Permit;
 use crate::apply::store::ReadEpoch;
 use crate::error::NodeError;
+use crate::telemetry::quota;
 use crate::telemetry::trace::Span;
 use netsy_api::ids::{Revision, Term};
 use netsy_api::log::Mutation;
+use netsy_api::plan::PlanConflict;
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::{AuthChange, AuthError, Caller};
 use netsy_mvcc::mirror::Step;
+use netsy_mvcc::plan::Plan;
 use netsy_mvcc::system_records::MemberRecords;
 use netsy_mvcc::{Outcome, WriteRequest};
 use std::sync::Arc;
@@ -28,6 +31,8 @@ pub struct Written {
     pub(crate) created_entry: bool,
     /// A refusal depends on the log like any other result, and is released the same way.
     pub(super) refusal: Option<AuthError>,
+    /// Those of a plan.
+    pub(crate) conflicts: Box<[PlanConflict]>,
 }
 
 impl Written {
@@ -39,6 +44,7 @@ impl Written {
 /// What a caller proposes.
 pub(crate) enum Change {
     Write(WriteRequest),
+    Plan(Box<Plan>),
     Auth(Box<AuthChange>),
     /// An entry that changes nothing.
     NoOp,
@@ -49,10 +55,11 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// Measures a write; other changes count as nothing.
+    /// Measures a write or a plan; other changes count as nothing.
     pub(crate) fn bytes(&self, measure: fn(&WriteRequest) -> u64) -> u64 {
         match self {
             Self::Write(request) => measure(request),
+            Self::Plan(plan) => quota::plan_bytes(plan.request.writes.iter()),
             Self::Auth(_) | Self::NoOp | Self::Mirror(..) | Self::Members(..) => 0,
         }
     }

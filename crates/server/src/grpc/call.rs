@@ -79,7 +79,8 @@ pub(crate) fn unary<S: CallSite>(
     let headers = head.headers;
     let span = span::begin(rpc, &headers);
     let counted = Counted::unary(&shared);
-    let mut reader = MessageReader::new(body, gzip, shared.clone(), site.limits().message_bytes_max);
+    let bytes_max = if rpc == Rpc::WritePlan { netsy_api::plan::BYTES_MAX } else { site.limits().message_bytes_max };
+    let mut reader = MessageReader::new(body, gzip, shared.clone(), bytes_max);
     let mut responder = Responder { send, shared: shared.clone() };
     async move {
         let _counted = counted;

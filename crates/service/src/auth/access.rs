@@ -76,6 +76,7 @@ impl Access {
             Request::Put(_)
             | Request::DeleteRange(_)
             | Request::Txn(_)
+            | Request::WritePlan(_)
             | Request::LeaseGrant(_)
             | Request::LeaseRevoke(_)
             | Request::Lock(_)

@@ -51,6 +51,7 @@ fn enter(
         Request::Put(put) => gate.enter(bytes as u64, || Flow::of(&client(), &put.key)),
         Request::DeleteRange(delete) => gate.enter(bytes as u64, || Flow::of(&client(), &delete.key)),
         Request::Txn(txn) => gate.enter(bytes as u64, || Flow::of_txn(&client(), txn)),
+        Request::WritePlan(_) => gate.bypass(bytes as u64).map(Admission::Now),
         _ => return Ok(None),
     };
     admission.map(Some).map_err(unavailable)
@@ -159,6 +160,7 @@ fn is_operator_rpc(rpc: Rpc) -> bool {
             | Rpc::OperatorMigrate
             | Rpc::OperatorCheckCutover
             | Rpc::OperatorRemoveNode
+            | Rpc::WritePlan
     )
 }
 

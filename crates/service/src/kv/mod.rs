@@ -4,6 +4,7 @@ pub(crate) mod deep_txn;
 pub(crate) mod encode;
 pub(crate) mod messages;
 mod pieces;
+pub(crate) mod plan;
 pub(crate) mod range_stream;
 mod responses;
 

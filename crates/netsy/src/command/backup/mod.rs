@@ -16,6 +16,7 @@ pub(super) mod progress;
 pub mod restore;
 pub mod revert;
 pub(super) mod revert_identity;
+mod revert_keys;
 mod revert_read;
 mod revert_write;
 mod shell;

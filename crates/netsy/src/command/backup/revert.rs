@@ -1,7 +1,7 @@
 //! `netsy revert`.
 
 use super::output::{count, text};
-use super::revert_write::Written;
+use super::revert_write::{IfOutdated, Written};
 use super::undo::UndoArgs;
 use super::{point, progress, revert_read, source, undo_report};
 use crate::command::terminal::say;
@@ -52,8 +52,9 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     let names: Vec<String> = scopes.iter().map(|scope| text(scope.bytes())).collect();
     let (keys, lines) = (count(plan.steps.len(), "key"), undo_report::describe(plan));
     say(&format!("Reverting {} to {}:\n{lines}{keys} to revert.\n", names.join(", "), plan.at))?;
-    undo_report::warn(plan, &Review { hazards, ..Review::default() }, &prepared.order);
-    let Some(written) = args.undo.apply(&prepared)? else { return Ok(()) };
+    undo_report::warn(&prepared, &Review { hazards, ..Review::default() });
+    // A key that is written all the time would outdate every plan.
+    let Some(written) = args.undo.apply(&prepared, IfOutdated::WriteOthers)? else { return Ok(()) };
     let mut left = vec![];
     for (step, written) in plan.steps.iter().zip(&written) {
         match written {

@@ -1,7 +1,7 @@
 //! `netsy undelete`.
 
 use super::output::{self, count, text};
-use super::revert_write::Written;
+use super::revert_write::{IfOutdated, Outdated, Written};
 use super::undelete_history::{History, Reader};
 use super::undo::{Prepared, UndoArgs};
 use super::{point, progress, revert_read, source, subject, undelete_check, undo_report};
@@ -18,6 +18,8 @@ use std::time::Duration;
 const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 /// With a point, later writes only add to the warnings.
 const OPTIONAL_UPLOAD_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Whatever keeps taking the plan's keys must be stopped.
+const PLANS_MAX: usize = 3;
 /// An earlier deletion that ended this shortly before may belong to the same mistake.
 const RELATED_MS_MAX: i64 = 15 * 60 * 1000;
 
@@ -43,6 +45,17 @@ pub struct UndeleteArgs {
 }
 
 pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
+    for plans_left in (0..PLANS_MAX).rev() {
+        let Some(key) = plan_and_write(args)? else { break };
+        let outdated = format!("nothing was written, because {} changed after the plan was made", text(&key));
+        ensure!(plans_left > 0, "{outdated}: stop whatever writes the selected keys, and run the command again");
+        logs::on_stderr(&format!("{outdated}: planning again"));
+    }
+    Ok(())
+}
+
+/// Returns a key that has outdated the plan, if one has.
+fn plan_and_write(args: &UndeleteArgs) -> anyhow::Result<Option<Box<[u8]>>> {
     let (selection, source) = (args.undo.selection(&args.names, &args.prefix)?, args.undo.source.find()?);
     let (prepared, review, named) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
@@ -73,14 +86,18 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
         lines += &format!("  skip    {} ({})\n", count(review.transient, "key"), undo_report::TRANSIENT);
     }
     say(&format!("{lines}{} to undelete.\n", count(plan.steps.len(), "key")))?;
-    undo_report::warn(plan, &review, &prepared.order);
+    undo_report::warn(&prepared, &review);
     let is_named = |key: &[u8]| named.iter().any(|scope| matches!(scope, Scope::Key(named) if named[..] == *key));
-    if let Some(written) = args.undo.apply(&prepared)? {
+    let applied = args.undo.apply(&prepared, IfOutdated::WriteNothing);
+    if let Some(Outdated(index)) = applied.as_ref().err().and_then(|error| error.downcast_ref()) {
+        return Ok(Some(plan.steps[*index].key.clone()));
+    }
+    if let Some(written) = applied? {
         check(&args.undo, &prepared, &written, &review, is_named)?;
     }
     match plan.skipped.iter().find(|(step, skip)| matches!(skip, Skip::AddressTaken { .. }) && is_named(&step.key)) {
         Some((step, _)) => bail!("{} cannot be undeleted while another Service has its address", text(&step.key)),
-        None => Ok(()),
+        None => Ok(None),
     }
 }
 

@@ -32,14 +32,14 @@ pub async fn problems<'a>(
     review: &'a Review,
     progress: &Progress,
 ) -> anyhow::Result<Vec<Problem<'a>>> {
-    let (Prepared { plan, order, .. }, mut problems) = (prepared, vec![]);
+    let (Prepared { plan, commits, .. }, mut problems) = (prepared, vec![]);
     // Each with a revision by which it was created, and whether it is derived.
     let mut watched: Vec<(&[u8], Revision, bool)> =
         review.survivors.iter().map(|key| (&key[..], plan.cluster_revision, false)).collect();
     for (index, (step, written)) in plan.steps.iter().zip(written).enumerate() {
-        let (key, is_derived) = (&step.key[..], order.derived.binary_search(&index).is_ok());
+        let (key, is_derived) = (&step.key[..], commits.derived.binary_search(&index).is_ok());
         match written {
-            Written::At(revision) if order.objects.binary_search(&index).is_ok() => {
+            Written::At(revision) if commits.objects.binary_search(&index).is_ok() => {
                 watched.push((key, *revision, is_derived));
             }
             Written::At(_) => {}
@@ -53,7 +53,7 @@ pub async fn problems<'a>(
         return Ok(problems);
     }
     progress.begin("checking that the objects stay");
-    tokio::time::sleep(if order.has_encrypted { ENCRYPTED_PAUSE } else { PAUSE }).await;
+    tokio::time::sleep(if commits.has_encrypted { ENCRYPTED_PAUSE } else { PAUSE }).await;
     let check = async |(key, created_by, is_derived): (&'a [u8], Revision, bool)| {
         // An object's UID cannot change unless its key is created again, which also shows for an encrypted value.
         let reason = match current(node, key).await? {

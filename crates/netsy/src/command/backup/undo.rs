@@ -1,14 +1,14 @@
 //! What `netsy revert` and `netsy undelete` share: their flags, and the steps from an earlier state to the writes.
 
 use super::output::text;
-use super::revert_write::{self, Written};
+use super::revert_write::{self, IfOutdated, Written};
 use super::source::SourceArgs;
 use super::subject::SubjectArgs;
 use super::{progress, revert_identity, revert_read, undo_report};
 use crate::command::node_connection::Connected;
 use anyhow::{Context, ensure};
 use clap::Args;
-use netsy_backup::undo::{Hazards, Layout, Order, Plan, Scope, Selection, Warnings};
+use netsy_backup::undo::{Commits, Hazards, Layout, Plan, Scope, Selection, Warnings};
 use netsy_backup::{Point, Progress, Timeline, Values};
 use std::ffi::OsString;
 use std::io::Write;
@@ -40,7 +40,9 @@ pub struct UndoArgs {
 pub struct Prepared {
     pub plan: Plan,
     pub values: Values,
-    pub order: Order,
+    pub commits: Commits,
+    /// The cluster writes each commit at once. Otherwise it gets one key at a time.
+    pub is_atomic: bool,
 }
 
 impl UndoArgs {
@@ -98,7 +100,7 @@ impl UndoArgs {
         Ok(())
     }
 
-    /// Skips or refuses what would harm Kubernetes' live objects, and orders the rest.
+    /// Skips or refuses what would harm Kubernetes' live objects, and divides the rest into commits.
     pub async fn prepare(
         &self,
         mut plan: Plan,
@@ -115,19 +117,21 @@ impl UndoArgs {
         if let Some(refusal) = undo_report::retired_keys(&warnings) {
             ensure!(self.allow_retired_key || self.dry_run, "{refusal}");
         }
-        let order = netsy_backup::undo::order(&plan.steps, &values, layout)?;
-        Ok((Prepared { plan, values, order }, warnings))
+        let commits = netsy_backup::undo::commits(&plan.steps, &values, layout)?;
+        let is_atomic = plan.steps.is_empty() || revert_write::accepts_plans(&self.connect().await?).await?;
+        Ok((Prepared { plan, values, commits, is_atomic }, warnings))
     }
 
     /// Asks, and writes. Returns the result of each step; `None` for a dry run and for an empty plan.
-    pub fn apply(&self, prepared: &Prepared) -> anyhow::Result<Option<Vec<Written>>> {
+    pub fn apply(&self, prepared: &Prepared, if_outdated: IfOutdated) -> anyhow::Result<Option<Vec<Written>>> {
         if prepared.plan.steps.is_empty() || self.dry_run {
             return Ok(None);
         }
         ensure!(self.yes || confirmed()?, "nothing was changed; confirm with y, or pass --yes");
-        progress::run(async |progress| revert_write::write_plan(&self.connect().await?, prepared, progress).await)
-            .context("some keys may be reverted already; run the command again for the rest")
-            .map(Some)
+        progress::run(async |progress| {
+            revert_write::write_plan(&self.connect().await?, prepared, if_outdated, progress).await
+        })
+        .map(Some)
     }
 }
 

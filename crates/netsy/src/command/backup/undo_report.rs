@@ -1,8 +1,10 @@
 //! Puts a plan, and what it leaves out or endangers, into words.
 
 use super::output::{count, escaped, text};
+use super::undo::Prepared;
 use crate::logs;
-use netsy_backup::undo::{Order, Plan, Review, Skip, Warnings};
+use netsy_api::plan::{BYTES_MAX, WRITES_MAX};
+use netsy_backup::undo::{Plan, Review, Skip, Warnings};
 
 /// Of a longer list, a message names only the start.
 const NAMED_MAX: usize = 5;
@@ -108,14 +110,33 @@ pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
     all.into_iter().flatten().collect()
 }
 
-pub fn warn(plan: &Plan, review: &Review, order: &Order) {
-    for warning in warnings(plan, review) {
+/// Prints the [`warnings`], and those about how the plan will be written.
+pub fn warn(prepared: &Prepared, review: &Review) {
+    let Prepared { plan, commits, is_atomic, .. } = prepared;
+    let endangered = commits.endangered.iter().map(|index| text(&plan.steps[*index].key));
+    let own = [
+        (!is_atomic && commits.objects.len() > 1).then(|| {
+            "this cluster cannot commit a plan at once, which needs feature level 5 and no pending migration. A running \
+             controller can replace or delete an object meanwhile: stop kube-controller-manager and any operators first"
+                .to_owned()
+        }),
+        (*is_atomic && commits.is_split).then(|| {
+            format!(
+                "the plan exceeds the {WRITES_MAX} keys or {} MiB of one commit, so it is written in {} parts, split by \
+                 namespace where possible",
+                BYTES_MAX >> 20,
+                commits.commits.len()
+            )
+        }),
+        (!commits.endangered.is_empty()).then(|| {
+            format!(
+                "Kubernetes' garbage collector may remember that the owner of {} was deleted, and delete it again: \
+                 restart kube-controller-manager first",
+                listed(endangered)
+            )
+        }),
+    ];
+    for warning in warnings(plan, review).into_iter().chain(own.into_iter().flatten()) {
         logs::on_stderr(&format!("warning: {warning}"));
-    }
-    if order.objects.len() > 1 {
-        logs::on_stderr(
-            "warning: the objects are written one after another, and a running controller can replace or delete one \
-             meanwhile: to rule that out, stop kube-controller-manager and any operators first",
-        );
     }
 }

@@ -7,6 +7,7 @@ mod identity;
 mod incomplete;
 mod kubernetes;
 mod naming;
+mod plans;
 mod retention;
 mod revert;
 mod sources;

@@ -1,0 +1,114 @@
+//! The single commit of `netsy undelete` and `netsy revert`.
+
+use super::*;
+use netsy_api::etcdserverpb::HashKvRequest;
+use netsy_e2e::ops::delete_range;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::Stdio;
+
+/// Returns the revision of their deletion.
+async fn put_and_delete(client: &Client, keys: usize, bytes: usize) -> i64 {
+    for number in 0..keys {
+        client.put(format!("/app/{number:03}"), vec![b'v'; bytes]).await;
+    }
+    client.delete_range(delete_range("/app/", "/app0")).await.unwrap();
+    client.revision().await
+}
+
+async fn watched_revisions(client: &Client, start_revision: i64, count: usize) -> Vec<i64> {
+    let mut watch = client.watch().await;
+    watch.add(WatchCreateRequest { start_revision, ..watch_all() }).await;
+    let mut revisions = vec![];
+    while revisions.len() < count {
+        revisions.extend(watch.next().await.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision));
+    }
+    revisions
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_beyond_the_request_limit_is_one_entry_through_a_replica() {
+    let (mut nodes, client) = started(3, r#""limits": { "request_bytes_max": 65536 },"#).await;
+    let deleted = put_and_delete(&client, 150, 10_000).await;
+    let primary = nodes.primary().await;
+    let (replica, late) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+    nodes.node(late).stop().await;
+    let (client, expected) = (nodes.node(replica).client().await, Vec::from_iter(deleted + 1..=deleted + 150));
+    let live = tokio::spawn({
+        let client = client.clone();
+        async move { watched_revisions(&client, deleted + 1, 150).await }
+    });
+    let output = nodes.command(replica, &["undelete", "--prefix=/app/", "--yes"]).unwrap();
+    assert!(output.contains("Undeleted 150 keys."), "{output}");
+    assert_eq!(live.await.unwrap(), expected);
+
+    let (inside, last) = (deleted + 70, deleted + 150);
+    client.compact(inside, true).await.unwrap();
+    nodes.node(late).start_again().await;
+    nodes.node(replica).stop().await;
+    nodes.node(replica).start_again().await;
+    let mut hashes = vec![];
+    for number in 1..=3 {
+        let client = nodes.node(number).client().await;
+        assert_eq!(keys_at(&client, inside).await.len(), 70);
+        assert_eq!(watched_revisions(&client, inside + 1, 80).await, expected[70..]);
+        hashes.push(client.maintenance().hash_kv(HashKvRequest { revision: last }).await.unwrap().into_inner().hash);
+    }
+    assert_eq!(hashes, [hashes[0]; 3]);
+
+    let store = text(nodes.store());
+    netsy_e2e::eventually("the upload", || run(&["diff", "1", &last.to_string(), "--bucket", &store]).is_ok()).await;
+    for (point, keys) in [(inside, 0), (last, 150)] {
+        let changed = run(&["diff", &deleted.to_string(), &point.to_string(), "--bucket", &store]).unwrap();
+        assert!(changed.contains(&format!("{keys} keys changed")), "{changed}");
+        let (_nodes, copy) = restored(&store, &["--at", &point.to_string()]).await;
+        assert_eq!(keys_at(&copy, 0).await.len(), keys, "a point inside the plan rounds down");
+    }
+    run(&["verify", &store]).unwrap();
+
+    let snapshot = text(nodes.directory().join("etcd.db"));
+    netsy_e2e::etcdctl::Etcdctl::new(nodes.node(primary)).run(&["snapshot", "save", &snapshot]);
+    let (_nodes, copy) = restored(&snapshot, &[]).await;
+    assert_eq!(keys_at(&copy, 0).await.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>(), expected);
+}
+
+#[tokio::test]
+async fn undelete_plans_again_if_a_key_is_taken_and_revert_leaves_that_key() {
+    for (command, expected) in [("undelete", "Undeleted 2 keys."), ("revert", "Reverted 2 keys.")] {
+        let (nodes, client) = started(1, "").await;
+        let before = (put_and_delete(&client, 3, 1).await - 1).to_string();
+        let mut running = netsy(&[command, "--prefix=/app/", "--to", &before, "--endpoints", &nodes.endpoints()]);
+        let mut running = running.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let (mut stdout, mut output) = (BufReader::new(running.stdout.take().unwrap()), String::new());
+        while !output.contains("3 keys to") {
+            assert!(stdout.read_line(&mut output).unwrap() > 0, "{output}");
+        }
+        client.put("/app/001", "taken").await;
+        running.stdin.take().unwrap().write_all(b"y\ny\n").unwrap();
+        stdout.read_to_string(&mut output).unwrap();
+        let done = running.wait_with_output().unwrap();
+        output += &String::from_utf8(done.stderr).unwrap();
+        assert!(output.contains(expected), "{output}");
+        let is_undelete = command == "undelete";
+        assert_eq!((output.contains("planning again"), done.status.success()), (is_undelete, is_undelete), "{output}");
+        assert_eq!(client.get("/app/001").await.unwrap().value, "taken");
+    }
+}
+
+#[tokio::test]
+async fn below_feature_level_5_the_keys_are_written_one_by_one_and_claims_first() {
+    let mut nodes =
+        Nodes::with(1, "", |_| ["--insecure-loopback-only", "--feature-level-max=4"].map(str::to_owned).into());
+    nodes.start().await;
+    let client = nodes.node(1).client().await;
+    let keys = ["/registry/persistentvolumeclaims/n/data", "/registry/deployments/n/web"];
+    for key in keys {
+        client.put(key, r#"{"apiVersion":"v1","kind":"K","metadata":{}}"#).await;
+    }
+    let good = client.revision().await.to_string();
+    client.delete_range(delete_range("/", "0")).await.unwrap();
+    let output = revert(&nodes, nodes.store(), &good, &[]).unwrap();
+    assert!(output.contains("stop kube-controller-manager") && output.contains("Reverted 2 keys."), "{output}");
+    let first = client.get(keys[0]).await.unwrap().mod_revision.to_string();
+    assert!(on(&nodes, &["get", keys[0], "--at", &first]).is_ok(), "each key has an entry of its own");
+    assert!(on(&nodes, &["get", keys[1], "--at", &first]).is_err());
+}
