@@ -11,6 +11,7 @@ mod interval;
 mod replay;
 
 pub(crate) use catalog::{Base, Catalog, Plan, last_chunk, start_of};
+pub(crate) use interval::Search;
 pub(crate) use replay::Replayed;
 
 use crate::error::{Error, Result};

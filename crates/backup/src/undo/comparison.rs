@@ -1,7 +1,8 @@
-//! Compares two points in memory that follows the changes between them, not the number of keys.
+//! Compares two points by the changes between them. It reads back only until it has the changed keys' earlier values.
 
 use crate::diff::in_temporary;
 use crate::scan::{Batch, scan};
+use crate::timeline::Search;
 use crate::{Change, Diff, Point, Result, State, Timeline, Values};
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::{Mutation, Row};
@@ -25,31 +26,36 @@ pub async fn compare(
     prefix: &[u8],
     wants: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Comparison> {
-    let (mut later, mut changed) = (Recorder::new()?, BTreeSet::<Box<[u8]>>::new());
+    let (mut later, mut changed, mut existing) = (Recorder::new()?, BTreeSet::<Box<[u8]>>::new(), BTreeSet::new());
     let record = |row: &Row| {
         let Some(key) = key_of(row).filter(|key| wants(key)) else { return Ok(()) };
-        changed.insert(key.into());
+        if changed.insert(key.into()) && !matches!(row.mutation, Mutation::Put { version: 1, .. }) {
+            existing.insert(key.into());
+        }
         later.apply(key, row)
     };
     let Some(interval) = timeline.follow_between([from, to], record).await? else {
         return compare_states(timeline, [from, to], prefix, wants).await;
     };
     timeline.progress.begin("reading keys");
-    let (mut earlier, mut has_keys) = (Recorder::new()?, false);
-    let consume = async |batch: Batch| -> Result<()> {
-        if matches!(batch, Batch::Begin(_)) {
-            earlier = Recorder::new()?;
-        }
-        for row in batch.into_rows() {
-            let Some(key) = key_of(&row) else { continue };
-            has_keys = has_keys || wants(key);
-            if changed.contains(key) {
-                earlier.apply(key, &row)?;
-            }
-        }
-        Ok(())
+    let new_search = || -> Result<Earlier<'_>> {
+        let (recorder, missing) = (Recorder::new()?, existing.clone());
+        Ok(Earlier { recorder, missing, found: vec![], wants, has_keys: !changed.is_empty() })
     };
-    let start = scan(&timeline.progress, async |output| timeline.scan_start(&interval, &output).await, consume).await?;
+    let mut search = new_search()?;
+    let start = match timeline.search_start(&interval, &mut search).await? {
+        Some(start) if search.missing.is_empty() => start,
+        _ => {
+            let consume = async |batch: Batch| -> Result<()> {
+                if matches!(batch, Batch::Begin(_)) {
+                    search = new_search()?;
+                }
+                batch.into_rows().iter().try_for_each(|row| search.row(row))
+            };
+            scan(&timeline.progress, async |output| timeline.scan_start(&interval, &output).await, consume).await?
+        }
+    };
+    let Earlier { recorder: earlier, has_keys, .. } = search;
     // Only a scan to the later point notices if it lies within a copy of etcd, which begins a history.
     if start.revision <= Revision(1) {
         return compare_states(timeline, [from, to], prefix, wants).await;
@@ -87,6 +93,38 @@ fn key_of(row: &Row) -> Option<&[u8]> {
     match &row.mutation {
         Mutation::Put { key, .. } | Mutation::Delete { key } if row.mutation.as_record().is_none() => Some(key),
         _ => None,
+    }
+}
+
+/// Finds the earlier versions of the changed keys.
+struct Earlier<'a> {
+    recorder: Recorder,
+    /// The keys that existed, and that no newer part has.
+    missing: BTreeSet<Box<[u8]>>,
+    /// Those that the current part has.
+    found: Vec<Box<[u8]>>,
+    wants: &'a dyn Fn(&[u8]) -> bool,
+    has_keys: bool,
+}
+
+impl Search for Earlier<'_> {
+    fn row(&mut self, row: &Row) -> Result<()> {
+        let Some(key) = key_of(row) else { return Ok(()) };
+        self.has_keys = self.has_keys || (self.wants)(key);
+        if !self.missing.contains(key) {
+            return Ok(());
+        }
+        if !self.recorder.state.keys.contains_key(key) {
+            self.found.push(key.into());
+        }
+        self.recorder.apply(key, row)
+    }
+
+    fn needs_older(&mut self) -> bool {
+        for key in self.found.drain(..) {
+            self.missing.remove(&key);
+        }
+        !self.missing.is_empty() || !self.has_keys
     }
 }
 

@@ -98,6 +98,16 @@ pub fn load_snapshot(
     read_parts(bucket, manifest, parts, Check::Rows).map(|part| part.map(|part| part.rows)).boxed()
 }
 
+/// Like [`load_snapshot`], but from the last part to the first. The rows within a part stay in order.
+#[doc(hidden)]
+pub fn load_snapshot_backwards(
+    bucket: Arc<dyn Bucket>,
+    manifest: Arc<SnapshotManifest>,
+) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
+    let parts = (0..manifest.parts.len()).rev().collect();
+    read_parts(bucket, manifest, parts, Check::Rows).map(|part| part.map(|part| part.rows)).boxed()
+}
+
 /// How much of a part is verified against the manifest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {

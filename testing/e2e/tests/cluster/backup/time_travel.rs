@@ -179,3 +179,37 @@ async fn revert_asks_and_leaves_keys_that_changed_since_the_plan() {
     assert!(client.get("z").await.is_none());
     assert!(run(&[&args[..], &["--yes"]].concat()).unwrap().contains("Reverted 1 key."));
 }
+
+#[tokio::test]
+async fn diff_reads_back_only_to_the_earlier_values_of_the_changed_keys() {
+    let (mut nodes, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    client.put("cold", "old").await;
+    // More than the largest part.
+    for number in 0..34 {
+        client.put(format!("large/{number}"), vec![7; 1 << 20]).await;
+    }
+    for value in ["older", "old"] {
+        client.put("warm", value).await;
+    }
+    let (store, warm) = (nodes.store(), client.revision().await);
+    let covers_warm = |path: &PathBuf| read_json(path)["revision"].as_i64() >= Some(warm);
+    write_until(&client, || manifests(&store).iter().any(covers_warm)).await;
+    let before = client.put("hot", "old").await.to_string();
+    for key in ["cold", "warm", "hot", "new"] {
+        client.put(key, "new").await;
+    }
+    nodes.node(1).stop().await;
+    let diff = |key: &str| run(&["diff", &before, "latest", key, "--bucket", &text(&store)]).unwrap();
+    let modified = |key: &str| format!(r#"~ "{key}"  "old" -> "new""#);
+    assert!(diff("cold").contains(&modified("cold")));
+
+    for manifest in manifests(&store) {
+        let _ = std::fs::write(store.join(read_json(manifest)["parts"][0]["key"].as_str().unwrap()), "damaged");
+    }
+    for (key, expected) in [("warm", modified("warm")), ("hot", modified("hot")), ("new", r#"+ "new""#.to_owned())] {
+        let output = diff(key);
+        assert!(output.contains(&expected) && !output.contains("warning"), "{output}");
+    }
+    let output = diff("cold");
+    assert!(output.contains(&modified("cold")) && output.contains("warning"), "it needs the first part: {output}");
+}
