@@ -1,15 +1,12 @@
 //! Names a cluster on the command line: by its file, or by just its bucket.
 
-use crate::config::sources::{Overlap, Sources, fill};
+use crate::config::sources::{CLUSTER_ID, Overlap, Sources};
 use crate::config::{self, Loaded};
-use crate::input;
+use crate::{etcd, input};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use serde_json::json;
 use std::path::{Path, PathBuf};
-
-/// That of `netsy etcd` without `--initial-cluster-token`.
-const CLUSTER_ID: &str = "etcd-cluster";
 
 #[derive(Args)]
 pub struct ClusterArgs {
@@ -24,11 +21,7 @@ pub struct ClusterArgs {
 impl ClusterArgs {
     /// With `--to` in place of `--config`. It may also be a directory, which need not exist yet.
     pub fn with_target(&self, to: &Path) -> anyhow::Result<Self> {
-        let from_variable = std::env::var_os("NETSY_CONFIG").map(PathBuf::from);
-        ensure!(
-            self.config.is_none() || self.config == from_variable,
-            "--to and --config both name the target: pass one"
-        );
+        ensure!(self.config_flag().is_none(), "--to and --config both name the target: pass one");
         let mut config = to.to_owned();
         if to.is_dir() || (!to.exists() && as_url(to).is_none()) {
             // Refuses a mistyped URL or cluster file.
@@ -39,14 +32,35 @@ impl ClusterArgs {
         Ok(Self { config: Some(config), cluster_id: self.cluster_id.clone() })
     }
 
-    /// With a URL, every other setting has its default.
+    /// The value of `--config`, unless it is that of the variable.
+    fn config_flag(&self) -> Option<PathBuf> {
+        self.config
+            .clone()
+            .filter(|config| std::env::var_os("NETSY_CONFIG").is_none_or(|own| own != config.as_os_str()))
+    }
+
+    /// As `netsy server` finds its cluster. With a URL, every other setting has its default.
     pub fn load(&self) -> anyhow::Result<Loaded> {
-        if let Some(loaded) = self.merged()? {
+        let storage_url = std::env::var("NETSY_STORAGE_URL").ok();
+        self.load_from(&Sources { storage_url, cluster_file: self.config.clone() }, Overlap::FileWins)
+    }
+
+    /// As a node in the same environment finds its cluster, whether that is `netsy server` or `netsy etcd`.
+    pub fn load_as_node(&self) -> anyhow::Result<Loaded> {
+        let (sources, overlap) = environment(self.config_flag())?;
+        self.load_from(&sources, overlap)
+    }
+
+    fn load_from(&self, sources: &Sources, overlap: Overlap) -> anyhow::Result<Loaded> {
+        if sources.cluster_file.as_deref().is_some_and(|file| as_url(file).is_none())
+            && sources.storage_url.is_some()
+            && let Some(loaded) = sources.merged(overlap, self.cluster_id.as_deref())?
+        {
             return Ok(loaded);
         }
-        let mut loaded = self.read()?;
-        if let (Some(given), Some(url)) = (&self.config, std::env::var_os("NETSY_STORAGE_URL"))
-            && given.as_os_str() != url.as_os_str()
+        let mut loaded = self.read(sources)?;
+        if let (Some(given), Some(url)) = (&sources.cluster_file, &sources.storage_url)
+            && given.as_os_str() != url.as_str()
         {
             let warning = "NETSY_STORAGE_URL has no effect, because --config or NETSY_CONFIG names the bucket";
             loaded.warnings.push(format!("{warning}: unset one of them"));
@@ -54,37 +68,15 @@ impl ClusterArgs {
         Ok(loaded)
     }
 
-    /// `None` unless a file leaves the bucket to `NETSY_STORAGE_URL`.
-    fn merged(&self) -> anyhow::Result<Option<Loaded>> {
-        let cluster_file = self.config.clone().filter(|value| as_url(value).is_none());
-        let sources = Sources { storage_url: std::env::var("NETSY_STORAGE_URL").ok(), cluster_file };
-        if sources.storage_url.is_none() || sources.cluster_file.is_none() {
-            return Ok(None);
-        }
-        let mut warnings = vec![];
-        let mut merged = sources.merge(Overlap::FileWins, &mut warnings)?;
-        if !merged.uses_url {
-            return Ok(None);
-        }
-        ensure!(
-            self.cluster_id.is_none() || merged.settings["cluster_id"].is_null(),
-            "--cluster-id and cluster_id in the file both name the cluster: remove one"
-        );
-        fill(&mut merged.settings, json!({ "cluster_id": self.cluster_id.as_deref().unwrap_or(CLUSTER_ID) }));
-        let mut loaded = sources.load(&merged.settings)?;
-        loaded.warnings.extend(warnings);
-        Ok(Some(loaded))
-    }
-
-    fn read(&self) -> anyhow::Result<Loaded> {
-        let (what, url) = match &self.config {
-            None => {
-                let url = std::env::var("NETSY_STORAGE_URL");
-                (
-                    "NETSY_STORAGE_URL",
-                    url.ok().context("no cluster is named: pass --config with a file or a bucket's URL")?,
-                )
-            }
+    fn read(&self, sources: &Sources) -> anyhow::Result<Loaded> {
+        let (what, url) = match &sources.cluster_file {
+            None => (
+                "NETSY_STORAGE_URL",
+                sources
+                    .storage_url
+                    .clone()
+                    .context("no cluster is named: pass --config with a file or a bucket's URL")?,
+            ),
             Some(value) => match as_url(value) {
                 Some(url) => ("--config", url.to_owned()),
                 None => {
@@ -101,6 +93,17 @@ impl ClusterArgs {
         config::parse(&settings.to_string())
             .map_err(|problems| anyhow!("{what} or --cluster-id: {}", problems.join("; ")))
     }
+}
+
+/// What a node in this environment reads, and how it merges that. `config_flag` replaces `NETSY_CONFIG`.
+pub fn environment(config_flag: Option<PathBuf>) -> anyhow::Result<(Sources, Overlap)> {
+    let mut sources = etcd::sources()?;
+    let is_member = config_flag.is_none() && std::env::var_os("NETSY_NODE_ID").is_none();
+    sources.cluster_file = config_flag.or(sources.cluster_file);
+    if let (Some(url), Some(other)) = (&sources.storage_url, sources.cluster_file.as_deref().and_then(as_url)) {
+        ensure!(!is_member || url == other, "NETSY_STORAGE_URL and NETSY_CONFIG are different URLs: unset one");
+    }
+    Ok((sources, if is_member { Overlap::Merge } else { Overlap::FileWins }))
 }
 
 /// The value of `--config`, if it is a bucket's URL and not a path.

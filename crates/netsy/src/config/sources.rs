@@ -5,6 +5,9 @@ use anyhow::{anyhow, ensure};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
+/// That of `netsy etcd` without `--initial-cluster-token`.
+pub const CLUSTER_ID: &str = "etcd-cluster";
+
 /// The values of `NETSY_STORAGE_URL` and `NETSY_CONFIG`, or of the flags that replace them.
 #[derive(Default)]
 pub struct Sources {
@@ -51,6 +54,20 @@ impl Sources {
         }
         fill(&mut settings, json!({ "storage": location }));
         Ok(Merged { settings, uses_url: true })
+    }
+
+    /// The cluster that the URL and the file name together; `None` if the file names it alone. `cluster_id` is from a flag.
+    pub fn merged(&self, overlap: Overlap, cluster_id: Option<&str>) -> anyhow::Result<Option<Loaded>> {
+        let mut warnings = vec![];
+        let Merged { mut settings, uses_url: true } = self.merge(overlap, &mut warnings)? else { return Ok(None) };
+        ensure!(
+            cluster_id.is_none() || settings["cluster_id"].is_null(),
+            "--cluster-id and cluster_id in the file both name the cluster: remove one"
+        );
+        fill(&mut settings, json!({ "cluster_id": cluster_id.unwrap_or(CLUSTER_ID) }));
+        let mut loaded = self.load(&settings)?;
+        loaded.warnings.extend(warnings);
+        Ok(Some(loaded))
     }
 
     /// Validates merged settings.

@@ -1,7 +1,7 @@
 //! Names a bucket on the command line: by URL, directory or cluster file.
 
-use crate::command::cluster_args::as_url;
-use crate::config::sources::{Overlap, Sources, fill};
+use crate::command::cluster_args::{as_url, environment};
+use crate::config::sources::Sources;
 use crate::config::{self, ClusterConfig, document};
 use crate::{etcd, input, logs};
 use anyhow::{bail, ensure};
@@ -102,36 +102,25 @@ impl BucketArgs {
         if let Some(location) = &self.bucket {
             return parse(location);
         }
-        let mut sources = etcd::sources()?;
-        let is_member = self.config.is_none() && std::env::var_os("NETSY_NODE_ID").is_none();
-        sources.cluster_file = self.config.clone().or(sources.cluster_file);
+        let (sources, overlap) = environment(self.config.clone())?;
         match (&sources.storage_url, sources.cluster_file.as_deref().map(as_url)) {
             (None, None) if has_dev_store() => {
                 logs::on_stderr(&format!("no bucket is named: reading {DEV_STORE}, the store of `netsy dev`"));
                 parse(DEV_STORE)
             }
             (None, None) => bail!("no bucket is named: pass --bucket URL or --config FILE"),
-            (Some(url), Some(Some(other))) if is_member && url != other => {
-                bail!("NETSY_STORAGE_URL and NETSY_CONFIG are different URLs: unset one, or pass --bucket")
-            }
             (_, Some(Some(url))) => parse(url),
             // Unlike a node, a command also takes a directory or a cluster file here.
             (Some(url), None) if local_path(url).is_some() => parse(url),
-            _ => merged(&sources, if is_member { Overlap::Merge } else { Overlap::FileWins }),
+            _ => match sources.merged(overlap, None)? {
+                Some(loaded) => {
+                    logs::config_warnings(&loaded.warnings);
+                    Ok(Location { keys: loaded.config.encryption, storage: loaded.config.storage })
+                }
+                None => cluster_file(&sources.cluster_file.unwrap_or_default()),
+            },
         }
     }
-}
-
-fn merged(sources: &Sources, overlap: Overlap) -> anyhow::Result<Location> {
-    let mut warnings = vec![];
-    let mut merged = sources.merge(overlap, &mut warnings)?;
-    if let Some(path) = sources.cluster_file.as_deref().filter(|_| !merged.uses_url) {
-        return cluster_file(path);
-    }
-    fill(&mut merged.settings, serde_json::json!({ "cluster_id": "unnamed" }));
-    let loaded = sources.load(&merged.settings)?;
-    logs::config_warnings(&[warnings, loaded.warnings].concat());
-    Ok(Location { keys: loaded.config.encryption, storage: loaded.config.storage })
 }
 
 /// Must not be called within a runtime.

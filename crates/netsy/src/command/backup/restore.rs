@@ -70,7 +70,7 @@ enum Origin {
 pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let loaded = match &args.to {
         Some(to) => args.cluster.with_target(to)?.load()?,
-        None => args.cluster.load()?,
+        None => args.cluster.load_as_node()?,
     };
     let (keys, config, mut origin) = (loaded.config.encryption.clone(), location::prepared(loaded)?, origin(&args)?);
     if let Origin::Bucket(source) = &mut origin {

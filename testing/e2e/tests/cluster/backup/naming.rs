@@ -46,8 +46,10 @@ async fn commands_merge_the_storage_url_with_a_file_as_a_member_does() {
         let (is_ok, printed) = output(alias, &["config", "check"]);
         assert!(is_ok && printed.contains("(NETSY_STORAGE_URL)"), "{printed}");
     }
+    let (is_ok, printed) = output("ETCD_", &["restore", "--from", &text(&store), "--cluster-id", "e2e"]);
+    assert!(!is_ok && printed.contains(&text(&store)), "the target is the member's bucket, which is in use: {printed}");
     std::fs::write(&file, r#"{ "storage": { "provider": "file", "path": "/elsewhere" } }"#).unwrap();
-    for args in [&["history", "key"][..], &["config", "check", "--live"]] {
+    for args in [&["history", "key"][..], &["config", "check", "--live"], &["restore", "--from", &text(&store)]] {
         let (is_ok, printed) = output("", args);
         assert!(!is_ok && printed.contains("contradicts storage.path"), "{printed}");
     }
