@@ -65,14 +65,13 @@ fn plan_and_write(args: &UndeleteArgs) -> anyhow::Result<Option<Box<[u8]>>> {
         let mut subject = args.undo.subject.resolve(&timeline, selection).await?;
         subject.crds.extend(args.crd.iter().cloned());
         let planning = Planning { args: &args.undo, timeline: &timeline, subject: &subject, progress };
-        let (plan, values, mut review) = match args.to {
+        let (plan, values, review) = match args.to {
             Some(point) => planning.at_point(point).await?,
             None => planning.before_latest_deletion(args.since).await?,
         };
         if let Some(refusal) = undo_report::refusal(&plan, &review) {
             bail!("{refusal}");
         }
-        planning.review_dependents(&plan, &mut review).await?;
         let (prepared, hazards) = args.undo.prepare(plan, values, &subject.layout, progress).await?;
         progress::warn_of_damage(&timeline);
         Ok((prepared, Review { hazards, ..review }, subject.selection.scopes.clone()))
@@ -143,11 +142,12 @@ struct Planning<'a> {
 impl<'a> Planning<'a> {
     fn reader(&self, upload_wait_max: Duration) -> Reader<'a> {
         let Self { args, timeline, subject, progress } = *self;
-        Reader { args, timeline, subject, upload_wait_max, progress }
+        Reader { args, timeline, subject, upload_wait_max, with_dependents: false, progress }
     }
 
     async fn at_point(&self, point: Point) -> anyhow::Result<(Plan, Values, Review)> {
-        let (timeline, subject, reader) = (self.timeline, self.subject, self.reader(OPTIONAL_UPLOAD_WAIT_MAX));
+        let (timeline, subject) = (self.timeline, self.subject);
+        let reader = Reader { with_dependents: subject.may_have_objects(), ..self.reader(OPTIONAL_UPLOAD_WAIT_MAX) };
         let is_current = reader.await_upload().await?;
         let earlier = timeline.state(point, &subject.state_prefix()).await?;
         self.check_scopes(&earlier, subject.named_scopes()).await?;
@@ -158,9 +158,12 @@ impl<'a> Planning<'a> {
         let mut review = undeleter.finish(&mut plan, &values)?;
         if let Some(history) = &history {
             history.index.review_point(subject, &plan, &values, &mut review)?;
+            history.index.review_dependents(subject, &plan, &mut review)?;
         }
-        // The deletion may have begun before the snapshot from which the history was read.
-        if !review.being_deleted.is_empty() {
+        // To refuse with a better point, look for the start of a deletion that began before the history that was read.
+        let first = history.as_ref().map(|history| history.index.range.first.revision);
+        let is_explained = first.zip(review.before_deletion).is_some_and(|(first, before)| before >= first);
+        if !review.being_deleted.is_empty() && !is_explained {
             let index = Index::read(timeline, None, &|key| subject.depends_on(key)).await;
             if let Some(index) = optional(index.map_err(Into::into), "the start of the deletion")? {
                 index.review_point(subject, &plan, &values, &mut review)?;
@@ -200,7 +203,8 @@ impl<'a> Planning<'a> {
         }
         let (mut plan, undeleter) = self.compare(earlier, Some(&history), Some(&deletion), None).await?;
         let values = history.index.values_of(&plan)?;
-        let review = undeleter.finish(&mut plan, &values)?;
+        let mut review = undeleter.finish(&mut plan, &values)?;
+        self.review_dependents(&plan, &mut review).await?;
         Ok((plan, values, review))
     }
 
@@ -240,6 +244,7 @@ impl<'a> Planning<'a> {
         Ok((plan, undeleter))
     }
 
+    /// The other objects are read only from the plan's point on, because their whole history may be far larger.
     async fn review_dependents(&self, plan: &Plan, review: &mut Review) -> anyhow::Result<()> {
         if review.uids.is_empty() {
             return Ok(());
