@@ -203,6 +203,8 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     let (nodes, client) = started(1, "").await;
     let markup = "<img src=x onerror=alert(1)>";
     client.put(markup, markup).await;
+    client.put("/registry/jobs/other/old", object("Job", "helm", json!({}))).await;
+    client.delete("/registry/jobs/other/old").await;
     let namespace = "/registry/namespaces/shop";
     client.put(namespace, object("Namespace", "kubectl-create", json!({}))).await;
     for (resource, kind) in [("deployments", "Deployment"), ("secrets", "Secret"), ("services/specs", "Service")] {
@@ -240,12 +242,10 @@ async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
     await_text(&mut browser, "#deletions .chosen", "17 keys in the namespace \"shop\"").await;
     await_text(&mut browser, "#plan pre", " --namespace=shop").await;
     browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
-    if let Some(path) = std::env::var_os("NETSY_SCREENSHOT") {
-        let lower = "document.querySelectorAll('main > :nth-child(n+3)')";
-        browser.evaluate(&format!("{lower}.forEach(part => part.hidden = true)"));
-        std::fs::write(Path::new(&path).with_file_name("ui.png"), browser.screenshot()).unwrap();
-        browser.evaluate(&format!("{lower}.forEach(part => part.hidden = false)"));
-    }
+    let choose = "(list => { list.value = 'other'; list.dispatchEvent(new Event('change')) })";
+    browser.evaluate(&format!("{choose}(document.getElementById('namespace'))"));
+    await_text(&mut browser, "#deletions tr", "/registry/jobs/other/old").await;
+    assert_eq!(browser.evaluate("document.querySelectorAll('#deletions tr').length"), 1);
     browser.evaluate("document.querySelector('.chart .deletes').click()");
     await_text(&mut browser, "#bar .delete", "delete").await;
     click(&mut browser, "tree", "All keys").await;

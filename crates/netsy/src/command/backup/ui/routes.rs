@@ -12,12 +12,13 @@ use netsy_backup::undo::{
 };
 use netsy_backup::{Moment, Progress, utc};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
 const ROWS_PER_PAGE: usize = 100;
 const DELETIONS_PER_PAGE: usize = 8;
+const NAMESPACES_MAX: usize = 10_000;
 const VERSIONS_PER_PAGE: usize = 20;
 /// For one pair of values.
 const DIFFERENCES_MAX: usize = 100;
@@ -58,11 +59,18 @@ impl History {
         })
     }
 
-    /// Newest first.
+    /// Newest first. `namespace` selects those within one, and the response names all that have any.
     pub fn deletions(&self, query: &Query) -> anyhow::Result<Value> {
+        let (layout, wanted) = (Layout::new(&self.etcd_prefix), query.bytes("namespace"));
+        let namespaces: BTreeSet<&str> =
+            self.deletions.iter().filter_map(|deletion| layout.namespace(deletion.scope.bytes())).collect();
+        let is_wanted = |deletion: &&Deletion| {
+            wanted.is_empty() || layout.namespace(deletion.scope.bytes()).is_some_and(|own| own.as_bytes() == wanted)
+        };
+        let selected: Vec<&Deletion> = self.deletions.iter().filter(is_wanted).collect();
         let mut rows: Vec<Value> = vec![];
-        for deletion in self.deletions.iter().rev().skip(query.offset()?).take(DELETIONS_PER_PAGE) {
-            let own = Subject::of_scope(&deletion.scope, Layout::new(&self.etcd_prefix));
+        for deletion in selected.iter().rev().skip(query.offset()?).take(DELETIONS_PER_PAGE) {
+            let own = Subject::of_scope(&deletion.scope, layout.clone());
             let place = deleted::place(deletion, &own);
             rows.push(json!({
                 "before": moment(deletion.before),
@@ -73,7 +81,9 @@ impl History {
                 "is_key": matches!(deletion.scope, Scope::Key(_)),
             }));
         }
-        Ok(json!({ "rows": rows, "total": self.deletions.len(), "page_size": DELETIONS_PER_PAGE }))
+        let option = |name: &&str| json!({ "id": query::encode(name.as_bytes()), "text": shown(name.as_bytes()) });
+        let namespaces: Vec<Value> = namespaces.iter().take(NAMESPACES_MAX).map(option).collect();
+        Ok(json!({ "rows": rows, "total": selected.len(), "page_size": DELETIONS_PER_PAGE, "namespaces": namespaces }))
     }
 
     /// The first page of the keys that have every word of `text`.

@@ -1,9 +1,9 @@
 "use strict";
 
 const POLL_MS = 400;
-// `prefix` and `key` are percent-encoded, as the server sends them. `after` and `until` are the timeline's revisions.
+// `prefix`, `key` and `namespace` are percent-encoded, as the server sends them. `after` and `until` are the timeline's revisions.
 const START = {
-  prefix: "", key: "", at: "", after: "", until: "", command: "undelete", name: "", older: "",
+  prefix: "", key: "", at: "", after: "", until: "", command: "undelete", name: "", older: "", namespace: "",
   deletionsOffset: 0, treeOffset: 0, planOffset: 0,
 };
 
@@ -134,7 +134,7 @@ function render() {
   byId("command").value = view.command;
   byId("name").value = view.name;
   // The fragments are not sent. They redraw a panel whose highlight has moved.
-  fill("deletions", `deletions?offset=${view.deletionsOffset}#${scope}&${at}`, drawDeletions);
+  fill("deletions", `deletions?namespace=${view.namespace}&offset=${view.deletionsOffset}#${scope}&${at}`, drawDeletions);
   fill("search", view.name && `search?text=${encodeURIComponent(view.name)}`, drawSearch);
   fill("timeline", `timeline?prefix=${view.prefix}&after=${view.after}&until=${view.until}#${at}`, drawTimeline);
   fill("tree", `tree?prefix=${view.prefix}&${at}&offset=${view.treeOffset}#${view.key}`, drawTree);
@@ -151,6 +151,10 @@ function pager(page, field) {
 }
 
 function drawDeletions(page) {
+  const options = [{ id: "", text: "All namespaces" }, ...page.namespaces].map(({ id, text }) => new Option(text, id));
+  byId("namespace").replaceChildren(...options);
+  Object.assign(byId("namespace"), { value: view.namespace, hidden: !page.namespaces.length && !view.namespace });
+  if (!page.total && view.namespace) return [element("p", "soft", "The history has no deletion in this namespace.")];
   if (!page.total) return [element("p", "soft", "The history has no deletion, other than of leased keys, Events and a controller's Pods.")];
   const rows = page.rows.map(row => {
     const own = viewOfDeletion(row);
@@ -366,6 +370,7 @@ onSubmit("point", text => goTo(text.trim()));
 onSubmit("prefix", text => openPrefix(encodeURIComponent(text)));
 onSubmit("name", text => go({ name: text.trim() }));
 byId("command").addEventListener("change", event => go({ command: event.target.value }));
+byId("namespace").addEventListener("change", event => go({ namespace: event.target.value, deletionsOffset: 0 }));
 byId("reload").addEventListener("click", () => load(true));
 addEventListener("popstate", () => {
   // Opening a new address of the same port changes only the fragment.
