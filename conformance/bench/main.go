@@ -28,6 +28,7 @@ var (
 	pageCacheMiB = flag.Uint64("page-cache-mib", 0, "with -sizes, evict the node's files from the page cache above this size; 0 is no limit")
 	_            = flag.Bool("snapshot-cost", false, "instead of the rows, measure what netsy's snapshots cost per change")
 	_            = flag.Bool("usage", false, "instead of the rows, measure netsy usage on -keys keys")
+	_            = flag.Bool("undelete", false, "instead of the rows, measure how long other writes wait for netsy undelete")
 	_            = flag.Bool("ui", false, "instead of the rows, measure netsy ui on -keys keys")
 	_            = flag.Bool("writer-cost", false, "instead of the rows, measure what recording the writers costs")
 	bucketMs     = flag.String("bucket-ms", "", "instead of the rows, measure commits through a bucket with these `delays`, such as 30,100")
@@ -58,6 +59,7 @@ var modes = []mode{
 	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
 	{[]string{"usage", "keys", "rounds", "seconds", "config"}, reportUsage},
 	{[]string{"ui", "keys"}, reportUI},
+	{[]string{"undelete", "rounds"}, reportUndelete},
 	{[]string{"writer-cost", "rounds", "seconds", "config"}, reportWriterCost},
 	{[]string{"fill", "keys"}, fillServer},
 	{[]string{"overwrite", "keys"}, overwriteServer},
