@@ -31,7 +31,7 @@ start_members() {
 }
 
 start_cluster() {
-  local flags=("--etcd-servers=http://127.0.0.2:2379,http://127.0.0.3:2379")
+  local flags=("--etcd-servers=http://127.0.0.2:2379,http://127.0.0.3:2379" --delete-collection-workers=16)
   if [[ "$name" == encrypted ]]; then
     flags+=(--encryption-provider-config="$dir/encryption.json")
     jq -n --arg secret "$(openssl rand -base64 32)" '{apiVersion: "apiserver.config.k8s.io/v1", kind: "EncryptionConfiguration",
@@ -119,9 +119,11 @@ start_load() {
 
 load_succeeded() { grep -q ' annotated$' "$dir/load.log" && ! grep -v ' annotated$' "$dir/load.log"; }
 
-# Odd runs wait until the namespace is gone. Even ones run the recipe as soon as the deletion has been requested.
+# Odd runs wait until the namespace is gone. Even ones run the recipe as soon as the deletion has been requested, and in
+# every fourth, a finalizer keeps it from ending.
 delete() {
-  objects >"$dir/$shop.before" && kubectl create configmap --namespace=other "$shop" &&
+  { ((run % 4 != 0)) || in_shop patch role web --patch='{"metadata": {"finalizers": ["example.com/stuck"]}}'; } &&
+    objects >"$dir/$shop.before" && kubectl create configmap --namespace=other "$shop" &&
     kubectl delete --wait=false "namespace/$shop" && kubectl delete configmap --namespace=other "$shop" &&
     { ((run % 2 == 0)) || kubectl wait --for=delete --timeout=300s "namespace/$shop"; }
 }
