@@ -13,6 +13,7 @@ use std::io;
 /// An upper bound on a write's encoded size, excluding key and value.
 const WRITE_FRAME_BYTES: usize = 48;
 const PASSIVE: [&str; 4] = ["configmaps", "secrets", CLAIMS, "persistentvolumes"];
+const ROOT_CA: (&str, &str) = ("configmaps", "kube-root-ca.crt");
 /// Their owners' controllers create them again, and nothing is lost.
 const REPLACEABLE: [&str; 3] = ["replicasets", "controllerrevisions", SLICES];
 
@@ -108,12 +109,17 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// Whether Kubernetes creates it in every active namespace.
+    fn is_automatic(&self) -> bool {
+        self.path.is_some_and(|path| [("serviceaccounts", "default"), ROOT_CA].contains(&(path.resource, path.name)))
+    }
+
     fn is_derived(&self) -> bool {
         let name = self.path.map_or("", |path| path.name);
         let is_replaced_pod = self.resource() == PODS && self.object.as_ref().is_none_or(|pod| pod.has_controller);
         is_replaced_pod
             || [SLICES, "services/endpoints"].contains(&self.resource())
-            || (self.resource(), name) == ("configmaps", "kube-root-ca.crt")
+            || (self.resource(), name) == ROOT_CA
     }
 }
 
@@ -128,12 +134,15 @@ fn divide(items: &[Item<'_>], size_max: Size) -> Commits {
     let created: HashMap<&str, usize> =
         created.filter_map(|(index, item)| Some((item.object.as_ref()?.uid.as_str(), index))).collect();
     let owners = |index: usize| items[index].owner_uids().filter_map(|uid| created.get(uid).copied());
+    let is_revived = |item: &&Item<'_>| (item.resource(), item.action) == (NAMESPACES, Action::Update);
+    let revived: BTreeSet<Option<&str>> = items.iter().filter(is_revived).map(|item| item.namespace).collect();
     let mut result = Commits::default();
     let mut stages: BTreeMap<Stage, BTreeMap<Option<&str>, Vec<usize>>> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
         let owned_owner = owners(index).find(|owner| owners(*owner).next().is_some());
         let stage = match (item.resource(), item.action) {
             (CRDS, _) | (NAMESPACES, Action::Update) => Stage::Containers,
+            _ if item.is_automatic() && revived.contains(&item.namespace) => Stage::Containers,
             (PODS, Action::Create) if item.object.is_none() || owned_owner.is_some() => Stage::Pods,
             (resource, Action::Create) if owned_owner.is_some() && REPLACEABLE.contains(&resource) => Stage::Dependents,
             _ => Stage::Objects,
@@ -216,6 +225,20 @@ mod tests {
         ];
         assert_eq!(listed(&divided(&writes[..5], 9)), [(false, vec![4, 3, 2, 0, 1])]);
         assert_eq!(listed(&divided(&writes, 9)), [(false, vec![5]), (true, vec![4, 3, 2, 0, 1])]);
+    }
+
+    #[test]
+    fn a_terminating_namespace_comes_first_with_what_kubernetes_would_create_in_it() {
+        let layout = Layout::new("/");
+        let items = [
+            ("/namespaces/n", Action::Update),
+            ("/serviceaccounts/n/app", Action::Create),
+            ("/serviceaccounts/n/default", Action::Create),
+            ("/serviceaccounts/other/default", Action::Create),
+        ];
+        let items = items.map(|(key, action)| Item::new(key.as_bytes(), b"k8s:enc:x", action, &layout));
+        let commits = divide(&items, Size { writes: 9, bytes: 1 << 20 });
+        assert_eq!(listed(&commits), [(false, vec![0, 2]), (true, vec![1, 3])]);
     }
 
     #[test]
