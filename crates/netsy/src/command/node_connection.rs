@@ -15,6 +15,7 @@ use tonic::{Code, Status, Streaming};
 
 /// A node fails a request after 7 s, so one that stays silent for longer has stalled.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
+const UPLOAD_BYTES_PER_SECOND_MIN: usize = 256 << 10;
 /// The largest response that is accepted.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// One value at the highest `limits.request_bytes_max`, with its envelope.
@@ -167,6 +168,17 @@ impl Connected {
         in_time(self.unary(path, request)).await.with_context(|| format!("node at {}", self.endpoint))
     }
 
+    /// Like [`call`](Self::call), with more time to send a large request.
+    pub async fn upload<M: Message + Default + 'static>(
+        &self,
+        path: &str,
+        request: &impl RequestMessage,
+    ) -> anyhow::Result<M> {
+        let timeout =
+            RESPONSE_TIMEOUT + Duration::from_secs((request.encoded_len() / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
+        within(timeout, self.unary(path, request)).await.with_context(|| format!("node at {}", self.endpoint))
+    }
+
     pub(super) async fn unary<M: Message + Default + 'static>(
         &self,
         path: &str,
@@ -229,9 +241,11 @@ impl Connected {
 }
 
 async fn in_time<T>(call: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    tokio::time::timeout(RESPONSE_TIMEOUT, call)
-        .await
-        .map_err(|_| anyhow!("no response within {RESPONSE_TIMEOUT:?}"))?
+    within(RESPONSE_TIMEOUT, call).await
+}
+
+async fn within<T>(timeout: Duration, call: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::time::timeout(timeout, call).await.map_err(|_| anyhow!("no response within {timeout:?}"))?
 }
 
 #[cfg(test)]

@@ -92,6 +92,8 @@ pub(crate) fn unary<S: CallSite>(
                 span.set("netsy.request_bytes", bytes.len() as i64);
             }
             site.admit(rpc.flow(), &headers)?;
+            // Over a slow link, receiving a plan could take all of the server's timeout.
+            let started = if rpc == Rpc::WritePlan { Instant::now() } else { started };
             handle(&site, metadata(&headers, started, timeout, &shared), bytes).await
         })
         .catch_unwind();

@@ -101,14 +101,14 @@ async fn write_at_once(
         progress.add(write.key.len() + write.value.len());
         request.writes.push(write);
     }
-    let mut response: WritePlanResponse = node.call(WRITE_PLAN, &request).await?;
+    let mut response: WritePlanResponse = node.upload(WRITE_PLAN, &request).await?;
     if !request.skip_conflicts && !response.conflicts.is_empty() {
         if let Some(conflict) = response.conflicts.iter().find(|conflict| conflict.reason() != Reason::TooLarge) {
             return Err(Outdated(*indexes.get(conflict.index as usize).context(UNKNOWN_WRITE)?).into());
         }
         // No new plan would make these values fit.
         request.skip_conflicts = true;
-        response = node.call(WRITE_PLAN, &request).await?;
+        response = node.upload(WRITE_PLAN, &request).await?;
     }
     let mut results = vec![Written::At(Revision(response.revision)); indexes.len()];
     for conflict in &response.conflicts {
