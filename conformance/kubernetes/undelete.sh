@@ -87,8 +87,15 @@ create_others() {
       join("\nnext\n")' | curl --no-progress-meter --fail-early --parallel --parallel-max 16 --config -
 }
 
+# Makes a chain of three owners: a custom resource, a StatefulSet, and its claims. In encrypted values, undelete cannot see one.
+give_to_operator() {
+  in_shop patch statefulset redis --patch="$(in_shop get db cart -o json |
+    jq '{metadata: {ownerReferences: [{apiVersion, kind, name: .metadata.name, uid: .metadata.uid}]}}')"
+}
+
 fill() {
   kubectl create namespace "$shop" && within 120 in_shop get serviceaccount default && workloads | create && create_others &&
+    { [[ "$name" == encrypted ]] || give_to_operator; } &&
     in_shop get deployments -o json | jq --arg shop "$shop" '.items[] | {apiVersion, kind, name: .metadata.name, uid: .metadata.uid} |
       {apiVersion: "v1", kind: "Secret", metadata: {name, namespace: $shop, ownerReferences: [.]}}' | create &&
     within 120 prints 4 bound_claims && in_shop set image statefulset/pg statefulset/redis app=app:2 &&
@@ -104,10 +111,11 @@ is_encrypted() {
 }
 
 # Each object's UID and owners, and each claim's volume. Pods, Endpoints, EndpointSlices and IPAddresses are left out,
-# because Kubernetes replaces them.
+# because Kubernetes replaces them, as it does the revisions of the operator's StatefulSet.
 objects() {
   { kubectl get "namespace/$shop" crd/dbs.example.com -o json && in_shop get "$kinds,persistentvolumes" -o json; } |
     jq -c --arg shop "$shop" '.items[] | select(.kind != "PersistentVolume" or .spec.claimRef.namespace == $shop) |
+      select(.kind != "ControllerRevision" or .metadata.labels.app != "redis") |
       [.kind, (.metadata | .name, .uid, .deletionTimestamp, .ownerReferences), .spec.volumeName, .spec.claimRef.uid,
         .spec.clusterIP, .status.phase, .data.token]' | sort
 }

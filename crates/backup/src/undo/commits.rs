@@ -4,6 +4,7 @@
 //! that act on old knowledge need a [`Stage`] of its own.
 
 use super::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SLICES, is_encrypted};
+use super::owners::without_owners;
 use super::plan::{Action, Step};
 use crate::Values;
 use netsy_api::plan;
@@ -27,8 +28,8 @@ pub struct Commits {
     pub objects: Vec<usize>,
     /// Those among them that a controller derives from others, and replaces when it likes.
     pub derived: Vec<usize>,
-    /// Owners that the garbage collector may delete again: see [`Stage::Dependents`].
-    pub endangered: BTreeSet<usize>,
+    /// The steps that are first written [`without_owners`], each with the steps of its owners.
+    pub detached: BTreeMap<usize, Vec<usize>>,
     pub has_encrypted: bool,
 }
 
@@ -47,7 +48,8 @@ enum Stage {
     Containers,
     Objects,
     /// If the garbage collector meets an object before its owner, it examines that owner, and deletes it if it remembers
-    /// the owner's own owner as absent. So such an object follows later, if its controller can replace it meanwhile.
+    /// the owner's own owner as absent. So such an object follows later if its controller can replace it meanwhile, and is
+    /// otherwise [detached](Commits::detached).
     Dependents,
     /// The same for Pods, which may be dependents of those. An encrypted Pod does not show its owner.
     Pods,
@@ -83,13 +85,16 @@ struct Item<'a> {
     bytes: usize,
     /// `None` also for an encrypted one.
     object: Option<Box<Object>>,
+    is_detachable: bool,
 }
 
 impl<'a> Item<'a> {
     fn new(key: &'a [u8], value: &[u8], action: Action, layout: &Layout) -> Self {
         let (object, namespace) = (Object::of(value).map(Box::new), layout.namespace(key));
         let path = layout.path(key).filter(|_| object.is_some() || is_encrypted(value));
-        Self { path, namespace, action, bytes: WRITE_FRAME_BYTES + key.len() + value.len(), object }
+        let has_owners = object.as_ref().is_some_and(|object| !object.owners.is_empty());
+        let is_detachable = action == Action::Create && has_owners && without_owners(value).is_some();
+        Self { path, namespace, action, bytes: WRITE_FRAME_BYTES + key.len() + value.len(), object, is_detachable }
     }
 
     fn resource(&self) -> &str {
@@ -139,16 +144,18 @@ fn divide(items: &[Item<'_>], size_max: Size) -> Commits {
     let mut result = Commits::default();
     let mut stages: BTreeMap<Stage, BTreeMap<Option<&str>, Vec<usize>>> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
-        let owned_owner = owners(index).find(|owner| owners(*owner).next().is_some());
+        let ends_chain = owners(index).any(|owner| owners(owner).next().is_some());
         let stage = match (item.resource(), item.action) {
             (CRDS, _) | (NAMESPACES, Action::Update) => Stage::Containers,
             _ if item.is_automatic() && revived.contains(&item.namespace) => Stage::Containers,
-            (PODS, Action::Create) if item.object.is_none() || owned_owner.is_some() => Stage::Pods,
-            (resource, Action::Create) if owned_owner.is_some() && REPLACEABLE.contains(&resource) => Stage::Dependents,
+            (PODS, Action::Create) if item.object.is_none() || ends_chain => Stage::Pods,
+            (resource, Action::Create) if ends_chain && REPLACEABLE.contains(&resource) => Stage::Dependents,
             _ => Stage::Objects,
         };
         stages.entry(stage).or_default().entry(item.namespace).or_default().push(index);
-        result.endangered.extend(owned_owner.filter(|_| stage == Stage::Objects));
+        if ends_chain && item.is_detachable && stage == Stage::Objects {
+            result.detached.insert(index, owners(index).collect());
+        }
         if item.path.is_some() {
             result.objects.push(index);
             result.derived.extend((item.is_derived() || stage == Stage::Dependents).then_some(index));
@@ -242,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn only_replaceable_objects_wait_for_an_owner_that_has_an_owner() {
+    fn the_end_of_a_chain_of_owners_comes_later_or_without_its_owner() {
         let commits = divided(
             &[
                 ("/example.com/dbs/n/db", object("db", &[])),
@@ -254,7 +261,10 @@ mod tests {
             9,
         );
         assert_eq!(listed(&commits), [(false, vec![3, 0, 1]), (true, vec![2]), (true, vec![4])]);
-        assert_eq!((commits.derived, commits.endangered, commits.is_split), (vec![2, 4], [1].into(), false));
+        assert_eq!(
+            (commits.derived, commits.detached, commits.is_split),
+            (vec![2, 4], BTreeMap::from([(3, vec![1])]), false)
+        );
     }
 
     #[test]

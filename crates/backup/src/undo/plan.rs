@@ -107,11 +107,11 @@ impl Step {
         Ok(Some(PutRequest { key, value, lease: wanted.lease.0, ..Default::default() }))
     }
 
-    /// As part of a single commit. `values` must be those of the step's plan.
-    pub fn planned_write(&self, values: &Values) -> io::Result<PlannedWrite> {
-        let PutRequest { value, lease, .. } = self.put(values)?.unwrap_or_default();
+    /// Like [`transaction`](Self::transaction), as part of a single commit.
+    pub fn planned_write(&self, put: Option<PutRequest>) -> PlannedWrite {
+        let PutRequest { value, lease, .. } = put.unwrap_or_default();
         let (key, delete) = (Bytes::copy_from_slice(&self.key), self.wanted.is_none());
-        Ok(PlannedWrite { key, mod_revision: self.mod_revision.0, delete, value, lease })
+        PlannedWrite { key, mod_revision: self.mod_revision.0, delete, value, lease }
     }
 
     /// Writes the result of [`put`](Self::put), unless the key has changed since the plan was made.

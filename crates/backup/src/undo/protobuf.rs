@@ -148,11 +148,7 @@ pub(super) mod tests {
     use serde_json::json;
 
     pub(in crate::undo) fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
-        let mut encoded = vec![];
-        for (number, bytes) in fields {
-            prost::encoding::bytes::encode(*number, &bytes.to_vec(), &mut encoded);
-        }
-        encoded
+        fields.iter().flat_map(|(number, bytes)| crate::undo::wire::encode(*number, bytes)).collect()
     }
 
     pub(in crate::undo) fn envelope(kind: &str, metadata: &[u8], second_field: &[u8]) -> Vec<u8> {

@@ -17,6 +17,7 @@ pub mod restore;
 pub mod revert;
 pub(super) mod revert_identity;
 mod revert_keys;
+mod revert_owners;
 mod revert_read;
 mod revert_write;
 mod shell;

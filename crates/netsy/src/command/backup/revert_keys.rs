@@ -32,7 +32,7 @@ pub async fn write_each(
         let bytes = 2 * step.key.len() + step.wanted.map_or(0, |wanted| values.size(&wanted));
         let _permit = in_flight.acquire_many(bytes.min(IN_FLIGHT_BYTES_MAX) as u32).await?;
         progress.add(bytes);
-        write(node, step, step.put(values)?).await
+        write(node, step, prepared.put(*index)?).await
     };
     stream::iter(indexes).map(write_one).buffered(WRITES_PARALLEL).try_collect().await
 }
@@ -41,7 +41,8 @@ fn revision_of(response: TxnResponse) -> Option<Revision> {
     response.succeeded.then(|| Revision(response.header.unwrap_or_default().revision))
 }
 
-async fn write(node: &Connected, step: &Step, put: Option<PutRequest>) -> anyhow::Result<Written> {
+/// Writes one key, unless it has changed.
+pub async fn write(node: &Connected, step: &Step, put: Option<PutRequest>) -> anyhow::Result<Written> {
     let written = match node.call::<TxnResponse>("/etcdserverpb.KV/Txn", &step.transaction(put.clone())).await {
         Err(error) if is_too_large(&error) => write_unguarded(node, step, put).await,
         response => response.map(|response| revision_of(response).map_or(Written::Changed, Written::At)),

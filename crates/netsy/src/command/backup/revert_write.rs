@@ -1,6 +1,7 @@
 //! Writes the plan of a revert or an undelete.
 
 use super::revert_keys::write_each;
+use super::revert_owners::attach_all;
 use super::undo::Prepared;
 use crate::command::node_connection::{CallError, Connected};
 use anyhow::Context;
@@ -85,6 +86,14 @@ pub async fn write_plan(
             results[index] = result;
         }
     }
+    if !prepared.commits.detached.is_empty() {
+        // The garbage collector must have seen the owners.
+        tokio::time::sleep(PAUSE).await;
+        let attached = attach_all(node, prepared, &results).await;
+        for (index, result) in attached.context("the plan is written, but some objects may lack their owners")? {
+            results[index] = result;
+        }
+    }
     Ok(results)
 }
 
@@ -97,7 +106,7 @@ async fn write_at_once(
 ) -> anyhow::Result<Vec<Written>> {
     let mut request = WritePlanRequest { writes: vec![], skip_conflicts: if_outdated == IfOutdated::WriteOthers };
     for index in indexes {
-        let write = prepared.plan.steps[*index].planned_write(&prepared.values)?;
+        let write = prepared.plan.steps[*index].planned_write(prepared.put(*index)?);
         progress.add(write.key.len() + write.value.len());
         request.writes.push(write);
     }

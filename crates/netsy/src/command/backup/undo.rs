@@ -8,7 +8,8 @@ use super::{progress, revert_identity, revert_read, undo_report};
 use crate::command::node_connection::Connected;
 use anyhow::{Context, ensure};
 use clap::Args;
-use netsy_backup::undo::{Commits, Hazards, Layout, Plan, Scope, Selection, Warnings};
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_backup::undo::{Commits, Hazards, Layout, Plan, Scope, Selection, Warnings, without_owners};
 use netsy_backup::{Point, Progress, Timeline, Values};
 use std::ffi::OsString;
 use std::io::Write;
@@ -43,6 +44,17 @@ pub struct Prepared {
     pub commits: Commits,
     /// The cluster writes each commit at once. Otherwise it gets one key at a time.
     pub is_atomic: bool,
+}
+
+impl Prepared {
+    /// What a step writes in its commit; `None` for a deletion.
+    pub fn put(&self, index: usize) -> anyhow::Result<Option<PutRequest>> {
+        let mut put = self.plan.steps[index].put(&self.values)?;
+        if let Some(put) = put.as_mut().filter(|_| self.commits.detached.contains_key(&index)) {
+            put.value = without_owners(&put.value).context("its owners cannot be removed")?.into();
+        }
+        Ok(put)
+    }
 }
 
 impl UndoArgs {

@@ -113,7 +113,6 @@ pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
 /// Prints the [`warnings`], and those about how the plan will be written.
 pub fn warn(prepared: &Prepared, review: &Review) {
     let Prepared { plan, commits, is_atomic, .. } = prepared;
-    let endangered = commits.endangered.iter().map(|index| text(&plan.steps[*index].key));
     let own = [
         (!is_atomic && commits.objects.len() > 1).then(|| {
             "this cluster cannot commit a plan at once, which needs feature level 5 and no pending migration. A running \
@@ -126,13 +125,6 @@ pub fn warn(prepared: &Prepared, review: &Review) {
                  namespace where possible",
                 BYTES_MAX >> 20,
                 commits.commits.len()
-            )
-        }),
-        (!commits.endangered.is_empty()).then(|| {
-            format!(
-                "Kubernetes' garbage collector may remember that the owner of {} was deleted, and delete it again: \
-                 restart kube-controller-manager first",
-                listed(endangered)
             )
         }),
     ];

@@ -112,3 +112,26 @@ async fn below_feature_level_5_the_keys_are_written_one_by_one_and_claims_first(
     assert!(on(&nodes, &["get", keys[0], "--at", &first]).is_ok(), "each key has an entry of its own");
     assert!(on(&nodes, &["get", keys[1], "--at", &first]).is_err());
 }
+
+#[tokio::test]
+async fn the_end_of_a_chain_of_owners_is_committed_without_its_owner_and_then_gets_it_back() {
+    let (nodes, client) = started(1, "").await;
+    let (claim, mut original) = ("/registry/persistentvolumeclaims/n/data", String::new());
+    for (key, owners) in [
+        ("/registry/configmaps/n/db", "[]"),
+        ("/registry/statefulsets/n/pg", r#"[{"uid":"db"}]"#),
+        (claim, r#"[{"uid":"pg"}]"#),
+    ] {
+        let uid = key.rsplit('/').next().unwrap();
+        original =
+            format!(r#"{{"apiVersion":"v1","kind":"K","metadata":{{"uid":"{uid}","ownerReferences":{owners}}}}}"#);
+        client.put(key, original.as_str()).await;
+    }
+    let good = client.revision().await;
+    client.delete_range(delete_range("/", "0")).await.unwrap();
+    revert(&nodes, nodes.store(), &good.to_string(), &[]).unwrap();
+    let committed = keys_at(&client, good + 4).await;
+    let has_owner = |kv: &KeyValue| String::from_utf8_lossy(&kv.value).contains("[{");
+    assert_eq!(committed.iter().map(has_owner).collect::<Vec<_>>(), [false, false, true]);
+    assert_eq!(client.get(claim).await.unwrap().value, original);
+}
