@@ -55,7 +55,8 @@ impl Lifecycle {
     /// Whether this process will exit as a voter.
     pub(crate) fn keeps_vote(&self) -> bool {
         let phase = self.stop.as_ref().map(|stop| stop.phase);
-        matches!(phase, Some(StopPhase::Draining(vote) | StopPhase::Finishing(vote)) if vote != Vote::GivenUp)
+        let Some(StopPhase::Draining(vote) | StopPhase::Finishing(vote)) = phase else { return false };
+        matches!(vote, Vote::Kept | Vote::Stranded)
     }
 
     /// Clears the state of a transfer after this process has stepped down.

@@ -56,7 +56,7 @@ pub(crate) enum StopPhase {
     Marking,
 }
 
-/// What became of this node's vote. A node that keeps it exits without marking its registration.
+/// What became of this node's vote. Unless it was given up, the node exits without marking its registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
     /// No election needs this node's disk.
@@ -65,6 +65,8 @@ pub(crate) enum Vote {
     Kept,
     /// The node could not leave the voters, so the operator must keep its disk.
     Stranded,
+    /// The node knows of no vote of its own, but could not confirm that in the bucket.
+    Unconfirmed,
 }
 
 /// The driver's check of the bucket, which the last Primary waits for before it empties the voters.
@@ -95,6 +97,8 @@ enum Decision {
 struct Facts {
     waited: Millis,
     delegated: bool,
+    /// Neither the delegation nor the newest manifest names this replica.
+    is_learner: bool,
     electing: bool,
     set_to_keep_vote: bool,
     lacks_bucket: bool,
@@ -118,14 +122,18 @@ impl Facts {
         let overdue = self.waited >= CATCH_UP_MAX;
         // While the voters can elect, a node that cannot leave them, or is set not to, exits like an etcd member.
         let may_keep_vote = self.delegated && !self.electing;
-        let keep_vote = Decision::KeepVote(if self.set_to_keep_vote { Vote::Kept } else { Vote::Stranded });
+        let keep_vote = Decision::KeepVote(match (self.is_learner, self.set_to_keep_vote) {
+            (true, _) => Vote::Unconfirmed,
+            (false, true) => Vote::Kept,
+            (false, false) => Vote::Stranded,
+        });
         let leads = self.primary.is_some() && !self.promised_later_term;
         let (is_blocked, awaits_transfer) = match leads {
             true => (self.uploads_failing, self.transferring || self.has_successor && !overdue),
             false => (self.removal_blocked || overdue, false),
         };
         let cannot_leave = self.lacks_bucket || is_blocked;
-        if may_keep_vote && !awaits_transfer && (cannot_leave || self.set_to_keep_vote) {
+        if may_keep_vote && !awaits_transfer && (cannot_leave || self.set_to_keep_vote && !self.is_learner) {
             return if leads && self.uploads_behind && !cannot_leave && !overdue { Decision::Flush } else { keep_vote };
         }
         let serves = matches!(self.primary, Some(Phase::Starting | Phase::Ready));
@@ -144,7 +152,11 @@ impl Facts {
 
 impl Engine {
     pub(crate) fn on_stop(&mut self, bucket_check: BucketCheck) {
-        if self.lifecycle.is_stopping() {
+        if let Some(stop) = &mut self.lifecycle.stop {
+            // A later request may add the check, but never withdraws or restarts it.
+            if stop.bucket_check == BucketCheck::Disabled {
+                stop.bucket_check = bucket_check;
+            }
             return;
         }
         let (phase, now) = (StopPhase::Leaving, self.now);
@@ -209,6 +221,7 @@ impl Engine {
             },
             StopPhase::Finishing(Vote::Kept) => self.stopped(String::new()),
             StopPhase::Finishing(Vote::Stranded) => self.stopped(KEEPS_VOTE.to_owned()),
+            StopPhase::Finishing(Vote::Unconfirmed) => self.stopped(NOT_MARKED.to_owned()),
             _ if self.lacks_bucket() => self.stopped(NOT_MARKED.to_owned()),
             StopPhase::Finishing(Vote::GivenUp) => self.mark_stopped(),
             StopPhase::Marking => {}
@@ -223,9 +236,12 @@ impl Engine {
             && self.follower.stream.as_ref().is_some_and(|stream| stream.term == self.follower.primary_store_term)
             && self.follower.primary_store_age(now).is_none_or(|age| age > PRIMARY_STORE_AGE_MAX);
         let mut staying = primary.iter().flat_map(|p| p.streams.values()).filter(|r| !r.stopping);
+        let me = self.config.me.voter();
+        let in_manifest = self.manifest.latest().is_some_and(|m| m.election_participants().any(|voter| *voter == me));
         Facts {
             waited,
             delegated: delegation.is_some(),
+            is_learner: primary.is_none() && !in_manifest && delegation.is_some_and(|d| !d.voters.contains(&me)),
             electing: self.failover.election.is_some(),
             set_to_keep_vote: self.config.keeps_vote,
             lacks_bucket: self.lacks_bucket(),
@@ -348,10 +364,13 @@ impl Engine {
     fn undone_at_timeout(&self) -> String {
         match self.primary.as_ref().map(|primary| primary.uploaded) {
             _ if self.lifecycle.has_left() => NOT_MARKED.to_owned(),
-            Some(uploaded) if self.bucket_check_requested().is_some() && uploaded >= self.log.end().last_index => {
+            Some(last) if last < self.log.end().last_index => {
+                format!("entries after {last} may not be in the object log: they are in the data directory")
+            }
+            Some(_) if self.bucket_check_requested().is_some() => {
                 "the bucket could not be verified within drain_timeout: keep the data directory".to_owned()
             }
-            Some(last) => format!("entries after {last} may not be in the object log: they are in the data directory"),
+            Some(_) => "every entry is uploaded, but this Primary is still a voter: keep the data directory".to_owned(),
             None => "this node is still a voter: the cluster waits for it, or removes it later".to_owned(),
         }
     }
@@ -366,7 +385,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::Decision::{AbandonTerm, EmptyVoters, Flush, KeepVote, LeaveVoters, Transfer, Wait};
-    use super::Vote::{Kept, Stranded};
+    use super::Vote::{Kept, Stranded, Unconfirmed};
     use super::*;
 
     fn replica() -> Facts {
@@ -395,6 +414,15 @@ mod tests {
             assert_eq!(facts.decide(), KeepVote(vote), "{facts:?}");
             assert_eq!(Facts { delegated: false, ..facts }.decide(), LeaveVoters, "{facts:?}");
             assert_eq!(Facts { electing: true, ..facts }.decide(), LeaveVoters, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn a_learner_keeps_no_vote() {
+        for set_to_keep_vote in [false, true] {
+            let facts = Facts { is_learner: true, set_to_keep_vote, ..replica() };
+            assert_eq!(facts.decide(), LeaveVoters);
+            assert_eq!(Facts { lacks_bucket: true, ..facts }.decide(), KeepVote(Unconfirmed));
         }
     }
 

@@ -555,6 +555,23 @@ fn a_stopping_voter_keeps_its_vote_only_once_its_new_primary_has_reported_an_out
 }
 
 #[test]
+fn a_learner_that_stops_during_an_outage_claims_no_vote() {
+    for (voters, text) in [([0, 1, 2], "could not leave the cluster"), ([1, 2, 3], "not marked as stopped")] {
+        let mut bench = Bench::with(manifest(5, 1, &voters, -1), LOG, 8, None, |bench| {
+            (bench.elections, bench.bucket_down) = (Elections::Voters, true);
+            bench.boot_with(start(LOG, 8), DelegationRecord { term: Term(5), ..delegation(1, &voters) }, None);
+        });
+        bench.handle(Event::Stop);
+        bench.advance(6_000);
+        assert_eq!(bench.engine.stops_as_voter(), voters.contains(&0));
+        bench.handle(Event::Finish);
+        bench.advance(100);
+        let undone = crate::rules::stops::undone(&bench);
+        assert!(undone.contains(text), "{undone}");
+    }
+}
+
+#[test]
 fn a_stopping_primary_waits_briefly_for_its_delegation() {
     // The voters use odd terms, and the Elector even ones.
     for (can_delegate, term) in [(true, Term(5)), (false, Term(6))] {

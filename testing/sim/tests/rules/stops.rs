@@ -6,6 +6,7 @@ use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{Event, StoreResult};
 use netsy_protocol::message::{Message, NodeReport, TransferReason};
+use netsy_protocol::step::Input;
 
 #[test]
 fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
@@ -54,6 +55,30 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
     bench.advance(500);
     assert!(bench.manifest.voters.is_empty());
     assert!(bench.seen.iter().any(|c| matches!(c, Command::Left)));
+}
+
+/// What the stop has left undone.
+pub fn undone(bench: &Bench) -> &str {
+    let stopped = bench.seen.iter().find_map(|c| if let Command::Stopped { undone } = c { Some(undone) } else { None });
+    stopped.expect("it has stopped")
+}
+
+#[test]
+fn a_stop_that_has_begun_takes_up_a_later_request_for_the_bucket_check() {
+    let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+    bench.advance(5_000);
+    bench.hold_uploads = true;
+    assert!(bench.append(11));
+    bench.handle(Event::Stop);
+    bench.engine.step(bench.now, Input::StopWithBucketCheck);
+    // This one withdraws nothing.
+    bench.handle(Event::Stop);
+    bench.engine.chunk_uploaded(bench.now, Term(5), bench.log_end.seq.next(), LogIndex(11));
+    bench.advance(500);
+    assert_eq!((bench.engine.bucket_check_requested(), bench.manifest.voters.len()), (Some(Term(5)), 1));
+    bench.engine.step(bench.now, Input::BucketChecked(Term(5)));
+    bench.advance(500);
+    assert!(bench.manifest.voters.is_empty());
 }
 
 #[test]

@@ -22,7 +22,7 @@ impl Node {
         let (node, alone) = (&self.0, !self.has_connected_peers());
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
         self.leave().await?;
-        if !alone || node.driver.role().is_primary() || node.driver.stops_as_voter() {
+        if !alone || node.driver.role().is_primary() || node.driver.stops_as_voter() || node.driver.lacks_bucket() {
             return Ok(());
         }
         // The last node is not Primary, so the engine requested no check. It can detect damage but not repair it.
