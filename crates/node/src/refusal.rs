@@ -196,9 +196,18 @@ pub enum Refusal {
          was emptied, follow \"When the bucket is gone\" in docs/troubleshooting.md. If the others run etcd, {MIGRATE}"
     )]
     NoClusterToJoin,
+    #[error("{0} is an etcd member, and netsy cannot join an etcd cluster: {MIGRATE}")]
+    PeerIsEtcd(String),
     #[error(
         "the bucket has no cluster, and this member's data is in {0}: copy that directory's contents to the bucket while \
          the member is stopped (docs/replace-etcd.md), or unset NETSY_STORAGE_URL"
     )]
     DataInLocalStore(PathBuf),
+}
+
+impl Refusal {
+    /// Whether a live cluster that this process cannot reach has its name or its prefix (R23).
+    pub(crate) fn has_remote_owner(&self) -> bool {
+        matches!(self, Self::PrefixInUse { .. } | Self::NameInUse { is_remote: true, .. })
+    }
 }

@@ -5,9 +5,10 @@ use crate::config::NodeConfig;
 use crate::config::tests::config;
 use crate::error::LogStopped;
 use crate::lifecycle::peers::handler::PeerListen;
-use netsy_api::ids::NodeId;
+use netsy_api::ids::{Incarnation, NodeId, Nonce};
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
+use netsy_objects::manifest::Registration;
 use std::path::Path;
 use std::sync::mpsc;
 use tokio::net::TcpListener;
@@ -83,5 +84,22 @@ pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) 
     while !condition() {
         assert!(started.elapsed().as_secs() < 60, "timed out waiting for {what}");
         tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    }
+}
+
+/// The registration of a running node named `n`.
+pub(crate) fn registration(incarnation: u128, boot: u64) -> Registration {
+    Registration {
+        schema_version: netsy_objects::manifest::SCHEMA_VERSION,
+        cluster_id: "c".into(),
+        node_id: NodeId::new("n").expect("valid"),
+        incarnation: Incarnation(incarnation),
+        boot,
+        stopped: false,
+        client_urls: vec![],
+        peer_urls: vec![],
+        version: String::new(),
+        nonce: Nonce(1),
+        extra: Default::default(),
     }
 }

@@ -68,40 +68,45 @@ impl Registration {
             |(age, other): &(usize, Incarnation)| *age < REPLACED_MAX || voters.iter().any(|v| v.incarnation == *other);
         let replaced: Vec<_> = others.enumerate().filter(is_kept).map(|(_, other)| other).collect();
         let known = replaced.iter().filter_map(|other| Some((*other, earlier.boot_of(*other)?)));
-        extras::REPLACED_BOOTS.set(&mut self.extra, &known.filter(|(_, boot)| *boot != u64::MAX).collect());
+        extras::REPLACED_BOOTS.set(&mut self.extra, &known.collect());
         extras::REPLACED.set(&mut self.extra, &replaced);
     }
 
-    /// The last boot counter of `database`, if this registration is its own or has replaced it. An older release keeps no
-    /// counter when it replaces one, and then every disk of that database must count as a backup.
+    /// Whether this registration is that of `database`, or has replaced it.
+    pub fn names_database(&self, database: Incarnation) -> bool {
+        database == self.incarnation || extras::REPLACED.get(&self.extra).is_some_and(|all| all.contains(&database))
+    }
+
+    /// The last boot counter of a `database` that it names. An older release keeps none when it replaces one.
     pub fn boot_of(&self, database: Incarnation) -> Option<u64> {
-        if database == self.incarnation {
-            return Some(self.boot);
-        }
-        let boots = extras::REPLACED_BOOTS.get(&self.extra).unwrap_or_default();
-        let boot = boots.into_iter().find(|(other, _)| *other == database).map_or(u64::MAX, |(_, boot)| boot);
-        extras::REPLACED.get(&self.extra)?.contains(&database).then_some(boot)
+        let replaced = extras::REPLACED_BOOTS.get(&self.extra).unwrap_or_default();
+        let mut boots = [(self.incarnation, self.boot)].into_iter().chain(replaced);
+        boots.find(|(other, _)| *other == database && self.names_database(database)).map(|(_, boot)| boot)
+    }
+
+    /// Whether it shows that a disk of `database` with the counter `boot` is a backup. If an older release has dropped the
+    /// counter, every disk must count as one.
+    pub fn outdates(&self, database: Incarnation, boot: u64) -> bool {
+        self.names_database(database) && self.boot_of(database).is_none_or(|last| boot < last)
     }
 
     /// Raises the boot counters of the databases that it has replaced to those that `other` knows.
     pub fn raise_boots(&mut self, other: &Self) {
         let Some(mut boots) = extras::REPLACED_BOOTS.get(&self.extra) else { return };
         for (database, boot) in &mut boots {
-            *boot = other.boot_of(*database).filter(|known| *known != u64::MAX).map_or(*boot, |known| known.max(*boot));
+            *boot = other.boot_of(*database).map_or(*boot, |known| known.max(*boot));
         }
         extras::REPLACED_BOOTS.set(&mut self.extra, &boots);
     }
 
-    /// Whether a release that keeps those counters wrote this registration, or no process did.
-    pub fn keeps_boots(&self) -> bool {
-        self.incarnation == UNSTARTED || self.probed_endpoint().is_some()
+    /// Whether an older release wrote it, and may have overwritten a registration of `database` without naming that.
+    pub fn may_hide(&self, database: Incarnation) -> bool {
+        self.incarnation != UNSTARTED && self.probed_endpoint().is_none() && !self.names_database(database)
     }
 
     /// Whether `other` is that of an earlier database of this node.
     pub fn has_replaced(&self, other: &Self) -> bool {
-        self.node_id == other.node_id
-            && self.incarnation != other.incarnation
-            && extras::REPLACED.get(&self.extra).is_some_and(|replaced| replaced.contains(&other.incarnation))
+        self.node_id == other.node_id && self.incarnation != other.incarnation && self.names_database(other.incarnation)
     }
 
     /// Whether a recovery declared the node lost, and it has not run since.

@@ -6,13 +6,13 @@ use anyhow::{Context, bail, ensure};
 use netsy_localdb::LocalDb;
 use netsy_net::tls::EtcdTls;
 use netsy_net::{Socket, Stream, Url};
+use netsy_node::Refusal;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-const MIGRATE: &str = "stop every etcd member, and start netsy on each one's data directory (docs/migration.md)";
 /// Bounds the delay that an unreachable member adds to a first start.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_BYTES_MAX: u64 = 16 << 10;
@@ -72,7 +72,7 @@ pub async fn check_peers(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow:
     }
     while let Some(probed) = probes.join_next().await {
         if let Some(url) = probed? {
-            bail!("{url} is an etcd member, and netsy cannot join an etcd cluster: {MIGRATE}");
+            bail!(Refusal::PeerIsEtcd(url.to_string()));
         }
     }
     Ok(())

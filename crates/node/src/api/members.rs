@@ -1,17 +1,14 @@
 //! The list of members.
 
 use crate::api::Node;
+use crate::cluster::authority::Authority;
 use crate::error::ManifestStoreError;
 use netsy_api::ids::{ClusterUid, Incarnation, NodeId};
 use netsy_objects::manifest::Registration;
-use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// A linearizable listing treats the bucket as unreachable after this long.
-const OUTAGE_AFTER: Duration = Duration::from_secs(1);
 
 /// Listing members reloads the registrations if the cached ones are older than this.
 const MEMBERS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -59,25 +56,13 @@ impl Node {
     /// Where the bucket is the authority, this reads it. Below feature level 5, the cached list of a cluster whose voters elect
     /// is returned while the Primary cannot reach the bucket either, because nothing can change the members then.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
-        if self.0.registry.lists_in_log() && (self.has_membership() || self.elections() == Elections::Voters) {
+        let (node, voters_elect) = (&self.0, self.0.registry.store.authority() != Authority::Bucket);
+        let is_in_log = node.registry.lists_in_log() && (voters_elect || self.has_membership());
+        if is_in_log || voters_elect && !node.driver.primary_reaches_bucket() {
             return Ok(self.members_now().await);
         }
-        let (began, read) = (Instant::now(), self.0.registry.store.registrations());
-        let may_use_cache = || self.elections() == Elections::Voters && !self.0.driver.primary_reaches_bucket();
-        let outage = async {
-            tokio::time::sleep(OUTAGE_AFTER).await;
-            while !may_use_cache() {
-                tokio::time::sleep(OUTAGE_AFTER / 10).await;
-            }
-        };
-        let found = tokio::select! {
-            biased;
-            found = read => found.map(Some).or_else(|error| if may_use_cache() { Ok(None) } else { Err(error) })?,
-            () = outage => None,
-        };
-        if let Some(found) = found {
-            self.0.driver.observe_registrations(began, found);
-        }
+        let began = Instant::now();
+        node.driver.observe_registrations(began, node.registry.store.registrations().await?);
         Ok(self.members_of(&self.0.registry.registrations()))
     }
 

@@ -9,6 +9,7 @@ use super::restore_sink::{Covers, EngineSink};
 use super::rules;
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
+use crate::cluster::authority::Authority;
 use crate::cluster::convert::failed_call;
 use crate::cluster::peers::PeerLinks;
 use crate::error::StartError;
@@ -24,7 +25,6 @@ use crate::write::queue::Payload;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
-use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece, StoreResult};
 use netsy_protocol::reconcile::Run;
 use netsy_runtime::low_priority::Urgent;
@@ -198,7 +198,7 @@ impl Loader {
     ///
     /// Where the voters elect, a replica that cannot reach the bucket reads a snapshot from its Primary instead.
     pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
-        if self.registry.elections() == Elections::Bucket {
+        if self.registry.store.authority() == Authority::Bucket {
             return self.load_from_bucket(driver, call).await;
         }
         let outage = async {
@@ -236,7 +236,8 @@ impl Loader {
         let mut waiting = self.health.log.call();
         let began = Instant::now();
         let reach = self.registry.store.reach();
-        let has_lost = |loaded: &_| self.registry.store.known().is_some() && gap::has_lost_objects(loaded, reach);
+        let has_lost =
+            |loaded: &_| self.registry.store.authority() == Authority::Disks && gap::has_lost_objects(loaded, reach);
         let mut loaded = self.load_whole(driver, call, &mut waiting).await;
         if loaded.is_ok() && has_lost(&loaded) {
             // The first attempt may have used a prefetched listing.

@@ -1,15 +1,15 @@
 //! A copy of the manifest and the registrations in the data directory, from which a node starts during a bucket outage.
 
 use crate::cluster::Registry;
-use crate::cluster::guard::rests_on_disks;
-use crate::cluster::registrations::add_lacking;
 use crate::error::StartError;
 use crate::host::blocking;
 use netsy_api::ids::NodeId;
 use netsy_localdb::LocalDb;
+use netsy_objects::Bucket;
 use netsy_objects::encryption::KeyObject;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
+use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io::{self, Write};
@@ -34,16 +34,7 @@ pub struct ClusterCache {
 impl ClusterCache {
     /// Returns `None` if the file is missing or invalid, or the cluster's feature level has no witnesses (R11).
     pub fn read(data_dir: &Path) -> Option<Self> {
-        let cache: Self = serde_json::from_slice(&std::fs::read(data_dir.join(FILE_NAME)).ok()?).ok()?;
-        let is_valid = cache.manifest.check().is_ok() && cache.registrations.iter().all(|r| r.check().is_ok());
-        let level = cache.manifest.feature_level();
-        (is_valid && level > FeatureLevel::MIN && level <= FeatureLevel::MAX).then_some(cache)
-    }
-
-    /// Like [`Self::read`], but returns `None` if the directory has no database, and does not block.
-    pub(crate) async fn beside_database(data_dir: &Path) -> Result<Option<Self>, StartError> {
-        let data_dir = data_dir.to_owned();
-        blocking(move || Self::read(&data_dir).filter(|_| LocalDb::is_in(&data_dir))).await
+        CacheFile::read(data_dir).map(|file| file.cache)
     }
 
     /// The registration of the node that wrote the file.
@@ -51,22 +42,12 @@ impl ClusterCache {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
     }
 
-    /// R27: adds to a listing of this cluster's bucket what it has lost. Where the bucket is the authority, only what is missing.
-    pub(crate) fn complete(&self, listed: &[Registration]) -> Vec<Registration> {
-        let may_add =
-            |known: &&Registration| rests_on_disks(&self.manifest) || listed.iter().all(|r| r.node_id != known.node_id);
-        let mut all = listed.to_vec();
-        add_lacking(&mut all, self.registrations.iter().filter(may_add).cloned());
-        all
-    }
-
-    /// The wrapped data key that the file has beside these fields.
-    pub(crate) fn read_data_key(data_dir: &Path) -> Option<KeyObject> {
-        #[derive(Deserialize)]
-        struct Key {
-            data_key: KeyObject,
-        }
-        Some(serde_json::from_slice::<Key>(&std::fs::read(data_dir.join(FILE_NAME)).ok()?).ok()?.data_key)
+    /// Whether the node last registered in this very store. One that recorded no endpoint matches any.
+    pub(crate) fn is_from(&self, bucket: &dyn Bucket) -> bool {
+        self.own().is_some_and(|own| {
+            own.has_probed(&bucket.describe())
+                && own.probed_endpoint().is_none_or(|endpoint| is_same_endpoint(&endpoint, &bucket.endpoint()))
+        })
     }
 
     /// Removes the file of an earlier database, which may have been another cluster's.
@@ -86,17 +67,36 @@ impl ClusterCache {
     }
 }
 
-/// The file's contents.
-#[derive(PartialEq, Serialize)]
-struct Stored {
-    #[serde(flatten)]
-    cache: ClusterCache,
-    /// So that a cluster can go on encrypting if the bucket loses it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    data_key: Option<KeyObject>,
+/// R28: a location includes the endpoint.
+fn is_same_endpoint(recorded: &str, own: &str) -> bool {
+    recorded == own || is_mutant("EndpointIgnored")
 }
 
-impl Stored {
+/// The file's contents.
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(crate) struct CacheFile {
+    #[serde(flatten)]
+    pub(crate) cache: ClusterCache,
+    /// So that a cluster can go on encrypting if the bucket loses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) data_key: Option<KeyObject>,
+}
+
+impl CacheFile {
+    fn read(data_dir: &Path) -> Option<Self> {
+        let file: Self = serde_json::from_slice(&std::fs::read(data_dir.join(FILE_NAME)).ok()?).ok()?;
+        let ClusterCache { manifest, registrations, .. } = &file.cache;
+        let is_valid = manifest.check().is_ok() && registrations.iter().all(|r| r.check().is_ok());
+        let level = manifest.feature_level();
+        (is_valid && level > FeatureLevel::MIN && level <= FeatureLevel::MAX).then_some(file)
+    }
+
+    /// Reads the file without blocking. Also returns whether the directory has a database for it to describe.
+    pub(crate) async fn load(data_dir: &Path) -> Result<(Option<Self>, bool), StartError> {
+        let data_dir = data_dir.to_owned();
+        blocking(move || (Self::read(&data_dir), LocalDb::is_in(&data_dir))).await
+    }
+
     fn write(&self, data_dir: &Path) -> io::Result<()> {
         ClusterCache::require_database(data_dir)?;
         let temporary = data_dir.join(format!("{FILE_NAME}.new"));
@@ -113,7 +113,7 @@ pub(crate) struct CacheWriter {
     registry: Arc<Registry>,
     data_dir: PathBuf,
     /// What the file holds. Locked while it is written.
-    saved: Mutex<Option<Stored>>,
+    saved: Mutex<Option<CacheFile>>,
 }
 
 impl CacheWriter {
@@ -121,11 +121,11 @@ impl CacheWriter {
         Arc::new(Self { registry, data_dir, saved: Mutex::default() })
     }
 
-    fn current(&self) -> Option<Stored> {
+    pub(crate) fn current(&self) -> Option<CacheFile> {
         let Registry { me, store, .. } = &*self.registry;
         let registrations = self.registry.registrations().to_vec();
         let cache = ClusterCache { node_id: me.node_id.clone(), manifest: store.newest()?, registrations };
-        Some(Stored { cache, data_key: store.keyring.current_object() })
+        Some(CacheFile { cache, data_key: store.keyring.current_object() })
     }
 
     /// Rewrites the file if the manifest or a registration has changed.

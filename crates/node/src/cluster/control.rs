@@ -1,14 +1,15 @@
 //! Executes the engine's requests for the manifest, the elector lock and registrations (R1, R10, R11).
 
 use crate::cluster::Registry;
-use crate::cluster::convert::to_stored;
-use crate::cluster::convert::{elections_of, from_stored, registered};
+use crate::cluster::authority::Authority;
+use crate::cluster::convert::{elections_of, from_stored, registered, to_stored};
 use crate::cluster::encryption;
-use crate::cluster::founding;
+use crate::cluster::founding::{self, Founders};
 use crate::cluster::guard::position;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::cluster::member_list::is_same_start;
 use crate::cluster::peers::PeerLinks;
-use crate::cluster::registrations::keeps_name;
+use crate::cluster::registrations::{Claim, restore};
 use crate::error::StartError;
 use crate::host::random::nonce;
 use crate::log::LocalLog;
@@ -29,7 +30,6 @@ use netsy_protocol::step::ClusterState;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use tokio::time::Instant;
 
 /// Versions to cache. The engine swaps from the one that it last read or wrote.
@@ -86,11 +86,7 @@ pub(crate) struct ControlCalls {
     pub(crate) peers: Arc<PeerLinks>,
     pub(crate) health: Arc<BucketHealth>,
     pub(crate) local: Arc<LocalLog>,
-    /// A node without peers creates no cluster before this time.
-    pub(crate) create_after: Instant,
-    /// How many nodes `NETSY_PEERS` names.
-    pub(crate) named_peers: usize,
-    pub(crate) has_reported_wait: AtomicBool,
+    pub(crate) founders: Founders,
     /// `replication.keep_vote_on_stop`.
     pub(crate) keeps_vote: bool,
     pub(crate) manifests: Remembered<stored::ClusterManifest>,
@@ -161,10 +157,9 @@ impl ControlCalls {
 
     /// R13: holds back an election that no voter takes part in.
     async fn may_elect(&self, wanted: &Manifest, driver: &dyn ControlEvents) -> bool {
-        let current = self.registry.store.newest();
+        let (Self { registry, peers, .. }, current) = (self, self.registry.store.newest());
         if !founding::has_formed(current.as_ref()) {
-            return founding::has_named_majority(&self.peers, self.named_peers, &self.has_reported_wait).await
-                && founding::may_form(&self.registry, &self.peers, self.create_after).await;
+            return self.founders.are_present(registry, peers, true).await;
         }
         // A term that was resumed from the disks brings its voters (R21).
         if !wanted.voters.is_empty()
@@ -172,17 +167,11 @@ impl ControlCalls {
         {
             return true;
         }
-        if !driver.has_entries()
-            && !founding::has_named_majority(&self.peers, self.named_peers, &self.has_reported_wait).await
-        {
+        if !driver.has_entries() && !self.founders.are_present(registry, peers, false).await {
             return false;
         }
-        founding::may_resume(&self.registry, &self.peers, self.keeps_vote && driver.has_entries()).await.unwrap_or_else(
-            |why| {
-                driver.displaced(why);
-                false
-            },
-        )
+        let may_resume = founding::may_resume(registry, peers, self.keeps_vote && driver.has_entries()).await;
+        may_resume.map_err(|why| driver.displaced(why)).unwrap_or(false)
     }
 
     async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<ClusterState>, StartError> {
@@ -212,34 +201,25 @@ impl ControlCalls {
         wanted: Manifest,
         elections: Option<Elections>,
     ) -> Result<StoreResult, StartError> {
-        // Before the first chunk is written.
-        let encryption = match expected {
-            Some(_) => None,
-            None => encryption::begin(&self.registry.store, &**self.object_log.bucket()).await?,
-        };
-        let beginning = match expected {
-            Some(_) => None,
-            None => match bootstrap::begin(&self.object_log).await {
-                Ok(beginning) => Some(beginning),
-                Err(error) => match self.registry.store.read().await {
-                    // Another node has created the cluster in the meantime, so the bootstrap file no longer matters.
-                    Ok(Some(_)) => return Ok(StoreResult::Lost),
-                    _ => return Err(error.into()),
-                },
-            },
-        };
-        let remembered = &self.manifests;
-        let before = match expected {
-            None => None,
-            Some(nonce) => match remembered.get(nonce) {
-                Some(found) => Some(found),
-                // Not cached, so read the current version.
-                None => match self.registry.store.read_versioned().await? {
-                    Some((manifest, version)) if manifest.nonce == nonce => Some((manifest, version)),
-                    _ => return Ok(StoreResult::Lost),
-                },
-            },
-        };
+        let (store, mut before, mut encryption, mut beginning) = (&self.registry.store, None, None, None);
+        if let Some(nonce) = expected {
+            before = match self.manifests.get(nonce) {
+                None => store.read_versioned().await?.filter(|(manifest, _)| manifest.nonce == nonce),
+                remembered => remembered,
+            };
+            if before.is_none() {
+                return Ok(StoreResult::Lost);
+            }
+        } else {
+            // Before the first chunk is written.
+            encryption = encryption::begin(store, &**self.object_log.bucket()).await?;
+            let begun = bootstrap::begin(&self.object_log).await;
+            if begun.is_err() && matches!(store.read().await, Ok(Some(_))) {
+                // Another node has created the cluster in the meantime, so the bootstrap file no longer matters.
+                return Ok(StoreResult::Lost);
+            }
+            beginning = Some(begun?);
+        }
         let mut next = to_stored(&wanted, self.with_reach(before.as_ref().map(|(manifest, _)| &manifest.extra)));
         if let Some(elections) = elections {
             netsy_objects::elections::record(elections == Elections::Voters, &mut next.extra);
@@ -247,23 +227,21 @@ impl ControlCalls {
         if let Some(state) = encryption {
             next.set_encryption(state);
         }
-        Ok(match self.registry.store.swap(before.as_ref().map(|(_, version)| version), &next).await? {
-            Swapped::Won(version) => {
-                self.registry.observe_manifest(&wanted);
-                remembered.put(next.nonce, next, version);
-                if let Some(beginning) = beginning {
-                    tracing::info!(
-                        event = "cluster_created",
-                        cluster_uid = self.registry.store.cluster_uid().map(tracing::field::display),
-                        store = self.registry.store.describe(),
-                        "the bucket had no cluster; created one"
-                    );
-                    log_bootstrap(beginning);
-                }
-                StoreResult::Done
-            }
-            Swapped::Lost => StoreResult::Lost,
-        })
+        let Swapped::Won(version) = store.swap(before.as_ref().map(|(_, version)| version), &next).await? else {
+            return Ok(StoreResult::Lost);
+        };
+        self.registry.observe_manifest(&wanted);
+        self.manifests.put(next.nonce, next, version);
+        if let Some(beginning) = beginning {
+            tracing::info!(
+                event = "cluster_created",
+                cluster_uid = store.cluster_uid().map(tracing::field::display),
+                store = store.describe(),
+                "the bucket had no cluster; created one"
+            );
+            log_bootstrap(beginning);
+        }
+        Ok(StoreResult::Done)
     }
 
     /// The additional fields of the object that a write replaces, with the log's reach brought up to date.
@@ -324,7 +302,7 @@ impl ControlCalls {
             extra,
         };
         if is_renewal {
-            next.set_leaderless(self.registry.elections() == Elections::Voters && driver.is_leaderless());
+            next.set_leaderless(self.registry.store.authority() != Authority::Bucket && driver.is_leaderless());
         }
         Ok(match self.registry.store.swap_lock(before.as_ref().map(|(_, version)| version), &next).await? {
             Swapped::Won(version) => {
@@ -352,68 +330,35 @@ impl ControlCalls {
 
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
         let began = Instant::now();
-        let (registry, me) = (&self.registry, &self.registry.me);
-        let mut found = registry.store.registrations().await?;
-        if !found.iter().any(|r| registry.is_own(r)) && self.reclaim_name().await? {
-            found = registry.store.registrations().await?;
+        let (registry, Registry { me, store, .. }) = (&self.registry, &*self.registry);
+        let mut found = store.registrations().await?;
+        if let Some(own) = registry.own_registration()
+            && !found.iter().any(|r| registry.is_own(r))
+        {
+            restore(store, &own, Claim::Vote).await?;
+            found = store.registrations().await?;
         }
-        let nodes = found.iter().map(registered).collect();
-        let is_stopped = found.iter().any(|r| r.node_id == me.node_id && r.stopped);
-        let is_displaced = displaced(&me.node_id, me.incarnation, registry.boot(), &found).is_some();
+        let (nodes, stored) =
+            (found.iter().map(registered).collect(), found.iter().find(|r| r.node_id == me.node_id).cloned());
         driver.registrations_read(began, found);
-        // What a rollback has brought back is no longer among the known registrations, and those may be ahead of this listing.
-        if is_displaced
-            && let Some(why) = displaced(&me.node_id, me.incarnation, registry.boot(), &registry.registrations())
+        let Some(stored) = stored else { return Ok(StoreResult::Nodes(nodes)) };
+        // What a rollback has brought back does not become the known registration.
+        if registry.registration(&me.node_id).is_some_and(|known| is_same_start(&known, &stored))
+            && let Some(why) = displaced(me.incarnation, registry.boot(), &stored)
         {
             driver.displaced(why);
         }
         // Do not register again while cut off from all peers: they would deregister this node again.
-        if is_stopped && self.peers.any_connected() && !driver.is_leaving() {
-            self.register_again(driver).await?;
+        if stored.stopped && self.peers.any_connected() && !driver.is_leaving() {
+            let register_again = |found: &mut Registration| {
+                if registry.is_this_start(found) && found.stopped && !driver.is_leaving() {
+                    tracing::info!(event = "registered_again", "this node was deregistered; registering again");
+                    found.set_lost(false);
+                }
+            };
+            store.amend(&me.node_id, register_again).await?;
         }
         Ok(StoreResult::Nodes(nodes))
-    }
-
-    /// R24: a voter writes its registration again if the bucket has lost it, or has another database's. Returns whether it did.
-    async fn reclaim_name(&self) -> Result<bool, StartError> {
-        let Registry { me, store, .. } = &*self.registry;
-        let Some(mut own) = self.registry.own_registration() else { return Ok(false) };
-        loop {
-            let (stored, version) = store.registration(&me.node_id).await?.unzip();
-            // Read last, because the other database may have been given the vote meanwhile.
-            let holds_vote =
-                store.read().await?.is_some_and(|manifest| keeps_name(&manifest, &me.node_id, me.incarnation));
-            match stored {
-                Some(stored) if stored.incarnation == me.incarnation => return Ok(true),
-                Some(stored) if stored.is_removed() => return Ok(false),
-                // A copy of this database has run since (R11).
-                Some(stored) if stored.boot_of(me.incarnation).is_some_and(|boot| boot > own.boot) => return Ok(false),
-                _ if !holds_vote => return Ok(false),
-                Some(stored) => own.set_replaced(&stored, &[]),
-                None => {}
-            }
-            own.nonce = nonce()?;
-            if let Swapped::Won(_) = store.swap_registration(version.as_ref(), &own).await? {
-                tracing::warn!(event = "registration_restored", node = %me.node_id, "a registration was lost; wrote it again");
-                return Ok(true);
-            }
-        }
-    }
-
-    /// Marks this node as running, as at startup, after it was deregistered while unreachable.
-    async fn register_again(&self, driver: &dyn ControlEvents) -> Result<(), StartError> {
-        let Some((found, version)) = self.registry.store.registration(&self.registry.me.node_id).await? else {
-            return Ok(());
-        };
-        let mine = (found.incarnation, found.boot) == (self.registry.me.incarnation, self.registry.boot());
-        if mine && found.stopped && !driver.is_leaving() {
-            tracing::info!(event = "registered_again", "this node was deregistered; registering again");
-            let mut runs = stored::Registration { nonce: nonce()?, ..found };
-            runs.set_lost(false);
-            // A lost swap is retried after the next listing.
-            self.registry.store.swap_registration(Some(&version), &runs).await?;
-        }
-        Ok(())
     }
 }
 
@@ -439,16 +384,16 @@ fn log_bootstrap(beginning: LogStart) {
 /// Detects that another process has since registered under this node's name. Unless this one holds the vote (R24), the newer
 /// registration wins. If both kept running, they would take the lock and leadership from each other forever, and on copies of
 /// one database they would vote twice.
-fn displaced(name: &NodeId, own: Incarnation, boot: u64, found: &[stored::Registration]) -> Option<String> {
-    let other = found.iter().find(|r| r.node_id == *name)?;
+fn displaced(own: Incarnation, boot: u64, other: &Registration) -> Option<String> {
     let how = match other.incarnation == own {
         true if other.boot > boot => "on a copy of this database",
         true => return None,
         false => "with another database",
     };
     Some(format!(
-        "another process has since started as node {name}, {how} (its addresses: {}): give it another name, or \
+        "another process has since started as node {}, {how} (its addresses: {}): give it another name, or \
          stop one of the two permanently",
+        other.node_id,
         other.peer_urls.iter().chain(&other.client_urls).cloned().collect::<Vec<_>>().join(", ")
     ))
 }
@@ -536,9 +481,9 @@ mod tests {
             nonce: Nonce(1),
             extra: Default::default(),
         };
-        let why = |other| displaced(&name("a"), Incarnation(1), 3, &[found("b", 9, 9), other]);
+        let why = |other| displaced(Incarnation(1), 3, &other);
         assert_eq!(why(found("a", 1, 3)), None);
-        assert_eq!(why(found("c", 2, 4)), None, "not registered any more");
+        assert_eq!(why(found("a", 1, 2)), None, "an earlier start");
         let text = why(found("a", 1, 4)).expect("displaced");
         assert!(text.contains("on a copy of this database (its addresses: https://h:2380)"), "{text}");
         let text = why(found("a", 2, 1)).expect("displaced");

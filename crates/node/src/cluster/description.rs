@@ -11,7 +11,6 @@ use netsy_objects::manifest::Registration;
 use netsy_peer::tls::PeerTls;
 use netsy_protocol::quorum::Voter;
 use serde::{Deserialize, Serialize};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,7 +62,7 @@ pub(crate) struct DiskState {
 
 impl Description {
     pub(crate) fn of(registry: &Registry, peers: &PeerLinks, disk: Option<DiskState>) -> Self {
-        let (registrations, unregistered) = (registry.registrations(), !registry.is_registered.load(Ordering::Relaxed));
+        let (registrations, unregistered) = (registry.registrations(), !registry.is_registered());
         let newest = registry.store.newest();
         Self {
             cluster_uid: registry.store.cluster_uid(),
@@ -119,14 +118,22 @@ pub(crate) async fn describe_all(tls: Option<&PeerTls>, urls: &[String]) -> Vec<
     futures::future::join_all(requests).await.into_iter().flatten().flatten().collect()
 }
 
-/// Those of `voters` that respond at their registered address with the database that holds their vote.
+/// The descriptions of `nodes`, which are asked at their registered URLs and wherever they were found since.
+pub(crate) async fn describe_nodes(peers: &PeerLinks, nodes: &[&Registration]) -> Vec<Description> {
+    let located =
+        |r: &&Registration| Registration { peer_urls: peers.urls_of(&r.node_id, &r.peer_urls), ..(*r).clone() };
+    let nodes: Vec<_> = nodes.iter().map(located).collect();
+    survey(peers.tls(), nodes.iter().collect()).await.into_iter().filter_map(|r| r.description).collect()
+}
+
+/// Those of `voters` that respond with the database that holds their vote.
 pub(crate) async fn responding_voters(registry: &Registry, peers: &PeerLinks, voters: &[&Voter]) -> Vec<Description> {
     let registrations = registry.registrations();
     let is_asked =
         |r: &&Registration| r.node_id != registry.me.node_id && voters.iter().any(|v| v.node_id == r.node_id);
     let urls: Vec<_> =
-        registrations.iter().filter(is_asked).flat_map(|r| peers.urls_of(&r.node_id, r.peer_urls.clone())).collect();
-    let mut found = describe_all(peers.get().and_then(|peers| peers.tls()), &urls).await;
+        registrations.iter().filter(is_asked).flat_map(|r| peers.urls_of(&r.node_id, &r.peer_urls)).collect();
+    let mut found = describe_all(peers.tls(), &urls).await;
     found.retain(|other| voters.iter().any(|voter| voter.incarnation == other.incarnation));
     found
 }

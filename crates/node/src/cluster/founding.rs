@@ -3,9 +3,10 @@
 //! A peer is connected only if this node's bucket registers its process, so a connection shows that both share one store.
 //! Two stores cannot each have a majority of the listed members connected.
 
-use crate::cluster::Registry;
-use crate::cluster::description::{Description, survey};
+use crate::cluster::authority::Authority;
+use crate::cluster::description::{describe_all, survey};
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::{Registry, wait_until};
 use netsy_api::ids::{ClusterUid, Term};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::member::UNSTARTED;
@@ -18,7 +19,8 @@ use tokio::time::Instant;
 
 /// How long one attempt to form the cluster waits, and the pause between surveys of the missing members.
 const ATTEMPT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The next start withdraws this node's identity from the bucket, so that the members can refill it (R20).
+const AFTER_LOSS: &str = "If they share a bucket that was emptied, start this node again";
 
 pub(crate) fn share_a_url(some: &[String], others: &[String]) -> bool {
     some.iter().any(|url| others.iter().any(|other| url.trim_end_matches('/') == other.trim_end_matches('/')))
@@ -44,41 +46,39 @@ fn has_majority(present: usize, missing: usize) -> bool {
     missing == 0 || present > missing || is_mutant("FormWithoutMajority")
 }
 
-/// R13: waits a moment until a majority of the `named` nodes is connected, counting this one.
-pub(crate) async fn has_named_majority(peers: &PeerLinks, named: usize, is_reported: &AtomicBool) -> bool {
-    let deadline = Instant::now() + ATTEMPT;
-    loop {
-        let present = peers.connected().len() + 1;
-        if has_majority(present, named.saturating_sub(present)) {
-            return true;
-        }
-        if Instant::now() >= deadline {
-            if !is_reported.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    event = "cluster_waits_for_peers",
-                    present,
-                    named,
-                    "a node without data starts a cluster only with a majority of the nodes in NETSY_PEERS"
-                );
-            }
-            return false;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+/// Whether a majority of the `named` nodes is connected, counting this one.
+fn reaches_named(peers: &PeerLinks, named: usize) -> bool {
+    let present = peers.connected().len() + 1;
+    has_majority(present, named.saturating_sub(present))
 }
 
-/// Waits a moment for a majority of the listed members, and until `not_before`. Returns whether the cluster may form.
-pub(crate) async fn may_form(registry: &Registry, peers: &PeerLinks, not_before: Instant) -> bool {
-    let deadline = Instant::now() + ATTEMPT;
-    loop {
-        let (present, missing) = attendance(registry, peers);
-        if has_majority(present.len(), missing.len()) && (present.len() > 1 || Instant::now() >= not_before) {
-            return true;
+/// The nodes without which a node that has no data starts no cluster.
+pub(crate) struct Founders {
+    /// How many nodes `NETSY_PEERS` names.
+    pub(crate) named: usize,
+    /// A node without peers creates no cluster before this time.
+    pub(crate) alone_after: Instant,
+    pub(crate) has_reported_wait: AtomicBool,
+}
+
+impl Founders {
+    /// R13: waits a moment for a majority of the named nodes and, if the cluster `is_new`, of the listed members.
+    pub(crate) async fn are_present(&self, registry: &Registry, peers: &PeerLinks, is_new: bool) -> bool {
+        let reaches_listed = || {
+            let (present, missing) = attendance(registry, peers);
+            has_majority(present.len(), missing.len()) && (present.len() > 1 || Instant::now() >= self.alone_after)
+        };
+        let are_present =
+            wait_until(ATTEMPT, || reaches_named(peers, self.named) && (!is_new || reaches_listed())).await;
+        if !reaches_named(peers, self.named) && !self.has_reported_wait.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                event = "cluster_waits_for_peers",
+                present = peers.connected().len() + 1,
+                named = self.named,
+                "a node without data starts a cluster only with a majority of the nodes in NETSY_PEERS"
+            );
         }
-        if Instant::now() >= deadline {
-            return false;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        are_present
     }
 }
 
@@ -92,22 +92,19 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
     let nodes: Vec<_> = registrations.iter().filter(|r| !r.is_removed() && r.incarnation != UNSTARTED).collect();
     let is_here =
         |r: &Registration| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id);
-    let voters_elect = registry.store.newest().is_some_and(|manifest| manifest.voters_elect());
+    let voters_elect = registry.store.authority() != Authority::Bucket;
     let is_asked = |r: &&Registration| r.node_id != registry.me.node_id && (voters_elect || !is_here(r));
     let others = nodes.iter().copied().filter(is_asked).collect();
     let (mut on_a_copy, mut leads_under) = (vec![], registry.leads_under());
-    for response in survey(peers.get().and_then(|peers| peers.tls()), others).await {
+    for response in survey(peers.tls(), others).await {
         let Some(other) = response.description else { continue };
         if other.cluster_uid != registry.store.cluster_uid() {
-            let is_listed = |own: &&Registration| share_a_url(&own.peer_urls, &other.member_urls);
-            if other.formed
-                && nodes.iter().copied().find(|r| r.node_id == registry.me.node_id).filter(is_listed).is_some()
-            {
+            let own = nodes.iter().find(|r| r.node_id == registry.me.node_id);
+            if other.formed && own.is_some_and(|own| share_a_url(&own.peer_urls, &other.member_urls)) {
                 return Err(format!(
-                    "this node uses {} ({}), but its members run as another cluster ({} uses {:?}, with {}): set the same \
+                    "this node uses {}, but its members run as another cluster ({} uses {:?}, with {}): set the same \
                      bucket and prefix on every member, and move this node's data directory away",
-                    registry.store.describe(),
-                    identity(registry.store.cluster_uid()),
+                    own_store(registry),
                     other.node_id,
                     other.store,
                     identity(other.cluster_uid)
@@ -149,11 +146,8 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
         return Ok(is_stopped);
     }
     let store = registry.store.describe();
-    let elsewhere = on_a_copy
-        .iter()
-        .map(|other| format!("{} uses {:?}", other.node_id, other.store))
-        .collect::<Vec<_>>()
-        .join(", ");
+    let elsewhere: Vec<_> = on_a_copy.iter().map(|other| format!("{} uses {:?}", other.node_id, other.store)).collect();
+    let elsewhere = elsewhere.join(", ");
     if on_a_copy.iter().filter(|other| other.store != store).count() * 2 > nodes.len() {
         return Err(format!(
             "this node uses {store}, but most of its cluster runs on another copy of that bucket ({elsewhere}): set the same \
@@ -170,36 +164,38 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
     Ok(false)
 }
 
-/// Reports the missing members until the cluster has formed. Returns an error if it cannot form in this store.
-pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>) -> Result<(), String> {
+/// Reports the missing members until the cluster has formed. Returns an error if it cannot form in this store. `named` are
+/// the URLs in `NETSY_PEERS`.
+pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named: Vec<String>) -> Result<(), String> {
     let is_formed = || has_formed(registry.store.newest().as_ref());
     let mut reported = String::new();
     while !is_formed() {
         tokio::time::sleep(ATTEMPT).await;
         let (present, missing) = attendance(&registry, &peers);
-        if is_formed() || missing.is_empty() || present.len() > missing.len() {
+        let lacks_listed = !missing.is_empty() && present.len() <= missing.len();
+        if is_formed() || !lacks_listed && reaches_named(&peers, named.len()) {
             continue;
         }
-        let responses = survey(peers.get().and_then(|peers| peers.tls()), missing.iter().collect()).await;
-        let is_foreign =
-            |other: &Description| other.cluster_uid.is_some_and(|uid| Some(uid) != registry.store.cluster_uid());
-        let foreign: Vec<_> = responses.into_iter().filter_map(|r| r.description).filter(is_foreign).collect();
+        let urls: Vec<_> = missing.iter().flat_map(|r| &r.peer_urls).chain(&named).cloned().collect();
+        let mut foreign = describe_all(peers.tls(), &urls).await;
+        foreign.retain(|other| other.cluster_uid.is_some_and(|uid| Some(uid) != registry.store.cluster_uid()));
+        foreign.sort_by_key(|other| (other.node_id.clone(), other.session));
+        foreign.dedup_by_key(|other| other.session);
         let elsewhere: Vec<_> = foreign
             .iter()
             .map(|other| format!("{} uses {:?} ({})", other.node_id, other.store, identity(other.cluster_uid)))
             .collect();
-        let (elsewhere, listed) = (elsewhere.join(", "), present.len() + missing.len());
+        let (elsewhere, listed) = (elsewhere.join(", "), named.len().max(present.len() + missing.len()));
         if !is_formed() && (foreign.iter().any(|other| other.formed) || foreign.len() * 2 > listed) {
             return Err(format!(
-                "this member uses {} ({}), but {elsewhere}: set NETSY_STORAGE_URL to the same bucket and prefix on every \
-                 member. A file:// path is not shared between machines",
-                registry.store.describe(),
-                identity(registry.store.cluster_uid()),
+                "this member uses {}, but {elsewhere}: set NETSY_STORAGE_URL to the same bucket and prefix on every \
+                 member. A file:// path is not shared between machines. {AFTER_LOSS}",
+                own_store(&registry)
             ));
         }
         let missing = missing.iter().map(|r| r.node_id.as_str()).collect::<Vec<_>>().join(", ");
         let state = format!("{missing}; {elsewhere}");
-        if state != reported {
+        if lacks_listed && state != reported {
             tracing::warn!(
                 event = "cluster_waits_for_members",
                 missing,
@@ -225,10 +221,9 @@ pub(crate) fn yield_to_claim(
     let is_other = |r: &Registration| r.node_id != registry.me.node_id && r.incarnation != UNSTARTED;
     (!has_data && !registry.registrations().iter().any(is_other)).then(|| {
         format!(
-            "this node uses {} ({}), which holds no data, but {} at {} expects it as a member of the cluster with {}: set \
-             the bucket and prefix that {} uses, or remove {} from that cluster first",
-            registry.store.describe(),
-            identity(registry.store.cluster_uid()),
+            "this node uses {}, which holds no data, but {} at {} expects it as a member of the cluster with {}: set \
+             the bucket and prefix that {} uses, or remove {} from that cluster first. {AFTER_LOSS}",
+            own_store(registry),
             by.node_id,
             by.addr.ip(),
             identity(Some(theirs)),
@@ -236,6 +231,10 @@ pub(crate) fn yield_to_claim(
             registry.me.node_id
         )
     })
+}
+
+fn own_store(registry: &Registry) -> String {
+    format!("{} ({})", registry.store.describe(), identity(registry.store.cluster_uid()))
 }
 
 fn identity(uid: Option<ClusterUid>) -> String {

@@ -3,6 +3,7 @@
 //! Every read of the manifest is compared with what the node knows. After a mismatch, all requests fail as in an outage, so
 //! nothing acts on what the bucket says or writes to it. Only `lifecycle::background::refill` bypasses the gate, and opens it again.
 
+use super::authority::Authority;
 use super::founding::has_formed;
 use netsy_api::ids::{ClusterUid, Nonce, Term};
 use netsy_objects::Bucket;
@@ -13,11 +14,6 @@ use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Notify;
-
-/// Whether the voters elect, and their disks commit.
-pub(crate) fn rests_on_disks(manifest: &ClusterManifest) -> bool {
-    manifest.voters_elect() && manifest.quorum != 0 && manifest.voters.len() >= manifest.copies_min as usize
-}
 
 /// The order of a cluster's manifests. The version alone does not order one that replaced a lost manifest.
 pub(crate) fn position(manifest: &ClusterManifest) -> (Term, u64) {
@@ -57,7 +53,7 @@ impl KnownBucket {
             manifest: position(manifest),
             delegated,
         };
-        compares(rests_on_disks(manifest) || delegated.is_some()).then_some(known)
+        compares(Authority::of(Some(manifest), delegated.is_some())).then_some(known)
     }
 
     /// `found` must come from a read that began after `self` was taken.
@@ -78,8 +74,8 @@ impl KnownBucket {
 }
 
 /// R19: a node whose cluster rests on its disks compares the bucket with what it knows.
-fn compares(rests_on_disks: bool) -> bool {
-    rests_on_disks && !is_mutant("OldBucketTrusted")
+fn compares(authority: Authority) -> bool {
+    authority == Authority::Disks && !is_mutant("OldBucketTrusted")
 }
 
 impl Mismatch {
@@ -135,6 +131,10 @@ impl BucketGuard {
     /// The process may use the bucket, because it is checking it or has registered.
     pub(crate) fn admit(&self) {
         self.change(|state| state.is_admitted = true);
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.state.lock().is_admitted
     }
 
     /// Records the outcome of a comparison with the bucket at `store`.

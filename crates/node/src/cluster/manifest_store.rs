@@ -1,5 +1,6 @@
 //! Reads and compare-and-swaps of `cluster.json` and the registrations (R1, R11).
 
+use super::authority::Authority;
 use super::guard::{BucketGuard, KnownBucket, position};
 use crate::error::{ManifestStoreError, StartError};
 use crate::host::random::nonce;
@@ -45,7 +46,7 @@ pub(crate) enum Expected {
 
 /// The small control objects, which are written only by compare-and-swap.
 pub(crate) struct ManifestStore {
-    bucket: Arc<dyn Bucket>,
+    pub(crate) bucket: Arc<dyn Bucket>,
     /// The highest level that this node accepts.
     pub(crate) feature_level_max: FeatureLevel,
     /// The highest level of any manifest read or written.
@@ -133,7 +134,13 @@ impl ManifestStore {
         Self { guard, expected: Expected::Fixed(known), ..self }
     }
 
-    /// `None` while the bucket is the authority.
+    /// Who is in charge, according to the newest manifest and this node's delegation.
+    pub(crate) fn authority(&self) -> Authority {
+        let holds_delegation = self.guard.delegated().is_some();
+        Authority::of(self.newest.lock().as_ref(), holds_delegation)
+    }
+
+    /// What a read of the manifest is compared with. `None` unless the disks are in charge.
     pub(crate) fn known(&self) -> Option<KnownBucket> {
         match self.expected {
             Expected::Fixed(known) => known,
@@ -162,19 +169,6 @@ impl ManifestStore {
     /// Like [`Self::describe`], with the endpoint. Two services can have buckets of the same name.
     pub(crate) fn location(&self) -> String {
         store_location(self.describe(), &self.bucket.endpoint())
-    }
-
-    /// Whether the node last registered in this very store. One that recorded no endpoint matches any.
-    pub(crate) fn is_location_of(&self, registration: &Registration) -> bool {
-        registration.has_probed(&self.describe())
-            && registration
-                .probed_endpoint()
-                .is_none_or(|endpoint| is_same_endpoint(&endpoint, &self.bucket.endpoint()))
-    }
-
-    pub(crate) fn set_location_of(&self, registration: &mut Registration) {
-        registration.set_probed(&self.describe());
-        registration.set_probed_endpoint(&self.bucket.endpoint());
     }
 
     /// The identity that this node's database is bound to.
@@ -420,23 +414,15 @@ impl ManifestStore {
 
     async fn get<T: JsonObject>(&self, key: &str) -> Result<Option<(T, Version)>, ManifestStoreError> {
         // Read once more if decoding fails: the object may have been damaged in transit.
-        let mut before: Option<ManifestError> = None;
-        loop {
-            let Some(object) = self.bucket.get(key).await? else { return Ok(None) };
-            match (T::from_json(&object.bytes), before) {
-                (Ok(read), None) => return Ok(Some((read, object.version))),
-                (Ok(read), Some(error)) => {
-                    tracing::warn!(
-                        event = "object_damaged_on_way",
-                        error = %with_key(key, error),
-                        "object damaged in transit; a second read was intact"
-                    );
-                    return Ok(Some((read, object.version)));
-                }
-                (Err(error), None) => before = Some(error),
-                (Err(error), Some(_)) => return Err(with_key(key, error).into()),
-            }
-        }
+        let Some(first) = self.bucket.get(key).await? else { return Ok(None) };
+        let error = match T::from_json(&first.bytes) {
+            Ok(read) => return Ok(Some((read, first.version))),
+            Err(error) => with_key(key, error),
+        };
+        let Some(second) = self.bucket.get(key).await? else { return Ok(None) };
+        let read = T::from_json(&second.bytes).map_err(|error| with_key(key, error))?;
+        tracing::warn!(event = "object_damaged_on_way", %error, "object damaged in transit; a second read was intact");
+        Ok(Some((read, second.version)))
     }
 
     async fn put<T: JsonObject>(
@@ -462,11 +448,6 @@ impl ManifestStore {
 /// R24.
 fn skips_damaged_registration() -> bool {
     !is_mutant("DamagedRegistrationStops")
-}
-
-/// R28: a location includes the endpoint.
-fn is_same_endpoint(recorded: &str, own: &str) -> bool {
-    recorded == own || is_mutant("EndpointIgnored")
 }
 
 /// Adds the object's key to an error.

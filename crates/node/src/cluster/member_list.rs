@@ -141,7 +141,7 @@ pub(crate) fn impose(record: &Registration, announced: &mut Registration) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::registrations::tests::registration;
+    use crate::test_nodes::registration;
     use netsy_api::ids::{Incarnation, Position};
     use netsy_mvcc::system_records::SystemRecords;
 

@@ -1,5 +1,6 @@
 //! This node's view of the cluster: the manifest, the registrations and the peer connections.
 
+pub(crate) mod authority;
 pub(crate) mod broadcast;
 pub(crate) mod cache;
 pub(crate) mod clock_skew;
@@ -29,13 +30,23 @@ use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::{Manifest, ProcessId, default_member_id};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// After a slow or failed read, the cached registrations are used for this long without another attempt.
 const READ_RETRY_PAUSE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Waits for the cluster to meet `condition`, and returns whether it did in time.
+pub(crate) async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    condition()
+}
 
 /// Identifies this process, and caches the newest manifest and registrations that it has read.
 pub(crate) struct Registry {
@@ -43,14 +54,14 @@ pub(crate) struct Registry {
     pub(crate) me: ProcessId,
     /// How often this database has been started.
     pub(crate) boot: AtomicU64,
-    /// False while this process runs without having registered (R11).
-    pub(crate) is_registered: AtomicBool,
     pub(crate) identity: Identity,
     pub(crate) store: ManifestStore,
     /// What the next write of the elector lock records.
     pub(crate) complete_until: Mutex<Option<CompleteUntil>>,
     /// The version of the manifest from which this node may resume a stopped cluster without the bucket (R21).
     pub(crate) resumes_from: Mutex<Option<u64>>,
+    /// The manifest, a registration or a connection has changed, so the member list may lack a start.
+    pub(crate) changed: Notify,
     manifest: Mutex<Option<Arc<Manifest>>>,
     registrations: Mutex<Registrations>,
     /// Turns true when MemberRemove has removed this node.
@@ -73,11 +84,11 @@ impl Registry {
         Self {
             me,
             boot: AtomicU64::new(boot),
-            is_registered: AtomicBool::new(true),
             identity: Identity::new(config),
             store,
             complete_until: Mutex::default(),
             resumes_from: Mutex::default(),
+            changed: Notify::new(),
             manifest: Mutex::default(),
             registrations: Mutex::default(),
             removed: watch::Sender::default(),
@@ -88,12 +99,17 @@ impl Registry {
         self.boot.load(Ordering::Acquire)
     }
 
+    /// False while this process runs without having registered (R11).
+    pub(crate) fn is_registered(&self) -> bool {
+        self.store.guard.is_admitted()
+    }
+
     /// The newest manifest observed.
     pub(crate) fn manifest(&self) -> Option<Arc<Manifest>> {
         self.manifest.lock().clone()
     }
 
-    /// Who elects, according to the newest manifest.
+    /// `replication.elections`, as the newest manifest has it. Decisions use [`ManifestStore::authority`].
     pub(crate) fn elections(&self) -> Elections {
         self.store.newest().as_ref().map_or(Elections::Bucket, convert::elections_of)
     }
@@ -108,6 +124,7 @@ impl Registry {
                 self.identity.set_member_id(*id);
             }
             *newest = Some(Arc::new(manifest.clone()));
+            self.changed.notify_one();
         }
     }
 
@@ -150,6 +167,10 @@ impl Registry {
         registration.node_id == self.me.node_id && registration.incarnation == self.me.incarnation
     }
 
+    pub(crate) fn is_this_start(&self, registration: &Registration) -> bool {
+        self.is_own(registration) && registration.boot == self.boot()
+    }
+
     pub(crate) fn own_registration(&self) -> Option<Registration> {
         self.registrations.lock().own.clone()
     }
@@ -168,6 +189,7 @@ impl Registry {
             self.set_removed();
         }
         cached.known = Arc::new(found);
+        self.changed.notify_one();
         if is_listing {
             (cached.read_at, cached.failed_at) = (Some(Instant::now()), None);
         }
@@ -191,6 +213,7 @@ impl Registry {
         };
         if let Some(at) = known.iter().position(is_earlier) {
             Arc::make_mut(known)[at] = started;
+            self.changed.notify_one();
         }
     }
 

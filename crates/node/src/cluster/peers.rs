@@ -5,8 +5,8 @@ use super::peer_call::PeerCall;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_objects::manifest::Registration;
-use netsy_peer::Outcome;
-use netsy_peer::{ForwardRequest, Peers, Remote};
+use netsy_peer::tls::PeerTls;
+use netsy_peer::{ForwardRequest, Outcome, Peers, Remote};
 use netsy_protocol::config::RegisteredNode;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +41,10 @@ impl PeerLinks {
 
     pub(crate) fn get(&self) -> Option<&Peers> {
         self.peers.get()
+    }
+
+    pub(crate) fn tls(&self) -> Option<&PeerTls> {
+        self.get()?.tls()
     }
 
     pub(crate) fn connected(&self) -> Vec<Arc<Remote>> {
@@ -115,12 +119,10 @@ impl PeerLinks {
     }
 
     /// The `advertised` URLs of `node`, followed by the others at which it was found.
-    pub(crate) fn urls_of(&self, node: &NodeId, mut advertised: Vec<String>) -> Vec<String> {
+    pub(crate) fn urls_of(&self, node: &NodeId, advertised: &[String]) -> Vec<String> {
         let found = self.found.lock();
         let others = found.iter().filter(|(url, found)| *found == node && !advertised.contains(url));
-        let others: Vec<_> = others.map(|(url, _)| url.clone()).collect();
-        advertised.extend(others);
-        advertised
+        advertised.iter().chain(others.map(|(url, _)| url)).cloned().collect()
     }
 
     /// Connects to the nodes that have not stopped. The engine knows only the first URL of each.
@@ -137,7 +139,7 @@ impl PeerLinks {
             if !urls.contains(&address) {
                 urls.push(address);
             }
-            let urls = self.urls_of(&node_id, urls);
+            let urls = self.urls_of(&node_id, &urls);
             (node_id, urls)
         }));
     }

@@ -1,6 +1,7 @@
 //! Orders the registrations of a node, and writes again those that the bucket has lost (R27).
 
 use super::Registry;
+use super::authority::Authority;
 use super::manifest_store::{ManifestStore, Swapped};
 use super::member_list::impose;
 use super::peers::PeerLinks;
@@ -12,7 +13,7 @@ use netsy_runtime::simulation::is_mutant;
 
 /// Whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced. Two new
 /// databases that register at once can replace each other, and then the stored one wins.
-pub(super) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
+pub(crate) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
     stored.incarnation == known.incarnation && stored.boot < known.boot
         || known.has_replaced(stored) && !stored.has_replaced(known)
 }
@@ -41,7 +42,7 @@ pub(crate) fn add_lacking(found: &mut Vec<Registration>, known: impl IntoIterato
 ///
 /// A node that is not in use may have been removed and forgotten, so it is kept only if this node's own is gone too.
 pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, found: &mut Vec<Registration>) {
-    let Some(manifest) = registry.store.known().and(registry.store.newest()) else { return };
+    let (Authority::Disks, Some(manifest)) = (registry.store.authority(), registry.store.newest()) else { return };
     let is_listed = |node: &NodeId| found.iter().any(|r| r.node_id == *node);
     let is_kept = |known: &&Registration| {
         is_listed(&known.node_id)
@@ -53,67 +54,89 @@ pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, found: &mut Vec<Regis
     add_lacking(found, kept);
 }
 
-/// Writes `known` to `store` if that has nothing of the node, or something earlier. If `known` `is_decided` by the cluster,
-/// any other registration gets its role and URLs. Returns whether it wrote.
-pub(crate) async fn publish(store: &ManifestStore, known: &Registration, is_decided: bool) -> Result<bool, StartError> {
+/// On what grounds a known registration is written. Each replaces one that is missing or [outdated](is_outdated).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// It announces a start, or reserves a name.
+    Start,
+    /// The cluster has decided it, so any other registration gets its role and URLs.
+    Record,
+    /// R24: only while its database holds the node's vote, and then it also replaces another database's.
+    Vote,
+}
+
+/// What to write over `stored`, if anything.
+fn replacement(stored: Option<&Registration>, known: &Registration, claim: Claim) -> Option<Registration> {
+    // A later start of the voter's database means that a copy of it has run (R11).
+    let must_yield =
+        |other: &Registration| other.incarnation != known.incarnation && !other.outdates(known.incarnation, known.boot);
+    let mut wanted = known.clone();
+    match stored {
+        Some(stored) if claim == Claim::Vote && must_yield(stored) => wanted.set_replaced(stored, &[]),
+        Some(stored) if !is_outdated(stored, known) => wanted.clone_from(stored),
+        _ => {}
+    }
+    if claim == Claim::Record {
+        impose(known, &mut wanted);
+    } else if known.is_removed() || stored.is_some_and(Registration::is_removed) {
+        return None;
+    }
+    (stored != Some(&wanted)).then_some(wanted)
+}
+
+/// Writes `known` to `store`, as far as the `claim` allows. Returns whether it wrote.
+pub(crate) async fn publish(store: &ManifestStore, known: &Registration, claim: Claim) -> Result<bool, StartError> {
+    let holds_vote = |manifest: ClusterManifest| keeps_name(&manifest, &known.node_id, known.incarnation);
     loop {
         let (stored, version) = store.registration(&known.node_id).await?.unzip();
-        let mut wanted = stored.as_ref().filter(|stored| !is_outdated(stored, known)).unwrap_or(known).clone();
-        if is_decided {
-            impose(known, &mut wanted);
-        } else if known.is_removed() || stored.as_ref().is_some_and(Registration::is_removed) {
+        let Some(wanted) = replacement(stored.as_ref(), known, claim) else { return Ok(false) };
+        // Read last, because the other database may have been given the vote meanwhile.
+        if claim == Claim::Vote && !store.read().await?.is_some_and(holds_vote) {
             return Ok(false);
         }
-        if stored.as_ref() == Some(&wanted) {
-            return Ok(false);
-        }
-        wanted.nonce = nonce()?;
-        if let Swapped::Won(_) = store.swap_registration(version.as_ref(), &wanted).await? {
+        if let Swapped::Won(_) =
+            store.swap_registration(version.as_ref(), &Registration { nonce: nonce()?, ..wanted }).await?
+        {
             return Ok(true);
         }
     }
 }
 
-/// Publishes the known registrations of the nodes for which `select` returns whether they are decided.
+/// Like [`publish`], for a registration that the bucket should have already.
+pub(crate) async fn restore(store: &ManifestStore, known: &Registration, claim: Claim) -> Result<(), StartError> {
+    if restores_registrations() && publish(store, known, claim).await? {
+        tracing::warn!(event = "registration_restored", node = %known.node_id, "a registration was lost; wrote it again");
+    }
+    Ok(())
+}
+
+/// R27.
+fn restores_registrations() -> bool {
+    !is_mutant("LostRegistrationStays")
+}
+
+/// Restores each known registration for which `select` returns a claim.
 pub(crate) async fn repair(
     registry: &Registry,
     store: &ManifestStore,
-    select: impl Fn(&Registration) -> Option<bool>,
+    select: impl Fn(&Registration) -> Option<Claim>,
 ) -> Result<(), StartError> {
-    let nodes: Vec<_> = registry.registrations().iter().map(|r| r.node_id.clone()).collect();
-    for node in nodes {
+    for node in registry.registrations().iter().map(|r| &r.node_id) {
         // Looked up late, because the list may have changed during the previous write.
-        let Some(known) = registry.registration(&node) else { continue };
-        if let Some(is_decided) = select(&known)
-            && publish(store, &known, is_decided).await?
+        if let Some(known) = registry.registration(node)
+            && let Some(claim) = select(&known)
         {
-            tracing::warn!(event = "registration_restored", %node, "a registration was lost; wrote it again");
+            restore(store, &known, claim).await?;
         }
     }
     Ok(())
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-    use netsy_api::ids::Nonce;
+    use crate::test_nodes::registration;
     use netsy_objects::member::Membership;
-
-    pub(in crate::cluster) fn registration(incarnation: u128, boot: u64) -> Registration {
-        Registration {
-            schema_version: netsy_objects::manifest::SCHEMA_VERSION,
-            cluster_id: "c".into(),
-            node_id: NodeId::new("n").expect("valid"),
-            incarnation: Incarnation(incarnation),
-            boot,
-            stopped: false,
-            client_urls: vec![],
-            peer_urls: vec![],
-            version: String::new(),
-            nonce: Nonce(1),
-            extra: Default::default(),
-        }
-    }
 
     #[tokio::test]
     async fn a_start_that_no_listing_has_shown_outlives_its_registration() {
@@ -156,7 +179,28 @@ pub(super) mod tests {
         // An older release names the database that it replaces, but keeps no counter for it.
         let mut older = Registration { extra: returned.extra.clone(), ..registration(4, 1) };
         older.extra.insert("replaced".to_owned(), serde_json::json!([Incarnation(1)]));
-        assert_eq!(older.boot_of(Incarnation(1)), Some(u64::MAX));
+        assert_eq!(older.boot_of(Incarnation(1)), None);
+        assert!(older.outdates(Incarnation(1), 1_000) && !older.outdates(Incarnation(9), 0));
+        assert!(third.outdates(Incarnation(1), 6) && !third.outdates(Incarnation(1), 7));
+    }
+
+    #[test]
+    fn a_vote_replaces_another_database_unless_that_is_removed_or_has_seen_a_later_start() {
+        let after = |boot| {
+            let mut other = registration(2, 1);
+            other.set_replaced(&registration(1, boot), &[]);
+            other
+        };
+        let mut removed = after(5);
+        removed.remove(Default::default());
+        let written = |stored: &Registration, claim| {
+            replacement(Some(stored), &registration(1, 5), claim).map(|r| (r.incarnation.0, r.boot_of(Incarnation(2))))
+        };
+        assert_eq!(written(&after(5), Claim::Vote), Some((1, Some(1))));
+        assert_eq!(written(&after(5), Claim::Start), None);
+        for stored in [after(6), removed, registration(1, 6)] {
+            assert_eq!(written(&stored, Claim::Vote), None, "{stored:?}");
+        }
     }
 
     #[tokio::test]
@@ -183,11 +227,12 @@ pub(super) mod tests {
                     .await
                     .expect("written");
             }
-            publish(&store, &known, is_decided).await.expect("published");
+            let claim = if is_decided { Claim::Record } else { Claim::Start };
+            publish(&store, &known, claim).await.expect("published");
             let (stored, _) = store.registration(&known.node_id).await.expect("read").expect("stored");
             assert_eq!((stored.incarnation.0, stored.boot), after);
             assert_eq!(stored.membership().map(|m| m.learner), Some(before == Some(after) && !is_decided));
-            assert!(!publish(&store, &known, is_decided).await.expect("published"), "it is idempotent");
+            assert!(!publish(&store, &known, claim).await.expect("published"), "it is idempotent");
         }
     }
 }

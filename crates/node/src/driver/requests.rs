@@ -12,7 +12,6 @@ use netsy_protocol::step::{Input, PeerMessage};
 use netsy_protocol::witness::WitnessMessage;
 use netsy_runtime::simulation::observe;
 use std::future::Future;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -100,7 +99,7 @@ impl Driver {
 
     /// A process that started without the bucket has now registered.
     pub(crate) fn registered(&self) {
-        self.context.registry.is_registered.store(true, Ordering::Relaxed);
+        self.context.registry.store.guard.admit();
         self.handle(Input::Registered);
     }
 

@@ -1,18 +1,18 @@
 //! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R20, R21, R23, R28, R30).
 
 use crate::cluster::description::{Description, DiskState};
-use netsy_api::ids::{Nonce, Term};
-use netsy_objects::manifest::ElectorLock;
+use netsy_api::ids::{Incarnation, Nonce, Term};
+use netsy_objects::manifest::{ElectorLock, Registration};
 use netsy_runtime::simulation::is_mutant;
 
-/// R11: a database whose boot counter is lower than the `registered` one is a restored backup.
-pub(super) fn is_backup(boot_counter: u64, registered: u64) -> bool {
-    compared_boot(boot_counter) < registered && !is_mutant("ForgetBootCounter")
+/// R11: a `database` whose boot counter is lower than the `registered` one is a restored backup.
+pub(super) fn is_backup(database: Incarnation, boot_counter: u64, registered: &Registration) -> bool {
+    registered.outdates(database, compared_boot(boot_counter)) && !is_mutant("ForgetBootCounter")
 }
 
 /// R11: so is a peer's, if it is lower than the one that this node `knows`.
-pub(super) fn is_older_disk(boot_counter: u64, knows: u64) -> bool {
-    boot_counter < knows && !is_mutant("OlderDiskAdmitted")
+pub(super) fn is_older_disk(database: Incarnation, boot_counter: u64, knows: &Registration) -> bool {
+    knows.outdates(database, boot_counter) && !is_mutant("OlderDiskAdmitted")
 }
 
 /// R11: the boot counter is compared before it is raised, or a backup would catch up through failed starts.

@@ -3,6 +3,7 @@
 use super::record::Draft;
 use super::{node_id_like, share_a_url, unstarted};
 use crate::api::Node;
+use crate::cluster::wait_until;
 use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
@@ -17,7 +18,6 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A strict check counts a member as healthy once it has been connected this long.
 const HEALTHY_AFTER: Duration = Duration::from_secs(4);
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why a membership change was refused. The texts are etcd's.
 #[derive(Debug, thiserror::Error)]
@@ -216,12 +216,5 @@ impl Node {
         let votes =
             || self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|voter| voter.node_id == *node_id));
         wait_until(VOTERS_TIMEOUT, || votes() == wanted).await;
-    }
-}
-
-async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) {
-    let deadline = tokio::time::Instant::now() + timeout;
-    while !condition() && tokio::time::Instant::now() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

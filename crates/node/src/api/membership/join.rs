@@ -5,7 +5,7 @@ use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
 use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
-use crate::cluster::registrations::publish;
+use crate::cluster::registrations::{Claim, add_lacking, publish};
 use crate::error::StartError;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::NodeId;
@@ -89,7 +89,8 @@ impl Join {
         if !self.has_data {
             return self.resolve_empty(buckets, manifest, listed, urls_are_set).await;
         }
-        let all = cache.map_or_else(|| listed.to_vec(), |cache| cache.complete(listed));
+        let mut all = listed.to_vec();
+        add_lacking(&mut all, cache.into_iter().flat_map(|cache| cache.registrations.clone()));
         self.resolve_database(&all, cache.and_then(ClusterCache::own), urls_are_set).await
     }
 
@@ -203,7 +204,7 @@ impl Join {
         for (name, peer_urls) in initial.filter(|(_, urls)| members.iter().all(|r| !share_a_url(&r.peer_urls, urls))) {
             let member =
                 unstarted(&self.cluster_id, node_id_of(&name)?, &peer_urls, &Membership { name, ..Default::default() });
-            publish(store, &member, false).await?;
+            publish(store, &member, Claim::Start).await?;
         }
         Ok(())
     }

@@ -1,15 +1,15 @@
 //! Commits changes to the member list, on the Primary (R26).
 
 use crate::api::Node;
-use crate::cluster::guard::rests_on_disks;
+use crate::cluster::authority::Authority;
 use crate::cluster::member_list::{Changes, MemberList, Witnessed};
 use crate::cluster::peer_call::PeerCall;
-use crate::cluster::registrations::publish;
+use crate::cluster::registrations::{Claim, publish};
 use crate::error::StartError;
 use crate::read::budget::Reservation;
 use crate::write::proposal::{Change, Proposal};
 use bytes::Bytes;
-use netsy_api::ids::NodeId;
+use netsy_api::ids::{LogIndex, NodeId};
 use netsy_mvcc::auth::Caller;
 use netsy_objects::manifest::Registration;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use tokio::sync::MutexGuard;
 
 /// A member that was removed this recently learns so when it starts. An earlier one is refused as unknown.
 const REMOVED_MEMBERS_KEPT: usize = 16;
-const RECORD_INTERVAL: Duration = Duration::from_millis(250);
+/// Starts that are this close together share an entry.
+const RECORD_DELAY: Duration = Duration::from_millis(250);
 /// How long a response waits for the bucket's copy of a change, and for each peer to read it.
 const COPY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,7 +62,7 @@ impl Node {
         };
         let seen = Witnessed {
             voters: manifest.as_ref().map_or(&[], |manifest| &manifest.voters),
-            rests_on_disks: manifest.as_ref().is_some_and(rests_on_disks),
+            rests_on_disks: registry.store.authority() == Authority::Disks,
             is_running: &is_running,
         };
         list.changes(known, &seen)
@@ -71,22 +72,24 @@ impl Node {
     /// cluster that has nothing to lose (R13).
     pub(crate) async fn record_starts(self) {
         let node = &self.0;
-        loop {
+        while node.state.wait_applied(LogIndex(1)).await.is_ok() {
+            node.registry.changed.notified().await;
             node.driver.role().wait_primary().await;
-            tokio::time::sleep(RECORD_INTERVAL).await;
-            if !self.is_primary() || !node.registry.lists_in_log() || node.state.applied_index().0 == 0 {
+            tokio::time::sleep(RECORD_DELAY).await;
+            if !node.registry.lists_in_log() {
                 continue;
             }
             if node.registry.membership().is_some() && !node.driver.member_list().has_members() {
                 node.driver.registrations(Duration::ZERO).await;
             }
-            let Ok(_turn) = node.membership_change.try_lock() else { continue };
+            let _turn = node.membership_change.lock().await;
             let list = node.driver.member_list();
             let starts = self.unrecorded_starts(&list, &node.registry.registrations());
             if !starts.is_empty()
                 && let Err(error) = self.propose_records(&list, &starts).await
             {
                 tracing::debug!(%error, "could not record the starts of members; retrying");
+                node.registry.changed.notify_one();
             }
         }
     }
@@ -116,7 +119,7 @@ impl Draft<'_> {
         let store = &node.registry.store;
         let copy = async {
             for record in &changed {
-                publish(store, record, true).await?;
+                publish(store, record, Claim::Record).await?;
             }
             // After a failure, the next change does it.
             if !forgotten.is_empty()

@@ -18,10 +18,9 @@ pub(crate) async fn run(urls: Vec<String>, registry: Arc<Registry>, peers: Arc<P
         if peers.expected(&registry).iter().all(is_reached) {
             continue;
         }
-        let tls = peers.get().and_then(|peers| peers.tls());
         let open: Vec<_> =
             urls.iter().filter(|url| !peers.found_at(url).is_some_and(|node| is_reached(&node))).collect();
-        let responses = join_all(open.iter().map(|url| describe_all(tls, std::slice::from_ref(*url)))).await;
+        let responses = join_all(open.iter().map(|url| describe_all(peers.tls(), std::slice::from_ref(*url)))).await;
         for (url, mut found) in open.into_iter().zip(responses) {
             // The handshake still decides whether that process is admitted.
             if let Some(found) = found.pop().filter(|found| found.cluster_uid == registry.store.cluster_uid())

@@ -7,7 +7,6 @@ use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
 use crate::error::StartError;
-use crate::host::random::nonce;
 use netsy_api::ids::check_name;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, Registration};
@@ -76,7 +75,7 @@ pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
             (level, registration_current) = (registry.store.feature_level(), false);
             tracing::info!(event = "feature_level", current = level.0, "the cluster uses a higher feature level");
         }
-        registration_current = registration_current || rewrite_registration(&registry).await.unwrap_or(false);
+        registration_current = registration_current || rewrite_registration(&registry).await.is_ok();
     }
 }
 
@@ -111,15 +110,14 @@ async fn accepted_level(
     Ok(accepted)
 }
 
-/// Writes this node's registration in the current format. Returns whether nothing is left to do.
-async fn rewrite_registration(registry: &Registry) -> Result<bool, StartError> {
-    let Some((own, version)) = registry.store.registration(&registry.me.node_id).await? else { return Ok(true) };
-    let is_mine = (own.incarnation, own.boot) == (registry.me.incarnation, registry.boot()) && !own.stopped;
-    if !is_mine || own.schema_version >= registry.store.feature_level().schema_version() {
-        return Ok(true);
-    }
-    registry.store.swap_registration(Some(&version), &Registration { nonce: nonce()?, ..own }).await?;
-    Ok(false)
+/// Writes this node's registration in the current format.
+async fn rewrite_registration(registry: &Registry) -> Result<(), StartError> {
+    let rewrite = |own: &mut Registration| {
+        if registry.is_this_start(own) && !own.stopped {
+            own.schema_version = own.schema_version.max(registry.store.feature_level().schema_version());
+        }
+    };
+    registry.store.amend(&registry.me.node_id, rewrite).await
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::archive::gap::Remains;
 use crate::cluster::convert::{from_stored, to_stored};
 use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
-use crate::cluster::registrations;
+use crate::cluster::registrations::{self, Claim};
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
 use crate::host::random::nonce;
@@ -19,7 +19,6 @@ use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::{Buckets, Version, elections};
 use netsy_protocol::manifest::Manifest;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -69,46 +68,39 @@ impl Refiller {
             mismatch = other.map(Mismatch::Unrelated).or(mismatch);
         }
         let before = std::mem::replace(reported, mismatch);
-        let Some(mismatch) = mismatch else {
+        if let Some(mismatch) = mismatch {
+            own.guard.set_mismatch(Some(mismatch), &own.describe());
+            node.bucket_checker.forget_checks();
+            let problem = mismatch.explain(&own.describe());
+            if before != Some(mismatch) {
+                tracing::error!(event = "bucket_mismatch", %problem, "the bucket is not as this node left it");
+            }
+            if mismatch == Mismatch::Replaced {
+                node.driver.halt(problem);
+            }
+            let has_lost = matches!(mismatch, Mismatch::Emptied | Mismatch::RolledBack);
+            if !has_lost || !self.refill(&bucket, found.map(|(_, version)| version)).await? {
+                return Ok(());
+            }
+        } else if let Some((found, _)) = found.filter(|_| node.registry.is_registered()) {
             let list = node.driver.member_list();
-            // Where the bucket is the authority, nothing was compared, and an operator may have emptied it for a restore.
-            let is_current = found.as_ref().zip(own.newest()).is_some_and(|((found, _), newest)| {
-                found.cluster_uid() == own.cluster_uid() && position(found) >= position(&newest)
-            });
-            if (known.is_some() || list.has_members() && is_current)
-                && node.registry.is_registered.load(Ordering::Relaxed)
-            {
-                found.iter().for_each(|(manifest, _)| own.observe(manifest));
+            // Where the bucket is the authority, nothing was compared, and an operator may have filled it again.
+            let is_current = found.cluster_uid() == own.cluster_uid()
+                && own.newest().is_some_and(|newest| position(&found) >= position(&newest));
+            if known.is_some() || list.has_members() && is_current {
+                own.observe(&found);
                 // Before the gate opens: a registration from the past would seem to displace this node.
                 let leads = self.node.is_primary() && before.is_none();
-                let select = |r: &Registration| {
-                    (leads || node.registry.is_own(r)).then(|| leads && list.get(&r.node_id).is_some())
+                let select = |r: &Registration| match list.get(&r.node_id) {
+                    Some(_) if leads => Some(Claim::Record),
+                    _ => (leads || node.registry.is_own(r)).then_some(Claim::Start),
                 };
-                let repaired = registrations::repair(&node.registry, &bucket, select).await;
-                repaired.unwrap_or_else(|error| self.retry(&error));
+                registrations::repair(&node.registry, &bucket, select).await.unwrap_or_else(|error| self.retry(&error));
             }
-            own.guard.set_mismatch(None, &own.describe());
-            if before.is_some() {
-                own.guard.damaged.notify_one();
-            }
-            return Ok(());
-        };
-        own.guard.set_mismatch(Some(mismatch), &own.describe());
-        node.bucket_checker.forget_checks();
-        let problem = mismatch.explain(&own.describe());
-        if before != Some(mismatch) {
-            tracing::error!(event = "bucket_mismatch", %problem, "the bucket is not as this node left it");
         }
-        match mismatch {
-            Mismatch::Replaced => node.driver.halt(problem),
-            Mismatch::Unrelated(_) => {}
-            Mismatch::Emptied | Mismatch::RolledBack => {
-                if self.refill(&bucket, found.map(|(_, version)| version)).await? {
-                    *reported = None;
-                    own.guard.set_mismatch(None, &own.describe());
-                    own.guard.damaged.notify_one();
-                }
-            }
+        own.guard.set_mismatch(None, &own.describe());
+        if reported.take().or(before).is_some() {
+            own.guard.damaged.notify_one();
         }
         Ok(())
     }
@@ -146,7 +138,7 @@ impl Refiller {
             // Create-only, because the bucket may have a newer wrapping.
             key.write(&*self.buckets.control, None).await?;
         }
-        registrations::repair(&node.registry, bucket, |_| Some(true)).await?;
+        registrations::repair(&node.registry, bucket, |_| Some(Claim::Record)).await?;
         if matches!(bucket.swap(replaced.as_ref(), &manifest).await?, Swapped::Lost) {
             return Ok(false);
         }

@@ -3,16 +3,15 @@
 //! A copy of a bucket has the original's cluster id and peer addresses, and often its certificates. But every process
 //! registers before it connects, and the copy's processes register in the copy.
 
-use crate::cluster::Registry;
-use crate::cluster::description::{Description, survey};
-use crate::cluster::peers::PeerLinks;
+use crate::api::Components;
+use crate::cluster::authority::Authority;
+use crate::cluster::description::{Description, describe_nodes};
 use crate::cluster::registrations::keeps_name;
 use crate::lifecycle::rules;
 use netsy_api::ids::{NodeId, Session};
 use netsy_objects::manifest::Registration;
-use netsy_objects::object_log::ObjectLog;
 use netsy_peer::Remote;
-use netsy_protocol::delegation::Elections;
+use netsy_protocol::quorum::Voter;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -31,148 +30,136 @@ const BOOT_TIMEOUT: Duration = Duration::from_millis(250);
 pub(crate) struct Admission(Mutex<HashMap<NodeId, Session>>);
 
 impl Admission {
-    /// `is_delegated` is whether the voters' delegation names the peer, which this node's manifest may not show yet.
-    pub(crate) async fn check(
-        &self,
-        registry: &Registry,
-        peers: &PeerLinks,
-        log: &ObjectLog,
-        remote: &Remote,
-        is_delegated: bool,
-        is_outage: bool,
-    ) -> Result<(), String> {
+    pub(crate) async fn check(&self, node: &Components, remote: &Remote) -> Result<(), String> {
         if self.0.lock().get(&remote.node_id) == Some(&remote.session) {
             return Ok(());
         }
-        let names_it = |registration: &Registration| registration.names_process(remote.incarnation, remote.session);
-        let known = registry.registrations();
-        let known = known.iter().find(|registration| registration.node_id == remote.node_id);
-        if !known.is_some_and(names_it) {
-            if known.is_some_and(Registration::is_removed) {
-                return Err(format!("{} has been permanently removed from the cluster", remote.node_id));
-            }
-            let timeout = if is_delegated && is_outage { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
-            let (read, described) = tokio::select! {
-                biased;
-                read = tokio::time::timeout(timeout, registry.store.registration(&remote.node_id)) => (read.ok(), None),
-                Some(peer) = reports_outage(registry, peers, known, remote), if is_delegated => (None, Some(peer)),
-            };
-            // R24: another database's registration says nothing against a voter, apart from the boot counter that it carries.
-            let holds_vote = registry.store.known().is_some()
-                && registry.store.newest().is_some_and(|m| keeps_name(&m, &remote.node_id, remote.incarnation));
-            match read.and_then(Result::ok).flatten() {
-                Some((stored, _)) if names_it(&stored) => {
-                    // A bucket that was rolled back too lets an older disk register, with the counter after its own.
-                    let known = known.filter(|_| registry.store.known().is_some());
-                    known.map_or(Ok(()), |known| {
-                        check_boot(registry, known, remote, Some(stored.boot.saturating_sub(1)))
-                    })?;
-                    registry.observe_start(stored);
-                }
-                Some((stored, _)) if stored.incarnation == remote.incarnation || stored.is_removed() || !holds_vote => {
-                    let Some(peer) = describe(registry, peers, &stored, remote).await.filter(|peer| peer.unregistered)
-                    else {
-                        return Err(format!(
-                            "this process of {} is not registered in {}, the bucket of {}: it uses another bucket or a \
-                             copy, or a newer process has replaced it",
-                            remote.node_id,
-                            log.bucket().describe(),
-                            registry.me.node_id
-                        ));
-                    };
-                    known
-                        .into_iter()
-                        .chain([&stored])
-                        .try_for_each(|known| check_boot(registry, known, remote, peer.boot))?;
-                    return without_registration(registry, peers, log, Some(&stored), remote, is_delegated);
-                }
-                other => {
-                    let other =
-                        other.map(|(stored, _)| stored).filter(|stored| stored.boot_of(remote.incarnation).is_some());
-                    if let Some(listed) = known.or(other.as_ref()) {
-                        let asking = tokio::time::timeout(BOOT_TIMEOUT, describe(registry, peers, listed, remote));
-                        let peer = if described.is_some() { described } else { asking.await.ok().flatten() };
-                        let boot = peer.and_then(|peer| peer.boot);
-                        if other.is_some() && boot.is_none() {
-                            return Err(format!(
-                                "another database has registered as {}, and this process does not respond at the registered \
-                                 address: let it reach the bucket",
-                                remote.node_id
-                            ));
-                        }
-                        other.iter().chain(known).try_for_each(|known| check_boot(registry, known, remote, boot))?;
-                    }
-                    return without_registration(registry, peers, log, known, remote, is_delegated);
-                }
-            }
+        let voter = Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation };
+        let (known, is_delegated) =
+            (node.registry.registration(&voter.node_id), node.driver.is_delegated_voter(&voter));
+        if (Applicant { node, remote, known, is_delegated }).check().await? {
+            self.0.lock().insert(voter.node_id, remote.session);
         }
-        self.0.lock().insert(remote.node_id.clone(), remote.session);
         Ok(())
     }
 }
 
-/// An idle node may not have noticed an outage, and no read can confirm a peer that has started unregistered.
-async fn reports_outage(
-    registry: &Registry,
-    peers: &PeerLinks,
-    known: Option<&Registration>,
-    remote: &Remote,
-) -> Option<Description> {
-    tokio::time::sleep(SLOW_READ).await;
-    describe(registry, peers, known?, remote).await.filter(|peer| peer.unregistered)
-}
-
-/// The peer's description, if its database has registered before and the voters elect. The cluster may need the vote of a
-/// process that runs without its bucket. One on a copy of the bucket has registered there, and says so.
-async fn describe(
-    registry: &Registry,
-    peers: &PeerLinks,
-    known: &Registration,
-    remote: &Remote,
-) -> Option<Description> {
-    if registry.elections() != Elections::Voters || known.boot_of(remote.incarnation).is_none() {
-        return None;
-    }
-    let known = Registration { peer_urls: peers.urls_of(&known.node_id, known.peer_urls.clone()), ..known.clone() };
-    let responses = survey(peers.get().and_then(|peers| peers.tls()), vec![&known]).await;
-    responses.into_iter().filter_map(|r| r.description).find(|own| own.session == remote.session)
-}
-
-/// R11: the members expose a backup that the bucket cannot.
-fn check_boot(registry: &Registry, known: &Registration, remote: &Remote, boot: Option<u64>) -> Result<(), String> {
-    match boot.zip(known.boot_of(remote.incarnation)).filter(|(boot, last)| rules::is_older_disk(*boot, *last)) {
-        Some((boot, last)) => Err(format!(
-            "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of {last}. Start it on its \
-             current disk, or move the data directory away so that it rebuilds once the bucket works",
-            remote.node_id, registry.me.node_id
-        )),
-        None => Ok(()),
-    }
-}
-
-/// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.
-fn without_registration(
-    registry: &Registry,
-    peers: &PeerLinks,
-    log: &ObjectLog,
-    known: Option<&Registration>,
-    remote: &Remote,
+/// A process that has connected.
+struct Applicant<'a> {
+    node: &'a Components,
+    remote: &'a Remote,
+    /// The last registration that this node has seen under its name.
+    known: Option<Registration>,
+    /// The voters' delegation names it, which this node's manifest may not show yet.
     is_delegated: bool,
-) -> Result<(), String> {
-    let connected = peers.connected();
-    let has_namesake = connected.iter().any(|other| other.node_id == remote.node_id && other.session != remote.session);
-    let in_manifest = registry.manifest().is_some_and(|manifest| {
-        manifest.primary.session == remote.session
-            || manifest.election_participants().any(|voter| voter.incarnation == remote.incarnation)
-    });
-    let is_known = known.is_some_and(|known| known.incarnation == remote.incarnation && !known.is_removed());
-    if (in_manifest || is_known || is_delegated) && !has_namesake {
-        return Ok(());
+}
+
+impl Applicant<'_> {
+    /// Fails unless it is admitted. Returns whether a registration names this very process.
+    async fn check(&self) -> Result<bool, String> {
+        let (Components { registry, driver, .. }, known) = (self.node, self.known.as_ref());
+        let (name, database, me) = (&self.remote.node_id, self.remote.incarnation, &registry.me.node_id);
+        let names_it = |registration: &Registration| registration.names_process(database, self.remote.session);
+        if known.is_some_and(names_it) {
+            return Ok(true);
+        }
+        if known.is_some_and(Registration::is_removed) {
+            return Err(format!("{name} has been permanently removed from the cluster"));
+        }
+        let timeout = if self.is_delegated && driver.lacks_bucket() { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
+        let (read, described) = tokio::select! {
+            biased;
+            read = tokio::time::timeout(timeout, registry.store.registration(name)) => (read.ok(), None),
+            Some(peer) = self.reports_outage(), if self.is_delegated => (None, Some(peer)),
+        };
+        let rests_on_disks = registry.store.authority() == Authority::Disks;
+        // R24: another database's registration says nothing against a voter, apart from the boot counter that it carries.
+        let holds_vote = rests_on_disks && registry.store.newest().is_some_and(|m| keeps_name(&m, name, database));
+        match read.and_then(Result::ok).flatten().map(|(stored, _)| stored) {
+            Some(stored) if names_it(&stored) => {
+                // A bucket that was rolled back too lets an older disk register, with the counter after its own.
+                self.check_boot(rests_on_disks.then(|| stored.boot.saturating_sub(1)), None)?;
+                registry.observe_start(stored);
+                return Ok(true);
+            }
+            Some(stored) if stored.incarnation == database || stored.is_removed() || !holds_vote => {
+                let Some(peer) = self.describe(&stored).await.filter(|peer| peer.unregistered) else {
+                    return Err(format!(
+                        "this process of {name} is not registered in {}, the bucket of {me}: it uses another bucket or a \
+                         copy, or a newer process has replaced it",
+                        registry.store.describe()
+                    ));
+                };
+                self.check_boot(peer.boot, Some(&stored))?;
+                self.check_known(Some(&stored))?;
+            }
+            other => {
+                let other = other.filter(|stored| stored.names_database(database));
+                let peer = match (described, known.or(other.as_ref())) {
+                    (None, Some(at)) => tokio::time::timeout(BOOT_TIMEOUT, self.describe(at)).await.ok().flatten(),
+                    (described, _) => described,
+                };
+                let boot = peer.and_then(|peer| peer.boot);
+                if other.is_some() && boot.is_none() {
+                    return Err(format!(
+                        "another database has registered as {name}, and this process does not respond at the registered \
+                         address: let it reach the bucket"
+                    ));
+                }
+                self.check_boot(boot, other.as_ref())?;
+                self.check_known(known)?;
+            }
+        }
+        Ok(false)
     }
-    Err(format!(
-        "{} cannot read a registration of {} in {}: that node uses another bucket, or the bucket is unavailable",
-        registry.me.node_id,
-        remote.node_id,
-        log.bucket().describe()
-    ))
+
+    /// An idle node may not have noticed an outage, and no read can confirm a peer that has started unregistered.
+    async fn reports_outage(&self) -> Option<Description> {
+        tokio::time::sleep(SLOW_READ).await;
+        self.describe(self.known.as_ref()?).await.filter(|peer| peer.unregistered)
+    }
+
+    /// Its description, if its database has registered before and the voters elect. The cluster may need the vote of a
+    /// process that runs without its bucket. One on a copy of the bucket has registered there, and says so.
+    async fn describe(&self, at: &Registration) -> Option<Description> {
+        if self.node.registry.store.authority() == Authority::Bucket || !at.names_database(self.remote.incarnation) {
+            return None;
+        }
+        describe_nodes(&self.node.peers, &[at]).await.into_iter().find(|own| own.session == self.remote.session)
+    }
+
+    /// R11: the members expose a backup that the bucket cannot, by the known registration or the `stored` one.
+    fn check_boot(&self, boot: Option<u64>, stored: Option<&Registration>) -> Result<(), String> {
+        let is_older =
+            |boot| self.known.iter().chain(stored).any(|r| rules::is_older_disk(self.remote.incarnation, boot, r));
+        match boot {
+            Some(boot) if is_older(boot) => Err(format!(
+                "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of more. Start it \
+                 on its current disk, or move the data directory away so that it rebuilds once the bucket works",
+                self.remote.node_id, self.node.registry.me.node_id
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.
+    fn check_known(&self, known: Option<&Registration>) -> Result<(), String> {
+        let (Components { registry, peers, .. }, remote) = (self.node, self.remote);
+        let has_namesake =
+            peers.connected().iter().any(|to| to.node_id == remote.node_id && to.session != remote.session);
+        let in_manifest = registry.manifest().is_some_and(|manifest| {
+            manifest.primary.session == remote.session
+                || manifest.election_participants().any(|voter| voter.incarnation == remote.incarnation)
+        });
+        let is_known = known.is_some_and(|known| known.incarnation == remote.incarnation && !known.is_removed());
+        if (in_manifest || is_known || self.is_delegated) && !has_namesake {
+            return Ok(());
+        }
+        Err(format!(
+            "{} cannot read a registration of {} in {}: that node uses another bucket, or the bucket is unavailable",
+            registry.me.node_id,
+            remote.node_id,
+            registry.store.describe()
+        ))
+    }
 }

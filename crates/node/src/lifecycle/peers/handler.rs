@@ -3,6 +3,7 @@
 use super::admission::Admission;
 use crate::api::status::{health, member_list, primary_view};
 use crate::api::{Components, Node};
+use crate::cluster::authority::Authority;
 use crate::cluster::description::Description;
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::{clock_skew, encryption, founding};
@@ -20,7 +21,6 @@ use netsy_peer::{
     Remote, message_wire,
 };
 use netsy_protocol::manifest::ProcessId;
-use netsy_protocol::quorum::Voter;
 use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -87,11 +87,7 @@ impl Handler for PeerHandler {
         // Without a node, nothing that arrives has an effect.
         let Some(node) = self.node.upgrade() else { return ready(Ok(())).boxed() };
         let (admission, remote) = (self.admission.clone(), remote.clone());
-        let is_delegated =
-            node.driver.is_delegated_voter(&Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation });
-        let is_outage = node.driver.lacks_bucket();
-        async move { admission.check(&node.registry, &node.peers, &node.object_log, &remote, is_delegated, is_outage).await }
-            .boxed()
+        async move { admission.check(&node, &remote).await }.boxed()
     }
 
     fn cluster_uid(&self) -> Option<ClusterUid> {
@@ -108,7 +104,7 @@ impl Handler for PeerHandler {
     fn describe(&self) -> Bytes {
         let description = self.node.upgrade().map(|node| {
             // The caller may be starting, and about to miss an object that no read of this node has missed yet (R20).
-            if node.registry.store.known().is_some() {
+            if node.registry.store.authority() == Authority::Disks {
                 node.registry.store.guard.suspected.notify_one();
             }
             Description::of(&node.registry, &node.peers, node.keeps_vote.then(|| node.driver.disk_state()))
@@ -186,6 +182,7 @@ impl Handler for PeerHandler {
             PeerEvent::Up { remote, direction } => {
                 tracing::info!(event = "peer_up", peer = %remote.node_id, ?direction, "connected");
                 node.peers.peer_up(&remote.node_id);
+                node.registry.changed.notify_one();
                 node.driver.peer_up(remote.node_id.clone());
                 // If it is the last node to be upgraded, it already refuses tokens under the stored key.
                 if node.state.store.records().is_auth_enabled() && Node(node.clone()).uses_stored_token_key() {
@@ -203,6 +200,7 @@ impl Handler for PeerHandler {
                 tracing::info!(event = "peer_down", peer = %remote.node_id, %lost, last, "connection lost");
                 if last {
                     node.peers.peer_down(&remote.node_id);
+                    node.registry.changed.notify_one();
                 }
                 if last && matches!(lost, Lost::Broken(_) | Lost::Goodbye(_)) {
                     node.driver.peer_down(remote.node_id.clone());

@@ -4,7 +4,7 @@
 
 use super::owner;
 use crate::api::membership::share_a_url;
-use crate::cluster::cache::ClusterCache;
+use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::description::{Description, describe_all};
 use crate::cluster::founding::has_formed;
 use crate::cluster::guard::position;
@@ -31,28 +31,37 @@ pub fn ask_members<'a>(
     buckets: &'a Buckets,
     is_listening: bool,
 ) -> BoxFuture<'a, Result<(), StartFailure>> {
-    let newcomer = Newcomer { settings, peer_urls: &settings.config.advertise_peer, is_listening };
     Box::pin(async move {
-        match ClusterCache::beside_database(&settings.config.data_dir).await? {
-            _ if !rules::must_ask_members() => Ok(()),
-            Some(cache) => newcomer.check_not_cloned(&cache).await,
-            None => newcomer.check_store(buckets).await,
-        }
+        let (file, has_database) = CacheFile::load(&settings.config.data_dir).await?;
+        let cache = if has_database { file.map(|file| file.cache) } else { None };
+        Newcomer { settings, is_listening }.ask_members(cache.as_ref(), buckets).await
     })
 }
 
 /// A process that has not written to the bucket yet.
-struct Newcomer<'a> {
-    settings: &'a NodeSettings,
-    peer_urls: &'a [String],
-    is_listening: bool,
+pub(super) struct Newcomer<'a> {
+    pub(super) settings: &'a NodeSettings,
+    pub(super) is_listening: bool,
 }
 
 impl Newcomer<'_> {
+    /// `cache` is the one beside its database.
+    pub(super) async fn ask_members(
+        &self,
+        cache: Option<&ClusterCache>,
+        buckets: &Buckets,
+    ) -> Result<(), StartFailure> {
+        match cache {
+            _ if !rules::must_ask_members() => Ok(()),
+            Some(cache) => self.check_not_cloned(cache).await,
+            None => self.check_store(buckets).await,
+        }
+    }
+
     async fn ask(&self, registrations: &[Registration]) -> Vec<Description> {
         let registered = registrations.iter().filter(|r| !r.is_removed()).flat_map(|r| &r.peer_urls);
         let mut urls: Vec<_> = registered.cloned().chain(self.settings.stable_peer_urls()).collect();
-        urls.retain(|url| !self.is_listening || !self.peer_urls.contains(url));
+        urls.retain(|url| !self.is_listening || !self.settings.config.advertise_peer.contains(url));
         urls.sort();
         urls.dedup();
         describe_all(self.settings.tls(), &urls).await
@@ -69,7 +78,7 @@ impl Newcomer<'_> {
     }
 
     async fn check_store(&self, buckets: &Buckets) -> Result<(), StartFailure> {
-        let began = Instant::now();
+        let (began, own_urls) = (Instant::now(), &self.settings.config.advertise_peer);
         loop {
             let store = ManifestStore::new(buckets.control.clone());
             // The founders of a new cluster are all still starting.
@@ -85,12 +94,15 @@ impl Newcomer<'_> {
             // Read again, because a member may have formed the cluster or registered just before it responded.
             let (manifest, uid) = (store.read().await?.as_ref().map(position), store.read_identity().await?);
             // Addresses are reused, so a response may be from a cluster that has nothing to do with this process.
-            members.retain(|other| other.cluster_uid == uid || share_a_url(&other.member_urls, self.peer_urls));
             let location = store.describe();
-            if let Some(problem) = members.iter().filter(|m| m.store == location).find_map(|m| m.mismatch.as_ref()) {
-                return Err(
-                    StoreError::unavailable("get", keys::CLUSTER, format!("a member reports that {problem}")).into()
-                );
+            let has_lost_it = |other: &Description| other.store == location && manifest.is_none();
+            members.retain(|m| m.cluster_uid == uid || share_a_url(&m.member_urls, own_urls) || has_lost_it(m));
+            if let Some(member) = members.iter().find(|member| member.store == location && member.mismatch.is_some()) {
+                if manifest.is_none() && uid.is_some() && uid != member.cluster_uid {
+                    self.withdraw(&store).await?;
+                }
+                let problem = format!("a member reports that {}", member.mismatch.as_deref().unwrap_or_default());
+                return Err(StoreError::unavailable("get", keys::CLUSTER, problem).into());
             }
             let Some(member) = members.first() else { return Ok(()) };
             let stored = store.registrations().await?;
@@ -98,8 +110,8 @@ impl Newcomer<'_> {
             let is_current = members.iter().all(|member| member.cluster_uid != uid || member.manifest <= manifest);
             let shares_store = manifest.is_some() && is_current && members.iter().any(is_stored);
             // The Primary is about to write this member's registration again.
-            let is_missing = members.iter().any(|member| share_a_url(&member.member_urls, self.peer_urls))
-                && !stored.iter().any(|r| share_a_url(&r.peer_urls, self.peer_urls));
+            let is_missing = members.iter().any(|member| share_a_url(&member.member_urls, own_urls))
+                && !stored.iter().any(|r| share_a_url(&r.peer_urls, own_urls));
             let is_late = began.elapsed() >= if member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL };
             match (shares_store, is_late) {
                 (true, _) if is_late || !is_missing => return Ok(()),
@@ -108,6 +120,24 @@ impl Newcomer<'_> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// An earlier process of this node may have begun to found a cluster in a bucket that its members had lost. They take
+    /// that identity for another cluster's (R19), so it is deleted if no log was written under it. A restore that has only
+    /// claimed its identity has no registrations.
+    async fn withdraw(&self, store: &ManifestStore) -> Result<(), StartFailure> {
+        let (config, founders) = (&self.settings.config, store.registrations().await?);
+        let is_own =
+            |r: &Registration| r.node_id == config.node_id || share_a_url(&r.peer_urls, &config.advertise_peer);
+        if founders.iter().any(is_own) && store.bucket.list(keys::LOG, None, 1).await?.is_empty() {
+            store.delete_registrations(&founders.into_iter().map(|r| r.node_id).collect::<Vec<_>>()).await?;
+            store.bucket.delete(keys::IDENTITY).await?;
+            tracing::warn!(
+                event = "founding_withdrawn",
+                "withdrew from founding a cluster, because this node's own is running"
+            );
+        }
+        Ok(())
     }
 }
 

@@ -1,24 +1,25 @@
 //! One attempt to start: gathers the facts, and carries out the plan.
 
+use super::ask_members::Newcomer;
 use super::database::{ClusterBinding, Database};
 use super::facts::{BucketView, Findings, Inquiry};
 use super::owner::OwnerCheck;
 use super::plan::{Disk, Owner, Plan};
 use super::{Opened, damaged, empty_disks};
-use crate::cluster::cache::ClusterCache;
+use crate::cluster::authority::Authority;
+use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::encryption;
-use crate::cluster::guard::{BucketGuard, KnownBucket, Mismatch, rests_on_disks};
+use crate::cluster::guard::{BucketGuard, KnownBucket, Mismatch};
 use crate::cluster::manifest_store::ManifestStore;
-use crate::cluster::registrations::{add_lacking, keeps_name};
+use crate::cluster::registrations::add_lacking;
 use crate::error::StartError;
-use crate::host::blocking;
 use crate::host::random::random_128;
 use crate::lifecycle::background::feature_level;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::{ChunkSeq, LogIndex, Session};
 use netsy_localdb as localdb;
-use netsy_objects::encryption::Keyring;
+use netsy_objects::encryption::{KeyObject, Keyring};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::{Bucket, Buckets, StoreError, keys};
@@ -35,6 +36,8 @@ pub(super) struct Attempt {
     cache: Option<ClusterCache>,
     /// The manifest in that file, which outlives a quarantine so that the node continues to encrypt.
     recalled: Option<ClusterManifest>,
+    /// The wrapped data key in that file.
+    data_key: Option<KeyObject>,
     /// `None` until the cluster's name is known, and while there is `damage`.
     database: Option<Database>,
     damage: Option<String>,
@@ -58,16 +61,21 @@ impl Attempt {
         settings: &NodeSettings,
         buckets: Buckets,
         may_run_unregistered: bool,
-    ) -> Result<Self, StartError> {
-        let data_dir = settings.config.data_dir.clone();
-        let (cache, has_database) =
-            blocking(move || (ClusterCache::read(&data_dir), localdb::LocalDb::is_in(&data_dir))).await?;
+    ) -> Result<Self, StartFailure> {
+        let (file, has_database) = CacheFile::load(&settings.config.data_dir).await?;
+        let (cache, data_key) = file.map(|file| (file.cache, file.data_key)).unzip();
+        let recalled = cache.as_ref().map(|cache| cache.manifest.clone());
+        let cache = if has_database { cache } else { None };
+        if may_run_unregistered && !settings.has_asked_members {
+            Newcomer { settings, is_listening: true }.ask_members(cache.as_ref(), &buckets).await?;
+        }
         let mut attempt = Self {
             settings: settings.clone(),
             buckets,
             may_run_unregistered,
-            recalled: cache.as_ref().map(|cache| cache.manifest.clone()),
-            cache: if has_database { cache } else { None },
+            recalled,
+            cache,
+            data_key: data_key.flatten(),
             database: None,
             damage: None,
             is_rebuilt: false,
@@ -97,7 +105,7 @@ impl Attempt {
             loop {
                 let failure = match (findings.facts.plan(), &view) {
                     (Plan::Register, Some(view)) => match self.register(&mut access, view).await {
-                        Ok(listed) => match self.load(access, view.manifest.clone(), listed, true).await? {
+                        Ok(listed) => match self.load(access, view.manifest.clone(), listed).await? {
                             Some(opened) => return Ok(opened),
                             None => continue 'gather,
                         },
@@ -140,9 +148,9 @@ impl Attempt {
     /// `keep_vote_on_stop`, a cluster that was stopped can do without it too (R21).
     fn can_do_without_bucket(&self) -> bool {
         let Some(cache) = self.own_cache() else { return false };
-        let is_stopped = cache.manifest.voters_elect() && cache.manifest.voters.is_empty();
-        (rests_on_disks(&cache.manifest) || self.settings.keep_vote_on_stop && is_stopped)
-            && cache.own().is_some_and(|own| ManifestStore::new(self.buckets.control.clone()).is_location_of(own))
+        let authority = Authority::of(Some(&cache.manifest), false);
+        (authority == Authority::Disks || authority == Authority::Stopped && self.settings.keep_vote_on_stop)
+            && cache.is_from(&*self.buckets.control)
     }
 
     fn disk(&self) -> Disk {
@@ -325,26 +333,22 @@ impl Attempt {
         let registered = limit.all(registering).await;
         self.database = Some(database);
         let (own, mut registrations) = registered?;
-        // The bucket may have lost it by now. Below feature level 5, only the cache has the other voters then.
-        if let Some(current) = current.filter(|current| rests_on_disks(current)) {
-            let cached = self.own_cache().into_iter().flat_map(|cache| &cache.registrations);
-            let voters = cached.filter(|known| keeps_name(current, &known.node_id, known.incarnation)).cloned();
-            if add_lacking(&mut registrations, [own].into_iter().chain(voters)) {
-                store.guard.suspected.notify_one();
-            }
+        // The bucket may have lost it by now.
+        if Authority::of(current, false) == Authority::Disks && add_lacking(&mut registrations, [own]) {
+            store.guard.suspected.notify_one();
         }
         Ok(registrations)
     }
 
     async fn load_unregistered(&mut self, cause: &StartFailure) -> Result<Option<Opened>, StartError> {
-        let (access, data_dir) = (self.access(None)?, self.settings.config.data_dir.clone());
+        let access = self.access(None)?;
         let ClusterCache { manifest, registrations, .. } = self.cache.clone().ok_or_else(not_open)?;
-        if let Some(key) = blocking(move || ClusterCache::read_data_key(&data_dir)).await? {
+        if let Some(key) = self.data_key.clone() {
             access.store.keyring.recall(key);
         }
         access.store.observe(&manifest);
         self.binding().uid.into_iter().for_each(|uid| access.store.bind(uid));
-        let opened = self.load(access, Some(manifest), registrations, false).await?;
+        let opened = self.load(access, Some(manifest), registrations).await?;
         Ok(opened.inspect(|_| {
             tracing::warn!(
                 event = "start_without_bucket",
@@ -360,7 +364,6 @@ impl Attempt {
         access: Access,
         current: Option<ClusterManifest>,
         registrations: Vec<Registration>,
-        is_registered: bool,
     ) -> Result<Option<Opened>, StartError> {
         let loaded = self.database.take().ok_or_else(not_open)?.load(&self.settings).await;
         Ok(self.unless_damaged(loaded)?.map(|local| Opened {
@@ -372,7 +375,6 @@ impl Attempt {
             registrations,
             local,
             log_end: self.log_end,
-            is_registered,
         }))
     }
 

@@ -57,24 +57,20 @@ impl ClusterBinding {
     }
 }
 
-/// A database that is open, and not loaded yet.
+/// A database that is open.
 pub(super) struct Database {
     pub(super) db: localdb::Writer,
-    readers: localdb::Readers,
+    pub(super) readers: localdb::Readers,
     pub(super) identity: localdb::Identity,
-    commit_mark: localdb::CommitMark,
+    pub(super) commit_mark: localdb::CommitMark,
     pub(super) term_starts: TermStarts,
     pub(super) binding: ClusterBinding,
 }
 
 /// The local database and the state that was loaded from it.
 pub(super) struct Local {
-    pub(super) db: localdb::Writer,
-    pub(super) readers: localdb::Readers,
-    pub(super) identity: localdb::Identity,
-    pub(super) commit_mark: localdb::CommitMark,
+    pub(super) database: Database,
     pub(super) point: LogPoint,
-    pub(super) term_starts: TermStarts,
     pub(super) store: Store,
 }
 
@@ -93,18 +89,18 @@ impl Database {
     }
 
     pub(super) async fn load(self, settings: &NodeSettings) -> Result<Local, StartError> {
-        let Self { db, readers, identity, commit_mark, term_starts, .. } = self;
         let (config, quotas) = (&settings.config, &settings.prefix_quotas);
-        let point = known_point(&db, &readers)?.unwrap_or(LogPoint::START);
-        let migrated = db.is_migration_unconfirmed();
-        let (db, store) = load::load(db, readers.clone(), config, quotas).await.map_err(|error| match error {
+        let point = known_point(&self.db, &self.readers)?.unwrap_or(LogPoint::START);
+        let migrated = self.db.is_migration_unconfirmed();
+        let loaded = load::load(self.db, self.readers.clone(), config, quotas).await;
+        let (db, store) = loaded.map_err(|error| match error {
             // A migration gives valid checksums to rows that were already damaged.
             StartError::Local(detail) if migrated => {
                 localdb::Error::Damaged { path: config.data_dir.clone(), detail }.into()
             }
             other => other,
         })?;
-        Ok(Local { db, readers, identity, commit_mark, point, term_starts, store })
+        Ok(Local { database: Self { db, ..self }, point, store })
     }
 
     /// Makes way for a new database. A restored backup has lost its promises, so it must not vote again (R11).

@@ -56,8 +56,7 @@ impl Findings {
         match (&failure, store.guard.mismatch()) {
             (StartFailure::Refused(refusal), _) => match **refusal {
                 Refusal::Removed(_) => facts.registered = Registered::Removed,
-                Refusal::PrefixInUse { .. } => facts.owner = Owner::Remote,
-                Refusal::NameInUse { is_remote: true, .. } => facts.owner = Owner::Remote,
+                _ if refusal.has_remote_owner() => facts.owner = Owner::Remote,
                 Refusal::NameInUse { .. } => facts.owner = Owner::Connected,
                 _ => facts.bucket = Bucket::Wrong,
             },
@@ -108,7 +107,7 @@ impl Inquiry<'_> {
             self.check_same_history(view).await?;
         }
         let data = &**self.log.bucket();
-        match self.cache.and_then(ClusterCache::own).is_some_and(|own| self.store.is_location_of(own)) {
+        match self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket)) {
             true => probe::probe_conditions(data).await?,
             false => drop(probe::probe(data).await?),
         }
@@ -140,14 +139,9 @@ impl Inquiry<'_> {
         match (own, &self.identity) {
             (Some(own), _) if own.is_removed() => Err(Refusal::Removed(name_of(own)).into()),
             (Some(own), Some(identity)) if !identity.created => {
-                let is_backup = match own.boot_of(identity.incarnation) {
-                    Some(boot) => rules::is_backup(identity.boot_counter, boot),
-                    // An older release may have overwritten the counter.
-                    None => {
-                        !own.keeps_boots()
-                            && !self.cache.and_then(ClusterCache::own).is_some_and(|r| r.has_replaced(own))
-                    }
-                };
+                let is_predecessor = self.cache.and_then(ClusterCache::own).is_some_and(|r| r.has_replaced(own));
+                let is_backup = rules::is_backup(identity.incarnation, identity.boot_counter, own)
+                    || own.may_hide(identity.incarnation) && !is_predecessor;
                 let is_member = own.incarnation == identity.incarnation || self.holds_vote(manifest);
                 Ok(if is_member && !is_backup { Registered::Current } else { Registered::Superseded })
             }
@@ -201,9 +195,8 @@ impl Inquiry<'_> {
             return if is_partial { Err(Refusal::IncompleteCopy { store: store.location() }.into()) } else { Ok(()) };
         }
         // R28: only the bucket at the database's own location is refilled. Any other must have all that it knows of.
-        let Some(cache) = self.cache else { return Ok(()) };
-        let before = cache.own().filter(|own| !store.is_location_of(own)).and_then(Registration::probed_location);
-        let Some(before) = before else { return Ok(()) };
+        let Some(cache) = self.cache.filter(|cache| !cache.is_from(&*store.bucket)) else { return Ok(()) };
+        let Some(before) = cache.own().and_then(Registration::probed_location) else { return Ok(()) };
         let has_manifest = view.manifest.as_ref().is_some_and(|found| position(found) >= position(&cache.manifest));
         if has_manifest && self.has_chunk(self.binding.uploaded).await? {
             return Ok(());

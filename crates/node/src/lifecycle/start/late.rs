@@ -7,17 +7,15 @@ use super::plan::{Disk, Owner, Plan};
 use super::register::LocalWrites;
 use super::{RETRY_PAUSE_MAX, wait_for_storage};
 use crate::api::{Components, Node};
-use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::{Ended, StartError, Unavailable};
 use crate::lifecycle::settings::NodeSettings;
-use crate::refusal::StartFailure;
+use crate::refusal::{Refusal, StartFailure};
 use async_trait::async_trait;
 use netsy_api::ids::ClusterUid;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
-use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use std::sync::atomic::Ordering;
 
@@ -29,54 +27,29 @@ pub(super) struct LateRegistration {
     pub(super) settings: NodeSettings,
 }
 
-/// How an attempt ended, unless it is to be repeated soon.
-enum Outcome {
-    Registered(Box<Registration>),
-    /// A live cluster that this node cannot reach has the prefix.
-    PrefixInUse(StartFailure),
-    Superseded,
-    Refused(StartFailure),
-}
-
 impl LateRegistration {
     pub(super) async fn run(self) {
-        let Components { registry, driver, .. } = &*self.node.0;
         // The node is serving, so it outlasts a store that refuses requests, as a registered node does.
         let is_transient = |failure: &StartFailure| match failure {
             StartFailure::Error(StartError::Database(error)) => error.is_transient(),
             StartFailure::Error(error) => error.storage_is_out() || error.is_failed_request(),
             StartFailure::Refused(_) => false,
         };
-        loop {
-            match wait_for_storage(|| self.attempt(), is_transient).await {
-                Ok(Outcome::Registered(own)) => {
-                    registry.observe_start(*own);
-                    registry.store.guard.admit();
-                    driver.registered();
-                    tracing::info!(event = "registered_late", "this node has registered, and now uses object storage");
-                    return;
-                }
-                Ok(Outcome::PrefixInUse(problem)) => {
-                    tracing::warn!(event = "prefix_in_use", %problem, "this node uploads nothing, and will try again");
-                    tokio::time::sleep(RETRY_PAUSE_MAX).await;
-                }
-                Ok(Outcome::Superseded) => {
-                    report_backup();
-                    let why = "its boot counter is behind its registration".to_owned();
-                    return driver.end(Unavailable::LeaderChanged, Ended::Rebuild(why));
-                }
-                Ok(Outcome::Refused(failure)) | Err(failure) => return driver.halt(failure.to_string()),
+        while let Err(problem) = wait_for_storage(|| self.attempt(), is_transient).await {
+            if !problem.refusal().is_some_and(Refusal::has_remote_owner) {
+                return self.node.0.driver.halt(problem.to_string());
             }
+            tracing::warn!(event = "prefix_in_use", %problem, "this node uploads nothing, and will try again");
+            tokio::time::sleep(RETRY_PAUSE_MAX).await;
         }
     }
 
-    async fn attempt(&self) -> Result<Outcome, StartFailure> {
-        let (Components { registry, log_thread, .. }, config) = (&*self.node.0, &self.settings.config);
-        let (node_id, registrations) = (config.node_id.clone(), registry.registrations().to_vec());
-        let cache = registry.store.newest().map(|manifest| ClusterCache { node_id, manifest, registrations });
+    /// Succeeds once the node has registered or ended.
+    async fn attempt(&self) -> Result<(), StartFailure> {
+        let (Components { registry, log_thread, driver, cache, .. }, config) = (&*self.node.0, &self.settings.config);
+        let cache = cache.current().map(|file| file.cache);
         // R28: at a new location, nothing is refilled, and a bucket that lacks anything is refused.
-        let has_stayed =
-            cache.as_ref().and_then(ClusterCache::own).is_some_and(|own| registry.store.is_location_of(own));
+        let has_stayed = cache.as_ref().is_some_and(|cache| cache.is_from(&*self.buckets.control));
         let known = if has_stayed { registry.store.known() } else { None };
         let (session, level) = (registry.me.session, self.settings.feature_level_max);
         let store = ManifestStore::for_process(self.buckets.control.clone(), session, level)
@@ -97,29 +70,37 @@ impl LateRegistration {
             step.or_else(|failure| findings.record(failure, &store))?;
             step = match findings.facts.plan() {
                 Plan::Register => match self.register(&inquiry, &view).await {
-                    Ok(own) => return Ok(Outcome::Registered(Box::new(own))),
-                    Err(failure) => Err(failure),
+                    Ok(()) => return Ok(()),
+                    failed => failed,
                 },
                 Plan::Challenge => {
                     OwnerCheck::of(&inquiry, &view).challenge().await.map(|()| findings.facts.owner = Owner::Absent)
                 }
-                Plan::Rebuild => return Ok(Outcome::Superseded),
-                Plan::FromDisk if findings.facts.owner == Owner::Remote => {
-                    return Ok(Outcome::PrefixInUse(findings.into_obstacle()));
-                }
                 Plan::FromDisk | Plan::Wait => return Err(findings.into_obstacle()),
-                Plan::Refuse => return Ok(Outcome::Refused(findings.into_obstacle())),
+                Plan::Rebuild => {
+                    report_backup();
+                    let why = "its boot counter is behind its registration".to_owned();
+                    driver.end(Unavailable::LeaderChanged, Ended::Rebuild(why));
+                    return Ok(());
+                }
+                Plan::Refuse => {
+                    driver.halt(findings.into_obstacle().to_string());
+                    return Ok(());
+                }
             };
         }
     }
 
-    async fn register(&self, inquiry: &Inquiry<'_>, view: &BucketView) -> Result<Registration, StartFailure> {
-        let own = &self.node.0.registry.store;
+    async fn register(&self, inquiry: &Inquiry<'_>, view: &BucketView) -> Result<(), StartFailure> {
+        let Components { registry, driver, .. } = &*self.node.0;
         // After the identity was checked, so that a keyring in use never loads another cluster's key.
-        encryption::admit(&own.keyring, view.manifest.as_ref()).await?;
+        encryption::admit(&registry.store.keyring, view.manifest.as_ref()).await?;
         let registered = inquiry.register(view, &mut self.node.clone()).await;
-        inquiry.store.cluster_uid().into_iter().for_each(|uid| own.bind(uid));
-        registered
+        inquiry.store.cluster_uid().into_iter().for_each(|uid| registry.store.bind(uid));
+        registry.observe_start(registered?);
+        driver.registered();
+        tracing::info!(event = "registered_late", "this node has registered, and now uses object storage");
+        Ok(())
     }
 }
 

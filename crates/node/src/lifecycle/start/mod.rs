@@ -55,19 +55,13 @@ pub struct Opened {
     local: database::Local,
     /// The last entry that the object log is known to hold.
     log_end: LogIndex,
-    is_registered: bool,
 }
 
 #[doc(hidden)]
 impl Opened {
     /// Makes one attempt to open. If the failure is [`StartFailure::storage_is_out`], it is safe to retry.
     pub fn attempt(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartFailure>> {
-        Box::pin(async move {
-            if !settings.has_asked_members {
-                ask_members::ask_members(settings, &buckets, true).await?;
-            }
-            Attempt::new(settings, buckets, true).await?.run().await
-        })
+        Box::pin(async move { Attempt::new(settings, buckets, true).await?.run().await })
     }
 
     /// Like [`attempt`](Self::attempt), with the released error type.
@@ -77,10 +71,10 @@ impl Opened {
 
     /// False if the node starts from its disk alone.
     pub fn is_registered(&self) -> bool {
-        self.is_registered
+        self.manifest.guard.is_admitted()
     }
 
-    /// Never starts from the disk alone.
+    /// Asks no member first, and never starts from the disk alone.
     pub(crate) fn open_registered(
         settings: &NodeSettings,
         buckets: Buckets,

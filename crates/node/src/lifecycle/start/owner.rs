@@ -5,6 +5,7 @@
 
 use super::facts::{BucketView, Inquiry};
 use super::plan::Owner;
+use crate::cluster::authority::Authority;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::description::{Response, survey};
 use crate::cluster::identity::fnv1a;
@@ -77,7 +78,7 @@ impl<'a> OwnerCheck<'a> {
         let stored = view.registrations.iter().find(|r| r.node_id == *check.node);
         let has_run_here =
             stored.into_iter().chain(inquiry.cache.and_then(ClusterCache::own)).any(|r| check.is_here(r));
-        let voters_elect = view.manifest.as_ref().is_some_and(|manifest| manifest.voters_elect());
+        let voters_elect = Authority::of(view.manifest.as_ref(), false) != Authority::Bucket;
         check.is_new = inquiry.binding.is_unused;
         if inquiry.holds_vote(view.manifest.as_ref()) {
             check.voter = inquiry.identity.as_ref().map(|identity| identity.incarnation);

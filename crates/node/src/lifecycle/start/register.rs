@@ -4,7 +4,9 @@ use super::database::{ClusterBinding, Database};
 use super::facts::{BucketView, Inquiry};
 use super::plan::Registered;
 use super::{former_vote, owner};
+use crate::cluster::cache::ClusterCache;
 use crate::cluster::manifest_store::Swapped;
+use crate::cluster::registrations::is_outdated;
 use crate::error::StartError;
 use crate::host::failpoint;
 use crate::host::random::{nonce, random_128};
@@ -98,15 +100,13 @@ impl Inquiry<'_> {
         found: Option<&Registration>,
     ) -> Result<Registration, StartError> {
         let (settings, config, store) = (self.settings, &self.settings.config, self.store);
-        let cache = self.cache.filter(|cache| cache.node_id == config.node_id);
+        let cached = self.cache.and_then(ClusterCache::own).filter(|own| own.node_id == config.node_id);
         // The bucket may have lost it, but a database with entries is still the same member.
-        let cache = cache.filter(|_| found.is_some() || self.binding.has_entries);
-        let stored = Vec::from_iter(found.cloned());
-        let known = match cache {
-            Some(cache) => cache.complete(&stored),
-            None => stored,
+        let earlier = match (found, cached) {
+            (Some(found), Some(cached)) if is_outdated(found, cached) => Some(cached),
+            (None, _) if self.binding.has_entries => cached,
+            _ => found,
         };
-        let earlier = known.iter().find(|r| r.node_id == config.node_id);
         let mut registration = Registration {
             schema_version: SCHEMA_VERSION,
             cluster_id: config.cluster_id.clone(),
@@ -125,7 +125,8 @@ impl Inquiry<'_> {
         }
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);
-        store.set_location_of(&mut registration);
+        registration.set_probed(&store.describe());
+        registration.set_probed_endpoint(&store.bucket.endpoint());
         registration.set_trusted_cas(&settings.trusted_cas);
         if let Some(place) = owner::place(&config.data_dir) {
             registration.set_place(place);

@@ -5,8 +5,8 @@
 
 use crate::api::membership::name_of;
 use crate::api::{Components, Node};
-use crate::cluster::convert::from_stored;
-use crate::cluster::description::{Description, DiskState, survey};
+use crate::cluster::authority::Authority;
+use crate::cluster::description::{Description, DiskState, describe_nodes};
 use crate::lifecycle::rules;
 use netsy_api::ids::Term;
 use netsy_objects::manifest::Registration;
@@ -14,7 +14,6 @@ use netsy_objects::member::UNSTARTED;
 use netsy_protocol::delegation::Delegation;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::{QuorumRule, Voter};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,15 +22,17 @@ const POLLS_BEFORE_REPORT: u32 = 6;
 
 /// Runs on a node that started without the bucket, until it has registered.
 pub(super) async fn run(Node(node): Node) {
-    let Some(stored) = node.registry.store.newest().filter(|manifest| manifest.voters_elect()) else { return };
-    let manifest = from_stored(&stored);
+    let Some(manifest) = node.registry.manifest().filter(|_| node.registry.store.authority() != Authority::Bucket)
+    else {
+        return;
+    };
     let was_last = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
     let mut resumes = node.keeps_vote && was_last && manifest.kept.is_none();
     *node.registry.resumes_from.lock() = resumes.then_some(manifest.config_version);
     let (mut polls, mut reported) = (0, String::new());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let is_registered = node.registry.is_registered.load(Ordering::Relaxed);
+        let is_registered = node.registry.is_registered();
         let (is_delegated, leads) = (node.driver.is_delegated(), node.driver.leads_from_disks().is_some());
         if is_registered && (is_delegated || !leads) {
             *node.registry.resumes_from.lock() = None;
@@ -90,20 +91,19 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
     let (me, own, registrations) = (&node.registry.me, node.driver.disk_state(), node.registry.registrations());
     let has_run = |r: &&Registration| r.incarnation != UNSTARTED && !r.is_removed() && !r.is_lost();
     let others: Vec<_> = registrations.iter().filter(has_run).filter(|r| r.node_id != me.node_id).collect();
-    let responses = survey(node.peers.get().and_then(|peers| peers.tls()), others.clone()).await;
+    let responses = describe_nodes(&node.peers, &others).await;
     let is_current = |disk: &DiskState| rules::is_still_stopped(disk, &own, manifest.term);
     if !is_current(&own) {
         return Err(Obstacle::Later("this database".to_owned()));
     }
     let is_registered =
         |found: &&Description| !found.unregistered && found.cluster_uid == node.registry.store.cluster_uid();
-    if let Some(found) = responses.iter().filter_map(|response| response.description.as_ref()).find(is_registered) {
+    if let Some(found) = responses.iter().find(is_registered) {
         return Err(Obstacle::Registered(found.node_id.to_string()));
     }
     let (mut voters, mut promised) = (vec![me.voter()], own.promised);
     for other in others {
-        let mut descriptions = responses.iter().filter_map(|response| response.description.as_ref());
-        let found = descriptions.find(|found| found.incarnation == other.incarnation);
+        let found = responses.iter().find(|found| found.incarnation == other.incarnation);
         let disk = found.and_then(|found| found.disk).ok_or_else(|| Obstacle::Missing(name_of(other)))?;
         if !is_current(&disk) {
             return Err(Obstacle::Later(name_of(other)));

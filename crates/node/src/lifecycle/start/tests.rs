@@ -41,7 +41,7 @@ impl Machine {
 
     /// Registers, and closes the database again. Returns its incarnation and boot counter.
     async fn register(&self) -> Result<(Incarnation, u64), StartFailure> {
-        let identity = Opened::attempt(&self.settings, self.buckets.clone()).await?.local.identity;
+        let identity = Opened::attempt(&self.settings, self.buckets.clone()).await?.local.database.identity;
         Ok((identity.incarnation, identity.boot_counter))
     }
 

@@ -1,6 +1,6 @@
 //! Connects the components of a node, and starts their threads and tasks.
 
-use super::database::Local;
+use super::database::{Database, Local};
 use super::late::LateRegistration;
 use super::{Opened, empty_disks, first_elections, former_vote, stopped_cluster};
 use crate::api::status::StatusCache;
@@ -14,7 +14,9 @@ use crate::cluster::Registry;
 use crate::cluster::cache::CacheWriter;
 use crate::cluster::control::ControlCalls;
 use crate::cluster::convert::{from_stored, registered};
+use crate::cluster::founding::Founders;
 use crate::cluster::manifest_store::Expected;
+use crate::cluster::member_list::MemberList;
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::token_keys::TokenKeys;
 use crate::cluster::{clock_skew, encryption, founding};
@@ -34,6 +36,7 @@ use crate::lease::Leases;
 use crate::lifecycle::background::refill::Refiller;
 use crate::lifecycle::background::{complete_until, discovery, feature_level, housekeeping, nospace, stall};
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
+use crate::lifecycle::settings::NodeSettings;
 use crate::log::LocalLog;
 use crate::log::entries::engine_runs;
 use crate::propose::Proposer;
@@ -62,7 +65,6 @@ use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::step::Boot;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -71,14 +73,11 @@ impl Node {
     /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without
     /// `peers` it runs alone. Must be called in a Tokio runtime.
     pub fn start_on(opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
-        let pending = (!opened.is_registered).then(|| (opened.local.identity.clone(), opened.settings.clone()));
-        let stable_peer_urls = opened.settings.stable_peer_urls();
-        let resumes = opened.current.is_some() && opened.local.db.end() == localdb::LogEnd::EMPTY;
-        let resumes = resumes && opened.local.point.seq.0 == 0;
-        let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == opened.settings.config.node_id);
-        let (sets_elections, revisions_kept) = (first_elections::check(&opened), opened.settings.revisions_kept);
-        let clears_nospace = opened.settings.clears_nospace;
-        let buckets = opened.unguarded.clone();
+        let (settings, buckets) = (opened.settings.clone(), opened.unguarded.clone());
+        let unregistered = (!opened.is_registered()).then(|| opened.local.database.identity.clone());
+        let resumes = opened.current.is_some() && opened.local.database.binding.is_unused;
+        let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == settings.config.node_id);
+        let sets_elections = first_elections::check(&opened);
         let node = Self(Arc::new(assemble(opened)?));
         if let Some(listen) = peers {
             handler::listen(&node, listen)?;
@@ -92,12 +91,12 @@ impl Node {
             "node starting"
         );
         driver.start();
-        spawn_tasks(&node.0, revisions_kept);
+        spawn_tasks(&node.0, &settings);
         if !registry.store.keyring.settings().is_empty() {
             host.spawn_until_stop("plaintext check", node.clone().check_plaintext_repeatedly());
             host.spawn_until_stop("wrapping key check", node.0.bucket_checker.clone().check_keys_repeatedly());
         }
-        if clears_nospace {
+        if settings.clears_nospace {
             host.spawn_until_stop("clearing NOSPACE", nospace::clear_repeatedly(node.clone()));
         }
         if resumes {
@@ -106,6 +105,7 @@ impl Node {
         if sets_elections {
             host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
         }
+        let stable_peer_urls = settings.stable_peer_urls();
         if !stable_peer_urls.is_empty() {
             let discovery = discovery::run(stable_peer_urls, registry.clone(), peers.clone(), driver.clone());
             host.spawn_until_stop("discovery of peers", discovery);
@@ -113,12 +113,10 @@ impl Node {
         host.spawn_until_stop("member list", driver.clone().follow_member_list());
         host.spawn_until_stop("recording starts", node.clone().record_starts());
         host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets: buckets.clone() }.run());
-        if let Some((identity, settings)) = pending {
+        if let Some(identity) = unregistered {
             host.spawn_until_stop("start from the disks", stopped_cluster::run(node.clone()));
-            host.spawn_until_stop(
-                "registration",
-                LateRegistration { node: node.clone(), buckets, identity, settings }.run(),
-            );
+            let registration = LateRegistration { node: node.clone(), buckets, identity, settings };
+            host.spawn_until_stop("registration", registration.run());
         }
         // The node keeps serving its peers if the caller drops its handle.
         let running = node.clone();
@@ -141,14 +139,18 @@ macro_rules! wire {
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
 fn assemble(opened: Opened) -> Result<Components, StartError> {
-    let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, log_end, is_registered } =
-        opened;
+    let is_registered = opened.is_registered();
+    let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, log_end } = opened;
     manifest.expected = Expected::Newest;
-    let create_after = Instant::now() + if is_registered { settings.claim_wait() } else { Duration::ZERO };
+    let alone_after = Instant::now() + if is_registered { settings.claim_wait() } else { Duration::ZERO };
+    let founders = Founders { named: settings.peers.len(), alone_after, has_reported_wait: Default::default() };
     let config = settings.config.clone();
-    let Local { db, readers, identity, commit_mark, point, term_starts, store } = local;
+    let Local { database: Database { db, readers, identity, commit_mark, term_starts, .. }, point, store } = local;
     let me =
         ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
+    // The engine also dials the members whose registrations the bucket has lost. The driver reports a list that is invalid.
+    let mut nodes = registrations.clone();
+    MemberList::decode(store.records().members.clone()).unwrap_or_default().correct(&mut nodes);
     let boot = Boot {
         initial_elections: match manifest.initial_feature_level >= elections::LEVEL {
             true => settings.initial_elections(),
@@ -159,7 +161,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         tests_bucket: true,
         log_end,
         unregistered: (!is_registered).then_some(identity.boot_counter),
-        ..stored_boot(&config, me.clone(), &db, store.visible_index(), &registrations)?
+        ..stored_boot(&config, me.clone(), &db, store.visible_index(), &nodes)?
     };
     let engine = Engine::boot(boot_millis(), boot);
 
@@ -168,7 +170,6 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let (metrics, peers) = (Arc::new(Metrics::with(unguarded.metrics)), Arc::new(PeerLinks::default()));
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
     let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
-    registry.is_registered.store(is_registered, Ordering::Relaxed);
     let state = Arc::new(AppliedState::new(store, readers.clone(), &config, host.clone())?);
     let local = Arc::new(LocalLog::new(&db, readers, point, term_starts, host.clone(), metrics.clone()));
     let applier = Arc::new(Applier::new(state.clone(), local.clone(), store_config(&config)));
@@ -182,8 +183,8 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let loader = Arc::new(wire!(Loader { host, object_log, state, local, log_thread, registry, peers, health, metrics;
         data_dir: config.data_dir.clone(), progress: Default::default(), transfers: Default::default() }));
     let control = wire!(ControlCalls { registry, object_log, peers, health, local;
-        create_after: create_after, named_peers: settings.peers.len(), keeps_vote: settings.keep_vote_on_stop,
-        has_reported_wait: Default::default(), manifests: Default::default(), locks: Default::default() });
+        founders: founders, keeps_vote: settings.keep_vote_on_stop,
+        manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
     let context = wire!(Context { config, host, state, local, registry, health, metrics;
         configures_replication: settings.configures_replication });
@@ -234,7 +235,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     }))
 }
 
-fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
+fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     let Components {
         config, host, metrics, health, local, registry, peers, state, log_thread, driver, proposer, ..
     } = node;
@@ -242,7 +243,7 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     let compactor = wire!(AutoCompactor { state, driver, proposer;
         interval: config.compaction_interval, retention: config.compaction_retention });
     host.spawn_until_stop("automatic compaction", compactor.run());
-    if let Some(kept) = revisions_kept {
+    if let Some(kept) = settings.revisions_kept {
         let compactor =
             wire!(RevisionCompactor { state, driver, proposer; node_id: config.node_id.clone(), revisions_kept: kept });
         host.spawn_until_stop("compaction by revision", compactor.run());
@@ -269,7 +270,7 @@ fn spawn_tasks(node: &Components, revisions_kept: Option<i64>) {
     host.spawn_until_stop("cluster cache", node.cache.clone().save_changes());
     let missing = housekeeping::ask_missing_voters(registry.clone(), peers.clone(), driver.clone());
     host.spawn_until_stop("missing voters", missing);
-    let (founding, halted) = (founding::watch(registry.clone(), peers.clone()), driver.clone());
+    let (founding, halted) = (founding::watch(registry.clone(), peers.clone(), settings.peers.clone()), driver.clone());
     host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("clock skew", clock_skew::watch(peers.clone()));
