@@ -8,6 +8,7 @@ use crate::images;
 use crate::losses;
 use crate::mistakes::{self, Mistake, Turn};
 use crate::node::{boot_after, node_id, terminate};
+use crate::operator;
 use crate::scenario::{DiskFate, Fault, Weather};
 use crate::world::World;
 use netsy_api::ids::{Incarnation, NodeId};
@@ -110,6 +111,7 @@ impl World {
                 .or_else(elected)
                 .is_some_and(|node| self.inject(fault(node)))
         };
+        let with_turn = |act: &dyn Fn(Turn)| self.turn_with_whole_bucket().map(act).is_some();
         match fault {
             Fault::Crash { node, down, disk } => return self.crash(node, down, disk),
             Fault::CrashPrimary { down, disk } => return on_primary(&|node| Fault::Crash { node, down, disk }),
@@ -266,6 +268,20 @@ impl World {
             Fault::SecondInstallation => {
                 return self.turn_with_whole_bucket().map(|turn| mistakes::install_again(self, turn)).is_some();
             }
+            Fault::Rejoin { .. } | Fault::UpdateAddress { .. } if !self.scenario.listed => return false,
+            Fault::Rejoin { node, is_down, as_learner } => {
+                return with_turn(&|turn| operator::rejoin(self, turn, node, is_down, as_learner));
+            }
+            Fault::UpdateAddress { node } => return with_turn(&|turn| operator::update_address(self, turn, node)),
+            Fault::NewAddresses { machines, outage } => {
+                return with_turn(&|turn| {
+                    operator::change_addresses(self, turn, images::selected(self, machines), outage)
+                });
+            }
+            Fault::ForeignDisk { node } => return with_turn(&|turn| operator::attach_foreign_disk(self, turn, node)),
+            Fault::EmptyDiskFirst { node, lead, moves } => {
+                return with_turn(&|turn| operator::start_empty_first(self, turn, node, lead, moves));
+            }
             Fault::KeepVotes => *self.keeps_votes.lock() = true,
             Fault::Recover => return self.recover(),
             Fault::Move
@@ -364,7 +380,8 @@ impl World {
 
     /// A node's database and boot counter, according to the bucket.
     fn registered(&self, node: usize) -> Option<(Incarnation, u64)> {
-        self.store.lock().registration(&node_id(node)).map(|registration| (registration.incarnation, registration.boot))
+        let member = self.machine(node).node_id.clone();
+        self.store.lock().registration(&member).map(|registration| (registration.incarnation, registration.boot))
     }
 
     fn has_database(&self, voter: &VoterId) -> bool {
@@ -374,7 +391,9 @@ impl World {
     }
 
     fn machine_of(&self, name: &NodeId) -> usize {
-        (0..self.scenario.nodes).find(|machine| node_id(*machine) == *name).expect("a node of this run")
+        // A generated ID begins with the host name.
+        let host = name.as_str().split('-').next();
+        (0..self.scenario.nodes).find(|machine| Some(node_id(*machine).as_str()) == host).expect("a node of this run")
     }
 }
 

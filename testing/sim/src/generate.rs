@@ -23,7 +23,8 @@ impl Scenario {
         match seed % 16 {
             3 | 11 if voters_elect => return scenario.losing_objects_amid_failures(&mut rng),
             7 if voters_elect => return scenario.losing_objects_amid_mistakes(&mut rng),
-            5 | 6 | 13 | 14 if voters_elect => return scenario.mistakes_with_machines(&mut rng),
+            14 if voters_elect => return scenario.changing_members(&mut rng),
+            5 | 6 | 13 if voters_elect => return scenario.mistakes_with_machines(&mut rng),
             2 | 4 | 8 if voters_elect => scenario.focus_on_electing_without_the_bucket(&mut rng),
             0 | 8 => scenario.focus_on_catching_up(&mut rng),
             4 | 12 => scenario.focus_on_stalled_replicas(&mut rng),
@@ -186,6 +187,33 @@ impl Scenario {
                 9 => vec![Fault::Crash { node, down, disk: DiskFate::Kept }],
                 _ => vec![Fault::Move],
             }
+        });
+        self
+    }
+
+    /// An operator replaces members and moves them, while nodes crash and the Primary is partitioned (R26).
+    fn changing_members(mut self, rng: &mut Rng) -> Self {
+        let nodes = self.nodes.max(3);
+        self.rest_on_disks(rng);
+        (self.nodes, self.started, self.weather) = (nodes, nodes, Weather::FAIR);
+        (self.settings.copies_min, self.listed, self.names_peers) = (2, rng.chance(800), true);
+        self.replace_faults(rng, (1_500, 4_000), |rng| {
+            let (node, machines) = (rng.below(nodes as u64) as usize, rng.range(1, (1 << nodes) - 1) as u8);
+            let change = match rng.below(7) {
+                0..=2 => Fault::Rejoin { node, is_down: rng.chance(400), as_learner: rng.chance(600) },
+                3 => Fault::UpdateAddress { node },
+                4 => Fault::NewAddresses { machines, outage: 0 },
+                5 => Fault::NewAddresses { machines, outage: rng.range(1_000, 8_000) },
+                _ => Fault::ForeignDisk { node },
+            };
+            let (node, down, disk) = (rng.below(nodes as u64) as usize, rng.range(20, 1_500), DiskFate::Kept);
+            let failure = match rng.below(6) {
+                0 => Fault::CrashPrimary { down, disk },
+                1 => Fault::Crash { node, down, disk },
+                2 => Fault::IsolatePrimary { length: down },
+                _ => Fault::Move,
+            };
+            vec![change, failure]
         });
         self
     }
@@ -384,6 +412,7 @@ impl Scenario {
             started: nodes,
             listed: false,
             member_calls: false,
+            names_peers: false,
             new_machines: seed.is_multiple_of(3),
             reboots: false,
             settings,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 const UPLOADED_AFTER: u64 = 2_500;
 
 /// The machines whose bits are set.
-fn selected(world: &World, machines: u8) -> Vec<usize> {
+pub(crate) fn selected(world: &World, machines: u8) -> Vec<usize> {
     (0..world.scenario.nodes).filter(|machine| machines >> machine & 1 == 1).collect()
 }
 
@@ -28,7 +28,7 @@ impl World {
             && manifest.quorum != 0
             && manifest.voters.len() >= manifest.copies_min as usize
             && manifest.voters.iter().any(|voter| voter.incarnation == own.incarnation)
-            && self.machine(machine).backup.is_none()
+            && self.machine(machine).restored != Some(own.incarnation)
     }
 
     /// A database that has returned intact may be quarantined only once the voters have replaced it.

@@ -12,6 +12,7 @@ mod journal;
 mod losses;
 mod mistakes;
 mod node;
+mod operator;
 pub mod rare;
 pub mod rng;
 pub mod run;

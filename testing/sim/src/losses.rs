@@ -5,6 +5,7 @@ use crate::mistakes::{self, Turn};
 use crate::node::node_id;
 use crate::scenario::Loss;
 use crate::world::{World, sleep};
+use netsy_api::ids::NodeId;
 use netsy_node::ClusterCache;
 use netsy_objects::{Version, keys};
 use netsy_protocol::status::Status;
@@ -40,7 +41,8 @@ impl World {
     /// Whether the process runs with the database that holds its node's vote.
     pub(crate) fn has_vote(process: &Arc<Process>) -> bool {
         let Some(Status { nodes, manifest: Some(manifest), .. }) = process.status() else { return false };
-        let own = nodes.iter().find(|known| known.node.node_id == node_id(process.machine));
+        let member = process.world.machine(process.machine).node_id.clone();
+        let own = nodes.iter().find(|known| known.node.node_id == member);
         own.is_some_and(|own| manifest.voters.iter().any(|voter| voter.incarnation == own.node.incarnation))
     }
 
@@ -94,14 +96,15 @@ impl World {
         let Some(manifest) = manifest.filter(|manifest| Some(manifest.term) == term) else {
             return Some(format!("a manifest of term {term:?}"));
         };
-        let is_registered = |machine: &usize| {
-            let voter = manifest.voters.iter().find(|voter| voter.node_id == node_id(*machine));
-            store.registration(&node_id(*machine)).is_some_and(|found| {
+        let is_registered = |member: &NodeId| {
+            let voter = manifest.voters.iter().find(|voter| voter.node_id == *member);
+            store.registration(member).is_some_and(|found| {
                 voter.is_none_or(|voter| voter.incarnation == found.incarnation)
                     && found.membership().is_some() == self.scenario.listed
             })
         };
-        (0..self.scenario.nodes).find(|machine| !is_registered(machine)).map(|machine| keys::node(&node_id(machine)))
+        let mut members = (0..self.scenario.nodes).map(|machine| self.machine(machine).node_id.clone());
+        members.find(|member| !is_registered(member)).map(|member| keys::node(&member))
     }
 }
 

@@ -4,6 +4,7 @@ use crate::environment::key_service;
 use crate::environment::process::Process;
 use crate::environment::{bucket, network};
 use crate::mistakes::{self, DEFAULT_PEER_URL, Mistake};
+use crate::operator;
 use crate::scenario::Encryption;
 use crate::world::{World, sleep, within};
 use netsy_api::ids::NodeId;
@@ -84,12 +85,19 @@ async fn main(process: Arc<Process>) {
         (state.disk_failed, state.lacks_key, state.stop)
     };
     let (was_refused, is_voter) = (process.state.lock().was_refused, world.has_voters_disk(process.machine));
+    let is_remedied = match &exit {
+        Err(StartFailure::Refused(refusal)) => operator::follow_remedy(&process, refusal).await,
+        Ok(Exit::Failed(why)) => operator::explains_exit(&process, why),
+        _ => false,
+    };
     match exit {
+        _ if is_remedied => {}
         Ok(Exit::Stopped | Exit::Restart | Exit::Incomplete(_)) => {}
         Ok(Exit::Failed(_)) | Err(_) if disk_failed => world.journal.count("exit after a disk error"),
         Err(StartFailure::Error(StartError::Database(error))) if error.is_disk_full() => {
             world.journal.count("start on a full disk");
         }
+        // The guarantees name this exit and the next. The node must still serve once the faults have ended.
         // For a node that depends on the bucket, a refusal may mean wrong settings.
         Err(StartFailure::Error(error)) if error.is_failed_request() && was_refused && !is_voter => {
             world.journal.count("start refused by the store");
@@ -123,6 +131,9 @@ pub(crate) fn settings(process: &Process) -> NodeSettings {
     let world = &process.world;
     let mut settings = NodeSettings::new(config(world, process.machine, world.journal.counted("start") + 1));
     (settings.peer_tls, settings.contains_panics) = (Some(None), true);
+    if world.scenario.names_peers {
+        settings.peers = (0..world.scenario.nodes).map(network::stable_url).collect();
+    }
     // They are never reached, but their usage is checked at the end.
     let quota = |pattern: &str| netsy_node::PrefixQuota { pattern: pattern.to_owned(), bytes_max: 1 << 40 };
     settings.prefix_quotas = vec![quota("k"), quota("k1")];
@@ -141,11 +152,13 @@ fn is_unsure(world: &World, refusal: &Refusal) -> bool {
 pub(crate) fn member_flags(world: &World, config: &NodeConfig, has_flags: bool) -> MemberFlags {
     let name = config.node_id.to_string();
     let peer_urls = if has_flags { config.advertise_peer.clone() } else { vec![DEFAULT_PEER_URL.to_owned()] };
-    let all = (0..world.scenario.nodes).map(|machine| (node_id(machine).to_string(), vec![network::url(machine)]));
+    let all =
+        (0..world.scenario.nodes).map(|machine| (node_id(machine).to_string(), vec![world.machine(machine).url()]));
+    let was_added = |machine| node_id(machine) == config.node_id && world.machine(machine).node_id != config.node_id;
     let join = Join {
         cluster_id: config.cluster_id.clone(),
         initial_cluster: if has_flags { all.collect() } else { vec![(name.clone(), peer_urls.clone())] },
-        existing: false,
+        existing: (0..world.scenario.nodes).any(was_added),
         has_data: netsy_node::has_joined(&config.data_dir, CLUSTER_ID),
         name,
         peer_urls,
@@ -189,7 +202,10 @@ pub(crate) async fn start(process: &Arc<Process>, mut settings: NodeSettings) ->
     let opened = open(process, settings, || process.state.lock().listener = Some(listener)).await?;
     let peers = PeerEndpoint { listeners: [Listener::simulated(incoming)].into_iter().collect(), tls: None };
     let node = Node::start_on(opened, Some(peers))?;
-    if node.config().advertise_peer.first() != urls.first() {
+    // A member that restarts between its MemberUpdate and its move advertises the new URL already.
+    let updated = Some(world.machine(process.machine)).filter(|machine| machine.is_url_updated).map(|m| m.next_url());
+    let advertised = node.config().advertise_peer.first();
+    if advertised.is_none() || advertised != urls.first() && advertised != updated.as_ref() {
         world.journal.violation(format!("{} advertises {:?}", node.config().node_id, node.config().advertise_peer));
     }
     Ok(node)
@@ -236,6 +252,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
         biased;
         () = stop.notified() => {}
         () = node.needs_closing() => {}
+        () = node.removed() => {}
     }
     let stop_serving = async {
         drain.send_replace(true);
@@ -252,12 +269,13 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
 pub(crate) fn config(world: &World, machine: usize, start: u64) -> NodeConfig {
     let (scenario, ms) = (&world.scenario, Duration::from_millis);
     let (settings, upkeep) = (&scenario.settings, &scenario.upkeep);
+    let url = world.machine(machine).url();
     NodeConfig {
         cluster_id: CLUSTER_ID.to_owned(),
         node_id: node_id(machine),
         data_dir: world.machine(machine).data_dir(),
         advertise_client: vec![],
-        advertise_peer: vec![network::url(machine)],
+        advertise_peer: vec![url],
         quorum: settings.quorum,
         copies_min: settings.copies_min,
         quorum_timeout: ms(settings.quorum_timeout),

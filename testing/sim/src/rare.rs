@@ -80,6 +80,12 @@ pub const RARE: &[&str] = &[
     "machines reverted",
     "member changed",
     "member list checked",
+    // Members that are replaced or move (R26).
+    "voter removed",
+    "learner promoted",
+    "address updated",
+    "address changed",
+    "remedy followed",
     // Catching up and garbage collection (sections 5 and 6).
     "follower_far_behind",
     "follower_too_far_behind",

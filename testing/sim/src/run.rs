@@ -133,7 +133,9 @@ async fn direct(world: &Arc<World>) -> RunResult {
     }
 
     // A mistake with whole machines ends by itself.
-    wait_until(SETTLE_MAX, || !*world.mistake_in_progress.lock()).await;
+    if !wait_until(SETTLE_MAX, || !*world.mistake_in_progress.lock()).await && world.scenario.changes_members() {
+        world.journal.violation(format!("a change of the members has not finished: {}", describe(world)));
+    }
     let settled_ms = settle(world).await;
     let halted = settled_ms.is_none() && world.is_quorum_lost();
     if settled_ms.is_none() && !halted {

@@ -174,6 +174,18 @@ pub enum Fault {
     ImagesTakeOver { length: u64 },
     /// A node with a new name starts on this store, in a network that reaches no other node.
     SecondInstallation,
+    /// An operator removes a listed member, which may be down, and adds it again once its start is refused. A learner is
+    /// then promoted.
+    Rejoin { node: usize, is_down: bool, as_learner: bool },
+    /// An operator gives a listed member a new peer URL with MemberUpdate, and restarts it there.
+    UpdateAddress { node: usize },
+    /// The machines whose bits are set restart at new addresses, while object storage is down for `outage`.
+    NewAddresses { machines: u8, outage: u64 },
+    /// A node restarts on another cluster's data directory, which an operator moves away once the start is refused.
+    ForeignDisk { node: usize },
+    /// The bucket is emptied and all nodes crash. This one loses its disk, and restarts `lead` before the others, at a new
+    /// address if it `moves`. In scripts.
+    EmptyDiskFirst { node: usize, lead: u64, moves: bool },
     /// Processes that start from now on have `keep_vote_on_stop`. In scripts.
     KeepVotes,
 }
@@ -253,6 +265,8 @@ pub struct Scenario {
     pub listed: bool,
     /// An operator adds, updates and removes members throughout the run. Needs `listed`.
     pub member_calls: bool,
+    /// `NETSY_PEERS` has a stable URL for each node.
+    pub names_peers: bool,
     /// A node that loses its disk returns on another machine, so it must find out whether its earlier process is gone.
     pub new_machines: bool,
     /// So must a node after a [`Fault::PowerLoss`], because its machine has a new boot ID.
@@ -304,7 +318,22 @@ impl Scenario {
 
     /// Whether the bucket may lose objects, so that its log is not contiguous.
     pub(crate) fn loses_objects(&self) -> bool {
-        self.faults.iter().any(|(_, fault)| matches!(fault, Fault::LoseObjects(_) | Fault::UnrelatedCluster { .. }))
+        self.faults.iter().any(|(_, fault)| {
+            matches!(fault, Fault::LoseObjects(_) | Fault::UnrelatedCluster { .. } | Fault::EmptyDiskFirst { .. })
+        })
+    }
+
+    /// Whether an operator replaces or moves running members.
+    pub(crate) fn changes_members(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| {
+            matches!(
+                fault,
+                Fault::Rejoin { .. }
+                    | Fault::UpdateAddress { .. }
+                    | Fault::NewAddresses { .. }
+                    | Fault::ForeignDisk { .. }
+            )
+        })
     }
 
     /// A scenario with only the given faults, in fair weather.
@@ -316,6 +345,7 @@ impl Scenario {
             started: nodes,
             listed: false,
             member_calls: false,
+            names_peers: false,
             new_machines: false,
             reboots: false,
             settings,

@@ -47,7 +47,7 @@ impl World {
         directory: &Path,
     ) -> Arc<Self> {
         let mut rng = Rng::new(scenario.seed ^ 0x5eed);
-        let machine = |index| Mutex::new(Machine::new(directory.join(format!("n{index}")), &scenario, &mut rng));
+        let machine = |index| Mutex::new(Machine::new(index, directory.join(format!("n{index}")), &scenario, &mut rng));
         let machines = (0..=scenario.nodes).map(machine).collect();
         Arc::new(Self {
             mutant,

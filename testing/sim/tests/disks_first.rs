@@ -371,3 +371,41 @@ fn disks_with_the_only_copy_of_writes_wait_for_an_operator() {
         assert_eq!(run(scenario, Some(Mutant::OnlyCopyQuarantined), false).count("database_set_aside"), 3);
     }
 }
+
+#[test]
+fn an_empty_disk_that_starts_first_on_an_emptied_prefix_does_not_block_the_refill() {
+    for (listed, moves) in [(true, false), (false, false), (false, true)] {
+        let faults = [(AT, Fault::EmptyDiskFirst { node: 2, lead: 3_000, moves })];
+        let result = clean(Scenario { listed, names_peers: !listed, ..scenario(3, &faults) });
+        let counts = ["founding_withdrawn", "bucket_refilled", "cluster_created"].map(|event| result.count(event));
+        assert_eq!(counts, [1; 3], "listed: {listed}, moves: {moves}");
+    }
+}
+
+#[test]
+fn a_removed_voter_is_refused_and_returns_by_the_remedy() {
+    // Node 0 is the Primary.
+    for (node, is_down, as_learner) in [(1, false, true), (1, true, false), (0, false, true)] {
+        let faults = [(4_000, Fault::MoveTo { node: 0 }), (AT, Fault::Rejoin { node, is_down, as_learner })];
+        let result = clean(scenario(3, &faults));
+        let counts = ["voter removed", "remedy followed", "learner promoted"].map(|event| result.count(event));
+        assert_eq!(counts, [1, 1, u64::from(as_learner)], "{faults:?}");
+    }
+}
+
+#[test]
+fn members_that_all_move_during_an_outage_find_each_other_by_their_stable_names() {
+    for (listed, names_peers) in [(true, false), (false, true), (false, false)] {
+        let faults = [(AT, Fault::NewAddresses { machines: 0b111, outage: 12_000 })];
+        let result = clean(Scenario { listed, names_peers, ..scenario(3, &faults) });
+        assert_eq!(writes_between(&result, AT + 500, AT + 12_000), listed || names_peers, "listed: {listed}");
+        assert_eq!(result.count("address changed"), 3);
+    }
+}
+
+#[test]
+fn a_member_moves_after_its_update_and_rejoins_after_a_foreign_disk() {
+    let faults = [(AT, Fault::UpdateAddress { node: 1 }), (AT + 6_000, Fault::ForeignDisk { node: 1 })];
+    let result = clean(scenario(3, &faults));
+    assert_eq!(["address updated", "remedy followed"].map(|event| result.count(event)), [1, 1]);
+}

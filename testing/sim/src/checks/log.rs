@@ -6,7 +6,7 @@ use netsy_api::log::Entry;
 use netsy_node::Observation;
 use netsy_objects::manifest::{ClusterManifest, Recovered, VoterId};
 use netsy_protocol::quorum::QuorumRule;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) type Entries = BTreeMap<LogIndex, Arc<Entry>>;
@@ -29,6 +29,8 @@ pub(crate) struct CommittedLog {
     pub(crate) recovery_requested: bool,
     /// The voters that had no database when a recovery was requested.
     pub(crate) without_database: Vec<VoterId>,
+    /// Learners, and removed members whose vote is gone. No manifest may name them.
+    pub(crate) without_vote: BTreeSet<NodeId>,
     /// Becomes the next branch's `lost_voters`.
     lost_voters: Vec<NodeId>,
     /// A recovery after which no Primary has led yet.
@@ -77,6 +79,7 @@ impl CommittedLog {
             branches: vec![],
             recovery_requested: false,
             without_database: vec![],
+            without_vote: BTreeSet::new(),
             lost_voters: vec![],
             recovery: None,
             created: BTreeMap::new(),
@@ -172,6 +175,9 @@ impl CommittedLog {
                 "the manifest went from term {} version {} to term {} version {}",
                 before.term, before.config_version, new.term, new.config_version
             ));
+        }
+        if let Some(voter) = new.voters.iter().find(|voter| self.without_vote.contains(&voter.node_id)) {
+            self.journal.violation(format!("{} has a vote, although it is a learner or was removed", voter.node_id));
         }
         let Some(recovered) = new.recovered else { return };
         if before.recovered.is_some_and(|before| before.term == recovered.term) {

@@ -1,10 +1,14 @@
 //! What outlives a node's process: its disk, its clocks, and the faults that are in force.
 
+use super::network;
 use super::process::Process;
 use crate::mistakes::{Mistake, Turn};
+use crate::node::node_id;
+use crate::operator::Awaited;
 use crate::rng::Rng;
 use crate::scenario::Scenario;
-use netsy_api::ids::Incarnation;
+use netsy_api::ids::{Incarnation, NodeId};
+use netsy_node::ClusterCache;
 use netsy_objects::manifest::Registration;
 use netsy_runtime::simulation::Work;
 use std::io;
@@ -14,6 +18,16 @@ use std::sync::Arc;
 pub(crate) struct Machine {
     pub(crate) process: Option<Arc<Process>>,
     pub(crate) next_mistake: Option<(Mistake, Turn)>,
+    pub(crate) awaited: Option<Awaited>,
+    index: usize,
+    /// That of its member, which gets a generated one when it is added again.
+    pub(crate) node_id: NodeId,
+    /// Counts its changes of address.
+    pub(crate) address: u64,
+    /// An operator has called MemberUpdate for its member.
+    pub(crate) is_url_updated: bool,
+    /// The last database that was put back from an image.
+    pub(crate) restored: Option<Incarnation>,
     directory: PathBuf,
     /// Counts the wipes, if each gives the node another data directory.
     generation: Option<u64>,
@@ -69,10 +83,16 @@ impl Faults {
 }
 
 impl Machine {
-    pub(crate) fn new(directory: PathBuf, scenario: &Scenario, rng: &mut Rng) -> Self {
+    pub(crate) fn new(index: usize, directory: PathBuf, scenario: &Scenario, rng: &mut Rng) -> Self {
         Self {
             process: None,
             next_mistake: None,
+            awaited: None,
+            index,
+            node_id: node_id(index),
+            address: 0,
+            is_url_updated: false,
+            restored: None,
             directory,
             generation: scenario.new_machines.then_some(0),
             backup: None,
@@ -84,6 +104,20 @@ impl Machine {
             off_until: 0,
             faults: Faults::none(scenario.nodes),
         }
+    }
+
+    /// Its peer URL.
+    pub(crate) fn url(&self) -> String {
+        self.url_at(self.address)
+    }
+
+    /// Its peer URL after its next change of address.
+    pub(crate) fn next_url(&self) -> String {
+        self.url_at(self.address + 1)
+    }
+
+    fn url_at(&self, address: u64) -> String {
+        if address == 0 { network::url(self.index) } else { format!("http://n{}-{address}:2380", self.index) }
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
@@ -141,7 +175,9 @@ impl Machine {
     /// Puts the backup in the place of `database`, whenever it was made.
     pub(crate) fn restore_image(&mut self, database: Option<Incarnation>) -> io::Result<()> {
         self.wipe(database)?;
-        copy_database(&self.directory.join("backup"), &self.data_dir())
+        copy_database(&self.directory.join("backup"), &self.data_dir())?;
+        self.restored = ClusterCache::read(&self.data_dir()).and_then(|cache| Some(cache.own()?.incarnation));
+        Ok(())
     }
 }
 

@@ -18,13 +18,19 @@ use tokio::time::{Instant, Sleep};
 const BUFFER_BYTES: usize = 256 << 10;
 const NARROW_BUFFER_BYTES: usize = 256;
 
-/// The peer URL of a machine.
+/// The first peer URL of a machine.
 pub(crate) fn url(machine: usize) -> String {
     format!("http://n{machine}:2380")
 }
 
+/// A URL that leads to the machine wherever it is, like the DNS name of a pod.
+pub(crate) fn stable_url(machine: usize) -> String {
+    format!("http://n{machine}-stable:2380")
+}
+
 pub(super) async fn connect(world: Arc<World>, from: usize, address: String) -> io::Result<Box<dyn Socket>> {
-    let to = (0..world.scenario.nodes).find(|to| url(*to) == address).ok_or(io::ErrorKind::HostUnreachable)?;
+    let is_addressed = |to: &usize| world.machine(*to).url() == address || stable_url(*to) == address;
+    let to = (0..world.scenario.nodes).find(is_addressed).ok_or(io::ErrorKind::HostUnreachable)?;
     // The copies of a drill all run on the spare machine, and reach only each other.
     let is_drill = from == world.scenario.nodes && !world.copies.lock().is_empty();
     let (addressed, to) = (to, if is_drill { from } else { to });

@@ -1,6 +1,6 @@
 //! An operator changes the member list during the faults, and every node must list each acknowledged change (R26).
 //!
-//! The added members are learners that never start, so that the voters stay those of the scenario. Calls do not overlap, so a
+//! The added members are learners that never start; `operator.rs` replaces and moves those that run. Calls do not overlap, so a
 //! list is linearizable if each member is in its last confirmed state, or in that of a later call whose outcome is unknown.
 
 use super::client::{TIMEOUT_MS, accepting};
@@ -11,6 +11,9 @@ use netsy_node::{MemberInfo, Node};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// How the URLs of the added members begin.
+const ADDED: &str = "http://added-";
+
 /// A member's peer URLs. The first one identifies it, and there are none while it is not listed.
 type Urls = Vec<String>;
 
@@ -18,8 +21,9 @@ type Urls = Vec<String>;
 type Model = BTreeMap<String, Vec<Urls>>;
 
 pub(super) async fn run(world: Arc<World>) {
-    let machines = || (0..world.scenario.nodes).map(network::url);
-    let mut model: Model = machines().map(|url| (url.clone(), vec![vec![url]])).collect();
+    let is_modelled = |url: &String| !world.scenario.changes_members() || url.starts_with(ADDED);
+    let machines = (0..world.scenario.nodes).map(network::url).filter(is_modelled);
+    let mut model: Model = machines.map(|url| (url.clone(), vec![vec![url]])).collect();
     for call in 0.. {
         sleep(world.between((100, 900))).await;
         // A recovery may discard any change.
@@ -28,11 +32,13 @@ pub(super) async fn run(world: Arc<World>) {
         }
         let Some(reader) = world.pick(&world.started()) else { continue };
         let Some(listed) = on(&reader, list).await else { continue };
-        check(&world, &mut model, &listed);
+        let modelled = listed.iter().filter(|member| member.peer_urls.first().is_none_or(is_modelled));
+        check(&world, &mut model, &modelled.cloned().collect::<Vec<_>>());
         let (Some(primary), Some(member)) = (world.primary(), world.pick(&listed)) else { continue };
-        let (first, other) = (member.peer_urls[0].clone(), format!("http://added-{call}:2380"));
+        let (first, other) = (member.peer_urls[0].clone(), format!("{ADDED}{call}:2380"));
         let (id, key, urls) = match world.between((0, 2)) {
             0 if listed.len() < world.scenario.nodes + 3 => (None, other.clone(), vec![other]),
+            _ if !is_modelled(&first) => continue,
             1 if member.learner => (Some(member.id), first, vec![]),
             _ => (Some(member.id), first.clone(), vec![first, other]),
         };
@@ -45,7 +51,7 @@ pub(super) async fn run(world: Arc<World>) {
     }
 }
 
-async fn on<T, F>(process: &Arc<Process>, call: impl FnOnce(Node) -> F) -> Option<T>
+pub(crate) async fn on<T, F>(process: &Arc<Process>, call: impl FnOnce(Node) -> F) -> Option<T>
 where
     T: Send + 'static,
     F: Future<Output = Option<T>> + Send + 'static,
@@ -55,7 +61,7 @@ where
     process.run(within(TIMEOUT_MS, call(node))).await.flatten().flatten()
 }
 
-async fn list(node: Node) -> Option<Vec<MemberInfo>> {
+pub(crate) async fn list(node: Node) -> Option<Vec<MemberInfo>> {
     node.read_index().await.ok()?;
     node.members_linearizable().await.ok()
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod client;
-mod members;
+pub(crate) mod members;
 mod requests;
 pub(crate) mod watcher;
 
