@@ -181,7 +181,10 @@ one_run() {
 }
 
 undelete_definition() {
-  kubectl delete crd/dbs.example.com && netsy undelete --crd dbs.example.com --yes && within 60 is_as_before
+  local uid
+  jq -n '{apiVersion: "example.com/v1", kind: "Db", metadata: {name: "db", namespace: "other"}}' | create &&
+    uid="$(kubectl get --namespace=other db db -o 'jsonpath={.metadata.uid}')" && kubectl delete crd/dbs.example.com &&
+    netsy undelete --crd dbs.example.com --yes && within 60 prints "$uid" kubectl get --namespace=other db db -o 'jsonpath={.metadata.uid}'
 }
 
 trial() {
@@ -191,6 +194,7 @@ trial() {
   [[ "$name" != plain ]] || runs=$plain_runs
   check "$name: three members, the API server and the controllers start" start_cluster || return
   start_load
+  check "$name: a deleted CRD comes back with its resources" undelete_definition || return
   for ((run = 1; run <= runs; run++)); do
     shop=shop-$run
     one_run || return
@@ -200,7 +204,6 @@ trial() {
     shop=shop-$run
     check "$name $run: at least $settle s later, all are still there" is_as_before
   done
-  check "$name: a deleted CRD comes back with its resources" undelete_definition
   check "$name: every write in the other namespace succeeded" load_succeeded
 }
 
