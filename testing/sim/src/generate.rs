@@ -427,6 +427,7 @@ impl Scenario {
             clients: rng.range(8, 14) as usize,
             clients_from: 0,
             requests: vec![],
+            plan: None,
             watchers: rng.range(1, 3) as usize,
             think_time_max: *rng.pick(&[20, 50, 200]).unwrap_or(&50),
             keys: *rng.pick(&[3, 8, 30]).unwrap_or(&8),

@@ -167,6 +167,7 @@ async fn direct(world: &Arc<World>) -> RunResult {
         _ => None,
     };
     let (puts, put_keys) = world.clients.lock().ops.iter().filter_map(acknowledged).unzip();
+    workload::plan::check(world);
     history::check(world, states);
     RunResult { halted, puts, put_keys, settled_ms, ..RunResult::default() }
 }

@@ -292,6 +292,8 @@ pub struct Scenario {
     pub clients_from: u64,
     /// Scripted requests, as (time, node, request).
     pub requests: Vec<(u64, usize, Request)>,
+    /// A scripted plan, as (time, node, number of keys that it creates).
+    pub plan: Option<(u64, usize, usize)>,
     pub watchers: usize,
     /// The longest pause between a client's operations.
     pub think_time_max: u64,
@@ -368,6 +370,7 @@ impl Scenario {
             clients: 4,
             clients_from: 0,
             requests: vec![],
+            plan: None,
             watchers: 1,
             think_time_max: 60,
             keys: 8,

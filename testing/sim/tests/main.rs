@@ -9,6 +9,7 @@ mod guarantees;
 mod mistakes;
 mod mutants;
 mod outages;
+mod plans;
 mod rules;
 mod scenarios;
 mod staged;

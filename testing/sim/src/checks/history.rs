@@ -144,8 +144,8 @@ fn streams(watches: &[WatchRecord], wanted: impl Fn(i64) -> bool) -> Vec<WatchRe
 }
 
 fn events(entry: &Entry) -> impl Iterator<Item = Event> {
-    let mod_revision = entry.revision.0;
-    entry.mutations.iter().filter(|mutation| mutation.is_key_change()).filter_map(move |mutation| {
+    entry.numbered().filter(|(.., mutation)| mutation.is_key_change()).filter_map(|(revision, _, mutation)| {
+        let mod_revision = revision.0;
         let (kind, kv) = match mutation.clone() {
             Mutation::Put { key, value, create_revision, version, lease } => (
                 EventType::Put,

@@ -155,7 +155,7 @@ impl ObjectChecks {
 /// Whether `rows` are mutations of `entries`, and give the same keys at every revision from `compacted` on.
 fn check_rows(rows: &[Row], entries: &[Arc<Entry>], compacted: Revision) -> Checked {
     let log: Vec<_> =
-        entries.iter().flat_map(|entry| entry.mutations.iter().map(|mutation| (entry.revision, mutation))).collect();
+        entries.iter().flat_map(|entry| entry.numbered().map(|(revision, _, mutation)| (revision, mutation))).collect();
     let logged = |row: &Row| log.get(row.position.0 as usize - 1).copied();
     if let Some(row) = rows.iter().find(|row| logged(row) != Some((row.revision, &row.mutation))) {
         return Err(format!("{row:?} differs from the log's {:?}", logged(row)).into());

@@ -3,6 +3,7 @@
 pub(crate) mod auth;
 pub(crate) mod client;
 pub(crate) mod members;
+pub(crate) mod plan;
 mod requests;
 pub(crate) mod watcher;
 
@@ -48,6 +49,9 @@ pub(crate) fn start(world: &Arc<World>) {
     for number in 0..scenario.watchers {
         world.clients.lock().watchers.push(watcher::Watcher::new(number));
         world.spawn(|world| watcher::run(world, number));
+    }
+    if let Some((at, machine, keys)) = scenario.plan {
+        world.spawn(|world| plan::send(world, at, machine, keys));
     }
     if scenario.member_calls {
         world.spawn(members::run);
