@@ -372,6 +372,22 @@ fn disks_with_the_only_copy_of_writes_wait_for_an_operator() {
     }
 }
 
+/// The rollback hides a start of node 1 that its backup has not seen. The clone's request makes the Primary check the bucket.
+#[test]
+fn a_registration_that_was_written_again_exposes_a_backup() {
+    let faults = [
+        (3_000, Fault::MoveTo { node: 0 }),
+        (4_000, Fault::Backup { node: 1 }),
+        (4_000, Fault::CopyBucket),
+        (4_000, Fault::Crash { node: 1, down: 200, disk: DiskFate::Kept }),
+        lose(Loss::RegistrationRollback),
+        (AT + 1_000, Fault::CloneDisk { node: 0, renamed: false }),
+        (AT + 5_000, Fault::TrustedImage { node: 1, down: 200 }),
+    ];
+    assert_eq!(clean(scenario(3, &faults)).count("database_is_backup"), 1);
+    assert_eq!(run(scenario(3, &faults), Some(Mutant::LostRegistrationStays), false).count("database_is_backup"), 0);
+}
+
 #[test]
 fn an_empty_disk_that_starts_first_on_an_emptied_prefix_does_not_block_the_refill() {
     for (listed, moves) in [(true, false), (false, false), (false, true)] {

@@ -65,8 +65,7 @@ const SEEDS: &[(Mutant, u64)] = &[
 ];
 
 /// Races that no known seed catches. They show where the simulator's faults or checks are too weak.
-const UNCAUGHT: &[Mutant] =
-    &[Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate, Mutant::LostRegistrationStays];
+const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
 
 /// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[
@@ -178,6 +177,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::ReusedTermTrusted,
     Mutant::OlderDiskAdmitted,
     Mutant::RegistrationOverridesList,
+    Mutant::LostRegistrationStays,
     Mutant::EndpointIgnored,
     Mutant::NewPlaceUnchecked,
     Mutant::CopiesVouch,

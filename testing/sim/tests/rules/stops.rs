@@ -3,6 +3,7 @@
 use crate::rules::bench::{Bench, manifest, node, process, run};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::config::Settings;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{Event, StoreResult};
 use netsy_protocol::message::{Message, NodeReport, TransferReason};
@@ -61,6 +62,20 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
 pub fn undone(bench: &Bench) -> &str {
     let stopped = bench.seen.iter().find_map(|c| if let Command::Stopped { undone } = c { Some(undone) } else { None });
     stopped.expect("it has stopped")
+}
+
+#[test]
+fn a_primary_that_times_out_reports_only_entries_that_are_not_uploaded() {
+    for (hold_uploads, text) in [(true, "entries after 10 may not be"), (false, "every entry is uploaded")] {
+        let mut bench = Bench::new(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None);
+        bench.advance(5_000);
+        // The swap that empties the voters fails, and the read that would settle it gets no response.
+        (bench.hold_uploads, bench.read_only, bench.hold_reads) = (hold_uploads, true, true);
+        assert!(bench.append(11));
+        bench.handle(Event::Stop);
+        bench.advance(Settings::default().drain_timeout + 100);
+        assert!(undone(&bench).contains(text), "{}", undone(&bench));
+    }
 }
 
 #[test]
