@@ -6,10 +6,30 @@
 #![allow(unsafe_code, reason = "implements the global allocator")]
 
 use libmimalloc_sys as mi;
+use netsy_runtime::activity;
 use std::alloc::{GlobalAlloc, Layout};
+use std::time::Duration;
 
 /// The alignment of every allocation of at least this size (`MI_MAX_ALIGN_SIZE`).
 const ALIGN: usize = 16;
+
+/// How often an idle process returns its free memory.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+
+unsafe extern "C" {
+    /// The crate declares it only with a feature that would compile more of mimalloc's interface.
+    safe fn mi_collect(force: bool);
+}
+
+/// Returns free memory to the system while the process is idle. mimalloc does that only in the course of later allocations.
+pub(crate) async fn release_while_idle() {
+    loop {
+        tokio::time::sleep(RELEASE_INTERVAL).await;
+        if activity::is_idle() {
+            mi_collect(true);
+        }
+    }
+}
 
 /// mimalloc, without its Rust wrapper. The wrapper always requests an explicit alignment, although almost nothing needs
 /// more than the default. If no free block is available, that takes a slower path and a larger block, and also makes

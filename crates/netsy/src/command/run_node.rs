@@ -96,6 +96,7 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;
     let result = runtime.block_on(async {
         command.watch_certificates();
+        tokio::spawn(crate::memory::release_while_idle());
         let traces = Traces::start(&launch.cluster.cluster_id, command.name())?;
         // A command may spawn local tasks.
         let ended = LocalSet::new().run_until(until_end(launch, command, &Process { welcome })).await;
