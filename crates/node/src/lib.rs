@@ -18,6 +18,7 @@
 //! | `replication` | Replication streams |
 //! | `archive` | Uploads to the object log, and loading from it |
 //! | `driver` | Sole owner of the engine and the role; executes the engine's commands |
+//! | `latency` | The voters' latencies, and moving leadership to the fastest |
 //! | `read` | Reads and the response budget |
 //! | `propose` | Admits a write and waits for its commit |
 //! | `lease` | Lease grants, renewals and expiry |
@@ -45,6 +46,7 @@ mod driver;
 mod error;
 mod host;
 mod integrity;
+mod latency;
 mod lease;
 mod lifecycle;
 mod log;

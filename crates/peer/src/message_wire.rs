@@ -3,10 +3,20 @@
 use crate::engine_wire::{self, InvalidMessage};
 use crate::{delegation_wire, witness_wire};
 use bytes::Bytes;
+use netsy_api::ids::Term;
+use netsy_protocol::message::Message;
 use netsy_protocol::step::PeerMessage;
+use prost::Message as _;
 
 pub use crate::delegation_wire::{decode_record, encode_record};
 pub use crate::witness_wire::{decode_stamps, encode_stamps};
+
+/// The field that follows a `ReadIndexAsk` whose sender confirms a term. A release that does not know it ignores it.
+#[derive(prost::Message)]
+struct Confirms {
+    #[prost(uint64, tag = "97")]
+    term: u64,
+}
 
 /// Encodes a message.
 pub fn encode(message: &PeerMessage) -> Bytes {
@@ -14,6 +24,10 @@ pub fn encode(message: &PeerMessage) -> Bytes {
         PeerMessage::Core(message) => engine_wire::encode(message),
         PeerMessage::Witness(message) => witness_wire::encode(message),
         PeerMessage::Delegation(message) => delegation_wire::encode(message),
+        &PeerMessage::ConfirmingRead { id, session, term } => {
+            let request = engine_wire::encode(&Message::ReadIndexAsk { id, session });
+            [&request[..], &Confirms { term: term.0 }.encode_to_vec()].concat().into()
+        }
     }
 }
 
@@ -23,17 +37,23 @@ pub fn decode(bytes: Bytes) -> Result<PeerMessage, InvalidMessage> {
         Ok((64..80, _)) => witness_wire::decode(bytes).map(PeerMessage::Witness),
         Ok((80..96, _)) => delegation_wire::decode(bytes).map(PeerMessage::Delegation),
         Ok((19 | 20, _)) if let Some(message) = delegation_wire::decode_resting(bytes.clone()) => Ok(message.into()),
-        _ => engine_wire::decode(bytes).map(PeerMessage::Core),
+        _ => Ok(match engine_wire::decode(bytes.clone())? {
+            Message::ReadIndexAsk { id, session }
+                if let Ok(Confirms { term: term @ 1.. }) = Confirms::decode(bytes) =>
+            {
+                PeerMessage::ConfirmingRead { id, session, term: Term(term) }
+            }
+            message => message.into(),
+        }),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_api::ids::{Incarnation, NodeId, Session, Term};
+    use netsy_api::ids::{Incarnation, NodeId, Session};
     use netsy_protocol::delegation::{DelegationMessage, DelegationRecord};
     use netsy_protocol::manifest::ProcessId;
-    use netsy_protocol::message::Message;
     use netsy_protocol::witness::WitnessMessage;
 
     #[test]
@@ -63,6 +83,17 @@ mod tests {
         ] {
             let message = PeerMessage::from(message);
             assert_eq!(engine_wire::decode(encode(&message)), Ok(older));
+            assert_eq!(decode(encode(&message)), Ok(message));
+        }
+    }
+
+    #[test]
+    fn an_older_release_takes_a_confirming_read_for_a_plain_one() {
+        let (id, session) = (3, Session(8));
+        let (message, plain) =
+            (PeerMessage::ConfirmingRead { id, session, term: Term(7) }, Message::ReadIndexAsk { id, session });
+        assert_eq!(engine_wire::decode(encode(&message)), Ok(plain.clone()));
+        for message in [message, plain.into()] {
             assert_eq!(decode(encode(&message)), Ok(message));
         }
     }

@@ -30,6 +30,9 @@ impl ReleasedOutputs {
             Output::Command(command) => command,
             Output::Send(to, PeerMessage::Core(message)) => Command::Send { to, message },
             Output::Send(to, PeerMessage::Witness(message)) => return self.witness_messages.push_back((to, message)),
+            Output::Send(to, PeerMessage::ConfirmingRead { id, session, .. }) => {
+                Command::Send { to, message: crate::message::Message::ReadIndexAsk { id, session } }
+            }
             Output::Note { seq, promised, note } => {
                 if let Note::Stamps(stamps) = note {
                     self.unsaved_stamps = Some(stamps);

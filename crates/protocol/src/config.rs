@@ -113,6 +113,8 @@ pub(crate) struct Config {
     pub(crate) may_rest: bool,
     /// A revocation waits for the driver's test of the bucket.
     pub(crate) tests_bucket: bool,
+    /// A replica applies entries that are not durable yet.
+    pub(crate) applies_unstored: bool,
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 

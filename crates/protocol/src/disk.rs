@@ -83,8 +83,8 @@ impl Disk {
 impl Engine {
     /// Makes a Primary with a full or stalled disk give up leadership.
     ///
-    /// The other voters could commit writes without this disk, but no entry is created while the log thread is blocked
-    /// on it. The election does not need this node's promise.
+    /// The other voters commit writes without this disk, but only until the entries that wait for it reach their
+    /// bound. The election does not need this node's promise.
     pub(crate) fn tick_disk(&mut self) {
         let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
         let (full, stalled) = self.disk.check(now, self.log.first_pending(), interval, &mut self.outbox);

@@ -98,6 +98,7 @@ impl Engine {
             keeps_vote,
             may_rest,
             tests_bucket,
+            applies_unstored,
             log_end,
             unregistered,
             mutant,
@@ -134,6 +135,7 @@ impl Engine {
                 keeps_vote,
                 may_rest,
                 tests_bucket,
+                applies_unstored,
                 mutant,
             },
         };
@@ -253,6 +255,9 @@ impl Engine {
             PeerMessage::Core(message) => self.on_message(from, message),
             PeerMessage::Witness(message) => self.on_witness_message(from, message),
             PeerMessage::Delegation(message) => self.on_delegation_message(from, message),
+            PeerMessage::ConfirmingRead { id, session, term } => {
+                self.on_read_index_request(from, id, session, Some(term))
+            }
         }
     }
 
@@ -295,10 +300,7 @@ impl Engine {
                 }
             }
             Message::HigherTerm { term, exists } => self.on_higher_term(term, exists),
-            Message::ReadIndexAsk { id, session } => match self.read_handler() {
-                Some(mut handler) => handler.on_read_index_request(from, id, session),
-                None => self.outbox.send(&from, Message::ReadIndexRefused { id }),
-            },
+            Message::ReadIndexAsk { id, session } => self.on_read_index_request(from, id, session, None),
             Message::ReadIndex { id, term, index } => self.on_read_index(id, index, term),
             Message::ReadIndexRefused { id } => self.reads.on_refused(self.now, id),
             Message::Leave { process } => self.on_leave(from, process),

@@ -160,6 +160,11 @@ mutants! {
     PromiseShared "R17: a voter promises one term to two elections by the voters";
     ElectorSharesTerms "R17: the Elector uses a term that the voters may use too";
     CountsEarlierTerms "R17: copies commit inherited entries before the no-op";
+    AppliesBeforeTruncation "R8: a replica applies entries while its database still has those that they replace";
+    UnstoredValuesEvicted "R8: a replica evicts the values of entries that it has applied but not stored";
+    RequestConfirmsBelowPromise "R9: a voter's request counts as a confirmation although it has promised a later term";
+    LearnerRequestConfirms "R9: the request of a node without a vote counts as a confirmation";
+    LastPrimaryKeepsBacklog "R21: the last Primary empties the voters before its disk has its whole log";
     RollbackBeforeApply "race: a deposed Primary rolls its state back without first applying what was committed";
     DeposedSendsNewCommit "race: a deposed Primary sends entries of its own term with the commit index that it learned from its successor";
     CompactionDeletesFromSnapshot "race: a compaction of the previous state continues to delete rows after a snapshot has replaced the database";

@@ -9,7 +9,7 @@ use crate::event::{CallId, Event, LocalSeq, StreamId};
 use crate::manifest::Manifest;
 use crate::message::Message;
 use crate::witness::{Stamp, WitnessMessage};
-use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Nonce, Term};
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Nonce, Session, Term};
 
 /// Everything that an engine starts from.
 #[derive(Clone, Debug)]
@@ -28,6 +28,8 @@ pub struct Boot {
     pub may_rest: bool,
     /// The driver responds to [`Output::TestBucket`], which then precedes every revocation.
     pub tests_bucket: bool,
+    /// The driver can apply entries that are not durable yet (R8).
+    pub applies_unstored: bool,
     /// An entry that the object log held when this process started. The voters' disks cannot lead without it (R25).
     pub log_end: LogIndex,
     /// The boot counter of a process that has not registered (R11). Every store call must then fail until
@@ -47,6 +49,7 @@ impl From<Start> for Boot {
             keeps_vote: false,
             may_rest: false,
             tests_bucket: false,
+            applies_unstored: false,
             log_end: LogIndex(0),
             unregistered: None,
             mutant: None,
@@ -63,6 +66,8 @@ pub enum PeerMessage {
     Witness(WitnessMessage),
     /// R15 to R18.
     Delegation(DelegationMessage),
+    /// A [`Message::ReadIndexAsk`] whose sender confirms `term` for the reads that it serves (R9).
+    ConfirmingRead { id: u64, session: Session, term: Term },
 }
 
 impl From<Message> for PeerMessage {

@@ -28,6 +28,16 @@ fn simulated_boot_clock() -> Clock {
     Clock::Boot
 }
 
+/// The CPU time that this process has used. A simulated one uses none.
+#[doc(hidden)]
+pub fn process_cpu_time() -> Duration {
+    if simulation::is_active() {
+        return Duration::ZERO;
+    }
+    let time = rustix::time::clock_gettime(ClockId::ProcessCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
 /// Wall-clock time since 1970, or zero if the clock is set earlier. It can jump in both directions.
 pub fn unix_time() -> Duration {
     match simulation::current() {

@@ -2,6 +2,7 @@
 
 use crate::auth::certificate::Certificate;
 use bytes::Bytes;
+use netsy_api::ids::{Session, Term};
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
 use std::net::{IpAddr, SocketAddr};
@@ -69,6 +70,8 @@ pub(crate) struct RequestContext {
     pub(crate) started: Instant,
     /// Another node forwarded it, and counts it in its metrics.
     pub(crate) forwarded: bool,
+    /// The process that forwarded a lease renewal, and the term that it will confirm.
+    pub(crate) confirmer: Option<Box<(Session, Term)>>,
     /// The earlier of the client's and the server's deadlines.
     pub(crate) deadline: Instant,
     /// The client's deadline, which alone limits a long read.
@@ -109,6 +112,7 @@ mod tests {
         RequestContext {
             started: now,
             forwarded: false,
+            confirmer: None,
             deadline: now,
             client_deadline: None,
             require_leader: false,

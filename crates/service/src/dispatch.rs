@@ -127,6 +127,7 @@ impl Service {
         Ok(RequestContext {
             started,
             forwarded: false,
+            confirmer: None,
             deadline,
             client_deadline,
             require_leader,

@@ -98,6 +98,9 @@ pub(crate) async fn move_leader(
         if primary != name {
             return Err(late());
         }
+    } else {
+        // This only keeps leadership here for a while, so its failure does not matter.
+        let _ = until(cx.deadline, timed_out, node.move_primary(Some(node.identity().node_id.clone()))).await;
     }
     Ok(Body::of(&MoveLeaderResponse { header: None }))
 }

@@ -174,6 +174,9 @@ impl World {
                 let newest = store.objects.keys().rfind(is_part).cloned();
                 return newest.and_then(|key| store.objects.remove(&key)).is_some();
             }
+            Fault::StallSync { node, length } => self.machine(node).faults.stalled_sync = length,
+            Fault::SlowLink { node, length, by } => self.machine(node).faults.slow_link = (until(length), by),
+            Fault::SlowLinkOfPrimary { length, by } => return on_primary(&|node| Fault::SlowLink { node, length, by }),
             Fault::SlowDisk { node, length } => extend(&mut self.machine(node).faults.slow_disk, length),
             Fault::FullDisk { node, length } => extend(&mut self.machine(node).faults.full_disk, length),
             Fault::DiskError { node } => self.machine(node).faults.disk_error = true,

@@ -21,6 +21,7 @@ impl Scenario {
         let mut scenario = Self::mixed(seed);
         let voters_elect = seed % 32 >= 16;
         match seed % 16 {
+            _ if matches!(seed % 32, 7 | 25 | 28) => scenario.focus_on_slow_members(&mut rng),
             3 | 11 if voters_elect => return scenario.losing_objects_amid_failures(&mut rng),
             7 if voters_elect => return scenario.losing_objects_amid_mistakes(&mut rng),
             14 if voters_elect => return scenario.changing_members(&mut rng),
@@ -256,6 +257,39 @@ impl Scenario {
             self.faults.push((at - 1_000, Fault::Stall { node, work, length: 400 }));
             self.faults.push((at, Fault::Stall { node, work, length: rng.range(8_000, 11_000) }));
             self.faults.push((at + 1_500, Fault::Isolate { node, length: rng.range(4_500, 6_000) }));
+        }
+    }
+
+    /// Disks and links are slow or stall, so that nodes apply more than they have stored when they or the Primary fail.
+    fn focus_on_slow_members(&mut self, rng: &mut Rng) {
+        let nodes = self.nodes.max(3);
+        (self.nodes, self.started, self.reboots) = (nodes, nodes, rng.chance(500));
+        self.settings.quorum = *rng.pick(&[-1, -1, -1, 1]).unwrap_or(&-1);
+        self.weather.slow_sync_ms = *rng.pick(&[(30, 80), (150, 250), (100, 1_500)]).unwrap_or(&(150, 250));
+        self.faults.clear();
+        // After an operator's transfer, no automatic one follows.
+        let (has_operator, mut at) = (rng.chance(300), rng.range(2_000, 4_000));
+        while at < self.calm_at + EXTENSION_MAX {
+            let (node, length, by) = (rng.below(nodes as u64) as usize, rng.range(1_000, 6_000), rng.range(20, 250));
+            let (down, disk) = (rng.range(20, 2_000), DiskFate::Kept);
+            let slow = match rng.below(8) {
+                0..=2 => Fault::SlowDisk { node, length },
+                3..=5 => Fault::StallSync { node, length: length / 2 },
+                6 => Fault::SlowLink { node, length, by },
+                _ => Fault::SlowLinkOfPrimary { length: length * 3, by },
+            };
+            let failure = match rng.below(12) {
+                0 | 1 => Fault::PowerLoss { node, down },
+                2 => Fault::Crash { node, down, disk },
+                3 => Fault::CrashPrimary { down, disk },
+                4 | 5 => Fault::IsolatePrimary { length: length / 2 },
+                6 => Fault::Stop { node, down },
+                7 => Fault::StopAll { down },
+                8 if has_operator => Fault::MoveTo { node },
+                _ => Fault::StallSync { node: (node + 1) % nodes, length: by },
+            };
+            self.faults.extend([(at, slow), (at + rng.range(100, 1_000), failure)]);
+            at += rng.range(800, 3_000);
         }
     }
 

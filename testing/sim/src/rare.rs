@@ -98,6 +98,8 @@ pub const RARE: &[&str] = &[
     // Clients.
     "watch compacted",
     "auth enabled",
+    // Slow members.
+    "slow_primary_replaced",
 ];
 
 /// About one run in a thousand reaches these.

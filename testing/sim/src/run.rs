@@ -43,6 +43,8 @@ pub struct RunResult {
     pub puts: Vec<u64>,
     /// Their keys, in the same order.
     pub put_keys: Vec<bytes::Bytes>,
+    /// Every operation of the clients.
+    pub history: Vec<Op>,
     /// Milliseconds from the end of the faults until every node followed one Primary.
     pub settled_ms: Option<u64>,
     /// The final `cluster.json`.
@@ -167,9 +169,10 @@ async fn direct(world: &Arc<World>) -> RunResult {
         _ => None,
     };
     let (puts, put_keys) = world.clients.lock().ops.iter().filter_map(acknowledged).unzip();
+    let history = world.clients.lock().ops.clone();
     workload::plan::check(world);
     history::check(world, states);
-    RunResult { halted, puts, put_keys, settled_ms, ..RunResult::default() }
+    RunResult { halted, puts, put_keys, history, settled_ms, ..RunResult::default() }
 }
 
 /// Lasts until the scenario's end, and longer while there have been too few operations or faults.

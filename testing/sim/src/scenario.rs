@@ -96,6 +96,12 @@ pub enum Fault {
     StoreSlow { length: u64, by: u64 },
     /// A disk's syncs become very slow.
     SlowDisk { node: usize, length: u64 },
+    /// A disk's next sync takes `length`.
+    StallSync { node: usize, length: u64 },
+    /// Packets from and to a node take `by` milliseconds longer.
+    SlowLink { node: usize, length: u64, by: u64 },
+    /// Slows the links of the current Primary.
+    SlowLinkOfPrimary { length: u64, by: u64 },
     /// A disk's writes fail for lack of space.
     FullDisk { node: usize, length: u64 },
     /// The next write fails with an I/O error.

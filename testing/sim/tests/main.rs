@@ -12,4 +12,5 @@ mod outages;
 mod plans;
 mod rules;
 mod scenarios;
+mod slow_members;
 mod staged;

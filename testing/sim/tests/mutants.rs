@@ -70,6 +70,10 @@ const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot, Mutant::Sea
 /// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[
     Mutant::AckBeforeSync,
+    Mutant::AppliesBeforeTruncation,
+    Mutant::LastPrimaryKeepsBacklog,
+    Mutant::LearnerRequestConfirms,
+    Mutant::RequestConfirmsBelowPromise,
     Mutant::PromiseNotDurable,
     Mutant::PromiseBeforeSync,
     Mutant::PromiseOnce,
@@ -186,6 +190,8 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::DamagedRegistrationStops,
     Mutant::OlderDisksLead,
     Mutant::OnlyCopyQuarantined,
+    // In `slow_members.rs`.
+    Mutant::UnstoredValuesEvicted,
 ];
 
 #[test]
@@ -210,6 +216,7 @@ fn scripts() -> String {
     all += &read(directory.join("tests/mistakes.rs"));
     all += &read(directory.join("tests/disks_first.rs"));
     all += &read(directory.join("tests/staged.rs"));
+    all += &read(directory.join("tests/slow_members.rs"));
     all
 }
 

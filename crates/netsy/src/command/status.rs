@@ -130,6 +130,13 @@ fn problems(status: &Value) -> String {
     out
 }
 
+fn slow_nodes(status: &Value) -> String {
+    let line = |slow: &Value| {
+        printable::line(&format!("SLOW: node {}: {}", text(&slow["node"]), text(&slow["why"]))).to_string()
+    };
+    list(&status["slow"]).iter().map(|slow| format!("\n{}\n", line(slow))).collect()
+}
+
 pub(super) async fn fetch(node: &NodeArgs) -> anyhow::Result<Value> {
     let (endpoint, code, body) = node.get("/status").await?;
     let response: Option<Value> = serde_json::from_slice(&body).ok();
@@ -183,6 +190,7 @@ fn format_status(before: &Value, now: &Value) -> String {
     if !list(&now["trouble"]).is_empty() {
         out.push_str(&format!("\n{}", problems(now)));
     }
+    out.push_str(&slow_nodes(now));
     let head = ["NODE", "ROLE", "CONNECTED", "LAG", "UPLOAD LAG", "VERSION", "CLIENT URLS"];
     let nodes = list(&now["nodes"]).iter().map(|node| node_row(node, &now["seen_by"]));
     out.push_str(&format!("\n{}", aligned(std::iter::once(head.map(str::to_owned).to_vec()).chain(nodes).collect())));
@@ -492,6 +500,13 @@ mod tests {
     #[test]
     fn a_problem_cannot_control_the_terminal() {
         assert_eq!(problems(&json!({ "trouble": ["it's \u{1b}[2J"] })), "PROBLEM: it's \\u{1b}[2J\n");
+    }
+
+    #[test]
+    fn a_slow_node_is_named_with_its_reason() {
+        let status = json!({ "slow": [{ "node": "n2", "why": "its disk\u{1b}" }] });
+        assert_eq!(slow_nodes(&status), "\nSLOW: node n2: its disk\\u{1b}\n");
+        assert_eq!(slow_nodes(&json!({})), "", "an earlier release reports none");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::error::NodeError;
 use crate::lease::LeaseInfo;
 use crate::write::proposal::Written;
 use bytes::Bytes;
-use netsy_api::ids::{LeaseId, Revision};
+use netsy_api::ids::{LeaseId, Revision, Session, Term};
 use netsy_mvcc::auth::{AuthError, Caller};
 
 impl Node {
@@ -42,7 +42,24 @@ impl Node {
 
     /// Renews a lease. Returns its TTL in seconds, or `None` if it does not exist.
     pub async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<i64>, NodeError> {
-        self.0.leases.keep_alive(id).await
+        self.0.leases.keep_alive(id, None).await
+    }
+
+    /// Like [`Self::lease_keep_alive`]. `confirmer` is the replica that forwarded the renewal, and the term that it will
+    /// compare with its [`confirmed_term`](Self::confirmed_term) before it responds.
+    #[doc(hidden)]
+    pub async fn lease_keep_alive_with(
+        &self,
+        id: LeaseId,
+        confirmer: Option<(Session, Term)>,
+    ) -> Result<Option<i64>, NodeError> {
+        self.0.leases.keep_alive(id, confirmer).await
+    }
+
+    /// The term of the Primary whose leadership this replica would confirm now (R9).
+    #[doc(hidden)]
+    pub fn confirmed_term(&self) -> Option<Term> {
+        self.0.driver.confirmed_term()
     }
 
     /// The applied revision for a renewal's response. Unlike [`Self::revision`], it does not wait for a large write.

@@ -28,6 +28,7 @@ use crate::driver::Driver;
 use crate::error::{ChangeError, Ended, NodeError, Unavailable};
 use crate::host::Host;
 use crate::integrity::{Integrity, IntegrityStatus};
+use crate::latency::LatencyMonitor;
 use crate::lease::Leases;
 use crate::log::LocalLog;
 use crate::propose::Proposer;
@@ -72,6 +73,7 @@ pub(crate) struct Components {
     pub(crate) reader: Arc<Reader>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) leases: Arc<Leases>,
+    pub(crate) latency: Arc<LatencyMonitor>,
     pub(crate) row_deleter: Arc<RowDeleter>,
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) bucket_checker: Arc<BucketChecker>,

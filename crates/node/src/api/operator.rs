@@ -1,12 +1,11 @@
 //! Operator requests: the cluster view, leadership transfer, quorum settings (R10) and node removal.
 
 use crate::api::{Components, Node};
-use crate::driver::requests::OperatorRequest;
+use crate::driver::requests::{OperatorRequest, Rejection};
 use crate::error::ChangeError;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
 use netsy_objects::elections;
 use netsy_objects::manifest::Registration;
-use netsy_protocol::command::{NO_ELECTOR, NOT_CAUGHT_UP};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::status::Status;
@@ -21,24 +20,6 @@ const TRANSFER_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Cached registrations older than this are read again.
 const REGISTRATIONS_AGE_MAX: Duration = Duration::from_secs(1);
-
-/// Why the engine rejected a leadership transfer.
-enum Rejection {
-    NoElector,
-    NotCaughtUp,
-    Other,
-}
-
-impl Rejection {
-    /// The engine's released `Report::Declined` has only a text, so it exports the two that matter as constants.
-    fn of(why: &str) -> Self {
-        match why {
-            _ if why.ends_with(NO_ELECTOR) => Self::NoElector,
-            _ if why.ends_with(NOT_CAUGHT_UP) => Self::NotCaughtUp,
-            _ => Self::Other,
-        }
-    }
-}
 
 /// The last entry of a log, as far as it is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -187,6 +168,12 @@ impl Node {
     /// Returns the new Primary once it is known to serve. That is not `to` if `to` went down during its election. The
     /// error explains why this node remains Primary.
     pub async fn move_primary(&self, to: Option<NodeId>) -> Result<NodeId, String> {
+        let primary = self.transfer_leadership(to).await?;
+        self.0.latency.hold_for_operator(&primary).await;
+        Ok(primary)
+    }
+
+    async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<NodeId, String> {
         let me = &self.0.config.node_id;
         if self.is_primary() && to.as_ref() == Some(me) {
             return Ok(me.clone());

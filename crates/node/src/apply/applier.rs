@@ -1,4 +1,4 @@
-//! Applies entries on a replica, once the engine reports them as committed and durable (R8).
+//! Applies entries on a replica, once the engine reports them as committed (R8). They need not be durable here yet.
 //!
 //! Recent entries are kept in memory; others are read back from the local database. A dedicated thread applies them, so that
 //! receipts never wait for readers. A few small entries are applied by the caller, which is faster than waking the thread.
@@ -57,8 +57,8 @@ pub(crate) struct Applier {
 
 #[derive(Default)]
 struct Queue {
-    /// The newest durable entries that are not applied yet, consecutive.
-    pending: VecDeque<(Position, Arc<Entry>)>,
+    /// The newest entries that are not applied yet, consecutive.
+    pending: VecDeque<Arc<Entry>>,
     bytes: usize,
     /// Everything up to this index is to be applied.
     target: LogIndex,
@@ -72,7 +72,7 @@ struct Queue {
 }
 
 enum Step {
-    Apply(Vec<(Position, Arc<Entry>)>),
+    Apply(Vec<Arc<Entry>>),
     ReadBack { from: LogIndex, target: LogIndex },
     Load(localdb::LogEnd),
 }
@@ -86,9 +86,9 @@ enum StepError {
     Load(#[from] StartError),
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    #[error("entry {0} is committed and reported durable, but is not in the local database")]
+    #[error("entry {0} is reported as durable, but is not in the local database")]
     Missing(LogIndex),
-    #[error("entry {index} is at position {stored}, but the state has it at {applied}")]
+    #[error("entry {index} ends at position {stored}, but in the state at {applied}")]
     Misplaced { index: LogIndex, stored: Position, applied: Position },
 }
 
@@ -98,18 +98,18 @@ impl Applier {
         Self { state, local, config, queue, wake: Signal::default() }
     }
 
-    /// Keeps durable entries in memory until they are applied.
-    pub(crate) fn keep(&self, entries: Vec<(Position, Arc<Entry>)>) {
+    /// Keeps entries in memory until they are applied. Call it and [`truncate`](Self::truncate) in the engine's order.
+    pub(crate) fn keep(&self, entries: &[Arc<Entry>]) {
         let mut queue = self.queue.lock();
         if queue.leading {
             return;
         }
-        for (position, entry) in entries {
-            if queue.pending.back().is_some_and(|(_, last)| entry.index != last.index.next()) {
+        for entry in entries {
+            if queue.pending.back().is_some_and(|last| entry.index != last.index.next()) {
                 queue.clear();
             }
-            queue.bytes += entry_cost(&entry);
-            queue.pending.push_back((position, entry));
+            queue.bytes += entry_cost(entry);
+            queue.pending.push_back(entry.clone());
         }
         while queue.bytes > limit(PENDING_BYTES_MAX, 512) && queue.pending.len() > 1 {
             queue.pop_front();
@@ -119,7 +119,7 @@ impl Applier {
     /// Drops the entries after `last`, which the log no longer has.
     pub(crate) fn truncate(&self, last: LogIndex) {
         let mut queue = self.queue.lock();
-        while let Some((_, entry)) = queue.pending.pop_back_if(|(_, entry)| entry.index > last) {
+        while let Some(entry) = queue.pending.pop_back_if(|entry| entry.index > last) {
             queue.bytes -= entry_cost(&entry);
         }
     }
@@ -155,7 +155,7 @@ impl Applier {
         self.queue.lock().target
     }
 
-    /// Applies durable entries through `index`: before returning if they are few, otherwise on the thread.
+    /// Applies entries through `index`: before returning if they are few, otherwise on the thread.
     pub(crate) fn apply_through(&self, index: LogIndex, driver: &dyn ApplyEvents) {
         // The caller must not wait for readers.
         let is_locked = self.state.store.is_locked() || simulation::is_contended();
@@ -199,6 +199,11 @@ impl Applier {
         simulation::delay(Work::Apply).await;
         match step {
             Step::Apply(entries) => self.apply(&entries),
+            Step::ReadBack { from, .. } if self.local.wait_durable(from).await.is_err() => {
+                // The node has ended.
+                self.stop();
+                Ok(())
+            }
             Step::ReadBack { from, target } => match self.read_back(from, target) {
                 Ok(entries) => self.apply(&entries),
                 // A snapshot has replaced these entries in the meantime.
@@ -240,44 +245,45 @@ impl Applier {
         Ok(())
     }
 
-    fn read_back(&self, from: LogIndex, target: LogIndex) -> Result<Vec<(Position, Arc<Entry>)>, StepError> {
+    fn read_back(&self, from: LogIndex, target: LogIndex) -> Result<Vec<Arc<Entry>>, StepError> {
         let read = self.local.readers.entries_from(from, READ_BACK_BYTES)?;
         let upto = read.partition_point(|(_, e)| e.index <= target);
         if upto == 0 {
             return Err(StepError::Missing(from));
         }
-        Ok(read.into_iter().take(upto).map(|(position, entry)| (position, Arc::new(entry))).collect())
+        Ok(read.into_iter().take(upto).map(|(_, entry)| Arc::new(entry)).collect())
     }
 
-    fn apply(&self, entries: &[(Position, Arc<Entry>)]) -> Result<(), StepError> {
+    fn apply(&self, entries: &[Arc<Entry>]) -> Result<(), StepError> {
         for entries in entries.chunks(LOCKED_ENTRIES_MAX) {
             let mut events: Vec<Vec<Event>> = Vec::with_capacity(entries.len());
-            let Some((_, last)) = entries.last() else { continue };
+            let Some(last) = entries.last() else { continue };
             let index = last.index;
             let began = Instant::now();
-            observe(|| Observation::Applied { entries: entries.to_vec(), durable: self.local.durable_index() });
+            observe(|| Observation::Applied(entries.to_vec()));
+            let stored = self.local.durable_end();
             let compacted = {
                 let mut store = self.state.store.write();
-                for (position, entry) in entries {
+                for entry in entries {
                     if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
                         self.state.compactions.push(entry.index, revision);
                     }
                     let applied = store.apply(entry.clone())?;
-                    if applied.first_position != *position {
-                        let (index, stored, applied) = (entry.index, *position, applied.first_position);
-                        return Err(StepError::Misplaced { index, stored, applied });
+                    let end = Position(store.next_position().0 - 1);
+                    if entry.index == stored.index && end != stored.position {
+                        return Err(StepError::Misplaced { index: entry.index, stored: stored.position, applied: end });
                     }
                     events.push(applied.events);
                 }
                 store.set_visible(index);
-                // These entries are already in the local database.
+                // Values that are not stored yet stay in memory until a later step.
                 let end = Position(store.next_position().0 - 1);
-                store.written_through(end);
+                store.written_through(rules::evictable_through(end, stored.position));
                 store.compact_revision()
             };
             let metrics = &self.local.metrics.etcd;
             metrics.applied(began.elapsed());
-            entries.iter().for_each(|(_, entry)| metrics.operations.applied(entry));
+            entries.iter().for_each(|entry| metrics.operations.applied(entry));
             events.retain(|events| !events.is_empty());
             if !events.is_empty() {
                 self.state.hub.publish(events);
@@ -296,7 +302,7 @@ impl Queue {
     }
 
     fn pop_front(&mut self) {
-        if let Some((_, entry)) = self.pending.pop_front() {
+        if let Some(entry) = self.pending.pop_front() {
             self.bytes -= entry_cost(&entry);
         }
     }
@@ -321,7 +327,7 @@ impl Queue {
     }
 
     /// Takes the entries from `next` to the target if they are few, in memory, and no step is in progress.
-    fn take_few(&mut self, next: LogIndex) -> Option<Vec<(Position, Arc<Entry>)>> {
+    fn take_few(&mut self, next: LogIndex) -> Option<Vec<Arc<Entry>>> {
         if self.applying
             || self.leading
             || self.stopped
@@ -331,7 +337,7 @@ impl Queue {
             return None;
         }
         let (mut mutations, mut bytes) = (0, 0);
-        for (_, entry) in self.pending.iter().take_while(|(_, entry)| entry.index <= self.target) {
+        for entry in self.pending.iter().take_while(|entry| entry.index <= self.target) {
             mutations += entry.mutations.len();
             bytes += entry_cost(entry);
             if mutations > INLINE_MUTATIONS_MAX || bytes > INLINE_BYTES_MAX {
@@ -343,17 +349,17 @@ impl Queue {
 
     /// Drops the entries before `next`, and returns whether that one is in memory.
     fn starts_at(&mut self, next: LogIndex) -> bool {
-        while self.pending.front().is_some_and(|(_, entry)| entry.index < next) {
+        while self.pending.front().is_some_and(|entry| entry.index < next) {
             self.pop_front();
         }
-        self.pending.front().is_some_and(|(_, entry)| entry.index == next)
+        self.pending.front().is_some_and(|entry| entry.index == next)
     }
 
     /// Takes the entries through the target.
-    fn take(&mut self) -> Vec<(Position, Arc<Entry>)> {
-        let count = self.pending.partition_point(|(_, entry)| entry.index <= self.target);
+    fn take(&mut self) -> Vec<Arc<Entry>> {
+        let count = self.pending.partition_point(|entry| entry.index <= self.target);
         let taken: Vec<_> = self.pending.drain(..count).collect();
-        self.bytes -= taken.iter().map(|(_, entry)| entry_cost(entry)).sum::<usize>();
+        self.bytes -= taken.iter().map(|entry| entry_cost(entry)).sum::<usize>();
         taken
     }
 }
@@ -377,20 +383,20 @@ mod tests {
         let entry = |index: u64, mutations: usize| {
             let mutations = vec![Mutation::Delete { key: "k".into() }; mutations];
             let (term, time, revision) = (Term(1), UnixMillis(0), Revision(index as i64));
-            (Position(index), Arc::new(Entry { index: LogIndex(index), term, time, revision, mutations }))
+            Arc::new(Entry { index: LogIndex(index), term, time, revision, mutations })
         };
         let state = |target| {
             let pending = VecDeque::from([entry(4, 1), entry(5, 1), entry(6, 1), entry(7, INLINE_MUTATIONS_MAX)]);
-            let bytes = pending.iter().map(|(_, e)| entry_cost(e)).sum();
+            let bytes = pending.iter().map(|e| entry_cost(e)).sum();
             Queue { pending, bytes, target: LogIndex(target), ..Queue::default() }
         };
         let taken = |state: &mut Queue, next| {
             let taken = state.take_few(LogIndex(next));
-            taken.map(|entries| entries.iter().map(|(_, e)| e.index.0).collect::<Vec<_>>())
+            taken.map(|entries| entries.iter().map(|e| e.index.0).collect::<Vec<_>>())
         };
         let mut little = state(6);
         assert_eq!(taken(&mut little, 5), Some(vec![5, 6]));
-        assert_eq!(little.bytes, entry_cost(&entry(7, INLINE_MUTATIONS_MAX).1), "what is left");
+        assert_eq!(little.bytes, entry_cost(&entry(7, INLINE_MUTATIONS_MAX)), "what is left");
         assert_eq!(taken(&mut state(7), 5), None, "too much");
         assert_eq!(taken(&mut state(7), 7), Some(vec![7]));
         assert_eq!(taken(&mut state(6), 3), None, "not at hand");

@@ -1,8 +1,16 @@
-//! What must stop when a snapshot replaces the local database under work in progress.
+//! What the applied state may expect of the local database, which can lag behind it or be replaced by a snapshot.
 
 use super::store::{Generation, ReadEpoch, SharedStore};
-use netsy_api::ids::LogIndex;
+use netsy_api::ids::{LogIndex, Position};
 use netsy_runtime::simulation::is_mutant;
+
+/// R8: a value may leave memory once it is `stored`. Rows beyond the `applied` ones may still be truncated.
+pub(super) fn evictable_through(applied: Position, stored: Position) -> Position {
+    if is_mutant("UnstoredValuesEvicted") {
+        return applied;
+    }
+    applied.min(stored)
+}
 
 /// Entries up to the end of an `installed` snapshot are gone from the database, and need no applying.
 pub(super) fn is_in_snapshot(index: LogIndex, installed: LogIndex) -> bool {

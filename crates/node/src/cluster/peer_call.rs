@@ -9,6 +9,7 @@ pub(crate) enum PeerCall {
     Digest,
     Health,
     LastChunk,
+    Latency,
     /// The body is a key ID as text. The response is empty once the peer has that key and has read the manifest again,
     /// and otherwise says why not.
     LoadKey,
@@ -19,12 +20,13 @@ pub(crate) enum PeerCall {
 }
 
 impl PeerCall {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::CheckEtcd,
         Self::Clock,
         Self::Digest,
         Self::Health,
         Self::LastChunk,
+        Self::Latency,
         Self::LoadKey,
         Self::PrimaryView,
         Self::RefreshMembership,
@@ -40,6 +42,7 @@ impl PeerCall {
             Self::Digest => "/netsy.peer.Integrity/Digest",
             Self::Health => "/netsy.peer.Status/Health",
             Self::LastChunk => "/netsy.peer.Transfer/LastChunk",
+            Self::Latency => "/netsy.peer.Status/Latency",
             Self::LoadKey => "/netsy.peer.Encryption/LoadKey",
             Self::PrimaryView => "/netsy.peer.Status/PrimaryView",
             Self::RefreshMembership => "/netsy.peer.Membership/Refresh",

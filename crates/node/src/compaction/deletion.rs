@@ -168,7 +168,7 @@ impl RowDeleter {
                         localdb::Batch { delete: &delete, visible_index: Some(visible), ..localdb::Batch::default() };
                     let before = readers.footprint();
                     db.commit(&batch)?;
-                    // On this thread, so that no write is checked against the quota in between.
+                    // At once, because the quota counts too little until then.
                     let freed = footprint.min(before.saturating_sub(readers.footprint()));
                     metrics.usage.deleted(freed);
                     Ok::<_, localdb::Error>(Some((started.elapsed(), freed)))

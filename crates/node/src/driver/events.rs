@@ -12,7 +12,7 @@ use crate::log::term_starts::TermStart;
 use crate::replication::StreamEvents;
 use crate::write::LogEvents;
 use crate::write::primary::Primary;
-use crate::write::queue::Payload;
+use crate::write::queue::{Op, Payload};
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 use netsy_api::log::Entry;
@@ -34,8 +34,9 @@ impl LogEvents for Driver {
         self.query(|engine, _| engine.may_create(term))
     }
 
-    fn appended(&self, term: Term, last: LogIndex) -> Result<LocalSeq, NotPrimary> {
-        self.step(|engine, now| engine.appended(now, term, last))
+    fn appended(&self, term: Term, last: LogIndex, store: Op) -> Result<(), NotPrimary> {
+        let queue = &self.workers.log_thread.queue;
+        self.step(|engine, now| engine.appended(now, term, last).map(|seq| queue.push_quietly(seq, store)))
     }
 
     fn durable(&self, seq: LocalSeq) {

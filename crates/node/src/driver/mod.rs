@@ -267,6 +267,12 @@ impl Driver {
                     continue;
                 }
             };
+            // The engine may have them applied before they are stored.
+            match &op {
+                Op::Store(entries) => self.workers.applier.keep(entries),
+                Op::Truncate(after) => self.workers.applier.truncate(*after),
+                _ => {}
+            }
             queued.wakes_log_thread |= local.push(seq, op);
             queued.last_local = Some(seq);
         }

@@ -5,7 +5,7 @@ use crate::driver::{Context, Driver};
 use crate::error::{NodeError, Unavailable};
 use crate::telemetry::trace;
 use crate::write::primary::Primary;
-use netsy_api::ids::{LogIndex, Term};
+use netsy_api::ids::{LogIndex, Session, Term};
 use netsy_protocol::read::{ReadStart, ReadTicket};
 use netsy_runtime::simulation::is_mutant;
 use std::sync::atomic::Ordering;
@@ -136,6 +136,16 @@ impl Driver {
             }
         }
         Err(Unavailable::TimedOut.into())
+    }
+
+    /// The term of the Primary that this replica would confirm now.
+    pub(crate) fn confirmed_term(&self) -> Option<Term> {
+        self.query(|engine, _| engine.confirmed_term())
+    }
+
+    /// Whether this node leads `term`, and a confirmation by the replica with this `session` would complete a quorum.
+    pub(crate) fn is_confirmed_with(&self, session: Session, term: Term) -> bool {
+        self.query(|engine, _| engine.is_confirmed_with(session, term)) && !self.context.host.has_panicked()
     }
 
     /// Whether the engine still leads `term`. The role follows it with a delay.

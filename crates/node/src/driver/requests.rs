@@ -5,6 +5,7 @@ use crate::error::Stopping;
 use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
+use netsy_protocol::command::{NO_ELECTOR, NOT_CAUGHT_UP};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::Event;
 use netsy_protocol::status::Status;
@@ -25,6 +26,24 @@ pub(crate) enum OperatorRequest {
     SetElections(Elections),
     RemoveNode(NodeId),
     Recover { lost: Vec<NodeId> },
+}
+
+/// Why the engine rejected a leadership transfer.
+pub(crate) enum Rejection {
+    NoElector,
+    NotCaughtUp,
+    Other,
+}
+
+impl Rejection {
+    /// The engine's released `Report::Declined` has only a text, so it exports the two that matter as constants.
+    pub(crate) fn of(why: &str) -> Self {
+        match why {
+            _ if why.ends_with(NO_ELECTOR) => Self::NoElector,
+            _ if why.ends_with(NOT_CAUGHT_UP) => Self::NotCaughtUp,
+            _ => Self::Other,
+        }
+    }
 }
 
 impl Driver {

@@ -14,8 +14,8 @@ pub enum Observation {
     Created(Vec<(Position, Arc<Entry>)>),
     /// The Primary applied its entries through this index.
     Published(LogIndex),
-    /// A replica applied these entries while its database ended at `durable`.
-    Applied { entries: Vec<(Position, Arc<Entry>)>, durable: LogIndex },
+    /// A replica applied these entries.
+    Applied(Vec<Arc<Entry>>),
     /// The engine takes the log for durable through `reported`, and the database ends at `stored`.
     Durable { reported: LogIndex, stored: LogIndex },
     /// The Primary of `term` sent entries with this commit index.

@@ -23,7 +23,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal, Written};
 use bytes::Bytes;
-use netsy_api::ids::{LeaseId, LogIndex};
+use netsy_api::ids::{LeaseId, LogIndex, Session, Term};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{Outcome, Renewal, WriteRequest};
 use netsy_runtime::simulation::is_mutant;
@@ -80,16 +80,21 @@ impl Leases {
         Ok(granted)
     }
 
-    /// Renews a lease. Returns its TTL in seconds, or `None` if it does not exist.
-    pub(crate) async fn keep_alive(&self, id: LeaseId) -> Result<Option<i64>, NodeError> {
+    /// Renews a lease. Returns its TTL in seconds, or `None` if it does not exist. `confirmer` is the replica that
+    /// forwarded the renewal, and the term that it will confirm when it gets the response (R9).
+    pub(crate) async fn keep_alive(
+        &self,
+        id: LeaseId,
+        confirmer: Option<(Session, Term)>,
+    ) -> Result<Option<i64>, NodeError> {
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         let began = boot_millis();
-        let renewed = self.renew_confirmed(&primary, id).await?;
+        let renewed = self.renew_confirmed(&primary, id, confirmer).await?;
         if renewed.is_none() || self.renew_if_late(id, began) {
             return Ok(renewed);
         }
         // The lease expired while the renewal waited.
-        self.renew_confirmed(&primary, id).await
+        self.renew_confirmed(&primary, id, confirmer).await
     }
 
     /// Returns a lease's remaining time, and its keys if requested.
@@ -110,7 +115,12 @@ impl Leases {
     }
 
     /// Renews a lease and confirms the result: its TTL in seconds, or `None` if it does not exist.
-    async fn renew_confirmed(&self, primary: &Arc<Primary>, id: LeaseId) -> Result<Option<i64>, NodeError> {
+    async fn renew_confirmed(
+        &self,
+        primary: &Arc<Primary>,
+        id: LeaseId,
+        confirmer: Option<(Session, Term)>,
+    ) -> Result<Option<i64>, NodeError> {
         let (renewed, depends_on) = self.renew(primary, id).await?;
         // The lease's grant or revocation may not be committed yet (R8).
         tokio::select! {
@@ -119,7 +129,11 @@ impl Leases {
         () = primary.ended() => return Err(Unavailable::NotPrimary.into()),
         }
         // Confirm after renewing: a renewal by a deposed Primary has no effect.
-        self.driver.confirm_term(primary).await?;
+        if !confirmer
+            .is_some_and(|(session, term)| term == primary.term && self.driver.is_confirmed_with(session, term))
+        {
+            self.driver.confirm_term(primary).await?;
+        }
         Ok(renewed)
     }
 

@@ -23,6 +23,7 @@ pub(crate) struct LocalLog {
     /// Held to keep compaction from deleting rows during a read, or while a stable scan begins.
     pub(crate) deletions: AsyncMutex<()>,
     durable: watch::Sender<LogIndex>,
+    end: Mutex<localdb::LogEnd>,
     uploaded: watch::Sender<LogPoint>,
     runs: Mutex<Vec<localdb::TermRun>>,
     pub(crate) term_starts: TermStarts,
@@ -44,6 +45,7 @@ impl LocalLog {
             readers,
             deletions: AsyncMutex::default(),
             durable: watch::Sender::new(db.end().index),
+            end: Mutex::new(db.end()),
             uploaded: watch::Sender::new(uploaded),
             runs: Mutex::new(db.term_runs().to_vec()),
             term_starts,
@@ -60,6 +62,7 @@ impl LocalLog {
                 *known = runs.to_vec();
             }
         }
+        *self.end.lock() = db.end();
         let end = db.end().index;
         self.durable.send_if_modified(|durable| std::mem::replace(durable, end) != end);
     }
@@ -67,6 +70,11 @@ impl LocalLog {
     /// The last entry in the local database.
     pub(crate) fn durable_index(&self) -> LogIndex {
         *self.durable.borrow()
+    }
+
+    /// Like [`durable_index`](Self::durable_index), with that entry's last position.
+    pub(crate) fn durable_end(&self) -> localdb::LogEnd {
+        *self.end.lock()
     }
 
     pub(crate) async fn wait_durable(&self, index: LogIndex) -> Result<(), NodeError> {

@@ -34,7 +34,7 @@ pub(crate) struct Usage {
     measured: Mutex<Measured>,
     /// Estimated bytes of all entries that this process has accepted.
     accepted: AtomicU64,
-    /// The part of `accepted` that is stored, or never will be.
+    /// The part of `accepted` that is stored.
     committed: AtomicU64,
     /// The [footprint](Readers::footprint) of the rows that are released and not deleted yet.
     released: AtomicU64,
@@ -56,6 +56,10 @@ struct Measured {
     /// `committed` when the measurement began: a lower bound on what the measurement includes.
     counted: u64,
 }
+
+/// The entries that were accepted up to some moment.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Accepted(u64);
 
 /// A measurement in progress.
 pub(crate) struct Measuring(u64);
@@ -115,9 +119,19 @@ impl Usage {
         self.accepted.fetch_add(bytes, Ordering::SeqCst);
     }
 
-    /// Records that every entry accepted so far is stored, or never will be.
-    pub(crate) fn commit(&self) {
-        self.committed.store(self.accepted.load(Ordering::SeqCst), Ordering::SeqCst);
+    /// The entries accepted so far.
+    pub(crate) fn accepted(&self) -> Accepted {
+        Accepted(self.accepted.load(Ordering::SeqCst))
+    }
+
+    /// Forgets the entries that were accepted after `kept`.
+    pub(crate) fn roll_back(&self, kept: Accepted) {
+        self.accepted.store(kept.0, Ordering::SeqCst);
+    }
+
+    /// Records that these entries are stored.
+    pub(crate) fn commit(&self, entries: Accepted) {
+        self.committed.fetch_max(entries.0, Ordering::SeqCst);
     }
 }
 
@@ -224,14 +238,14 @@ mod tests {
         assert_eq!(usage.bytes(), 1300);
         // The write overlaps the measurement, which may or may not include it.
         let began = usage.begin();
-        usage.commit();
+        usage.commit(usage.accepted());
         usage.measured(began, 1250);
         assert_eq!(usage.bytes(), 1550);
         let (early, late) = (usage.begin(), usage.begin());
         usage.accept(50);
         usage.measured(late, 1260);
         assert_eq!(usage.bytes(), 1310);
-        usage.commit();
+        usage.commit(usage.accepted());
         let newer = usage.begin();
         usage.measured(newer, 1320);
         usage.measured(early, 1260);

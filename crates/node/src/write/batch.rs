@@ -1,7 +1,7 @@
 //! Group commit on the Primary.
 //!
 //! Waiting proposals form one batch. It is evaluated against the newest state, passed to the replicas and the uploader, and
-//! committed locally with one sync. Responses wait in the publisher until everything that they depend on is committed.
+//! queued for the local database. Responses wait in the publisher until everything that they depend on is committed.
 
 use crate::apply::history::has_stored_values;
 use crate::apply::store::LockedStore;
@@ -12,11 +12,12 @@ use crate::log::entries::entry_cost;
 use crate::telemetry::alarm_causes::Cause;
 use crate::telemetry::quota;
 use crate::telemetry::trace::Span;
+use crate::write::evaluator::Evaluator;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
+use crate::write::proposal::{Change, Proposal, Response, Written};
 use crate::write::publisher::{PendingEvents, PendingResponse};
-use crate::write::rules;
-use crate::write::worker::{LogWorker, NotStored, sending_if};
+use crate::write::queue::{Op, OwnEntries};
+use crate::write::worker::sending_if;
 use netsy_api::ids::{LogIndex, Position, Revision, Term};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
 use netsy_api::writer::Writer;
@@ -32,7 +33,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 /// Requests evaluated into one local commit.
-pub(super) const BATCH_REQUESTS_MAX: usize = 1024;
+const BATCH_REQUESTS_MAX: usize = 1024;
 /// Bytes of keys and values in one local commit, checked after each request.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Requests evaluated before the store's lock is released for readers.
@@ -51,79 +52,88 @@ struct Batch {
     events: Vec<PendingEvents>,
     bytes: usize,
     enforces_quota: bool,
+    /// What the quota had accepted before this batch.
+    accepted_before: quota::Accepted,
     /// Spans of the traced writes that created entries.
     traced: Vec<Span>,
 }
 
-impl LogWorker {
-    pub(super) async fn batch(&mut self, requests: &mut Vec<(Proposal, Responder)>) -> Result<(), NotStored> {
-        if requests.is_empty() {
-            return Ok(());
+impl Evaluator {
+    /// Evaluates one batch of the waiting proposals. Returns its last index if it has entries, which the log thread must
+    /// then store.
+    pub(super) async fn next_batch(&mut self) -> Option<LogIndex> {
+        self.take_proposals(BATCH_REQUESTS_MAX);
+        if self.taken.is_empty() {
+            return None;
         }
-        let creating = |primary: &Primary| self.driver.may_create(primary.term);
-        let primary = match self.progress.leading.clone().map(|primary| (creating(&primary), primary)) {
-            Some((Creating::Yes, primary)) => primary,
-            // The requests wait until this node resumes or steps down.
-            Some((Creating::Paused, _)) => {
-                self.handle.paused.store(true, Ordering::Release);
-                for (_, reply) in requests.drain(PAUSED_REQUESTS_MAX.min(requests.len())..) {
-                    reply.send(Err(Unavailable::TooManyRequests.into()));
+        let primary = self.creating_primary()?;
+        let mut requests = std::mem::take(&mut self.taken);
+        // Read before measuring, so that the measurement leaves out all released rows.
+        let (enforces_quota, accepted_before) = (self.metrics.usage.knows_released(), self.metrics.usage.accepted());
+        let mut batch = Batch { enforces_quota, accepted_before, ..Batch::default() };
+        // Never reject a write on an estimate alone.
+        if self.is_full(requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum()) {
+            self.measure();
+        }
+        if let Some(to) = self.revision_bump.take() {
+            self.bump_revision(&primary, &mut batch, to);
+        }
+        while batch.bytes < BATCH_BYTES_MAX && !requests.is_empty() {
+            let began = Instant::now();
+            let mut store = self.state.store.write();
+            for (request, reply) in std::iter::from_fn(|| requests.pop_front()).take(LOCKED_REQUESTS_MAX) {
+                if !reply.begin() {
+                    continue; // Cancelled before evaluation.
                 }
-                return Ok(());
-            }
-            Some((Creating::No, _)) | None => {
-                self.handle.paused.store(false, Ordering::Release);
-                for (_, reply) in requests.drain(..) {
-                    // The request was not evaluated, so the caller may forward it to the Primary.
-                    reply.send(Err(Unavailable::NotPrimary.into()));
+                let result = self.evaluate(&primary, &mut batch, &mut store, request).map(|written| {
+                    let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
+                    Response { written, epoch }
+                });
+                if let (Some(span), Ok(Response { written, .. })) = (&reply.span, &result)
+                    && written.created_entry
+                {
+                    let index = ("netsy.index", (store.last_index().0 as i64).into());
+                    span.event("evaluated", [index, ("netsy.revision", written.revision.0.into())]);
+                    batch.traced.push(span.clone());
                 }
-                return Ok(());
+                batch.waiting.push(PendingResponse { index: store.last_index(), reply, result });
+                if batch.bytes >= BATCH_BYTES_MAX {
+                    break;
+                }
             }
+            drop(store);
+            self.metrics.etcd.applied(began.elapsed());
+        }
+        self.taken = requests;
+        self.finish(&primary, batch).await
+    }
+
+    /// Takes proposals from the channel until `count` are waiting.
+    fn take_proposals(&mut self, count: usize) {
+        while self.taken.len() < count
+            && let Ok(proposal) = self.proposals.try_recv()
+        {
+            failpoint::hit("write.accepted");
+            self.taken.push_back(proposal);
+        }
+    }
+
+    /// The term in which entries may be created now. Without one, the proposals are rejected or keep waiting.
+    fn creating_primary(&mut self) -> Option<Arc<Primary>> {
+        let creating = self.leading.as_ref().map_or(Creating::No, |primary| self.driver.may_create(primary.term));
+        self.handle.paused.store(creating == Creating::Paused, Ordering::Release);
+        let (kept, reason) = match creating {
+            Creating::Yes => return self.leading.clone(),
+            // They wait until this node resumes or steps down.
+            Creating::Paused => (PAUSED_REQUESTS_MAX, Unavailable::TooManyRequests),
+            // They were not evaluated, so the callers may forward them to the Primary.
+            Creating::No => (0, Unavailable::NotPrimary),
         };
-        self.handle.paused.store(false, Ordering::Release);
-        let mut waiting_bytes: u64 =
-            requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum();
-        let mut requests = requests.drain(..).peekable();
-        while requests.peek().is_some() {
-            // Read before measuring, so that the measurement leaves out all released rows.
-            let mut batch = Batch { enforces_quota: self.metrics.usage.knows_released(), ..Batch::default() };
-            // Never reject a write on an estimate alone.
-            if self.is_full(waiting_bytes) {
-                self.measure();
-            }
-            if let Some(to) = self.progress.revision_bump.take() {
-                self.bump_revision(&primary, &mut batch, to);
-            }
-            while batch.bytes < BATCH_BYTES_MAX && requests.peek().is_some() {
-                let began = Instant::now();
-                let mut store = self.state.store.write();
-                for (request, reply) in requests.by_ref().take(LOCKED_REQUESTS_MAX) {
-                    if !reply.begin() {
-                        continue; // Cancelled before evaluation.
-                    }
-                    waiting_bytes = waiting_bytes.saturating_sub(request.change.bytes(quota::request_bytes));
-                    let result = self.evaluate(&primary, &mut batch, &mut store, request).map(|written| {
-                        let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
-                        Response { written, epoch }
-                    });
-                    if let (Some(span), Ok(Response { written, .. })) = (&reply.span, &result)
-                        && written.created_entry
-                    {
-                        let index = ("netsy.index", (store.last_index().0 as i64).into());
-                        span.event("evaluated", [index, ("netsy.revision", written.revision.0.into())]);
-                        batch.traced.push(span.clone());
-                    }
-                    batch.waiting.push(PendingResponse { index: store.last_index(), reply, result });
-                    if batch.bytes >= BATCH_BYTES_MAX {
-                        break;
-                    }
-                }
-                drop(store);
-                self.metrics.etcd.applied(began.elapsed());
-            }
-            self.finish(&primary, batch).await?;
+        self.take_proposals(kept + BATCH_REQUESTS_MAX);
+        for (_, reply) in self.taken.drain(kept.min(self.taken.len())..) {
+            reply.send(Err(reason.clone().into()));
         }
-        Ok(())
+        None
     }
 
     fn bump_revision(&self, primary: &Primary, batch: &mut Batch, to: Revision) {
@@ -251,40 +261,26 @@ impl LogWorker {
         Ok(Written { outcome: outcome(), revision, term, created_entry, refusal: None, conflicts: Box::default() })
     }
 
-    async fn finish(&mut self, primary: &Primary, batch: Batch) -> Result<(), NotStored> {
+    async fn finish(&mut self, primary: &Primary, batch: Batch) -> Option<LogIndex> {
         failpoint::hit("write.evaluated");
         simulation::delay(Work::Preemption).await;
-        let Batch { entries, waiting, events, traced, .. } = batch;
-        let last = entries.last().map(|(first, entry)| (entry.index, end_position(*first, entry)));
-        let Some((last_index, last_position)) = last else {
+        let Batch { entries, waiting, events, traced, accepted_before, .. } = batch;
+        let Some(last) = entries.last().map(|(_, entry)| entry.index) else {
             primary.publisher.enqueue(waiting, events);
-            return Ok(());
+            return None;
         };
-        let term = primary.term;
-        let Ok(seq) = self.driver.appended(term, last_index) else {
+        let store = OwnEntries { entries: entries.clone(), accepted: self.metrics.usage.accepted(), traced };
+        if self.driver.appended(primary.term, last, Op::StoreOwn(store)).is_err() {
+            self.metrics.usage.roll_back(accepted_before);
             self.drop_batch(&entries, waiting);
-            return Ok(());
-        };
+            return None;
+        }
         simulation::delay(Work::Preemption).await;
         primary.publisher.enqueue(waiting, events);
         // Replicate in parallel with the local sync.
-        sending_if(self.is_light(&entries), || primary.append(&entries));
+        sending_if(self.handle.is_light(&entries), || primary.append(&entries));
         failpoint::hit("write.handed-to-uploader");
-        // A promise requested before this batch must be durable before it (R2).
-        self.run_local_ops(Some(seq)).await?;
-        failpoint::hit("write.before-local-commit");
-        let count = entries.len() as i64;
-        let commit = |span: &Span| span.child_span("local commit", [("netsy.entries", count.into())]);
-        let commits: Vec<Span> = traced.iter().map(commit).collect();
-        if let Err(failure) = self.commit(&entries).await {
-            return rules::after_failed_commit(failure);
-        }
-        drop(commits);
-        failpoint::hit("write.after-local-commit");
-        self.state.store.write().written_through(last_position);
-        self.changed();
-        sending_if(self.is_light(&entries), || self.report_durable(seq));
-        Ok(())
+        Some(last)
     }
 
     /// Rolls back a batch because this process may no longer create entries (R2). None of it was stored or observed.
@@ -296,8 +292,6 @@ impl LogWorker {
                 self.driver.halt(error.to_string());
             }
             self.state.compactions.roll_back(before);
-            // The batch's bytes are no longer pending.
-            self.metrics.usage.commit();
         }
         for w in waiting {
             w.reply.send(Err(Unavailable::NotPrimary.into()));
@@ -392,8 +386,4 @@ fn log_alarm(entry: &Entry) {
     } else {
         tracing::info!(event = "alarm_cleared", alarm, member = *member_id, "an alarm is disarmed");
     }
-}
-
-fn end_position(first: Position, entry: &Entry) -> Position {
-    Position(first.0 + entry.mutations.len() as u64 - 1)
 }

@@ -1,10 +1,12 @@
 //! The log thread: the only writer of the local database, in every role.
 //!
-//! It works in arrival order. On the Primary it evaluates proposals in batches with one sync each (`batch`); on a replica it
-//! stores received entries the same way. Promises, truncations, snapshots and maintenance run between batches. Because there
-//! is one queue, entries accepted before a promise are durable before it (R2).
+//! It executes the engine's operations in order, and stores consecutive entries with one sync. Promises, truncations,
+//! snapshots and maintenance run between those syncs. Because there is one queue, entries accepted before a promise are
+//! durable before it (R2). On the Primary it also evaluates proposals, unless its disk is slow (`evaluator`).
 
 mod batch;
+mod disk_pace;
+pub(crate) mod evaluator;
 mod no_op;
 mod nospace;
 pub(crate) mod overdraft;
@@ -22,15 +24,17 @@ use crate::admission::Permit;
 use crate::error::{LogStopped, NodeError, Unavailable};
 use crate::host::Host;
 use crate::telemetry::trace;
+use crate::write::disk_pace::DiskPace;
 use crate::write::overdraft::Overdraft;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Claim, Proposal, Responder, Response};
-use crate::write::queue::OpQueue;
+use crate::write::queue::{Op, OpQueue};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_localdb as localdb;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::LocalSeq;
+use netsy_runtime::Signal;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -45,8 +49,8 @@ const QUEUE_COMMANDS_MAX: usize = 8192;
 /// What the log thread needs from the driver.
 pub(crate) trait LogEvents: Send + Sync {
     fn may_create(&self, term: Term) -> Creating;
-    /// Registers evaluated entries through `last`, before they are stored or sent.
-    fn appended(&self, term: Term, last: LogIndex) -> Result<LocalSeq, NotPrimary>;
+    /// Registers evaluated entries through `last` before they are sent, and queues `store` without waking the thread.
+    fn appended(&self, term: Term, last: LogIndex, store: Op) -> Result<(), NotPrimary>;
     /// Every operation through `seq` is durable.
     fn durable(&self, seq: LocalSeq);
     /// The database holds complete entries only from `index` on.
@@ -62,11 +66,7 @@ pub(crate) trait LogEvents: Send + Sync {
 type Task = Box<dyn FnOnce(&mut localdb::Writer) + Send>;
 
 pub(crate) enum Command {
-    Write {
-        request: Proposal,
-        reply: Responder,
-    },
-    /// The engine's queue has work.
+    /// Proposals or operations of the engine are waiting.
     Wake,
     Run(Task),
     Stop {
@@ -78,8 +78,14 @@ pub(crate) enum Command {
 pub(crate) struct LogThread {
     /// Operations that the engine requested.
     pub(crate) queue: OpQueue,
+    pub(crate) disk: DiskPace,
     pub(crate) overdraft: Overdraft,
     commands: mpsc::Sender<Command>,
+    proposals: mpsc::Sender<(Proposal, Responder)>,
+    /// The second thread evaluates the proposals.
+    is_overtaken: AtomicBool,
+    /// Wakes that thread.
+    overtaking: Signal,
     /// Incremented when a task starts and when it ends, so it is odd while one runs.
     tasks: AtomicU64,
     /// Proposals are waiting for a leadership transfer or a stop.
@@ -89,12 +95,24 @@ pub(crate) struct LogThread {
 }
 
 impl LogThread {
-    /// Pass the receiver to [`LogWorker::run`](worker::LogWorker::run).
-    pub(crate) fn new(host: Arc<Host>) -> (Self, mpsc::Receiver<Command>) {
-        let (commands, receiver) = mpsc::channel(QUEUE_COMMANDS_MAX);
-        let (tasks, paused, durable) = (AtomicU64::new(0), AtomicBool::new(false), watch::Sender::new(LocalSeq(0)));
-        let (queue, overdraft) = (OpQueue::default(), Overdraft::default());
-        (Self { queue, overdraft, commands, tasks, paused, durable, host }, receiver)
+    /// The receivers are for [`LogWorker::run`](worker::LogWorker::run) and the [`Evaluator`](evaluator::Evaluator).
+    pub(crate) fn new(host: Arc<Host>) -> (Self, mpsc::Receiver<Command>, mpsc::Receiver<(Proposal, Responder)>) {
+        let ((commands, to_execute), (proposals, to_evaluate)) =
+            (mpsc::channel(QUEUE_COMMANDS_MAX), mpsc::channel(QUEUE_COMMANDS_MAX));
+        let handle = Self {
+            queue: OpQueue::default(),
+            disk: DiskPace::default(),
+            overdraft: Overdraft::default(),
+            commands,
+            proposals,
+            is_overtaken: AtomicBool::new(false),
+            overtaking: Signal::default(),
+            tasks: AtomicU64::new(0),
+            paused: AtomicBool::new(false),
+            durable: watch::Sender::new(LocalSeq(0)),
+            host,
+        };
+        (handle, to_execute, to_evaluate)
     }
 
     /// Proposes a write and waits for it to commit. If `cancelled` resolves before evaluation begins, the write fails
@@ -111,18 +129,19 @@ impl LogThread {
         let claim = Claim::default();
         let reply = Responder { to, claim: claim.clone(), permit, span: trace::child_span("write") };
         let mut cancelled = pin!(cancelled());
-        match self.commands.try_send(Command::Write { request, reply }) {
+        match self.proposals.try_send((request, reply)) {
             Ok(()) => {}
             Err(TrySendError::Closed(_)) => return Err(LogStopped.into()),
-            Err(TrySendError::Full(command)) => {
+            Err(TrySendError::Full(proposal)) => {
                 tokio::select! {
                     biased;
-                    sent = Box::pin(self.send(command)) => sent?,
+                    sent = Box::pin(self.proposals.send(proposal)) => sent.map_err(|_| LogStopped)?,
                     // Never queued, so never evaluated.
                     why = &mut cancelled => return Err(why.into()),
                 }
             }
         }
+        self.wake_evaluator();
         let why = tokio::select! {
             biased;
             response = &mut response => return response.map_err(|_| NodeError::from(LogStopped))?,
@@ -135,7 +154,7 @@ impl LogThread {
         response.await.map_err(|_| NodeError::from(LogStopped))?
     }
 
-    /// Runs `f` on the log thread with the database, after all earlier commands.
+    /// Runs `f` on the log thread with the database, after all earlier commands and operations.
     pub(crate) async fn with<T: Send + 'static>(
         &self,
         f: impl FnOnce(&mut localdb::Writer) -> T + Send + 'static,
@@ -154,16 +173,45 @@ impl LogThread {
         let _ = self.commands.try_send(Command::Wake);
     }
 
-    /// Lets paused proposals check whether they can proceed.
-    pub(crate) fn wake_if_paused(&self) {
-        if self.paused.load(Ordering::Acquire) {
+    /// Like [`wake`](Self::wake), unless the thread has been woken already.
+    fn wake_for_queue(&self) {
+        if !self.queue.notified.swap(true, Ordering::AcqRel) {
             self.wake();
         }
     }
 
-    /// The number of waiting commands.
+    fn wake_evaluator(&self) {
+        if self.is_overtaken() { self.overtaking.raise() } else { self.wake_for_queue() }
+    }
+
+    /// Lets paused proposals check whether they can proceed.
+    pub(crate) fn wake_if_paused(&self) {
+        if self.is_paused() {
+            self.wake_evaluator();
+        }
+    }
+
+    fn is_paused(&self) -> bool {
+        self.paused.load(Ordering::Acquire)
+    }
+
+    fn is_overtaken(&self) -> bool {
+        self.is_overtaken.load(Ordering::SeqCst)
+    }
+
+    /// Chooses the thread that evaluates proposals. `others_commit`: this node is the Primary, and the other voters can
+    /// commit without its disk. Otherwise writes wait unevaluated, so that they can still be cancelled or forwarded.
+    pub(crate) fn choose_evaluator(&self, others_commit: bool) {
+        let is_overtaken = others_commit && self.disk.is_slow();
+        if self.is_overtaken.swap(is_overtaken, Ordering::SeqCst) != is_overtaken {
+            self.wake_evaluator();
+        }
+    }
+
+    /// The number of waiting proposals, or else of waiting commands.
     pub(crate) fn queued(&self) -> usize {
-        self.commands.max_capacity() - self.commands.capacity()
+        let proposals = self.proposals.max_capacity() - self.proposals.capacity();
+        proposals.max(self.commands.max_capacity() - self.commands.capacity())
     }
 
     /// Identifies the task that is running, so that a stalled one can be detected.

@@ -23,6 +23,6 @@ impl LogWorker {
         let backlog = self.local.readers.entries_from(self.local.uploaded().last_index.next(), 1).unwrap_or_default();
         primary.uploads.set_oldest(backlog.first().map_or(entry.time, |(_, oldest)| oldest.time));
         primary.uploads.push(&positioned);
-        self.store(&mut vec![entry], Some(no_op.seq)).await
+        self.store(vec![entry], no_op.seq).await
     }
 }

@@ -1,7 +1,7 @@
 //! What the Primary does at a full quota: it lets the writes pass that free space, and logs what fills the database.
 
 use crate::apply::usage::describe_largest;
-use crate::write::worker::LogWorker;
+use crate::write::evaluator::Evaluator;
 use netsy_mvcc::{Error, Evaluated, Store, WriteRequest};
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(20);
 const UNKNOWN: &str = "unknown: run `netsy usage`";
 
-impl LogWorker {
+impl Evaluator {
     /// Runs `evaluate`, and once more without the quotas if they refuse a request that the overdraft allows.
     pub(super) fn with_overdraft(
         &self,

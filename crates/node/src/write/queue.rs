@@ -1,8 +1,10 @@
 //! The ordered queue of local operations from the engine to the log thread.
 
 use crate::log::entries::entry_cost;
+use crate::telemetry::quota::Accepted;
+use crate::telemetry::trace::Span;
 use crate::write::primary::Primary;
-use netsy_api::ids::{LogIndex, Term};
+use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::Entry;
 use netsy_localdb as localdb;
 use netsy_protocol::command::LocalOp;
@@ -35,6 +37,15 @@ pub(crate) struct Snapshot {
     pub(crate) began: tokio::time::Instant,
 }
 
+/// Entries that this Primary has evaluated.
+pub(crate) struct OwnEntries {
+    pub(super) entries: Vec<(Position, Arc<Entry>)>,
+    /// What the quota had accepted with these entries.
+    pub(super) accepted: Accepted,
+    /// Spans of the traced writes.
+    pub(super) traced: Vec<Span>,
+}
+
 /// A unit of work for the log thread.
 pub(crate) enum QueueItem {
     /// An operation on the database.
@@ -52,7 +63,9 @@ pub(crate) enum Op {
     Note(Term, Note),
     Truncate(LogIndex),
     Led(netsy_api::ids::Session, Term),
+    /// Entries from the Primary or the object log.
     Store(Vec<Arc<Entry>>),
+    StoreOwn(OwnEntries),
     OpenTerm(NoOp, Arc<Primary>),
     Install(Box<Snapshot>),
     /// The payload lacked the data that the operation needs.
@@ -74,10 +87,14 @@ pub(crate) struct OpQueue {
     pub(super) notified: AtomicBool,
 }
 
-fn cost(op: &Op) -> usize {
-    match op {
-        Op::Store(entries) => entries.iter().map(|e| entry_cost(e)).sum(),
-        _ => 0,
+impl Op {
+    /// The bytes that the operation counts for in the queue and in a batch.
+    pub(super) fn cost(&self) -> usize {
+        match self {
+            Self::Store(entries) => entries.iter().map(|entry| entry_cost(entry)).sum(),
+            Self::StoreOwn(own) => own.entries.iter().map(|(_, entry)| entry_cost(entry)).sum(),
+            _ => 0,
+        }
     }
 }
 
@@ -110,10 +127,15 @@ impl Payload {
 impl OpQueue {
     /// Call it under the engine's lock, to preserve the engine's order. Returns whether to wake the log thread.
     pub(crate) fn push(&self, seq: LocalSeq, op: Op) -> bool {
-        let mut state = self.state.lock();
-        state.bytes += cost(&op);
-        state.items.push_back(QueueItem::Op { seq, op });
+        self.push_quietly(seq, op);
         !self.notified.swap(true, Ordering::AcqRel)
+    }
+
+    /// Like [`push`](Self::push), for a caller that is the log thread or wakes it later.
+    pub(crate) fn push_quietly(&self, seq: LocalSeq, op: Op) {
+        let mut state = self.state.lock();
+        state.bytes += op.cost();
+        state.items.push_back(QueueItem::Op { seq, op });
     }
 
     pub(crate) fn push_item(&self, item: QueueItem) -> bool {
@@ -121,19 +143,15 @@ impl OpQueue {
         !self.notified.swap(true, Ordering::AcqRel)
     }
 
-    /// Takes the next item. With `before`, takes only an operation that precedes it.
-    pub(super) fn pop(&self, before: Option<LocalSeq>) -> Option<QueueItem> {
+    pub(super) fn count(&self) -> usize {
+        self.state.lock().items.len()
+    }
+
+    pub(super) fn pop(&self) -> Option<QueueItem> {
         let mut state = self.state.lock();
-        if let Some(before) = before {
-            match state.items.front() {
-                Some(QueueItem::Op { seq, .. }) if *seq < before => {}
-                // A queued role change comes after `before`, which otherwise would not exist.
-                _ => return None,
-            }
-        }
         let item = state.items.pop_front()?;
         if let QueueItem::Op { op, .. } = &item {
-            let freed = cost(op);
+            let freed = op.cost();
             state.bytes -= freed;
             drop(state);
             if freed > 0 {
@@ -143,11 +161,20 @@ impl OpQueue {
         Some(item)
     }
 
+    pub(super) fn is_full(&self) -> bool {
+        self.state.lock().bytes >= QUEUE_BYTES_MAX
+    }
+
+    /// Whether the disk does not keep up. A full queue falls below its limit with each batch, so this is a lower mark.
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.state.lock().bytes >= QUEUE_BYTES_MAX / 4 * 3
+    }
+
     /// Waits until the queue has space for more entries.
     pub(crate) async fn wait_for_space(&self) {
         loop {
             let freed = self.space.notified();
-            if self.state.lock().bytes < QUEUE_BYTES_MAX {
+            if !self.is_full() {
                 return;
             }
             // The queue drains at the latest when the log thread can write again.

@@ -1,10 +1,9 @@
 //! The log thread's loop, and the engine's operations on the local database.
 
 use super::Command;
-use super::batch::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX};
+use super::batch::BATCH_BYTES_MAX;
 use crate::apply::AppliedState;
 use crate::apply::applier::Applier;
-use crate::apply::history::StoredValues;
 use crate::cluster::Registry;
 use crate::host::clock::boot_millis;
 use crate::host::observation::Observation;
@@ -18,10 +17,12 @@ use crate::log::LocalLog;
 use crate::log::entries::entry_cost;
 use crate::log::progress::{contains, supersedes, to_uploaded};
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::Span;
+use crate::write::evaluator::Evaluator;
 use crate::write::primary::Primary;
-use crate::write::queue::{Op, QueueItem};
+use crate::write::queue::{Op, OwnEntries, QueueItem};
 use crate::write::{LogEvents, LogThread, rules};
-use netsy_api::ids::{LogIndex, Position, Revision, Term};
+use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::Entry;
 use netsy_localdb as localdb;
 use netsy_protocol::event::LocalSeq;
@@ -29,9 +30,9 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::Instant;
-/// The limits of a [light](LogWorker::is_light) batch.
+/// The limits of a [light](LogThread::is_light) batch.
 const LIGHT_ENTRIES_MAX: usize = 4;
 const LIGHT_ENTRY_BYTES_MAX: usize = 32 << 10;
 /// Pause before a failed local commit is retried.
@@ -58,16 +59,13 @@ pub(crate) struct LogWorker {
     pub(crate) registry: Arc<Registry>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) driver: Arc<dyn LogEvents>,
-    pub(crate) db_bytes_max: u64,
+    pub(crate) evaluator: Arc<Mutex<Evaluator>>,
     pub(crate) progress: WorkerProgress,
 }
 
 /// What the thread remembers between commands.
 #[derive(Default)]
 pub(crate) struct WorkerProgress {
-    pub(super) leading: Option<Arc<Primary>>,
-    /// Becomes the first entry of the term.
-    pub(super) revision_bump: Option<Revision>,
     /// The newest term from which this process has stepped down.
     retired_term: Term,
     /// The last incomplete entry, as reported to the engine.
@@ -76,9 +74,29 @@ pub(crate) struct WorkerProgress {
     disk_full: bool,
 }
 
+/// Consecutive entries that wait for one sync.
+#[derive(Default)]
+struct Unsynced {
+    received: Vec<Arc<Entry>>,
+    own: Option<OwnEntries>,
+    bytes: usize,
+    /// The last of their operations.
+    seq: Option<LocalSeq>,
+}
+
+/// Wakes the second thread once the evaluator is gone, even after a panic, so that it ends too.
+struct EndsOvertaking(Arc<LogThread>);
+
+impl Drop for EndsOvertaking {
+    fn drop(&mut self) {
+        self.0.overtaking.raise();
+    }
+}
+
 impl LogWorker {
     /// The log thread. Runs until it is stopped, all senders are dropped, or an operation cannot be stored.
     pub(crate) async fn run(self, mut commands: mpsc::Receiver<Command>) {
+        let _ends = EndsOvertaking(self.handle.clone());
         // A failure is logged where it occurs. The database closes before the queue does, because quarantining the
         // database waits for the queue to close.
         let _ = self.run_loop(&mut commands).await;
@@ -86,85 +104,75 @@ impl LogWorker {
 
     async fn run_loop(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
         self.changed();
-        let mut requests = Vec::with_capacity(BATCH_REQUESTS_MAX);
-        while let Some(first) = commands.recv().await {
-            let mut next = Some(first);
-            while let Some(command) = next.take() {
-                match command {
-                    Command::Write { request, reply } => {
-                        failpoint::hit("write.accepted");
-                        requests.push((request, reply));
-                        if requests.len() < BATCH_REQUESTS_MAX {
-                            next = commands.try_recv().ok();
-                        }
-                    }
-                    Command::Wake => {}
-                    Command::Run(task) => {
-                        self.batch(&mut requests).await?;
-                        self.run_local_ops(None).await?;
-                        self.handle.tasks.fetch_add(1, Ordering::AcqRel);
-                        simulation::delay(Work::DiskWrite).await;
-                        task(&mut self.db);
-                        self.handle.tasks.fetch_add(1, Ordering::AcqRel);
-                        self.changed();
-                    }
-                    Command::Stop { done } => {
-                        self.batch(&mut requests).await?;
-                        self.run_local_ops(None).await?;
-                        // If the caller is gone, the database just closes.
-                        let _ = done.send(self.db);
-                        return Ok(());
-                    }
+        while let Some(command) = commands.recv().await {
+            self.handle.queue.notified.swap(false, Ordering::AcqRel);
+            if !self.handle.is_overtaken() {
+                let mut evaluator = self.evaluator.lock().await;
+                evaluator.next_batch().await;
+                if evaluator.has_more() {
+                    self.handle.wake_evaluator();
                 }
             }
-            self.batch(&mut requests).await?;
-            self.run_local_ops(None).await?;
-            if self.progress.leading.is_none() {
-                // Reject the paused proposals, so that they go to the new Primary.
-                self.batch(&mut requests).await?;
+            self.run_local_ops().await?;
+            match command {
+                Command::Wake => {}
+                Command::Run(task) => {
+                    self.handle.tasks.fetch_add(1, Ordering::AcqRel);
+                    self.handle.disk.begin();
+                    simulation::delay(Work::DiskWrite).await;
+                    task(&mut self.db);
+                    self.handle.disk.end();
+                    self.handle.tasks.fetch_add(1, Ordering::AcqRel);
+                    self.changed();
+                }
+                Command::Stop { done } => {
+                    // If the caller is gone, the database just closes.
+                    let _ = done.send(self.db);
+                    return Ok(());
+                }
             }
         }
         Ok(())
     }
 
-    /// Executes the engine's queued operations; with `before`, only those that precede it. Consecutive entries share a
-    /// sync.
-    pub(super) async fn run_local_ops(&mut self, before: Option<LocalSeq>) -> Result<(), NotStored> {
-        if before.is_none() {
-            self.handle.queue.notified.store(false, Ordering::Release);
-        }
-        let mut entries: Vec<Arc<Entry>> = Vec::new();
-        let mut bytes = 0;
-        let mut stored = None;
-        while let Some(item) = self.handle.queue.pop(before) {
-            if let QueueItem::Op { seq, op: Op::Store(more) } = item {
-                bytes += more.iter().map(|e| entry_cost(e)).sum::<usize>();
-                entries.extend(more);
-                stored = Some(seq);
-                if bytes >= BATCH_BYTES_MAX {
-                    bytes = 0;
-                    self.store(&mut entries, stored.take()).await?;
+    /// Executes the operations that are queued now, so that a steady inflow cannot starve other commands. Consecutive
+    /// entries share a sync.
+    async fn run_local_ops(&mut self) -> Result<(), NotStored> {
+        let mut unsynced = Unsynced::default();
+        for _ in 0..self.handle.queue.count() {
+            let Some(item) = self.handle.queue.pop() else { break };
+            let Some(item) = unsynced.add(item) else {
+                if unsynced.bytes >= BATCH_BYTES_MAX {
+                    self.sync(std::mem::take(&mut unsynced)).await?;
                 }
                 continue;
-            }
-            self.store(&mut entries, stored.take()).await?;
-            bytes = 0;
+            };
+            self.sync(std::mem::take(&mut unsynced)).await?;
             match item {
                 QueueItem::Op { op: Op::OpenTerm(no_op, primary), .. } => self.store_no_op(no_op, &primary).await?,
                 QueueItem::Op { op: Op::Missing(what), .. } => return Err(self.halt(&what)),
-                QueueItem::Op { seq, op } => match self.execute(op).await {
-                    Ok(()) => {
-                        simulation::delay(Work::Preemption).await;
-                        self.changed();
-                        self.report_durable(seq);
-                    }
-                    Err(error) => return Err(self.halt(&error)),
-                },
-                QueueItem::Lead(primary) => self.lead(primary),
-                QueueItem::StepDown { term, applied } => self.retire(term, applied),
+                QueueItem::Op { seq, op } => {
+                    self.handle.disk.begin();
+                    self.execute(op).await.map_err(|error| self.halt(&error))?;
+                    self.handle.disk.end();
+                    simulation::delay(Work::Preemption).await;
+                    self.changed();
+                    self.report_durable(seq);
+                }
+                QueueItem::Lead(primary) => self.lead(primary).await,
+                QueueItem::StepDown { term, applied } => self.retire(term, applied).await,
             }
         }
-        self.store(&mut entries, stored).await
+        self.sync(unsynced).await
+    }
+
+    /// A change of role lies between own and received entries, so `unsynced` has only one kind.
+    async fn sync(&mut self, unsynced: Unsynced) -> Result<(), NotStored> {
+        match unsynced {
+            Unsynced { seq: None, .. } => Ok(()),
+            Unsynced { seq: Some(seq), own: Some(own), .. } => self.store_own(own, seq).await,
+            Unsynced { seq: Some(seq), received, .. } => self.store(received, seq).await,
+        }
     }
 
     async fn store_promise(&mut self, term: Term) -> Result<(), localdb::Error> {
@@ -194,7 +202,6 @@ impl LogWorker {
                 }
             }
             Op::Truncate(after) => {
-                self.applier.truncate(after);
                 self.write_with_retry(|db| db.truncate_after(after)).await?;
                 self.local.term_starts.truncated(after);
             }
@@ -217,7 +224,7 @@ impl LogWorker {
                 self.local.term_starts.replaced(&self.db, &self.local.readers);
                 self.metrics.etcd.snapshot_saves.observe_duration(snapshot.began.elapsed());
             }
-            Op::Store(_) | Op::OpenTerm(..) | Op::Missing(_) => {}
+            Op::Store(_) | Op::StoreOwn(_) | Op::OpenTerm(..) | Op::Missing(_) => {}
         }
         Ok(())
     }
@@ -264,15 +271,10 @@ impl LogWorker {
     }
 
     /// Commits entries from the Primary or the object log, with one sync.
-    pub(super) async fn store(
-        &mut self,
-        entries: &mut Vec<Arc<Entry>>,
-        seq: Option<LocalSeq>,
-    ) -> Result<(), NotStored> {
-        let Some(seq) = seq else { return Ok(()) };
+    pub(super) async fn store(&mut self, entries: Vec<Arc<Entry>>, seq: LocalSeq) -> Result<(), NotStored> {
         let mut position = self.db.end().position.next();
         let mut positioned: Vec<(Position, Arc<Entry>)> = Vec::with_capacity(entries.len());
-        for entry in entries.drain(..) {
+        for entry in entries {
             let next = Position(position.0 + entry.mutations.len() as u64);
             positioned.push((position, entry));
             position = next;
@@ -283,14 +285,38 @@ impl LogWorker {
         }
         failpoint::hit("follow.after-local-commit");
         self.changed();
-        let is_light = self.is_light(&positioned);
-        self.applier.keep(positioned);
-        sending_if(is_light, || self.report_durable(seq));
+        sending_if(self.handle.is_light(&positioned), || self.report_durable(seq));
+        Ok(())
+    }
+
+    /// Commits entries that this Primary has evaluated, with one sync.
+    async fn store_own(&mut self, own: OwnEntries, seq: LocalSeq) -> Result<(), NotStored> {
+        let OwnEntries { entries, accepted, traced } = own;
+        failpoint::hit("write.before-local-commit");
+        let count = entries.len() as i64;
+        let commit = |span: &Span| span.child_span("local commit", [("netsy.entries", count.into())]);
+        let commits: Vec<Span> = traced.iter().map(commit).collect();
+        if let Err(failure) = self.commit(&entries).await {
+            return rules::after_failed_commit(failure);
+        }
+        drop(commits);
+        self.metrics.usage.commit(accepted);
+        failpoint::hit("write.after-local-commit");
+        // This copy may commit the entries, so the second thread must first have passed them to the publisher.
+        drop(self.evaluator.lock().await);
+        self.state.store.write().written_through(self.db.end().position);
+        self.changed();
+        sending_if(self.handle.is_light(&entries), || self.report_durable(seq));
+        if self.handle.is_overtaken() {
+            // It may be waiting for space in the queue.
+            self.handle.overtaking.raise();
+        }
         Ok(())
     }
 
     /// Starts to create entries. The state must be at the log's end.
-    fn lead(&mut self, primary: Arc<Primary>) {
+    async fn lead(&mut self, primary: Arc<Primary>) {
+        let mut evaluator = self.evaluator.lock().await;
         if primary.is_retired() || primary.term <= self.progress.retired_term {
             return;
         }
@@ -313,16 +339,20 @@ impl LogWorker {
         observe(|| Observation::Leads { term: primary.term, runs: self.db.term_runs().to_vec(), end });
         let bump = self.due_revision_bump();
         primary.begin(end, bump.is_some());
-        self.measure();
-        (self.progress.leading, self.progress.revision_bump) = (Some(primary.clone()), bump);
+        evaluator.measure();
+        (evaluator.leading, evaluator.revision_bump) = (Some(primary.clone()), bump);
+        drop(evaluator);
         self.driver.leading(primary);
     }
 
     /// Rolls the state back to the applied index (R7, R8). The rows stay: the next Primary decides which belong to the
     /// log.
-    fn retire(&mut self, term: Term, applied: LogIndex) {
+    async fn retire(&mut self, term: Term, applied: LogIndex) {
         self.progress.retired_term = self.progress.retired_term.max(term);
-        let Some(primary) = self.progress.leading.take() else { return };
+        let mut evaluator = self.evaluator.lock().await;
+        let Some(primary) = evaluator.leading.take() else { return };
+        // Paused proposals now go to the new Primary.
+        self.handle.wake_if_paused();
         // The engine's command to apply these may still be queued. Executed after the rollback, it would report entries
         // as applied and acknowledge their writes, although readers cannot see them.
         if let Some(index) = rules::apply_before_rollback(applied) {
@@ -342,7 +372,7 @@ impl LogWorker {
         self.state.compactions.roll_back(visible);
         let end = self.db.end().index;
         if end < visible {
-            // An uploaded chunk committed these entries, but they never reached the disk.
+            // The queue had them before the step-down, so they must be stored by now.
             self.driver.halt(format!("entries up to {visible} were applied, but the local database ends at {end}"));
             return;
         }
@@ -362,19 +392,21 @@ impl LogWorker {
 
     /// Commits to the local database. Retries while the disk is full or another process locks the database, because
     /// others depend on these entries. Other errors are permanent.
-    pub(super) async fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
+    async fn commit(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), NotStored> {
         activity::record();
-        let (started, last_term) = (Instant::now(), self.db.end().term);
+        self.handle.disk.begin();
+        let last_term = self.db.end().term;
+        let end = entries.last().map_or(self.db.end().index, |(_, entry)| entry.index);
         loop {
             let batch = localdb::Batch {
                 entries,
-                visible_index: Some(self.state.applied_index()),
+                visible_index: Some(rules::stored_applied_index(self.state.applied_index(), end)),
                 uploaded: self.uploaded(),
                 ..localdb::Batch::default()
             };
             simulation::delay(Work::DiskWrite).await;
             match self.db.commit(&batch) {
-                Ok(()) => break self.metrics.usage.commit(),
+                Ok(()) => break,
                 Err(error) if error.is_transient() => {
                     self.back_off(&error).await;
                     if self.handle.host.is_ended() {
@@ -390,7 +422,7 @@ impl LogWorker {
         self.local.term_starts.appended(last_term, entries);
         self.clear_disk_full();
         let bytes = entries.iter().map(|(_, entry)| entry.payload_bytes()).sum();
-        self.metrics.local_commit(started.elapsed(), self.db.last_sync(), entries.len(), bytes);
+        self.metrics.local_commit(self.handle.disk.end_commit(), self.db.last_sync(), entries.len(), bytes);
         simulation::delay(Work::Preemption).await;
         Ok(())
     }
@@ -402,20 +434,38 @@ impl LogWorker {
         (is_newer && contains(&self.db, &tail)).then(|| to_uploaded(&tail))
     }
 
+    fn report_durable(&self, seq: LocalSeq) {
+        self.driver.durable(seq);
+        self.handle.durable.send_replace(seq);
+    }
+}
+
+impl Unsynced {
+    /// Adds the entries of `item`, or returns it if it has none.
+    fn add(&mut self, item: QueueItem) -> Option<QueueItem> {
+        let QueueItem::Op { seq, op } = item else { return Some(item) };
+        let bytes = op.cost();
+        match (op, &mut self.own) {
+            (Op::Store(entries), _) => self.received.extend(entries),
+            (Op::StoreOwn(own), None) => self.own = Some(own),
+            (Op::StoreOwn(more), Some(own)) => {
+                own.entries.extend(more.entries);
+                own.traced.extend(more.traced);
+                own.accepted = more.accepted;
+            }
+            (op, _) => return Some(QueueItem::Op { seq, op }),
+        }
+        (self.bytes, self.seq) = (self.bytes + bytes, Some(seq));
+        None
+    }
+}
+
+impl LogThread {
     /// Whether this batch is small and nothing waits behind it.
     pub(super) fn is_light(&self, entries: &[(Position, Arc<Entry>)]) -> bool {
         entries.len() <= LIGHT_ENTRIES_MAX
-            && self.handle.queued() == 0
+            && self.queued() == 0
             && entries.iter().all(|(_, entry)| entry_cost(entry) <= LIGHT_ENTRY_BYTES_MAX)
-    }
-
-    pub(super) fn values(&self) -> StoredValues<'_> {
-        StoredValues(&self.local.readers)
-    }
-
-    pub(super) fn report_durable(&self, seq: LocalSeq) {
-        self.driver.durable(seq);
-        self.handle.durable.send_replace(seq);
     }
 }
 
@@ -438,10 +488,10 @@ async fn wait_for_database_lock(error: &localdb::Error) {
 mod tests {
     use super::*;
     use crate::error::Unavailable;
-    use crate::test_nodes::{HungDisk, alone, buckets, member};
+    use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
     use crate::write::queue::Payload;
     use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
-    use netsy_api::ids::UnixMillis;
+    use netsy_api::ids::{Revision, UnixMillis};
     use netsy_mvcc::WriteRequest;
     use netsy_protocol::command::LocalOp;
 
@@ -460,6 +510,28 @@ mod tests {
         assert!(promised.is_err(), "{promised:?}");
         assert!(node.0.host.is_ended());
         node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn writes_commit_and_are_applied_everywhere_while_any_one_disk_hangs() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut nodes = vec![];
+        for name in ["a", "b", "c"] {
+            nodes.push(member(directory.path(), name, buckets(directory.path()).await, |_| ()).await);
+        }
+        eventually("three voters", || nodes[0].0.driver.status().manifest.is_some_and(|m| m.voters.len() == 3)).await;
+        for (number, slow) in nodes.iter().enumerate().rev() {
+            let disk = HungDisk::of(slow).await;
+            let put = PutRequest { key: "k".into(), value: number.to_string().into(), ..PutRequest::default() };
+            let revision = nodes[0].write(WriteRequest::Put(put)).await.expect("a write").revision;
+            slow.wait_revision(revision).await.expect("applied");
+            assert!(slow.0.local.durable_index() < slow.0.state.applied_index());
+            disk.resume().await;
+            slow.0.local.wait_durable(slow.0.state.applied_index()).await.expect("stored afterwards");
+        }
+        for node in nodes.into_iter().rev() {
+            node.finish().await;
+        }
     }
 
     /// The engine did not request the maintenance task, and does not see the writes queued behind it.

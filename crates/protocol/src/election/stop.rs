@@ -14,6 +14,7 @@ use crate::message::Message;
 use crate::outbox::Purpose;
 use crate::read::ReadLease;
 use crate::replication::primary::Phase;
+use crate::replication::rules::may_empty_voters;
 use netsy_api::ids::{LogIndex, Term};
 
 /// How long a Primary that is shutting down waits for a successor to catch up, and for its own takeover to finish.
@@ -311,7 +312,10 @@ impl Engine {
             self.begin_drain(Vote::GivenUp);
         } else if stop.final_flush.replace(end) != Some(end) {
             self.outbox.push(Command::Flush(end));
-        } else if primary.uploaded >= end && primary.committed() >= end {
+        } else if primary.uploaded >= end
+            && primary.committed() >= end
+            && may_empty_voters(&self.log, self.config.mutant)
+        {
             primary.lease = ReadLease::new(0);
             if let Some(mut handler) = self.change_handler() {
                 handler.begin(|m| (m.voters, m.released) = (vec![], Some(session)));

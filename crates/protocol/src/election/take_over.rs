@@ -319,6 +319,6 @@ impl Engine {
         self.follower.retry_at = self.now;
         self.report_to_elector();
         self.follower_handler().tick();
-        self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
+        self.request_read_index();
     }
 }

@@ -61,9 +61,11 @@ impl Primary {
     /// It prefers one whose state is built, as writes would wait for that, then a voter, then the longest durable log.
     pub(super) fn successor(&self, requested: Option<&NodeId>, now: Millis, config: &Config) -> Option<NodeId> {
         let silence = config.heartbeat_timeout();
+        // Behind a slow link, every receipt is older than that mark. A named successor need only have what is committed.
+        let caught_up = requested.map_or(self.caught_up_index, |_| self.caught_up_index.min(self.committed()));
         self.streams
             .values()
-            .filter(|r| r.durable >= self.caught_up_index && !r.stopping && now.saturating_sub(r.last_heard) <= silence)
+            .filter(|r| r.durable >= caught_up && !r.stopping && now.saturating_sub(r.last_heard) <= silence)
             .filter(|r| requested.is_none_or(|requested| *requested == r.process.node_id))
             .filter(|r| {
                 // A learner can win only if the election needs no voter's promise.

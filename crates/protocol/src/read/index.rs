@@ -16,6 +16,7 @@ use crate::replication::follower::Follower;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::rules::counted_voter;
+use crate::step::PeerMessage;
 use crate::witness::Witness;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeSet, VecDeque};
@@ -41,6 +42,8 @@ pub(crate) struct RemoteRequest {
     pub(crate) id: u64,
     pub(crate) session: Session,
     read: ReadId,
+    /// The term that its sender confirmed with it.
+    confirms: Option<Term>,
 }
 
 /// This node's waiting reads and, on a replica, its read index requests.
@@ -151,7 +154,14 @@ impl ReplicaReads {
     ///
     /// A request without a response is resent to the current Primary. It keeps its ID, so that a slow confirmation that
     /// started after its first arrival still serves it.
-    pub(crate) fn request_index(&mut self, now: Millis, follower: &Follower, config: &Config, outbox: &mut Outbox) {
+    fn request_index(
+        &mut self,
+        now: Millis,
+        confirms: Option<Term>,
+        follower: &Follower,
+        config: &Config,
+        outbox: &mut Outbox,
+    ) {
         if now < self.retry_at {
             return;
         }
@@ -173,7 +183,11 @@ impl ReplicaReads {
             }
         };
         self.pending = Some(pending);
-        outbox.send(&primary.node_id, Message::ReadIndexAsk { id: pending.id, session: config.me.session });
+        let (id, session) = (pending.id, config.me.session);
+        match confirms {
+            Some(term) => outbox.send(&primary.node_id, PeerMessage::ConfirmingRead { id, session, term }),
+            None => outbox.send(&primary.node_id, Message::ReadIndexAsk { id, session }),
+        }
     }
 }
 
@@ -192,6 +206,18 @@ pub(crate) fn confirm_response(
         return Some(Message::HigherTerm { term: promised, exists });
     }
     witness.counts_in(term).then_some(Message::Confirmed { term, round, incarnation: config.me.incarnation })
+}
+
+impl Primary {
+    /// Whether `confirmed` is a quorum together with the process `session`, which follows this Primary and has confirmed
+    /// `term` for one request (R9 i).
+    fn is_confirmed_with(&self, confirmed: &BTreeSet<Voter>, session: Session, term: Term, config: &Config) -> bool {
+        let replica = self.streams.values().find(|replica| replica.process.session == session);
+        let (Some(replica), Some(tracker)) = (replica, &self.tracker) else { return false };
+        let mut confirmed = confirmed.clone();
+        confirmed.insert(rules::requesting_voter(replica.process.voter(), &self.manifest, config));
+        term == self.term && round_confirms(tracker, &confirmed, config.mutant)
+    }
 }
 
 /// Confirms a Primary's leadership for its own reads and for those of its replicas.
@@ -306,7 +332,19 @@ impl ReadHandler<'_> {
         if round_confirms(tracker, &round.confirmed, self.config.mutant) {
             let covers = rules::confirmed_reads(round.covers, self.reads.last, self.config.mutant);
             self.primary.round = None;
-            self.confirmed(covers);
+            return self.confirmed(covers);
+        }
+        // A replica's request needs one confirmation fewer, because it is one itself.
+        let is_confirmed = |request: &RemoteRequest| {
+            let counts = |term| self.primary.is_confirmed_with(&round.confirmed, request.session, term, self.config);
+            request.read <= round.covers && request.confirms.is_some_and(counts)
+        };
+        let requests = self.primary.remote_reads.iter().filter(|(_, request)| is_confirmed(request));
+        let confirmed: Vec<_> = requests.map(|(node, request)| (node.clone(), request.id)).collect();
+        for (node, id) in confirmed {
+            self.primary.remote_reads.remove(&node);
+            self.outbox
+                .send(&node, Message::ReadIndex { id, term: self.primary.term, index: self.primary.committed() });
         }
     }
 
@@ -377,7 +415,7 @@ impl ReadHandler<'_> {
         self.start_reads();
     }
 
-    pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session) {
+    fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session, confirms: Option<Term>) {
         let ready = rules::gives_read_index(self.primary.phase, self.config.mutant);
         // A Primary that replicates is about to serve, and then confirms the requests that wait.
         if !(ready || self.primary.replicates()) || self.promised_later_term() {
@@ -387,7 +425,9 @@ impl ReadHandler<'_> {
         let own = confirmation == ReadConfirmation::Own && self.primary.change.is_none();
         let leased =
             confirmation == ReadConfirmation::Manifest && self.may_lease() && self.primary.lease.is_valid(self.now);
-        if ready && (own || leased) {
+        let me = BTreeSet::from([self.config.me.voter()]);
+        let is_quorum = confirms.is_some_and(|term| self.primary.is_confirmed_with(&me, session, term, self.config));
+        if ready && (own || leased || is_quorum) {
             self.primary.lease_renewed_for_use |= leased;
             let (term, index) = (self.primary.term, self.primary.committed());
             return self.outbox.send(&from, Message::ReadIndex { id, term, index });
@@ -398,7 +438,7 @@ impl ReadHandler<'_> {
         }
         self.reads.last = ReadId(self.reads.last.0 + 1);
         let read = self.reads.last;
-        self.primary.remote_reads.insert(from, RemoteRequest { id, session, read });
+        self.primary.remote_reads.insert(from, RemoteRequest { id, session, read, confirms });
         self.start_reads();
     }
 
@@ -433,6 +473,33 @@ impl Engine {
         Some(ReadHandler { primary: primary.as_mut()?, reads, outbox, log, follower, config, now: *now })
     }
 
+    /// The term of the Primary that this replica would confirm now (R9 i).
+    #[doc(hidden)]
+    pub fn confirmed_term(&self) -> Option<Term> {
+        let (term, _) = self.follower.target.as_ref().filter(|_| !self.lifecycle.ended)?;
+        let confirms = rules::request_confirms(*term, self.log.promised(), self.config.mutant);
+        (confirms && self.witness.counts_in(*term)).then_some(*term)
+    }
+
+    /// Whether this node serves `term`, and forms a quorum with the replica whose process is `session` (R9 i).
+    #[doc(hidden)]
+    pub fn is_confirmed_with(&self, session: Session, term: Term) -> bool {
+        let me = BTreeSet::from([self.config.me.voter()]);
+        let primary = self.primary.as_ref().filter(|primary| primary.phase == Phase::Ready);
+        !self.promised_later_term() && primary.is_some_and(|p| p.is_confirmed_with(&me, session, term, &self.config))
+    }
+
+    pub(crate) fn request_read_index(&mut self) {
+        self.reads.request_index(self.now, self.confirmed_term(), &self.follower, &self.config, &mut self.outbox);
+    }
+
+    pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64, session: Session, confirms: Option<Term>) {
+        match self.read_handler() {
+            Some(mut handler) => handler.on_read_index_request(from, id, session, confirms),
+            None => self.outbox.send(&from, Message::ReadIndexRefused { id }),
+        }
+    }
+
     pub(crate) fn on_read_begin(&mut self) -> ReadStart {
         if let Some(mut handler) = self.read_handler() {
             return handler.begin();
@@ -441,7 +508,7 @@ impl Engine {
             return ReadStart::NoPrimary;
         }
         let read = self.reads.next_read();
-        self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
+        self.request_read_index();
         ReadStart::Wait(read)
     }
 
@@ -450,14 +517,14 @@ impl Engine {
         self.reads.add_grant(pending.covers, index, term);
         self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
         if self.primary.is_none() {
-            self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
+            self.request_read_index();
         }
     }
 
     pub(crate) fn tick_reads(&mut self) {
         match self.read_handler() {
             Some(mut handler) => handler.tick(),
-            None => self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox),
+            None => self.request_read_index(),
         }
     }
 }

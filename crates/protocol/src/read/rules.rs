@@ -2,7 +2,7 @@
 
 use super::{ReadConfirmation, ReadId, ReadLease};
 use crate::commit::{CommitTracker, VoterConfig};
-use crate::config::Millis;
+use crate::config::{Config, Millis};
 use crate::manifest::{Manifest, ProcessId};
 use crate::mutant::{Mutant, is_mutant};
 use crate::quorum::Voter;
@@ -44,6 +44,19 @@ pub(super) fn is_verified(confirmed_in: Term, verified_in: Term, mutant: Option<
 /// R2: a node confirms no read for a term below its promise.
 pub(super) fn may_confirm(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
     promised <= term || is_mutant!(mutant, ConfirmBelowPromise)
+}
+
+/// R9 (i): a replica's request confirms `term` under the same condition as its response to a round.
+pub(super) fn request_confirms(term: Term, promised: Term, mutant: Option<Mutant>) -> bool {
+    promised <= term || is_mutant!(mutant, RequestConfirmsBelowPromise)
+}
+
+/// R9 (i), R11: that confirmation is the `sender`'s own, so it counts only if the sender is a voter.
+pub(super) fn requesting_voter(sender: Voter, manifest: &Manifest, config: &Config) -> Voter {
+    if is_mutant!(config.mutant, LearnerRequestConfirms) {
+        return manifest.voters.iter().find(|voter| **voter != config.me.voter()).cloned().unwrap_or(sender);
+    }
+    sender
 }
 
 /// R9 (i): a round confirms only the reads that had arrived when it was sent, and not all up to the `newest`.

@@ -292,7 +292,7 @@ impl Engine {
         self.log_handler().send_receipt();
         self.reads.release(&self.log, &self.follower, self.primary.as_deref(), &self.config, &mut self.outbox);
         self.reads.repeat_at_once();
-        self.reads.request_index(self.now, &self.follower, &self.config, &mut self.outbox);
+        self.request_read_index();
     }
 
     fn on_append(&mut self, append: Append) {

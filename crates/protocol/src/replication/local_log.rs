@@ -29,6 +29,7 @@ pub(crate) struct LocalLog {
     apply_from: LogIndex,
     last_seq: LocalSeq,
     done_seq: LocalSeq,
+    last_truncation: LocalSeq,
     pending: VecDeque<(LocalSeq, Pending)>,
     /// The first entry that can still be streamed to a replica.
     pub(crate) entries_from: LogIndex,
@@ -57,6 +58,7 @@ impl LocalLog {
             apply_from: stored.visible,
             last_seq: LocalSeq(0),
             done_seq: LocalSeq(0),
+            last_truncation: LocalSeq(0),
             pending: VecDeque::new(),
             entries_from: LogIndex(1),
             entry_bytes: 0,
@@ -99,6 +101,11 @@ impl LocalLog {
         self.pending.front().map(|(seq, _)| *seq)
     }
 
+    /// Whether the database may still hold entries that a truncation or a snapshot is about to replace.
+    pub(crate) fn is_truncating(&self) -> bool {
+        self.last_truncation > self.done_seq
+    }
+
     /// The last operation known to be durable.
     pub(crate) fn done_seq(&self) -> LocalSeq {
         self.done_seq
@@ -106,6 +113,9 @@ impl LocalLog {
 
     fn push(&mut self, what: Pending) -> LocalSeq {
         self.last_seq = LocalSeq(self.last_seq.0 + 1);
+        if matches!(what, Pending::Truncate(_)) {
+            self.last_truncation = self.last_seq;
+        }
         self.pending.push_back((self.last_seq, what));
         self.last_seq
     }
@@ -175,7 +185,8 @@ impl LocalLog {
                         Pending::Truncate(after) => Some(*after),
                         _ => None,
                     });
-                    let stays = cut.fold(through, LogIndex::min);
+                    // A slow disk has thousands of pending operations, so they are searched only if one truncates.
+                    let stays = if self.is_truncating() { cut.fold(through, LogIndex::min) } else { through };
                     self.durable = self.durable.max(stays.min(self.runs.end().last_index));
                 }
                 Pending::Truncate(_) | Pending::Led => {}

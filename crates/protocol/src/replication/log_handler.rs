@@ -190,10 +190,11 @@ impl LogHandler<'_> {
         self.watches.on_announced(beat.watch_floor, self.outbox);
     }
 
-    /// Applies the entries that the Primary reported as committed, as far as they are verified and durable here (R8).
+    /// Applies the entries that the Primary reported as committed, as far as they are verified here (R8).
     fn apply_committed(&mut self) {
         if self.primary.is_none() {
-            let index = self.follower.primary_commit.min(self.follower.verified).min(self.log.durable());
+            let index =
+                self.follower.primary_commit.min(self.follower.verified).min(rules::applicable(self.log, self.config));
             self.apply(index);
         }
     }

@@ -435,6 +435,14 @@ impl Engine {
         Some(CommitHandler { primary: primary.as_mut()?, log, reads, outbox, follower, manifest, config, now: *now })
     }
 
+    /// Whether this node is the Primary, and the other voters that follow it are a commit quorum.
+    #[doc(hidden)]
+    pub fn commits_without_own_disk(&self) -> bool {
+        let Some(primary) = self.primary.as_ref().filter(|primary| primary.serves()) else { return false };
+        let follows = |voter: &Voter| primary.streams.values().any(|replica| replica.process.voter() == *voter);
+        primary.tracker.as_ref().is_some_and(|tracker| tracker.current().commits(follows))
+    }
+
     pub(crate) fn on_chunk_uploaded(&mut self, term: Term, seq: ChunkSeq, last: LogIndex) {
         let Some(mut handler) = self.commit_handler().filter(|handler| handler.primary.term == term) else { return };
         handler.record_upload(seq, last);

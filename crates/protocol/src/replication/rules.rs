@@ -39,6 +39,20 @@ pub(super) fn applicable_unverified(log: &LocalLog, commit: LogIndex, mutant: Op
     None
 }
 
+/// R8: a committed entry is applied whether or not it is durable here, except while the database still has the entries
+/// that it replaces. Those would be marked as applied, and read in its place.
+pub(super) fn applicable(log: &LocalLog, config: &Config) -> LogIndex {
+    if is_mutant!(config.mutant, AppliesBeforeTruncation) {
+        return log.end().last_index;
+    }
+    if config.applies_unstored && !log.is_truncating() { log.end().last_index } else { log.durable() }
+}
+
+/// R21: the last Primary may later resume the cluster from its disk alone, so that must hold its whole log.
+pub(crate) fn may_empty_voters(log: &LocalLog, mutant: Option<Mutant>) -> bool {
+    log.durable() >= log.end().last_index || is_mutant!(mutant, LastPrimaryKeepsBacklog)
+}
+
 /// R8: what a node loads from the object log is stored, but not applied.
 pub(super) fn applicable_after_load(log: &LocalLog, is_replica: bool, mutant: Option<Mutant>) -> Option<LogIndex> {
     if is_mutant!(mutant, ReplicaAheadOfPrimary) && is_replica {

@@ -28,6 +28,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     storage(metrics, &mut page);
     integrity(service, &mut page);
     prefix_quotas(service, &mut page);
+    slowness(service, &mut page);
     writes(metrics, &stats, &mut page);
     replication(metrics, &stats, &mut page);
     peers(&stats, &mut page);
@@ -223,6 +224,13 @@ fn prefix_quotas(service: &Service, page: &mut Page) {
     page.head(MetricType::COUNTER, "netsy_prefix_quota_refusals_total", "Writes that a prefix's quota refused.");
     for usage in &quotas {
         page.sample(&[("prefix", usage.quota.pattern.as_str())], usage.refusals);
+    }
+}
+
+fn slowness(service: &Service, page: &mut Page) {
+    page.head(MetricType::GAUGE, "netsy_slow_member", "1 while this node is clearly slower than the other voters.");
+    for (reason, is_slow) in service.node().slow_by_reason() {
+        page.sample(&[("reason", reason)], u64::from(is_slow));
     }
 }
 

@@ -90,6 +90,7 @@ fn to_json(service: &Service, overview: &Overview, verdict: Restorability, healt
             "revision": service.node().revision().0,
         },
         "trouble": with_reports(own.concat(), overview, health),
+        "slow": health.iter().filter_map(slow_node).collect::<Vec<_>>(),
         "nodes": nodes.map(|(node, progress)| node_of(service, overview, &tolerance, node, progress.as_ref())).collect::<Vec<_>>(),
         "database": {
             "size_bytes": status.db_size,
@@ -158,6 +159,11 @@ fn with_reports(mut found: Vec<String>, overview: &Overview, health: &Health) ->
     }
     found.append(&mut reported);
     found
+}
+
+/// A slow node is no trouble, because the cluster works around it.
+fn slow_node((name, report): (&NodeId, &NodeHealth)) -> Option<Value> {
+    Some(json!({ "node": name.as_str(), "why": report.slow.as_ref()? }))
 }
 
 /// Only the patterns, which are configuration: the prefixes that match them are clients' keys.

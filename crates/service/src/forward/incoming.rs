@@ -1,5 +1,6 @@
 //! Serves the requests that replicas forward to this node.
 
+use super::confirmation;
 use crate::auth::certificate::{Certificate, permit};
 use crate::body::{Body, PREFIX_BYTES};
 use crate::context::{Connection, Origin, RequestContext};
@@ -42,7 +43,7 @@ impl Forwarded for FromPeers {
                 return ForwardReply::Status(call_status(&status));
             };
             let span = span::begin_forwarded(rpc, &from.node_id, &request.trace);
-            let outcome = within(span.clone(), serve(&service, rpc, request)).await;
+            let outcome = within(span.clone(), serve(&service, &from, rpc, request)).await;
             let outcome = match outcome {
                 Ok(body) => unframed(&service, body).await,
                 Err(status) => Err(status),
@@ -63,15 +64,17 @@ impl Forwarded for FromPeers {
 }
 
 /// Checks a forwarded request as if its client had connected here, and runs it.
-async fn serve(service: &Service, rpc: Rpc, request: ForwardRequest) -> Result<Body, Status> {
+async fn serve(service: &Service, from: &Remote, rpc: Rpc, request: ForwardRequest) -> Result<Body, Status> {
     let cluster = &service.node.identity().cluster_name;
     let certificate = certificate_of(&request.client, service.require_certificates, cluster)?;
     permit(rpc, certificate.as_ref(), service.plain_clients_operate)?;
     let connection = Connection::new(certificate);
     let caller = decode_token_caller(&request.token).unwrap_or_else(|| connection.caller());
+    let offered = if rpc == Rpc::LeaseKeepAlive { confirmation::offered(&request.body) } else { None };
     let cx = RequestContext {
         started: Instant::now(),
         forwarded: true,
+        confirmer: offered.map(|term| Box::new((from.session, term))),
         deadline: request.deadline,
         client_deadline: Some(request.deadline),
         require_leader: request.require_leader,

@@ -2,6 +2,7 @@
 //!
 //! A request that was sent is never sent again unless it is idempotent. One that was not is retried until its deadline.
 
+mod confirmation;
 mod incoming;
 mod relay;
 

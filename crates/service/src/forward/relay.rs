@@ -1,7 +1,7 @@
 //! Sends a request to the Primary, and adopts its response.
 
 use super::incoming::{encode_certificate, encode_client};
-use super::is_operator_rpc;
+use super::{confirmation, is_operator_rpc};
 use crate::Service;
 use crate::body::{Body, PREFIX_BYTES, put_prefix};
 use crate::context::RequestContext;
@@ -69,6 +69,7 @@ pub(super) async fn forward_to_primary(
             Ok(split) => split,
             Err(status) => return ForwardOutcome::Done(Err(status)),
         },
+        Rpc::LeaseKeepAlive => return Box::pin(forward_renewal(service, cx, body, primary)).await,
         _ => (body, None),
     };
     let attempt = send(service, cx, rpc, body, primary, result_bytes).await;
@@ -83,6 +84,13 @@ pub(super) async fn forward_to_primary(
         return ForwardOutcome::Done(Err(status(error)));
     }
     attempt
+}
+
+async fn forward_renewal(service: &Service, cx: &RequestContext, body: Bytes, primary: &NodeId) -> ForwardOutcome {
+    let term = service.node.confirmed_term();
+    let attempt = send(service, cx, Rpc::LeaseKeepAlive, confirmation::offer(&body, term), primary, 0).await;
+    // R9: the confirmation must follow the renewal.
+    if term.is_some() && service.node.confirmed_term() != term { ForwardOutcome::Retry } else { attempt }
 }
 
 /// Clears `physical` in a compaction, so that the Primary responds once it commits. If it was set, also returns the

@@ -91,7 +91,7 @@ pub(crate) async fn renew(
 ) -> Result<Body, Status> {
     // As in etcd, the header is taken before the renewal.
     let header = service.header_at(service.node.revision_now(), service.node.term());
-    let renewed = service.node.lease_keep_alive(LeaseId(request.id));
+    let renewed = service.node.lease_keep_alive_with(LeaseId(request.id), cx.confirmer.as_deref().copied());
     let ttl = until(cx.deadline, timed_out, renewed).await?.map_err(status)?;
     // A TTL of 0 means that the lease no longer exists.
     Ok(Body::of(&LeaseKeepAliveResponse { header: Some(header), id: request.id, ttl: ttl.unwrap_or(0) }))

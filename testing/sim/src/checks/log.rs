@@ -113,15 +113,7 @@ impl CommittedLog {
                     self.created.extract_if((*led, LogIndex(0))..=(*led, index), |_, _| true).collect();
                 published.into_iter().for_each(|(_, entry)| self.commit(&node, entry));
             }
-            Observation::Applied { entries, durable } => {
-                for (_, entry) in entries {
-                    if entry.index > durable {
-                        self.journal
-                            .violation(format!("{node} applies entry {}, but its log ends at {durable}", entry.index));
-                    }
-                    self.commit(&node, entry);
-                }
-            }
+            Observation::Applied(entries) => entries.into_iter().for_each(|entry| self.commit(&node, entry)),
             Observation::Durable { reported, stored } if reported > stored => {
                 self.journal
                     .violation(format!("{node} takes entry {reported} for durable, but its log ends at {stored}"));

@@ -64,6 +64,10 @@ pub(crate) struct Faults {
     /// Until when the store's responses are late, and by how much.
     pub(crate) store_slow: (u64, u64),
     pub(crate) slow_disk: u64,
+    /// How long the next sync takes, unless 0.
+    pub(crate) stalled_sync: u64,
+    /// Until when packets from and to the machine are late, and by how much.
+    pub(crate) slow_link: (u64, u64),
     pub(crate) starved: u64,
     /// Until when work of this kind may stall, and for how long.
     pub(crate) stall: Option<(u64, Work, u64)>,

@@ -56,10 +56,14 @@ pub(super) async fn connect(world: Arc<World>, from: usize, address: String) -> 
 
 /// When a packet that is sent now arrives.
 fn arrival(world: &World, from: usize, to: usize) -> u64 {
-    let sender = world.machine(from);
+    let delay = |machine| {
+        let (until, by) = world.machine(machine).faults.slow_link;
+        if world.now() < until { by } else { 0 }
+    };
+    let (slowed, sender) = (delay(from) + delay(to), world.machine(from));
     let departure = world.now().max(sender.faults.cut[to]).max(sender.off_until);
     let is_late = world.between((0, 9_999)) < world.weather().late_packets;
-    departure + world.between(if is_late { (50, 3_000) } else { (0, 2) })
+    departure + slowed + world.between(if is_late { (50, 3_000) } else { (0, 2) })
 }
 
 enum Segment {

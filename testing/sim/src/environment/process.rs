@@ -163,6 +163,12 @@ impl Simulator for Process {
         let stall =
             world.machine(self.machine).faults.stall.filter(|(until, kind, _)| *kind == work && *until > world.now());
         let stall = stall.map_or(0, |(.., length)| length);
+        if work == Work::DiskWrite {
+            let stalled = std::mem::take(&mut world.machine(self.machine).faults.stalled_sync);
+            if stalled > 0 {
+                return Duration::from_millis(stalled);
+            }
+        }
         let range = match work {
             _ if stall > 0 && (work == Work::Apply || world.chance(333)) => (stall, stall),
             Work::DiskWrite if is_slow => weather.slow_sync_ms,

@@ -105,6 +105,8 @@ pub(crate) struct Bench {
     pub(crate) seen: Vec<Command>,
     pub(crate) witness_messages: Vec<(NodeId, WitnessMessage)>,
     pub(crate) delegation_messages: Vec<DelegationMessage>,
+    /// The terms that read index requests have confirmed.
+    pub(crate) confirming_reads: Vec<Term>,
     pub(crate) notes: Vec<Note>,
     pub(crate) no_op: Option<NoOp>,
 }
@@ -149,6 +151,7 @@ impl Bench {
             seen: vec![],
             witness_messages: vec![],
             delegation_messages: vec![],
+            confirming_reads: vec![],
             notes: vec![],
             no_op: None,
         };
@@ -184,6 +187,10 @@ impl Bench {
             Output::Send(to, PeerMessage::Core(message)) => return Some(Command::Send { to, message }),
             Output::Send(to, PeerMessage::Witness(message)) => self.witness_messages.push((to, message)),
             Output::Send(_, PeerMessage::Delegation(message)) => self.delegation_messages.push(message),
+            Output::Send(to, PeerMessage::ConfirmingRead { id, session, term }) => {
+                self.confirming_reads.push(term);
+                return Some(Command::Send { to, message: Message::ReadIndexAsk { id, session } });
+            }
             Output::Note { seq, promised, note } => {
                 self.notes.push(note);
                 return Some(Command::Local { seq, op: LocalOp::Promise(promised) });

@@ -1,6 +1,7 @@
 //! Each rule as a scripted schedule on one engine: it holds in the real engine and fails with the mutant that weakens
 //! it. Random schedules do not reach some of these races.
 
+mod backlogs;
 mod bench;
 mod changes;
 mod delegations;

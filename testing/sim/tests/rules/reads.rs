@@ -1,12 +1,13 @@
 //! R9 (i) and (ii): a read needs a confirmation round, or a read of the manifest, that began after it arrived.
 
-use crate::rules::bench::{Bench, holds, manifest, primary, replica, run, welcome};
+use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run, welcome};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::{Event, StoreResult};
 use netsy_protocol::message::{Append, Message, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
+use netsy_protocol::step::{Input, PeerMessage};
 
 #[test]
 fn a_round_serves_what_arrived_before_it_was_sent() {
@@ -87,6 +88,67 @@ fn a_replica_serves_reads_only_after_verifying_its_log() {
         bench.handle(welcome(followed.expect("it follows"), 10, run(1, 10), 10));
         assert_eq!(bench.served(), 1, "and then it does read");
         early == 0
+    });
+}
+
+/// Whether the Primary responds to a request of node `from`, which confirms `term`, without a round.
+fn responds_at_once(bench: &mut Bench, from: u8, term: u64) -> bool {
+    let request = PeerMessage::ConfirmingRead { id: 1, session: process(from).session, term: Term(term) };
+    bench.engine.step(bench.now, Input::Message(node(from), request));
+    bench.pump();
+    has_read_index(bench, from)
+}
+
+fn has_read_index(bench: &Bench, of: u8) -> bool {
+    bench.seen.iter().any(|c| matches!(c, Command::Send { to, message: Message::ReadIndex { .. } } if *to == node(of)))
+}
+
+#[test]
+fn a_voters_request_confirms_the_term_for_that_request_alone() {
+    let mut bench = primary(None);
+    assert!(matches!(bench.read(), ReadStart::Wait(_)));
+    assert!(responds_at_once(&mut bench, 1, 5));
+    assert_eq!(bench.served(), 0, "the Primary's own read may have arrived after the request was sent");
+    assert!(!responds_at_once(&mut bench, 2, 4), "it confirms another term");
+}
+
+#[test]
+fn a_learners_request_confirms_nothing() {
+    // Both other voters may have elected a new Primary.
+    holds(Mutant::LearnerRequestConfirms, |mutant| {
+        let mut bench = primary(mutant);
+        bench.follow(3, 3, &[(1, 10)], 10);
+        !responds_at_once(&mut bench, 3, 5) && !bench.engine.is_confirmed_with(process(3).session, Term(5))
+    });
+}
+
+#[test]
+fn of_five_voters_a_request_needs_one_more_confirmation() {
+    let mut bench = Bench::new(manifest(5, 0, &[0, 1, 2, 3, 4], -1), &[(1, 10)], 10, None);
+    (1..5).for_each(|n| bench.follow(n, u64::from(n), &[(1, 10)], 10));
+    assert!(!responds_at_once(&mut bench, 1, 5));
+    let round = *bench.rounds().last().expect("sent");
+    bench.confirm(1, round);
+    assert!(!has_read_index(&bench, 1), "a voter counts once");
+    assert!(!responds_at_once(&mut bench, 2, 5));
+    bench.confirm(3, round);
+    assert!(has_read_index(&bench, 1) && !has_read_index(&bench, 2), "the later request needs the next round");
+    bench.confirm(4, round + 1);
+    assert!(has_read_index(&bench, 2));
+}
+
+#[test]
+fn a_replica_that_has_promised_a_later_term_confirms_nothing_with_its_requests() {
+    // It and the third voter may have elected a new Primary, whose writes the old one lacks.
+    holds(Mutant::RequestConfirmsBelowPromise, |mutant| {
+        let (mut bench, _) = replica(mutant, &[(1, 10)], 10, 10, run(1, 10), 10);
+        bench.read();
+        assert_eq!(bench.confirming_reads, [Term(5)]);
+        bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
+        bench.advance(300);
+        assert!(read_index_requests(&bench).len() > 1, "it repeats the request");
+        // A lease renewal's response depends on the second.
+        bench.confirming_reads.len() == 1 && bench.engine.confirmed_term().is_none()
     });
 }
 

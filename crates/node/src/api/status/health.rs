@@ -3,6 +3,7 @@
 use super::tolerance::Voters;
 use crate::api::Node;
 use crate::cluster::peer_call::PeerCall;
+use crate::latency::Slowness;
 use bytes::Bytes;
 use futures::future::join_all;
 use netsy_api::ids::NodeId;
@@ -34,6 +35,9 @@ pub struct NodeHealth {
     /// Only from the Primary, which makes every change of them (R10).
     #[prost(message, optional, tag = "5")]
     pub(super) voters: Option<Voters>,
+    /// Why it is clearly slower than the other voters.
+    #[prost(string, optional, tag = "6")]
+    pub slow: Option<String>,
 }
 
 type Reports = BTreeMap<NodeId, NodeHealth>;
@@ -56,6 +60,16 @@ impl Node {
         reports
     }
 
+    /// Whether this node is clearly slower than the other voters, for each possible reason.
+    #[doc(hidden)]
+    pub fn slow_by_reason(&self) -> [(&'static str, bool); 2] {
+        let slowness = self.0.latency.slowness();
+        [
+            ("disk", matches!(slowness, Some(Slowness::Disk(..)))),
+            ("round_trip", matches!(slowness, Some(Slowness::Responses(..)))),
+        ]
+    }
+
     async fn request_health(&self, of: &NodeId) -> Option<(NodeId, NodeHealth)> {
         // A refusal is prompt, so only silence outlasts the shorter timeout.
         let call = self.0.peers.call(of, PeerCall::Health, Bytes::new(), 2 * REQUEST_TIMEOUT);
@@ -76,6 +90,7 @@ impl Node {
             unfit: damage.or(self.status().ready.err()),
             problems: [self.archive_status().trouble(), self.integrity_status().trouble()].concat(),
             refusing_quotas: self.0.log_thread.overdraft.refusing(),
+            slow: self.0.latency.slowness().map(|slowness| slowness.to_string()),
             bucket_trouble: self.0.health.faults.of_bucket().or_else(|| self.0.health.outage()),
             voters: Voters::of_primary(self),
         }

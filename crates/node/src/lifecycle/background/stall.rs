@@ -4,6 +4,7 @@ use crate::apply::AppliedState;
 use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::telemetry::metrics::Metrics;
+use crate::write::LogThread;
 use netsy_api::ids::LogIndex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +14,8 @@ use std::time::Duration;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Samples with a full disk that make a stall.
 const FULL_SAMPLES: u32 = 2;
+/// Samples with a full backlog of entries to store that make a stall.
+const BACKLOG_SAMPLES: u32 = 8;
 /// Samples without progress that make a stall: 4 s, as for a disk operation.
 const STUCK_SAMPLES: u32 = 16;
 /// Samples with a full disk, and with a hung one, after which a Primary's leadership transfer is overdue.
@@ -21,6 +24,7 @@ const PRIMARY_HUNG_SAMPLES: u32 = 3;
 
 const DISK_FULL: &str = "the disk is full";
 const DISK_HANGS: &str = "a disk operation has stalled";
+const BACKLOG: &str = "the disk does not keep up with the cluster's writes";
 const BEHIND: &str = "committed entries have waited seconds to be applied";
 
 #[derive(Clone, Copy, Default)]
@@ -30,6 +34,7 @@ struct Sample {
     knows_primary: bool,
     disk_is_full: bool,
     disk_hangs: bool,
+    is_backlogged: bool,
     applied: LogIndex,
     committed: LogIndex,
 }
@@ -39,6 +44,9 @@ struct Detector {
     previous: Sample,
     full_samples: u32,
     hung_samples: u32,
+    /// The node has caught up since it found its Primary. Until then, a backlog is no fault of its disk.
+    has_caught_up: bool,
+    backlog_samples: u32,
     stuck_samples: u32,
     reason: Option<&'static str>,
 }
@@ -52,6 +60,8 @@ impl Detector {
         let count = |samples: u32, holds: bool| if holds { samples.saturating_add(1) } else { 0 };
         self.full_samples = count(self.full_samples, now.disk_is_full);
         self.hung_samples = count(self.hung_samples, now.disk_hangs);
+        self.has_caught_up = now.knows_primary && (self.has_caught_up || previous.knows_primary && !is_behind);
+        self.backlog_samples = count(self.backlog_samples, now.is_backlogged && self.has_caught_up);
         self.stuck_samples = count(self.stuck_samples, is_behind && now.applied == previous.applied);
         self.reason = if now.is_last_resort {
             None
@@ -59,6 +69,8 @@ impl Detector {
             Some(DISK_FULL)
         } else if now.disk_hangs {
             Some(DISK_HANGS)
+        } else if self.backlog_samples >= BACKLOG_SAMPLES {
+            Some(BACKLOG)
         } else {
             // After a stall, clients return only once the node has caught up.
             (self.stuck_samples >= STUCK_SAMPLES || (self.reason.is_some() && is_behind)).then_some(BEHIND)
@@ -73,7 +85,13 @@ impl Detector {
     }
 }
 
-pub(crate) async fn run(state: Arc<AppliedState>, driver: Arc<Driver>, registry: Arc<Registry>, metrics: Arc<Metrics>) {
+pub(crate) async fn run(
+    state: Arc<AppliedState>,
+    log_thread: Arc<LogThread>,
+    driver: Arc<Driver>,
+    registry: Arc<Registry>,
+    metrics: Arc<Metrics>,
+) {
     let mut detector = Detector::default();
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
@@ -83,6 +101,7 @@ pub(crate) async fn run(state: Arc<AppliedState>, driver: Arc<Driver>, registry:
             knows_primary,
             disk_is_full: metrics.local_fault().is_some(),
             disk_hangs: state.stall.disk_hangs.load(Ordering::Relaxed),
+            is_backlogged: log_thread.queue.is_backlogged(),
             applied: state.applied_index(),
             committed: driver.committed(),
         });
@@ -123,12 +142,13 @@ mod tests {
         assert_eq!(stalls_after(|_| Sample { disk_is_full: true, ..replica(5, 5) }), Some(1));
         assert_eq!(stalls_after(|_| Sample { disk_hangs: true, knows_primary: false, ..replica(5, 5) }), Some(0));
         assert_eq!(stalls_after(|_| replica(5, 6)), Some(16));
+        assert_eq!(stalls_after(|n| Sample { is_backlogged: n >= 2, ..replica(n, n) }), Some(9));
     }
 
     #[test]
     fn a_node_that_is_idle_catching_up_leaderless_or_the_last_resort_is_not_stalled() {
         assert_eq!(stalls_after(|_| replica(5, 5)), None);
-        assert_eq!(stalls_after(|n| replica(n / 8, 1_000)), None);
+        assert_eq!(stalls_after(|n| Sample { is_backlogged: true, ..replica(n / 8, 1_000) }), None);
         assert_eq!(stalls_after(|_| Sample { knows_primary: false, ..replica(5, 6) }), None);
         assert_eq!(stalls_after(|_| Sample { is_last_resort: true, disk_is_full: true, ..replica(5, 6) }), None);
     }

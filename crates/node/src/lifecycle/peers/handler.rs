@@ -139,6 +139,7 @@ impl Handler for PeerHandler {
             Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
             Some(PeerCall::Health) => ready(health::serve(&Node(node))).boxed(),
             Some(PeerCall::LastChunk) => async move { node.driver.serve_last_chunk(request.body).await }.boxed(),
+            Some(PeerCall::Latency) => ready(node.latency.serve(request.body)).boxed(),
             Some(PeerCall::LoadKey) => {
                 async move { encryption::serve(&node.registry.store, &request.body).await }.boxed()
             }

@@ -32,6 +32,7 @@ use crate::host::Host;
 use crate::host::clock::boot_millis;
 use crate::host::random::random_128;
 use crate::integrity::{DAMAGE_REPORTS, Integrity};
+use crate::latency::LatencyMonitor;
 use crate::lease::Leases;
 use crate::lifecycle::background::refill::Refiller;
 use crate::lifecycle::background::{complete_until, discovery, feature_level, housekeeping, nospace, stall};
@@ -48,6 +49,7 @@ use crate::snapshot::check::BucketChecker;
 use crate::telemetry::BucketHealth;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
+use crate::write::evaluator::{Evaluator, overtake};
 use crate::write::primary::Primary;
 use crate::write::window::WINDOW_BYTES_MAX;
 use crate::write::worker::{DELEGATION_NOTE, LED_NOTE, LogWorker, STAMPS_NOTE};
@@ -159,6 +161,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         keeps_vote: settings.keep_vote_on_stop,
         may_rest: registrations.iter().any(|r| r.node_id == me.node_id && r.membership().is_some()),
         tests_bucket: true,
+        applies_unstored: true,
         log_end,
         unregistered: (!is_registered).then_some(identity.boot_counter),
         ..stored_boot(&config, me.clone(), &db, store.visible_index(), &nodes)?
@@ -173,7 +176,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let state = Arc::new(AppliedState::new(store, readers.clone(), &config, host.clone())?);
     let local = Arc::new(LocalLog::new(&db, readers, point, term_starts, host.clone(), metrics.clone()));
     let applier = Arc::new(Applier::new(state.clone(), local.clone(), store_config(&config)));
-    let (log_thread, commands) = LogThread::new(host.clone());
+    let (log_thread, commands, proposals) = LogThread::new(host.clone());
     let log_thread = Arc::new(log_thread);
 
     let streams = Arc::new(wire!(Streams { host, state, local, log_thread, peers, metrics;
@@ -200,6 +203,8 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         config.txn_ops_max,
     ));
     let leases = Arc::new(wire!(Leases { state, driver, proposer, metrics; }));
+    let latency =
+        Arc::new(wire!(LatencyMonitor { state, log_thread, registry, peers, driver; findings: Default::default() }));
     let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, registry, driver, metrics;
         compacted: watch::Sender::new(Revision(-1)) }));
     let integrity = Arc::new(wire!(Integrity { host, state, local, log_thread, object_log, peers, driver;
@@ -213,10 +218,14 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         config, state, local, object_log, driver, proposer, leases, snapshotter, metrics;
         audit: Default::default(), lost_commit_reports: LOST_COMMIT_REPORTS.watch(&host, config.data_dir.clone()) }));
 
+    let evaluator = Arc::new(tokio::sync::Mutex::new(wire!(Evaluator { state, local, registry, metrics;
+        handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max, proposals: proposals,
+        taken: Default::default(), leading: None, revision_bump: None })));
+    let overtaking = overtake(Arc::downgrade(&evaluator), log_thread.clone());
     let worker = wire!(LogWorker { state, applier, local, registry, metrics;
-        db: db, handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max,
-        progress: Default::default() });
+        db: db, handle: log_thread.clone(), driver: driver.clone(), evaluator: evaluator, progress: Default::default() });
     host.spawn_thread("netsy-log", "log", worker.run(commands))?;
+    host.spawn_thread("netsy-evaluate", "evaluation", overtaking)?;
     let events = driver.clone();
     host.spawn_thread("netsy-show", "showing", async move { applier.run(&*events).await })?;
 
@@ -227,7 +236,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     driver.observe_registrations(Instant::now(), registrations);
     Ok(wire!(Components {
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
-        reader, proposer, leases, row_deleter, integrity, bucket_checker;
+        reader, proposer, leases, latency, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
         cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keep_vote_on_stop,
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
@@ -249,7 +258,8 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
         host.spawn_until_stop("compaction by revision", compactor.run());
     }
     host.spawn_until_stop("free pages", free_pages::run(local.clone(), log_thread.clone(), config.db_bytes_max));
-    host.spawn_until_stop("stalls", stall::run(state.clone(), driver.clone(), registry.clone(), metrics.clone()));
+    let stalls = stall::run(state.clone(), log_thread.clone(), driver.clone(), registry.clone(), metrics.clone());
+    host.spawn_until_stop("stalls", stalls);
     host.spawn("physical compaction", node.row_deleter.clone().run());
     host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));
     host.spawn_until_stop("terms", run_terms(driver.clone(), proposer.clone(), node.leases.clone(), checker.clone()));
@@ -273,6 +283,7 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     let (founding, halted) = (founding::watch(registry.clone(), peers.clone(), settings.peers.clone()), driver.clone());
     host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
+    host.spawn_until_stop("latencies", node.latency.clone().run());
     host.spawn_until_stop("clock skew", clock_skew::watch(peers.clone()));
     host.spawn_until_stop("bucket outages", housekeeping::log_outages(health.clone(), node.bucket_checker.clone()));
     host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));

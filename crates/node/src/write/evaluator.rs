@@ -1,0 +1,78 @@
+//! The state with which a Primary evaluates proposals, and the thread that does so while the disk is slow.
+//!
+//! The log thread normally evaluates a batch and then stores it, which saves waking a second thread. But while its disk is
+//! slow and the other voters can commit without it (R5), [`overtake`] evaluates and replicates the next batches, and the
+//! log thread only stores them. A lock keeps the two from evaluating at once.
+
+use crate::apply::AppliedState;
+use crate::apply::history::StoredValues;
+use crate::cluster::Registry;
+use crate::log::LocalLog;
+use crate::telemetry::metrics::Metrics;
+use crate::write::primary::Primary;
+use crate::write::proposal::{Proposal, Responder};
+use crate::write::{LogEvents, LogThread};
+use netsy_api::ids::Revision;
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+use tokio::sync::{Mutex, mpsc};
+
+pub(crate) struct Evaluator {
+    pub(crate) handle: Arc<LogThread>,
+    pub(crate) state: Arc<AppliedState>,
+    pub(crate) local: Arc<LocalLog>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) driver: Arc<dyn LogEvents>,
+    pub(crate) db_bytes_max: u64,
+    pub(crate) proposals: mpsc::Receiver<(Proposal, Responder)>,
+    /// Proposals that have left the channel and wait for a batch.
+    pub(crate) taken: VecDeque<(Proposal, Responder)>,
+    pub(crate) leading: Option<Arc<Primary>>,
+    /// Becomes the first entry of the term.
+    pub(crate) revision_bump: Option<Revision>,
+}
+
+impl Evaluator {
+    pub(super) fn values(&self) -> StoredValues<'_> {
+        StoredValues(&self.local.readers)
+    }
+
+    /// Whether proposals wait that the next batch could take.
+    pub(super) fn has_more(&self) -> bool {
+        !self.proposals.is_empty() || !self.taken.is_empty() && !self.handle.is_paused()
+    }
+}
+
+/// The second thread. It ends with the log thread, which owns the evaluator.
+pub(crate) async fn overtake(evaluator: Weak<Mutex<Evaluator>>, handle: Arc<LogThread>) {
+    while let Some(shared) = evaluator.upgrade() {
+        if !handle.is_overtaken() || handle.queue.is_full() {
+            drop(shared);
+            handle.overtaking.wait(None).await;
+            continue;
+        }
+        let (appended, has_more, state, local) = {
+            let mut evaluator = shared.lock_owned().await;
+            let appended = evaluator.next_batch().await;
+            (
+                appended.zip(evaluator.leading.clone()),
+                evaluator.has_more(),
+                evaluator.state.clone(),
+                evaluator.local.clone(),
+            )
+        };
+        if let Some((last, primary)) = appended {
+            handle.wake_for_queue();
+            // Proposals that arrive meanwhile form one batch. An error means that the node has ended.
+            tokio::select! {
+                biased;
+                _ = state.wait_applied(last) => {}
+                _ = local.wait_durable(last) => {}
+                () = primary.ended() => {}
+            }
+        } else if !has_more {
+            handle.overtaking.wait(None).await;
+        }
+    }
+}
