@@ -422,6 +422,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="NetsyDiskSlow", job="netsy"}', value: 1 }
 
+  - name: NetsySlowMember
+    # One node is slow for a few minutes, and another one stays slow.
+    interval: 1m
+    input_series:
+      - { series: 'netsy_slow_member{job="netsy", instance="a", reason="disk"}', values: 0x9 1x3 0x29 }
+      - { series: 'netsy_slow_member{job="netsy", instance="b", reason="round_trip"}', values: 0x19 1x24 }
+    promql_expr_test:
+      - { eval_time: 30m, expr: *firing, exp_samples: [] }
+      - eval_time: 40m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsySlowMember", job="netsy"}', value: 1 }
+
   - name: NetsyRequestsFail
     # What clients ask wrongly is no failure, and neither is a watch that ends.
     interval: 30s

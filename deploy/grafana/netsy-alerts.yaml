@@ -527,12 +527,23 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync a write (p99)"
           description: >-
-            Every write waits for a sync on a majority of disks, which takes a few milliseconds on good ones. A slow
-            Primary slows all writes; a slow replica can make the quorum late.
+            Every write waits for a sync on a majority of disks, which takes a few milliseconds on good ones. This
+            disk slows writes whenever the majority needs it.
           action: >-
-            Check what else uses the disk, and whether a cloud volume has exhausted its burst credit. If the node is
-            Primary, run `netsy member move-primary`.
+            Check what else uses the disk, and whether a cloud volume has exhausted its burst credit.
           runbook: docs/runbooks.md#netsydiskslow
+
+      - alert: NetsySlowMember
+        expr: avg_over_time(netsy_slow_member[10m]) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is much slower than the other voters ({{ $labels.reason }})"
+          description: >-
+            The cluster works around this node, but will wait for it if another voter fails.
+          action: >-
+            Run `netsy status` for the latencies. Check the node's disk, or else its network and its CPU limit.
+          runbook: docs/runbooks.md#netsyslowmember
 
   - name: netsy-requests
     rules:
