@@ -219,7 +219,9 @@ impl HealthHandler<'_> {
             };
         }
         if primary.node_id == self.config.me.node_id {
-            return Some(("the Primary was an earlier process of this node", true, false));
+            // After a term of this process, it is a later one. The registrations then end this process (R24), given time.
+            let is_earlier = self.lifecycle.last_led == Term(0) || waited > silence;
+            return is_earlier.then_some(("the Primary was an earlier process of this node", true, false));
         }
         if self.peers.is_down(&primary.node_id) {
             return Some(("the connection to the Primary was lost", false, true));

@@ -2,10 +2,11 @@
 
 use crate::rules::bench::{Bench, manifest, node, primary, process, replica, run};
 use crate::rules::stops::report;
-use netsy_api::ids::Term;
+use netsy_api::ids::{Nonce, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::Event;
+use netsy_protocol::manifest::{Manifest, ProcessId};
 use netsy_protocol::message::{Message, NodeReport};
 
 #[test]
@@ -112,4 +113,25 @@ fn a_node_that_is_not_known_is_looked_up_at_once() {
     let elected =
         |n| Event::Message { from: node(2), message: Message::Elected { term: Term(n), primary: process(n as u8) } };
     assert_eq!(lists(elected(8)), 1, "who is elected has to be called");
+}
+
+#[test]
+fn a_displaced_primary_leaves_the_later_process_of_its_node_time_to_end_it() {
+    let mut bench = Bench::with(manifest(5, 0, &[0], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
+    bench.advance(5_000);
+    assert!(bench.leads());
+    let later = ProcessId { node_id: process(0).node_id, ..process(7) };
+    let voters = vec![later.voter()];
+    bench.manifest =
+        Manifest { primary: later, voters, config_version: 99, nonce: Nonce(99), ..manifest(6, 0, &[], -1) };
+    let elects = |bench: &Bench| bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })));
+    for _ in 0..200 {
+        if !bench.has_stepped_down() {
+            bench.advance(50);
+        }
+    }
+    bench.advance(300);
+    assert!(bench.has_stepped_down() && !elects(&bench));
+    bench.advance(3_000);
+    assert!(elects(&bench), "that process may have died");
 }
