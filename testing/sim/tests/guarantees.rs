@@ -13,6 +13,8 @@ const FROM: u64 = 8_000;
 const LENGTH: u64 = 9_000;
 /// How long the observation continues after the fault.
 const AFTER: u64 = 3_000;
+/// The same after a bucket outage: an upload that was sent just before its end times out after 3 s, and is retried within 2 s.
+const AFTER_OUTAGE: u64 = 5_500;
 /// The longest pause in writes where the cluster must recover by itself, even if the fault persists.
 const PAUSE_MAX: u64 = 5_000;
 /// With object storage alone, a survivor may have to wait out the Elector's lock and then the read lease.
@@ -39,6 +41,7 @@ struct Row {
     nodes: usize,
     faults: Vec<(u64, Fault)>,
     length: u64,
+    after: u64,
     store_pause_max: u64,
     /// The expected effect with `quorum` -1 (majority) or 1 (one receipt).
     quorum: Availability,
@@ -50,7 +53,17 @@ struct Row {
 
 fn row(what: &'static str, quorum: Availability, store: Availability, faults: &[Fault]) -> Row {
     let faults = faults.iter().map(|fault| (FROM, *fault)).collect();
-    Row { what, nodes: 3, faults, length: LENGTH, store_pause_max: STORE_PAUSE_MAX, quorum, store, voters: quorum }
+    Row {
+        what,
+        nodes: 3,
+        faults,
+        length: LENGTH,
+        after: AFTER,
+        store_pause_max: STORE_PAUSE_MAX,
+        quorum,
+        store,
+        voters: quorum,
+    }
 }
 
 fn crash(node: usize, disk: DiskFate) -> Fault {
@@ -84,7 +97,10 @@ fn rows() -> Vec<Row> {
             Continues,
             &[crash(0, wiped), crash(1, wiped)],
         ),
-        row("the bucket is unavailable", Continues, Waits, &[Fault::StoreDown { length }]),
+        Row {
+            after: AFTER_OUTAGE,
+            ..row("the bucket is unavailable", Continues, Waits, &[Fault::StoreDown { length }])
+        },
         row("the bucket is slow, or fails intermittently", Continues, Continues, &[Fault::Weather(slow)]),
         Row {
             length: long,
@@ -109,7 +125,7 @@ fn rows() -> Vec<Row> {
 
 /// Runs a row with a put through each node four times a second.
 fn run_row(row: &Row, quorum: i32, elections: Elections) -> RunResult {
-    let end = FROM + row.length + AFTER;
+    let end = FROM + row.length + row.after;
     let mut scenario = Scenario::scripted(32, row.nodes, quorum, end + 1_000, &[(4_000, Fault::MoveTo { node: 0 })]);
     // Another node becomes the Elector. A Primary that is also the Elector adds the lock's timeout to some pauses.
     scenario.faults.push((0, Fault::CutStore { node: 0, length: 1_000 }));
@@ -133,7 +149,7 @@ fn each_row_of_the_guarantees_in_each_mode() {
         {
             let (finding, case) =
                 (run_row(&row, quorum, elections), format!("{}, quorum {quorum}, {elections:?}", row.what));
-            let (healed, end) = (FROM + row.length, FROM + row.length + AFTER);
+            let (healed, end) = (FROM + row.length, FROM + row.length + row.after);
             let inside: Vec<u64> = finding.puts.iter().copied().filter(|at| (FROM..end).contains(at)).collect();
             let marks: Vec<u64> = [FROM].into_iter().chain(inside.iter().copied()).chain([end]).collect();
             let pause = marks.windows(2).map(|two| two[1] - two[0]).max().unwrap_or_default();
