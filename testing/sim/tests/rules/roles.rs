@@ -1,6 +1,6 @@
 //! Section 4 of docs/internals/protocol.md: how a node learns who is Primary and which nodes exist.
 
-use crate::rules::bench::{Bench, manifest, node, primary, process, replica, run};
+use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run};
 use crate::rules::stops::report;
 use netsy_api::ids::{Nonce, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
@@ -8,6 +8,7 @@ use netsy_protocol::engine::Creating;
 use netsy_protocol::event::Event;
 use netsy_protocol::manifest::{Manifest, ProcessId};
 use netsy_protocol::message::{Message, NodeReport};
+use netsy_protocol::mutant::Mutant;
 
 #[test]
 fn a_primary_steps_down_when_its_successor_is_announced() {
@@ -134,4 +135,16 @@ fn a_displaced_primary_leaves_the_later_process_of_its_node_time_to_end_it() {
     assert!(bench.has_stepped_down() && !elects(&bench));
     bench.advance(3_000);
     assert!(elects(&bench), "that process may have died");
+}
+
+#[test]
+fn a_restarted_primary_does_not_resume_its_term() {
+    // Replicas may hold entries of that term which its disk lacks, and it would create others in their place.
+    holds(Mutant::ResumeTerm, |mutant| {
+        let earlier = ProcessId { session: process(7).session, ..process(0) };
+        let mut bench =
+            Bench::new(Manifest { primary: earlier, ..manifest(5, 0, &[0, 1, 2], -1) }, &[(1, 10)], 10, mutant);
+        bench.advance(100);
+        !bench.append(11) && bench.seals.is_empty()
+    });
 }
