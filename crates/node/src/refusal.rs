@@ -148,6 +148,12 @@ pub enum Refusal {
          docs/troubleshooting.md)"
     )]
     OtherHistory { data_dir: PathBuf, store: String, committed: LogIndex, differs: LogIndex },
+    #[error(
+        "another process has taken this node's place, and {data_dir} may hold the only copy of some writes: this database has \
+         committed entry {committed}, but the log in {store} ends before it. If other nodes have that entry, start them, and \
+         then this node again. Otherwise follow \"Two histories\" in docs/troubleshooting.md"
+    )]
+    OnlyCopy { data_dir: PathBuf, store: String, committed: LogIndex },
 
     // The process is not the member that its settings describe.
     #[error(

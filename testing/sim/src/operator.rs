@@ -32,6 +32,11 @@ pub(crate) async fn follow_remedy(process: &Process, refusal: &Refusal) -> bool 
     let (world, machine) = (&process.world, process.machine);
     let awaited = world.machine(machine).awaited;
     match (refusal, awaited) {
+        // Start it again. The run fails if the other nodes never upload those entries.
+        (Refusal::OnlyCopy { .. }, _) => {
+            world.journal.count("only copy kept");
+            return true;
+        }
         // Run `member add`, empty the data directory, and start with `--initial-cluster-state=existing`.
         (Refusal::Removed(_) | Refusal::NotAdded { .. }, Some(Awaited::Removal { as_learner })) => {
             add(world, machine, as_learner).await;
@@ -48,6 +53,7 @@ pub(crate) async fn follow_remedy(process: &Process, refusal: &Refusal) -> bool 
 /// Whether the operator has caused this exit of a running node, and has only to start it again. Such an exit has no type.
 pub(crate) fn explains_exit(process: &Process, why: &str) -> bool {
     match process.world.machine(process.machine).awaited {
+        _ if why.contains("may hold the only copy of some writes") => true,
         Some(Awaited::Removal { .. }) => why.contains("permanently removed"),
         Some(Awaited::LoneFounder) => why.contains("start this node again"),
         Some(Awaited::ForeignDisk) | None => false,

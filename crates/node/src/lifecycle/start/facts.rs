@@ -22,6 +22,11 @@ use netsy_objects::object_log::ObjectLog;
 use netsy_objects::probe;
 use netsy_objects::read::ReadError;
 use std::collections::HashSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a running Primary gets to upload the entries of a superseded database (R30).
+const UPLOAD_WAIT: Duration = Duration::from_secs(5);
 
 /// The bucket's control objects.
 pub(super) struct BucketView {
@@ -104,7 +109,13 @@ impl Inquiry<'_> {
         facts.registered = self.judge(own, view.manifest.as_ref())?;
         if facts.registered == Registered::Superseded {
             self.check_not_older().await?;
-            self.check_same_history(view).await?;
+            let deadline = Instant::now() + UPLOAD_WAIT;
+            while let Err(failure) = self.check_same_history(view).await {
+                if !matches!(failure.refusal(), Some(Refusal::OnlyCopy { .. })) || Instant::now() >= deadline {
+                    return Err(failure);
+                }
+                tokio::time::sleep(UPLOAD_WAIT / 10).await;
+            }
         }
         let data = &**self.log.bucket();
         match self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket)) {
@@ -213,7 +224,7 @@ impl Inquiry<'_> {
         }
     }
 
-    /// R30: a database is not quarantined if the cluster has continued without entries that it knows to be committed.
+    /// R30: a database is quarantined only once the object log has the entries that it knows to be committed.
     async fn check_same_history(&self, view: &BucketView) -> Result<(), StartFailure> {
         let recovered = view.manifest.as_ref().and_then(|manifest| manifest.recovered).map(|recovered| recovered.term);
         let Some((committed, term)) = self.binding.not_uploaded.filter(|(_, term)| rules::must_keep(*term, recovered))
@@ -230,22 +241,22 @@ impl Inquiry<'_> {
                 || entry.index == committed && entry.term < term
                 || self.term_starts.iter().any(begins_otherwise)
         };
+        let (data_dir, store) = (self.settings.config.data_dir.clone(), self.store.location());
         let mut pieces = self.log.read(sources);
         while let Some(piece) = pieces.next().await {
             let piece = match piece {
                 Ok(piece) => piece,
                 Err(ReadError::Store(error)) => return Err(error.into()),
-                Err(_) => break,
+                Err(_) => return Ok(()),
             };
             if let Some(other) = piece.entries.iter().find(|entry| entry.index <= committed && differs(entry)) {
-                let (data_dir, store) = (self.settings.config.data_dir.clone(), self.store.location());
                 return Err(Refusal::OtherHistory { data_dir, store, committed, differs: other.index }.into());
             }
             if piece.entries.last().is_some_and(|entry| entry.index >= committed) {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        Err(Refusal::OnlyCopy { data_dir, store, committed }.into())
     }
 
     /// Whether the object log extends to this chunk.

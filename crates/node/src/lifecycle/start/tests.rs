@@ -45,15 +45,19 @@ impl Machine {
         Ok((identity.incarnation, identity.boot_counter))
     }
 
-    /// Runs the node until it holds the only vote and an entry, and then ends it as a crash would.
+    /// Runs the node until it holds the only vote and an uploaded entry, and then ends it as a crash would.
     async fn run(&self) -> Incarnation {
+        self.run_until(|node| node.0.local.uploaded().last_index >= node.0.state.applied_index()).await
+    }
+
+    async fn run_until(&self, is_done: impl Fn(&Node) -> bool) -> Incarnation {
         let opened = Opened::attempt(&self.settings, self.buckets.clone()).await.expect("opens");
         let node = Node::start_on(opened, None).expect("starts");
         node.serving().await.expect("serves");
         node.write(WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() })).await.expect("a write");
         let is_cached =
             || ClusterCache::read(&self.settings.config.data_dir).is_some_and(|c| c.manifest.voters.len() == 1);
-        eventually("the cache", is_cached).await;
+        eventually("the cache", || is_cached() && is_done(&node)).await;
         node.finish().await;
         node.release();
         node.0.registry.me.incarnation
@@ -98,6 +102,27 @@ async fn a_voters_disk_returns_after_empty_starts_but_its_backup_does_not() {
         assert_eq!(machine.register().await.expect("the voter"), (voter, 3));
         assert!(!machine.has_quarantined());
     }
+}
+
+#[tokio::test]
+async fn a_superseded_disk_stays_until_the_bucket_has_its_writes() {
+    let mut machine = Machine::new().await;
+    machine.settings.config.chunk_age = Duration::from_secs(3_600);
+    machine.run_until(|_| true).await;
+    copy_files(&machine.path("node"), &machine.path("original"));
+    machine.register().await.expect("a copy registers, and uploads nothing");
+    copy_files(&machine.path("node"), &machine.path("copy"));
+    machine.mount(Some("original"));
+    let failure = machine.register().await.expect_err("refused");
+    assert!(matches!(failure.refusal(), Some(Refusal::OnlyCopy { .. })), "{failure}");
+    assert!(!machine.has_quarantined());
+
+    machine.settings.config.chunk_age = Duration::from_millis(10);
+    machine.mount(Some("copy"));
+    machine.run().await;
+    machine.mount(Some("original"));
+    machine.register().await.expect("a new database");
+    assert!(machine.has_quarantined());
 }
 
 #[tokio::test]
