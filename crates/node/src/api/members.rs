@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 /// Listing members reloads the registrations if the cached ones are older than this.
 const MEMBERS_AGE_MAX: Duration = Duration::from_secs(1);
+const OUTAGE_POLL: Duration = Duration::from_millis(100);
 
 /// A member of the cluster, as MemberList reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +63,16 @@ impl Node {
             return Ok(self.members_now().await);
         }
         let began = Instant::now();
-        node.driver.observe_registrations(began, node.registry.store.registrations().await?);
+        let outage = async {
+            while !voters_elect || node.driver.primary_reaches_bucket() {
+                tokio::time::sleep(OUTAGE_POLL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            found = node.registry.store.registrations() => node.driver.observe_registrations(began, found?),
+            () = outage => {}
+        }
         Ok(self.members_of(&self.0.registry.registrations()))
     }
 

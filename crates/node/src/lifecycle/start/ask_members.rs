@@ -130,8 +130,9 @@ impl Newcomer<'_> {
         let is_own =
             |r: &Registration| r.node_id == config.node_id || share_a_url(&r.peer_urls, &config.advertise_peer);
         if founders.iter().any(is_own) && store.bucket.list(keys::LOG, None, 1).await?.is_empty() {
-            store.delete_registrations(&founders.into_iter().map(|r| r.node_id).collect::<Vec<_>>()).await?;
+            // The identity goes first: without the registrations, no later attempt would delete it.
             store.bucket.delete(keys::IDENTITY).await?;
+            store.delete_registrations(&founders.into_iter().map(|r| r.node_id).collect::<Vec<_>>()).await?;
             tracing::warn!(
                 event = "founding_withdrawn",
                 "withdrew from founding a cluster, because this node's own is running"
