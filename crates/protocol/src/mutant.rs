@@ -160,6 +160,7 @@ mutants! {
     PromiseShared "R17: a voter promises one term to two elections by the voters";
     ElectorSharesTerms "R17: the Elector uses a term that the voters may use too";
     CountsEarlierTerms "R17: copies commit inherited entries before the no-op";
+    LackingPrimaryLeads "R18: a Primary that the voters chose continues although the object log has entries that it lacks";
     AppliesBeforeTruncation "R8: a replica applies entries while its database still has those that they replace";
     UnstoredValuesEvicted "R8: a replica evicts the values of entries that it has applied but not stored";
     RequestConfirmsBelowPromise "R9: a voter's request counts as a confirmation although it has promised a later term";

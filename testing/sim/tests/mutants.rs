@@ -143,6 +143,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::PromiseShared,
     Mutant::ElectorSharesTerms,
     Mutant::CountsEarlierTerms,
+    Mutant::LackingPrimaryLeads,
     Mutant::LearnerPromiseIgnored,
     Mutant::LearnerPromiseUnreported,
     // In `staged.rs`.

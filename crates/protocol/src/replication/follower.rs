@@ -383,7 +383,7 @@ impl Engine {
             }
             // R18: the log of a Primary that the voters chose is final, and must already hold the piece.
             Some(_) if self.primary.as_ref().is_some_and(|primary| primary.replicates()) => {
-                if !self.log.holds(&piece) {
+                if rules::is_deposed_by_piece(self.log.holds(&piece), self.config.mutant) {
                     self.abandon_delegation();
                 }
                 return;

@@ -26,6 +26,11 @@ pub(super) fn raises_promise(chunk: Term, promised: Term, mutant: Option<Mutant>
     chunk > promised && !is_mutant!(mutant, AdoptWithoutPromise)
 }
 
+/// R18: entries in the object log depose a Primary that the voters chose, unless it `holds` them.
+pub(super) fn is_deposed_by_piece(holds: bool, mutant: Option<Mutant>) -> bool {
+    !holds && !is_mutant!(mutant, LackingPrimaryLeads)
+}
+
 /// R4: a Primary serves replicas only after the takeover, which may still change its log.
 pub(super) fn serves_replicas(primary: &Primary, mutant: Option<Mutant>) -> bool {
     primary.replicates() || is_mutant!(mutant, ServeBeforeSeal)

@@ -124,8 +124,8 @@ fn elected(mutant: Option<Mutant>) -> Bench {
 }
 
 /// Like [`elected`], but n0 serves, and the bucket is back with the manifest of term 4.
-fn serving_when_the_bucket_returns() -> Bench {
-    let mut bench = elected(None);
+fn serving_when_the_bucket_returns(mutant: Option<Mutant>) -> Bench {
+    let mut bench = elected(mutant);
     bench.receipt(2, 1, 11);
     assert!(bench.leads());
     (bench.manifest.term, bench.bucket_down) = (Term(4), false);
@@ -316,7 +316,7 @@ fn inherited_entries_commit_only_with_the_no_op() {
 
 #[test]
 fn the_term_is_announced_and_sealed_before_anything_is_uploaded() {
-    let mut bench = serving_when_the_bucket_returns();
+    let mut bench = serving_when_the_bucket_returns(None);
     assert!(!bench.engine.may_start_chunk(Term(5)) && bench.seals.is_empty());
     bench.advance(600);
     assert_eq!((bench.manifest.term, &bench.manifest.primary), (Term(5), &process(0)));
@@ -327,12 +327,13 @@ fn the_term_is_announced_and_sealed_before_anything_is_uploaded() {
 
 #[test]
 fn a_primary_that_lacks_part_of_the_object_log_leaves_the_election_to_the_elector() {
-    let mut bench = serving_when_the_bucket_returns();
-    let chunks = vec![ChunkMeta { seq: ChunkSeq(3), term: Term(4), last_index: LogIndex(11) }];
-    bench.pieces = vec![LogPiece::Chunks { chunks, prev: run(1, 10), runs: vec![run(4, 11)] }];
-    bench.advance(600);
-    assert!(bench.has_stepped_down());
-    assert!(!bench.is_delegated() && bench.seals.is_empty());
+    holds(Mutant::LackingPrimaryLeads, |mutant| {
+        let mut bench = serving_when_the_bucket_returns(mutant);
+        let chunks = vec![ChunkMeta { seq: ChunkSeq(3), term: Term(4), last_index: LogIndex(11) }];
+        bench.pieces = vec![LogPiece::Chunks { chunks, prev: run(1, 10), runs: vec![run(4, 11)] }];
+        bench.advance(600);
+        bench.has_stepped_down() && !bench.is_delegated() && bench.seals.is_empty()
+    });
 }
 
 #[test]
@@ -598,7 +599,7 @@ fn a_stopping_primary_waits_briefly_for_its_delegation() {
 /// A store on a local disk responds that fast.
 #[test]
 fn an_announcement_is_retried_after_a_read_within_the_same_millisecond() {
-    let mut bench = serving_when_the_bucket_returns();
+    let mut bench = serving_when_the_bucket_returns(None);
     bench.swap = Some(StoreResult::Lost);
     for _ in 0..10 {
         bench.receipt(2, 1, 11);
