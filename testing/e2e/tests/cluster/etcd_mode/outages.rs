@@ -130,7 +130,9 @@ async fn members_restart_while_the_store_is_over_its_quota() {
     store.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(403, "QuotaExceeded")));
     cluster.members.servers.iter_mut().for_each(Server::kill);
     cluster.members.servers.iter_mut().for_each(Server::spawn);
-    cluster.serves(0, "after all restarted").await;
+    for at in 0..3 {
+        cluster.serves(at, "after all restarted").await;
+    }
     cluster.store.heal();
     for server in &mut cluster.members.servers {
         await_log(server, "registered_late").await;
