@@ -106,6 +106,10 @@ pub fn can_stop(status: &Value, id: &str) -> anyhow::Result<()> {
         "the Primary has not confirmed that the responding node knows the current voters: fix any problem above, or ask the \
          Primary"
     );
+    ensure!(
+        status["bucket"]["verdict"]["state"] != "unrestorable",
+        "the bucket is not restorable, so the disks may hold the only copy: keep the nodes running, and fix the problem above"
+    );
     let others = nodes.iter().filter(|node| node["name"] != id && node["healthy"] == true).count() as u64;
     ensure!(
         needed.as_u64().is_some_and(|needed| others >= needed),
@@ -118,6 +122,16 @@ pub fn can_stop(status: &Value, id: &str) -> anyhow::Result<()> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn no_node_can_stop_while_the_bucket_is_unrestorable() {
+        for state in ["restorable", "behind", "unrestorable"] {
+            let nodes = ["a", "b", "c"].map(|name| json!({ "name": name, "healthy": true }));
+            let bucket = json!({ "verdict": { "state": state } });
+            let status = json!({ "nodes": nodes, "cluster": { "needed_voters": 2 }, "bucket": bucket });
+            assert_eq!(can_stop(&status, "a").is_ok(), state != "unrestorable");
+        }
+    }
 
     #[test]
     fn the_check_passes_only_without_problems_and_with_a_restorable_bucket() {

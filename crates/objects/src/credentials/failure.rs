@@ -91,6 +91,7 @@ mod tests {
         let kind = |text: &str| failure_kind(&generic(classified(&generic(text))));
         assert_eq!(kind("status code: 403 Forbidden: AccessDenied"), Some(ErrorKind::Refused));
         assert_eq!(kind("status code: 400 Bad Request: Throttling"), Some(ErrorKind::Unavailable));
+        assert_eq!(kind("status code: 400 Bad Request: InvalidIdentityToken"), Some(ErrorKind::Unavailable));
         assert_eq!(kind("connection refused"), Some(ErrorKind::Unavailable));
         assert_eq!(failure_kind(&generic("status code: 403 Forbidden")), None);
     }
