@@ -66,6 +66,8 @@ pub struct Service {
     pub(crate) snapshots: Arc<Semaphore>,
     /// Admits one Usage call at a time.
     pub(crate) usage_scan: Semaphore,
+    /// Admits one WritePlan call at a time.
+    pub(crate) plan: Semaphore,
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) migrator: Migrator,
     /// The certificates of the client port, in etcd mode. The node knows only those of the peer port.
@@ -104,6 +106,7 @@ impl Service {
             forwarding: Gate::new(netsy_node::WAITING_BYTES_MAX),
             snapshots: Arc::new(Semaphore::new(crate::snapshot::CONCURRENT_MAX)),
             usage_scan: Semaphore::new(1),
+            plan: Semaphore::new(1),
             traffic,
             migrator: Migrator::default(),
             client_tls: OnceLock::new(),

@@ -67,12 +67,6 @@ impl Index {
 }
 
 impl Subject {
-    /// Whether it can select any of Kubernetes' keys.
-    pub fn may_have_objects(&self) -> bool {
-        let root = self.layout.root.as_bytes();
-        self.named_scopes().iter().any(|scope| scope.bytes().starts_with(root) || scope.contains(root))
-    }
-
     /// Whether [`Index::review_dependents`] needs the key.
     pub fn may_own(&self, key: &[u8]) -> bool {
         !["", EVENTS, PODS].contains(&self.layout.resource(key)) && !self.covers(key)

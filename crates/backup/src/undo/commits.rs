@@ -165,6 +165,15 @@ fn divide(items: &[Item<'_>], size_max: Size) -> Commits {
     for namespaces in stages.into_values() {
         let parts = pack(items, namespaces.into_values(), size_max);
         result.is_split |= parts.len() > 1;
+        let numbered =
+            parts.iter().enumerate().flat_map(|(number, part)| part.iter().map(move |index| (*index, number)));
+        let part_of: BTreeMap<usize, usize> = numbered.collect();
+        for (index, number) in &part_of {
+            // The garbage collector would delete it before its owner's part arrives.
+            if items[*index].is_detachable && owners(*index).any(|owner| part_of.get(&owner) > Some(number)) {
+                result.detached.insert(*index, owners(*index).collect());
+            }
+        }
         for (number, part) in parts.into_iter().enumerate() {
             let mut groups: BTreeMap<Group, Vec<usize>> = BTreeMap::new();
             part.into_iter().for_each(|index| groups.entry(items[index].group()).or_default().push(index));
@@ -265,6 +274,19 @@ mod tests {
             (commits.derived, commits.detached, commits.is_split),
             (vec![2, 4], BTreeMap::from([(3, vec![1])]), false)
         );
+    }
+
+    #[test]
+    fn no_part_of_a_cut_namespace_names_an_owner_in_a_later_part() {
+        let writes = [
+            ("/persistentvolumeclaims/n/data-pg-0", object("0", &["pg"])),
+            ("/secrets/n/s", object("s", &[])),
+            ("/statefulsets/n/pg", object("pg", &[])),
+        ];
+        for writes_max in 1..=3 {
+            let expected = BTreeMap::from_iter((writes_max < 3).then(|| (0, vec![2])));
+            assert_eq!(divided(&writes, writes_max).detached, expected, "{writes_max}");
+        }
     }
 
     #[test]

@@ -72,6 +72,9 @@ pub(crate) async fn write_plan(
         ));
     }
     service.check_writable()?;
+    // A few plans would take all the memory for pending writes.
+    let busy = |_| Status::new(Code::Unavailable, "netsy: another plan is being written: try again");
+    let _turn = (!request.writes.is_empty()).then(|| service.plan.try_acquire()).transpose().map_err(busy)?;
     let plan = Plan { request, put_bytes_max: service.request_bytes_max.saturating_sub(ETCD_ENVELOPE_BYTES) };
     let written = until(cx.deadline, timed_out, service.node.write_plan(cx.caller.clone(), cx.writer(), plan)).await?;
     Ok(Body::of(&written.map_err(status)?.map_err(refused)?))

@@ -74,6 +74,15 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
 async fn plan(args: &RevertArgs, timeline: &Timeline, subject: &Subject, progress: &Progress) -> anyhow::Result<Plan> {
     let outer = subject.outer_scopes();
     let mut earlier = timeline.state(args.to, outer.common_prefix()).await?;
+    if let Point::Revision(revision) = args.to {
+        // Rounding down would delete a key that `netsy history` shows at that revision.
+        ensure!(
+            earlier.at.revision >= revision,
+            "revision {revision} is inside the commit of an undelete or a revert: pass --to {} for the state before that \
+             commit, or the revision of its last write for the state after it",
+            earlier.at.revision
+        );
+    }
     let mut empty = subject.named_scopes();
     empty.retain(|scope| !earlier.keys.keys().any(|key| scope.contains(key)));
     let mut unused = subject.selection.excluded.clone();

@@ -1,5 +1,6 @@
 //! Writes the plan of a revert or an undelete.
 
+use super::output::text;
 use super::revert_keys::write_each;
 use super::revert_owners::attach_all;
 use super::undo::Prepared;
@@ -70,12 +71,8 @@ pub async fn write_plan(
         let (indexes, mut written) = (commit.groups.concat(), vec![]);
         if prepared.is_atomic {
             let if_outdated = if number == 0 { if_outdated } else { IfOutdated::WriteOthers };
-            written = write_at_once(node, prepared, &indexes, if_outdated, progress).await.with_context(|| {
-                let commits = prepared.commits.commits.len();
-                let which =
-                    if commits == 1 { "the plan".to_owned() } else { format!("part {} of {commits}", number + 1) };
-                format!("{which} is written either whole or not at all; run the command again for what is missing")
-            })?;
+            let result = write_at_once(node, prepared, &indexes, if_outdated, progress).await;
+            written = result.with_context(|| remedy(prepared, number))?;
         } else {
             for group in &commit.groups {
                 let own = write_each(node, prepared, group, progress).await;
@@ -95,6 +92,20 @@ pub async fn write_plan(
         }
     }
     Ok(results)
+}
+
+/// What to do after the commit with this index has failed.
+fn remedy(Prepared { plan, commits, .. }: &Prepared, number: usize) -> String {
+    let (count, at) = (commits.commits.len(), plan.at.revision);
+    let which = if count == 1 { "the plan".to_owned() } else { format!("part {} of {count}", number + 1) };
+    let mut remedy = format!(
+        "{which} is written either whole or not at all; run the command again with --to {at} for what is missing"
+    );
+    for index in commits.detached.keys() {
+        remedy +=
+            &format!("\n{} may lack its owners: pass it to `netsy revert --to {at}`", text(&plan.steps[*index].key));
+    }
+    remedy
 }
 
 async fn write_at_once(

@@ -9,8 +9,9 @@ use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use netsy_backup::undo::{Deletion, Index, Plan, Review, Scope, Skip, Subject, Undeleter};
+use netsy_backup::undo::{Deletion, Index, Layout, Plan, Review, Scope, Skip, Subject, Undeleter};
 use netsy_backup::{Point, Progress, State, Timeline, Values, utc};
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -45,8 +46,9 @@ pub struct UndeleteArgs {
 }
 
 pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
+    let mut claims = BTreeSet::new();
     for plans_left in (0..PLANS_MAX).rev() {
-        let Some(key) = plan_and_write(args)? else { break };
+        let Some(key) = plan_and_write(args, &mut claims)? else { break };
         let outdated = format!("nothing was written, because {} changed after the plan was made", text(&key));
         ensure!(plans_left > 0, "{outdated}: stop whatever writes the selected keys, and run the command again");
         logs::on_stderr(&format!("{outdated}: planning again"));
@@ -54,8 +56,8 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a key that has outdated the plan, if one has.
-fn plan_and_write(args: &UndeleteArgs) -> anyhow::Result<Option<Box<[u8]>>> {
+/// Returns a key that has outdated the plan, if one has. `claims` are the PersistentVolumeClaims of the earlier plans.
+fn plan_and_write(args: &UndeleteArgs, claims: &mut BTreeSet<Box<[u8]>>) -> anyhow::Result<Option<Box<[u8]>>> {
     let (selection, source) = (args.undo.selection(&args.names, &args.prefix)?, args.undo.source.find()?);
     let (prepared, review, named) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
@@ -77,6 +79,17 @@ fn plan_and_write(args: &UndeleteArgs) -> anyhow::Result<Option<Box<[u8]>>> {
         Ok((prepared, Review { hazards, ..review }, subject.selection.scopes.clone()))
     })?;
     let plan = &prepared.plan;
+    if let Some(key) = review.existing.iter().find(|key| claims.contains(*key)) {
+        bail!(
+            "nothing was written, because a new claim has replaced {}: stop whatever creates it, delete it, and run the \
+             command again with --to {}",
+            text(key),
+            plan.at.revision
+        );
+    }
+    let layout = Layout::new(&args.undo.subject.etcd_prefix);
+    let is_claim = |key: &[u8]| layout.resource(key) == "persistentvolumeclaims";
+    claims.extend(plan.steps.iter().map(|step| step.key.clone()).filter(|key| is_claim(key)));
     let mut lines = format!("Undeleting from {}:\n{}", plan.at, undo_report::describe(plan));
     for key in &review.existing {
         lines += &format!("  leave   {} (it exists again)\n", text(key));
@@ -86,6 +99,9 @@ fn plan_and_write(args: &UndeleteArgs) -> anyhow::Result<Option<Box<[u8]>>> {
     }
     say(&format!("{lines}{} to undelete.\n", count(plan.steps.len(), "key")))?;
     undo_report::warn(&prepared, &review);
+    for key in review.existing.iter().filter(|key| is_claim(key)) {
+        logs::on_stderr(&format!("warning: {} exists again, and may be a new claim without the old volume", text(key)));
+    }
     let is_named = |key: &[u8]| named.iter().any(|scope| matches!(scope, Scope::Key(named) if named[..] == *key));
     let applied = args.undo.apply(&prepared, IfOutdated::WriteNothing);
     if let Some(Outdated(index)) = applied.as_ref().err().and_then(|error| error.downcast_ref()) {
@@ -142,12 +158,11 @@ struct Planning<'a> {
 impl<'a> Planning<'a> {
     fn reader(&self, upload_wait_max: Duration) -> Reader<'a> {
         let Self { args, timeline, subject, progress } = *self;
-        Reader { args, timeline, subject, upload_wait_max, with_dependents: false, progress }
+        Reader { args, timeline, subject, upload_wait_max, progress }
     }
 
     async fn at_point(&self, point: Point) -> anyhow::Result<(Plan, Values, Review)> {
-        let (timeline, subject) = (self.timeline, self.subject);
-        let reader = Reader { with_dependents: subject.may_have_objects(), ..self.reader(OPTIONAL_UPLOAD_WAIT_MAX) };
+        let (timeline, subject, reader) = (self.timeline, self.subject, self.reader(OPTIONAL_UPLOAD_WAIT_MAX));
         let is_current = reader.await_upload().await?;
         let earlier = timeline.state(point, &subject.state_prefix()).await?;
         self.check_scopes(&earlier, subject.named_scopes()).await?;
@@ -158,7 +173,6 @@ impl<'a> Planning<'a> {
         let mut review = undeleter.finish(&mut plan, &values)?;
         if let Some(history) = &history {
             history.index.review_point(subject, &plan, &values, &mut review)?;
-            history.index.review_dependents(subject, &plan, &mut review)?;
         }
         // To refuse with a better point, look for the start of a deletion that began before the history that was read.
         let first = history.as_ref().map(|history| history.index.range.first.revision);
@@ -169,6 +183,7 @@ impl<'a> Planning<'a> {
                 index.review_point(subject, &plan, &values, &mut review)?;
             }
         }
+        self.review_dependents(&plan, &mut review).await?;
         Ok((plan, values, review))
     }
 

@@ -27,8 +27,6 @@ pub struct Reader<'a> {
     pub timeline: &'a Timeline,
     pub subject: &'a Subject,
     pub upload_wait_max: Duration,
-    /// Also read the keys that the subject's objects may own.
-    pub with_dependents: bool,
     pub progress: &'a Progress,
 }
 
@@ -78,11 +76,9 @@ impl Reader<'_> {
     /// `is_current` is the result of [`await_upload`](Self::await_upload).
     pub async fn read(&self, since: Option<Point>, mut is_current: bool) -> anyhow::Result<History> {
         let (started, mut seen): (Instant, Option<(Revision, Instant)>) = (Instant::now(), None);
-        let (subject, with_dependents) = (self.subject, self.with_dependents);
-        let wants = |key: &[u8]| subject.depends_on(key) || (with_dependents && subject.may_own(key));
         loop {
             let (read_at, read_instant) = (now(), Instant::now());
-            let index = Index::read(self.timeline, since, &wants).await?;
+            let index = Index::read(self.timeline, since, &|key| self.subject.depends_on(key)).await?;
             let Some((last, quiet)) = self.last_activity(&index)? else { return Ok(History { index, is_current }) };
             let age = Duration::from_millis(read_at.0.saturating_sub(last.time.0).max(0).unsigned_abs());
             // The Primary's clock may be ahead, so the time since this command first saw the change counts too.

@@ -122,7 +122,7 @@ pub fn warn(prepared: &Prepared, review: &Review) {
         (*is_atomic && commits.is_split).then(|| {
             format!(
                 "the plan exceeds the {WRITES_MAX} keys or {} MiB of one commit, so it is written in {} parts, split by \
-                 namespace where possible",
+                 namespace where possible. If one namespace is that large, stop kube-controller-manager first",
                 BYTES_MAX >> 20,
                 commits.commits.len()
             )

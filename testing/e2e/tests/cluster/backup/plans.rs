@@ -26,7 +26,7 @@ async fn watched_revisions(client: &Client, start_revision: i64, count: usize) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_beyond_the_request_limit_is_one_entry_through_a_replica() {
+async fn a_large_plan_through_a_replica_is_one_entry_for_watches_restores_and_etcdctl() {
     let (mut nodes, client) = started(3, r#""limits": { "request_bytes_max": 65536 },"#).await;
     let deleted = put_and_delete(&client, 150, 10_000).await;
     let primary = nodes.primary().await;
@@ -64,6 +64,9 @@ async fn a_plan_beyond_the_request_limit_is_one_entry_through_a_replica() {
         assert_eq!(keys_at(&copy, 0).await.len(), keys, "a point inside the plan rounds down");
     }
     run(&["verify", &store]).unwrap();
+    let refusal =
+        nodes.command(replica, &["revert", "--prefix=/app/", "--yes", "--to", &inside.to_string()]).unwrap_err();
+    assert!(refusal.contains("is inside the commit"), "{refusal}");
 
     let snapshot = text(nodes.directory().join("etcd.db"));
     netsy_e2e::etcdctl::Etcdctl::new(nodes.node(primary)).run(&["snapshot", "save", &snapshot]);
@@ -71,27 +74,58 @@ async fn a_plan_beyond_the_request_limit_is_one_entry_through_a_replica() {
     assert_eq!(keys_at(&copy, 0).await.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>(), expected);
 }
 
+/// Runs the command, and puts `taken` while it asks whether to write its plan of three keys. Returns its success and output.
+async fn run_and_take(nodes: &Nodes, client: &Client, arguments: &[&str], taken: &str) -> (bool, String) {
+    let mut running = netsy(&[arguments, &["--endpoints", &nodes.endpoints()]].concat());
+    let mut running = running.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let (mut stdout, mut output) = (BufReader::new(running.stdout.take().unwrap()), String::new());
+    while !output.contains("3 keys to") {
+        assert!(stdout.read_line(&mut output).unwrap() > 0, "{output}");
+    }
+    client.put(taken, "taken").await;
+    running.stdin.take().unwrap().write_all(b"y\ny\n").unwrap();
+    stdout.read_to_string(&mut output).unwrap();
+    let done = running.wait_with_output().unwrap();
+    (done.status.success(), output + &String::from_utf8(done.stderr).unwrap())
+}
+
 #[tokio::test]
 async fn undelete_plans_again_if_a_key_is_taken_and_revert_leaves_that_key() {
     for (command, expected) in [("undelete", "Undeleted 2 keys."), ("revert", "Reverted 2 keys.")] {
         let (nodes, client) = started(1, "").await;
         let before = (put_and_delete(&client, 3, 1).await - 1).to_string();
-        let mut running = netsy(&[command, "--prefix=/app/", "--to", &before, "--endpoints", &nodes.endpoints()]);
-        let mut running = running.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let (mut stdout, mut output) = (BufReader::new(running.stdout.take().unwrap()), String::new());
-        while !output.contains("3 keys to") {
-            assert!(stdout.read_line(&mut output).unwrap() > 0, "{output}");
-        }
-        client.put("/app/001", "taken").await;
-        running.stdin.take().unwrap().write_all(b"y\ny\n").unwrap();
-        stdout.read_to_string(&mut output).unwrap();
-        let done = running.wait_with_output().unwrap();
-        output += &String::from_utf8(done.stderr).unwrap();
+        let arguments = [command, "--prefix=/app/", "--to", &before];
+        let (is_success, output) = run_and_take(&nodes, &client, &arguments, "/app/001").await;
         assert!(output.contains(expected), "{output}");
         let is_undelete = command == "undelete";
-        assert_eq!((output.contains("planning again"), done.status.success()), (is_undelete, is_undelete), "{output}");
+        assert_eq!((output.contains("planning again"), is_success), (is_undelete, is_undelete), "{output}");
         assert_eq!(client.get("/app/001").await.unwrap().value, "taken");
     }
+}
+
+#[tokio::test]
+async fn undelete_fails_if_a_new_claim_takes_a_key_of_its_plan() {
+    let (nodes, client) = started(1, "").await;
+    let keys = ["a", "b", "c"].map(|name| format!("/registry/persistentvolumeclaims/n/{name}"));
+    for key in &keys {
+        client.put(key.as_str(), r#"{"apiVersion":"v1","kind":"K","metadata":{}}"#).await;
+    }
+    let good = client.revision().await.to_string();
+    client.delete_range(delete_range("/", "0")).await.unwrap();
+    let arguments = ["undelete", "--prefix=/registry/", "--to", &good];
+    let (is_success, output) = run_and_take(&nodes, &client, &arguments, &keys[1]).await;
+    assert!(!is_success && output.contains("a new claim has replaced"), "{output}");
+    assert_eq!(keys_at(&client, 0).await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_plan_over_a_quota_writes_nothing_and_raises_no_alarm() {
+    let (nodes, client) = started(1, r#""limits": { "prefix_bytes_max": { "/app/": "150 KB" } },"#).await;
+    put_and_delete(&client, 10, 10_000).await;
+    let refusal = nodes.command(1, &["undelete", "--prefix=/app/", "--yes"]).unwrap_err();
+    assert!(refusal.contains("quota") || refusal.contains("space exceeded"), "{refusal}");
+    assert!(keys_at(&client, 0).await.is_empty());
+    client.put("/app/small", "fits").await;
 }
 
 #[tokio::test]
