@@ -76,7 +76,9 @@ pub(crate) fn configure(conn: &Connection, path: &Path, role: Role) -> Result<()
         }
         Role::Writer => {
             set(conn, path, "page_size", &PAGE_BYTES.to_string(), None)?;
-            set(conn, path, "auto_vacuum", "INCREMENTAL", Some("2"))?;
+            // Before the mode, in which every commit would otherwise return all free pages.
+            vacuum_at_commit(conn, 0);
+            set(conn, path, "auto_vacuum", "FULL", Some("1"))?;
             set(conn, path, "journal_mode", "WAL", Some("wal"))?;
             // One WAL sync per commit.
             set(conn, path, "synchronous", "FULL", Some("2"))?;
@@ -146,6 +148,27 @@ pub(crate) fn file_control<T>(conn: &Connection, operation: std::ffi::c_int, arg
     // SAFETY: the handle is open for as long as `conn` is borrowed; "main" is a C string; `arg` outlives the call, and has the
     // operation's type.
     unsafe { ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), operation, arg.cast()) }
+}
+
+/// Makes each commit return at most this many free pages to the file system.
+///
+/// `PRAGMA incremental_vacuum` moves each page to its final place, and may walk the whole free list to find that, so its total
+/// work is quadratic. A commit takes the first free page below the file's new end. It may have to move that page again later,
+/// but moves at most one page for each that it returns.
+pub(crate) fn vacuum_at_commit(conn: &Connection, pages_max: u32) {
+    use std::ffi::{c_char, c_uint, c_void};
+    extern "C" fn limit(pages_max: *mut c_void, _name: *const c_char, _all: c_uint, free: c_uint, _: c_uint) -> c_uint {
+        free.min(pages_max.addr() as c_uint)
+    }
+    // SAFETY: the handle is open, and the pointer is only a number. The call cannot fail on an open handle.
+    unsafe {
+        ffi::sqlite3_autovacuum_pages(
+            conn.handle(),
+            Some(limit),
+            std::ptr::without_provenance_mut(pages_max as usize),
+            None,
+        );
+    }
 }
 
 /// Installs a hook that stores the WAL's length in `frames` after each commit.

@@ -238,31 +238,24 @@ impl Writer {
 
     /// Returns at most `pages_max` free pages to the file system.
     ///
-    /// Repeat it, between commits, until `left_pages` is 0. SQLite may walk all free pages for each page that it moves.
+    /// Repeat it, between commits, until `left_pages` is 0. At worst, SQLite walks the free list once for each page.
     pub fn vacuum_step(&mut self, pages_max: u32) -> Result<VacuumStep, Error> {
-        self.vacuum_step_within(pages_max, Duration::MAX)
-    }
-
-    /// Like [`vacuum_step`](Self::vacuum_step), but moves no further page after `time_max`.
-    #[doc(hidden)]
-    pub fn vacuum_step_within(&mut self, pages_max: u32, time_max: Duration) -> Result<VacuumStep, Error> {
-        let count = |conn: &Connection| {
-            conn.query_row("PRAGMA freelist_count", [], |row| row.get::<_, i64>(0)).map(|n| n as u64)
-        };
-        let before = count(&self.conn).map_err(|e| self.failed("counting free pages of", e))?;
+        let before = self.free_pages()?;
         if before == 0 {
             return Ok(VacuumStep { freed_pages: 0, left_pages: 0 });
         }
-        let left = self.transaction("vacuuming", |conn| {
-            // Each step of the statement frees one page.
-            let began = Instant::now();
-            let mut vacuum = conn.prepare(&format!("PRAGMA incremental_vacuum({pages_max})"))?;
-            let mut rows = vacuum.query([])?;
-            while rows.next()?.is_some() && began.elapsed() < time_max {}
-            drop(rows);
-            count(conn)
-        })?;
+        crate::connection::vacuum_at_commit(&self.conn, pages_max);
+        let committed = self.transaction("vacuuming", |_| Ok(()));
+        crate::connection::vacuum_at_commit(&self.conn, 0);
+        let left = committed.and_then(|()| self.free_pages())?;
+        // The moved pages are scattered. Syncing thousands of them at once would delay the sync of a commit.
+        self.checkpointer.wake();
         Ok(VacuumStep { freed_pages: before.saturating_sub(left), left_pages: left })
+    }
+
+    fn free_pages(&self) -> Result<u64, Error> {
+        let count = self.conn.query_row("PRAGMA freelist_count", [], |row| row.get::<_, i64>(0));
+        count.map(|count| count as u64).map_err(|e| self.failed("counting free pages of", e))
     }
 
     /// Whether the file is as short as its content. If not, requests the checkpoint that truncates it.

@@ -411,6 +411,30 @@ fn vacuum_frees_space_in_steps() {
 }
 
 #[test]
+fn vacuum_keeps_every_row_whichever_were_deleted() {
+    let patterns: [fn(&u64) -> bool; 4] = [|n| *n <= 4_500, |n| *n > 500, |n| n % 1_000 > 100, |n| n % 7 > 0];
+    for (is_deleted, is_descending) in patterns.into_iter().flat_map(|pattern| [(pattern, false), (pattern, true)]) {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (mut writer, readers, _) = open(dir.path());
+        commit(&mut writer, &puts(1, 5_000));
+        let mut deleted: Vec<_> = (1..=5_000).filter(is_deleted).map(Position).collect();
+        if is_descending {
+            deleted.reverse();
+        }
+        for delete in deleted.chunks(100) {
+            writer.commit(&Batch { delete, ..Batch::default() }).expect("delete");
+        }
+        let free = (readers.size_bytes().expect("size") - readers.in_use_bytes().expect("size")) / 4_096;
+        let steps = (1..=free).find(|_| writer.vacuum_step(4).expect("vacuum").left_pages == 0);
+        assert_eq!(steps, Some(free.div_ceil(4)));
+        assert_eq!(readers.integrity_check().expect("check"), Vec::<String>::new());
+        let file = rusqlite::Connection::open(dir.path().join("db.sqlite3")).expect("open");
+        let rows: i64 = file.query_row("SELECT count(*) FROM rows", [], |row| row.get(0)).expect("counted");
+        assert_eq!(rows as usize, 5_000 - deleted.len());
+    }
+}
+
+#[test]
 fn the_wal_is_reset_instead_of_growing() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut writer, readers, _) = open(dir.path());

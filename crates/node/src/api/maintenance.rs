@@ -47,7 +47,7 @@ impl Node {
 
     /// Frees the local database's unused space, in steps so that requests can proceed.
     pub async fn defragment(&self) -> Result<(), NodeError> {
-        free_pages::reclaim(&self.0.local, &self.0.log_thread, 0).await
+        free_pages::reclaim(&self.0.local, &self.0.log_thread, free_pages::Pace::DEFRAGMENT).await
     }
 
     /// Hashes the keys at the newest revision. Nodes with the same state and compaction revision get the same hash.

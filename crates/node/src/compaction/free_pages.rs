@@ -2,6 +2,7 @@
 
 use crate::error::NodeError;
 use crate::host::blocking;
+use crate::host::cpu::thread_cpu_time;
 use crate::log::LocalLog;
 use crate::write::LogThread;
 use netsy_runtime::simulation::{self, limit};
@@ -12,9 +13,8 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Less free space is not worth moving pages for, unless the file is near the quota.
 const FREE_BYTES_MIN: u64 = 16 << 20;
-/// A step ends at either limit. The time for one page grows with the number of free ones.
-const STEP_PAGES: u32 = 256;
-const STEP_TIME: Duration = Duration::from_millis(2);
+/// The CPU time that a step should take. The time for one page depends on the order of the free list.
+const STEP_CPU_TIME: Duration = Duration::from_millis(2);
 /// Longer than kube-apiserver's compaction interval, and shorter than etcd's alert for a half-empty file waits.
 const UNUSED_AFTER: Duration = Duration::from_secs(6 * 60);
 /// How long a shrink waits for the checkpoint that truncates the file. Under load, a later one does it.
@@ -22,8 +22,25 @@ const TRUNCATION_WAIT: Duration = Duration::from_secs(5);
 const TRUNCATION_POLL: Duration = Duration::from_millis(50);
 /// The shortest pause between steps, so that writes can proceed.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
-/// In the background, each step is followed by a pause this many times as long.
-const BACKGROUND_PAUSE_FACTOR: u32 = 4;
+
+/// How much a shrink may delay writes.
+#[derive(Clone, Copy)]
+pub(crate) struct Pace {
+    step_pages_max: u32,
+    /// Each step is followed by a pause this many times as long.
+    pause_factor: u32,
+}
+
+impl Pace {
+    const BACKGROUND: Self = Self { step_pages_max: 32, pause_factor: 4 };
+    pub(crate) const DEFRAGMENT: Self = Self { step_pages_max: 256, pause_factor: 0 };
+
+    /// The size of the step after one of `pages` that `took` this much CPU time.
+    fn next_step(self, pages: u32, took: Duration) -> u32 {
+        let fitting = u128::from(pages) * STEP_CPU_TIME.as_micros() / took.as_micros().max(1);
+        fitting.clamp(1, u128::from(self.step_pages_max.min(pages + pages / 8 + 1))) as u32
+    }
+}
 
 /// Reclaims free pages whenever that is due.
 pub(crate) async fn run(local: Arc<LocalLog>, log_thread: Arc<LogThread>, quota: u64) {
@@ -34,26 +51,32 @@ pub(crate) async fn run(local: Arc<LocalLog>, log_thread: Arc<LogThread>, quota:
         let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten();
         // `measure_size` logs a size that cannot be read.
         if sizes.is_ok_and(|(size, in_use)| schedule.is_due(size, in_use, quota, Instant::now()))
-            && let Err(error) = reclaim(&local, &log_thread, BACKGROUND_PAUSE_FACTOR).await
+            && let Err(error) = reclaim(&local, &log_thread, Pace::BACKGROUND).await
         {
             tracing::debug!(%error, "free pages were not reclaimed; retrying");
         }
     }
 }
 
-/// Reclaims all free pages, and truncates the file. Each step is followed by a pause `pause_factor` times as long.
-pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pause_factor: u32) -> Result<(), NodeError> {
+/// Reclaims all free pages, and truncates the file.
+pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace) -> Result<(), NodeError> {
     let failed = |error: netsy_localdb::Error| NodeError::Storage(error.to_string());
     // A simulation must not depend on the real clock, or on the checkpoint thread.
     let is_real = simulation::current().is_none();
-    let time_max = if is_real { STEP_TIME } else { Duration::MAX };
+    let mut pages = 1;
     loop {
         let began = Instant::now();
-        let step = log_thread.with(move |db| db.vacuum_step_within(STEP_PAGES, time_max)).await?.map_err(failed)?;
+        let step = log_thread.with(move |db| {
+            let before = thread_cpu_time();
+            (db.vacuum_step(pages), thread_cpu_time() - before)
+        });
+        let (step, took) = step.await?;
+        let step = step.map_err(failed)?;
+        pages = pace.next_step(pages, if is_real { took } else { Duration::ZERO });
         if step.freed_pages == 0 || step.left_pages == 0 {
             break;
         }
-        tokio::time::sleep(STEP_PAUSE.max(began.elapsed() * pause_factor)).await;
+        tokio::time::sleep(STEP_PAUSE.max(began.elapsed() * pace.pause_factor)).await;
     }
     let deadline = Instant::now() + TRUNCATION_WAIT;
     while is_real && !log_thread.with(|db| db.is_truncated()).await?.map_err(failed)? && Instant::now() < deadline {
@@ -102,6 +125,13 @@ mod tests {
             "a compaction every five minutes"
         );
         assert_eq!([60, 65, 66].map(|minute| is_due_at(minute, 400, 220)), [false, false, true]);
+    }
+
+    #[test]
+    fn steps_grow_slowly_and_shrink_at_once() {
+        let next = |pages, micros| Pace::BACKGROUND.next_step(pages, Duration::from_micros(micros));
+        assert_eq!([next(1, 0), next(16, 100), next(32, 100)], [2, 19, 32]);
+        assert_eq!([next(32, 8_000), next(32, 500_000), next(1, 5_000)], [8, 1, 1]);
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! What a node takes from its process: tasks, clocks, randomness and files.
 
 pub(crate) mod clock;
+pub(crate) mod cpu;
 pub(crate) mod disk;
 pub(crate) mod fail_stop;
 pub mod failpoint;

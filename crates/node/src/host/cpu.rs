@@ -1,0 +1,51 @@
+//! The CPU time of the machine and of a thread.
+
+use netsy_runtime::simulation;
+use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
+
+/// A machine with less idle time is saturated. Some remains under any load, because the threads also wait for each other.
+const IDLE_PERCENT_MAX: u64 = 25;
+
+/// Clock ticks of all cores since the machine started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CpuTimes {
+    pub(crate) total: u64,
+    pub(crate) idle: u64,
+}
+
+impl CpuTimes {
+    /// `None` except on Linux. A container's CPU limit does not show here.
+    pub(crate) fn read() -> Option<Self> {
+        if simulation::is_active() { None } else { Self::parse(&std::fs::read_to_string("/proc/stat").ok()?) }
+    }
+
+    fn parse(stat: &str) -> Option<Self> {
+        // The fields after the eighth repeat time that was counted already.
+        let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().take(8);
+        let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
+        let [_user, _nice, _system, idle, io_wait, ..] = ticks[..] else { return None };
+        Some(Self { total: ticks.iter().sum(), idle: idle + io_wait })
+    }
+
+    pub(crate) fn was_saturated_since(self, before: Self) -> bool {
+        self.idle.saturating_sub(before.idle) * 100 < self.total.saturating_sub(before.total) * IDLE_PERCENT_MAX
+    }
+}
+
+/// CPU time of the calling thread.
+pub(crate) fn thread_cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_for_a_disk_counts_as_idle() {
+        let times = CpuTimes::parse("cpu  1 2 4 8 16 32 64 128 256 512\ncpu0 1 2 4 8 16 32 64 128 256 512\n");
+        assert_eq!(times, Some(CpuTimes { total: 255, idle: 24 }));
+        assert_eq!(CpuTimes::parse("cpu  1 2 4\n"), None);
+    }
+}
