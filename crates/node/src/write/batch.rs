@@ -7,6 +7,7 @@ use crate::apply::history::has_stored_values;
 use crate::apply::store::LockedStore;
 use crate::error::{NodeError, Unavailable};
 use crate::host::clock::{boot_millis, unix_millis};
+use crate::host::cpu::CpuTimes;
 use crate::host::failpoint;
 use crate::log::entries::entry_cost;
 use crate::telemetry::alarm_causes::Cause;
@@ -67,6 +68,7 @@ impl Evaluator {
             return None;
         }
         let primary = self.creating_primary()?;
+        self.handle.spacing.lock().record(Instant::now(), self.taken.len(), CpuTimes::read);
         let mut requests = std::mem::take(&mut self.taken);
         // Read before measuring, so that the measurement leaves out all released rows.
         let (enforces_quota, accepted_before) = (self.metrics.usage.knows_released(), self.metrics.usage.accepted());

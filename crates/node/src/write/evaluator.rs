@@ -52,6 +52,7 @@ pub(crate) async fn overtake(evaluator: Weak<Mutex<Evaluator>>, handle: Arc<LogT
             handle.overtaking.wait(None).await;
             continue;
         }
+        handle.wait_for_larger_batch().await;
         let (appended, has_more, state, local) = {
             let mut evaluator = shared.lock_owned().await;
             let appended = evaluator.next_batch().await;

@@ -16,6 +16,7 @@ pub(crate) mod publisher;
 pub(crate) mod queue;
 mod revision_bump;
 pub(crate) mod rules;
+mod spacing;
 pub(crate) mod upload_buffer;
 pub(crate) mod window;
 pub(crate) mod worker;
@@ -29,12 +30,14 @@ use crate::write::overdraft::Overdraft;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Claim, Proposal, Responder, Response};
 use crate::write::queue::{Op, OpQueue};
+use crate::write::spacing::Spacing;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_localdb as localdb;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::LocalSeq;
-use netsy_runtime::Signal;
+use netsy_runtime::{Signal, sleep_thread};
+use parking_lot::Mutex;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -42,6 +45,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 /// Further senders wait.
 const QUEUE_COMMANDS_MAX: usize = 8192;
@@ -80,6 +84,7 @@ pub(crate) struct LogThread {
     pub(crate) queue: OpQueue,
     pub(crate) disk: DiskPace,
     pub(crate) overdraft: Overdraft,
+    spacing: Mutex<Spacing>,
     commands: mpsc::Sender<Command>,
     proposals: mpsc::Sender<(Proposal, Responder)>,
     /// The second thread evaluates the proposals.
@@ -103,6 +108,7 @@ impl LogThread {
             queue: OpQueue::default(),
             disk: DiskPace::default(),
             overdraft: Overdraft::default(),
+            spacing: Mutex::default(),
             commands,
             proposals,
             is_overtaken: AtomicBool::new(false),
@@ -210,8 +216,19 @@ impl LogThread {
 
     /// The number of waiting proposals, or else of waiting commands.
     pub(crate) fn queued(&self) -> usize {
-        let proposals = self.proposals.max_capacity() - self.proposals.capacity();
-        proposals.max(self.commands.max_capacity() - self.commands.capacity())
+        self.waiting_proposals().max(self.commands.max_capacity() - self.commands.capacity())
+    }
+
+    /// See [`spacing`]. Call it without the evaluator's lock.
+    async fn wait_for_larger_batch(&self) {
+        let pause = self.spacing.lock().pause(Instant::now(), self.waiting_proposals());
+        if !pause.is_zero() {
+            sleep_thread(pause).await;
+        }
+    }
+
+    fn waiting_proposals(&self) -> usize {
+        self.proposals.max_capacity() - self.proposals.capacity()
     }
 
     /// Identifies the task that is running, so that a stalled one can be detected.

@@ -105,6 +105,9 @@ impl LogWorker {
     async fn run_loop(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
         self.changed();
         while let Some(command) = commands.recv().await {
+            if !self.handle.is_overtaken() {
+                self.handle.wait_for_larger_batch().await;
+            }
             self.handle.queue.notified.swap(false, Ordering::AcqRel);
             if !self.handle.is_overtaken() {
                 let mut evaluator = self.evaluator.lock().await;
