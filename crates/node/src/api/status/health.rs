@@ -10,12 +10,15 @@ use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
 use prost::Message;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The status port is unauthenticated: this bounds the load that its clients put on the other nodes.
 const CACHE_TIME: Duration = Duration::from_secs(1);
+/// With less free space, a node stores writes only until it has filled its preallocated WAL.
+const DISK_FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// One node's report on itself.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -86,8 +89,12 @@ impl Node {
 
     fn own_health(&self) -> NodeHealth {
         let damage = self.damage().map(|damage| format!("the local database is damaged: {damage}"));
+        let [size, available] = [&self.0.metrics.disk_bytes, &self.0.metrics.disk_bytes_available]
+            .map(|bytes| bytes.load(Ordering::Relaxed));
+        let full =
+            (size > 0 && available < DISK_FREE_BYTES_MIN).then(|| "its disk is full: free some space".to_owned());
         NodeHealth {
-            unfit: damage.or(self.status().ready.err()),
+            unfit: damage.or(self.status().ready.err()).or(full),
             problems: [self.archive_status().trouble(), self.integrity_status().trouble()].concat(),
             refusing_quotas: self.0.log_thread.overdraft.refusing(),
             slow: self.0.latency.slowness().map(|slowness| slowness.to_string()),

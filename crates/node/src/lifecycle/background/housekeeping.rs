@@ -40,8 +40,8 @@ pub(crate) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, d
         local.measure_size().await;
         match Disk::of(&data_dir).await {
             Ok(disk) => {
-                metrics.disk_bytes.store(disk.size, Ordering::Relaxed);
                 metrics.disk_bytes_available.store(disk.available, Ordering::Relaxed);
+                metrics.disk_bytes.store(disk.size, Ordering::Relaxed);
             }
             Err(error) if !warned => {
                 warned = true;
