@@ -31,6 +31,19 @@ impl World {
             && self.machine(machine).restored != Some(own.incarnation)
     }
 
+    /// R30 has kept the machine's database from a quarantine, for which it must have been due.
+    pub(crate) fn check_superseded(&self, machine: usize) {
+        let cache = ClusterCache::read(&self.machine(machine).data_dir());
+        let database = cache.and_then(|cache| Some(cache.own()?.incarnation));
+        let voters = self.manifest().map(|manifest| manifest.voters).unwrap_or_default();
+        if voters.iter().any(|voter| Some(voter.incarnation) == database) && self.machine(machine).restored != database
+        {
+            self.journal
+                .violation(format!("{} would have quarantined the intact database of a voter", node_id(machine)));
+        }
+        self.journal.count("only copy kept");
+    }
+
     /// A database that has returned intact may be quarantined only once the voters have replaced it.
     pub(crate) fn check_returned_disk(&self, machine: usize) {
         let Some(database) = self.machine(machine).returned.take() else { return };

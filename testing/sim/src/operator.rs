@@ -34,7 +34,7 @@ pub(crate) async fn follow_remedy(process: &Process, refusal: &Refusal) -> bool 
     match (refusal, awaited) {
         // Start it again. The run fails if the other nodes never upload those entries.
         (Refusal::OnlyCopy { .. }, _) => {
-            world.journal.count("only copy kept");
+            world.check_superseded(machine);
             return true;
         }
         // Run `member add`, empty the data directory, and start with `--initial-cluster-state=existing`.
@@ -53,7 +53,10 @@ pub(crate) async fn follow_remedy(process: &Process, refusal: &Refusal) -> bool 
 /// Whether the operator has caused this exit of a running node, and has only to start it again. Such an exit has no type.
 pub(crate) fn explains_exit(process: &Process, why: &str) -> bool {
     match process.world.machine(process.machine).awaited {
-        _ if why.contains("may hold the only copy of some writes") => true,
+        _ if why.contains("may hold the only copy of some writes") => {
+            process.world.check_superseded(process.machine);
+            true
+        }
         Some(Awaited::Removal { .. }) => why.contains("permanently removed"),
         Some(Awaited::LoneFounder) => why.contains("start this node again"),
         Some(Awaited::ForeignDisk) | None => false,
