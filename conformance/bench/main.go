@@ -55,11 +55,12 @@ type mode struct {
 var modes = []mode{
 	{[]string{"slow", "rounds", "seconds", "only", "baseline"}, reportSlowMembers},
 	{[]string{"sizes", "seconds", "memory-mib", "page-cache-mib", "random-bytes", "idle-snapshot", "config"}, reportSizes},
+	{[]string{"shrink", "rounds", "seconds", "config"}, reportShrink},
 	{[]string{"snapshot-cost", "config"}, reportSnapshotCost},
 	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
 	{[]string{"usage", "keys", "rounds", "seconds", "config"}, reportUsage},
 	{[]string{"ui", "keys"}, reportUI},
-	{[]string{"undelete", "rounds"}, reportUndelete},
+	{[]string{"undelete", "rounds", "config"}, reportUndelete},
 	{[]string{"writer-cost", "rounds", "seconds", "config"}, reportWriterCost},
 	{[]string{"fill", "keys"}, fillServer},
 	{[]string{"overwrite", "keys"}, overwriteServer},

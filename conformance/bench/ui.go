@@ -75,7 +75,31 @@ func reportUI(netsy product) error {
 	}
 	peakKiB, err := process.proc("status", "VmHWM")
 	fmt.Printf("%s| Peak memory, MiB | %s |\n", text, number(peakKiB/1024))
-	return err
+	return errors.Join(err, reportDiff(c, before))
+}
+
+// reportDiff compares the oldest key, whose earlier value is the hardest to find.
+func reportDiff(c *cluster, before int64) error {
+	command := exec.Command(c.program, "diff", fmt.Sprint(before), "latest", key(0), "--bucket", c.Storage.Path)
+	var output strings.Builder
+	command.Stderr = &output
+	start, ended, peakKiB := time.Now(), make(chan error, 1), 0.0
+	if err := command.Start(); err != nil {
+		return err
+	}
+	go func() { ended <- command.Wait() }()
+	// The peak that wait(2) reports would include this process's memory at the fork.
+	for ; len(ended) == 0; time.Sleep(5 * time.Millisecond) {
+		if kiB, err := (node{PID: command.Process.Pid}).proc("status", "VmHWM"); err == nil {
+			peakKiB = kiB
+		}
+	}
+	if err := <-ended; err != nil || !strings.Contains(output.String(), "1 key changed") {
+		return errors.Join(fmt.Errorf("netsy diff ended with %q", output.String()), err)
+	}
+	fmt.Printf("| `netsy diff` of one key, s | %s |\n| Its peak memory, MiB | %s |\n",
+		number(time.Since(start).Seconds()), number(peakKiB/1024))
+	return nil
 }
 
 // fillAndDelete returns the revision before the delete. It stops the node, so that the bucket has everything.
