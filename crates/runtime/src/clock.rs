@@ -34,8 +34,17 @@ pub fn process_cpu_time() -> Duration {
     if simulation::is_active() {
         return Duration::ZERO;
     }
-    let time = rustix::time::clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    cpu_time(ClockId::ProcessCPUTime)
+}
+
+/// The CPU time that the calling thread has used, even in a simulation.
+#[doc(hidden)]
+pub fn thread_cpu_time() -> Duration {
+    cpu_time(ClockId::ThreadCPUTime)
+}
+
+fn cpu_time(clock: ClockId) -> Duration {
+    Duration::try_from(rustix::time::clock_gettime(clock)).unwrap_or_default()
 }
 
 /// Wall-clock time since 1970, or zero if the clock is set earlier. It can jump in both directions.

@@ -17,9 +17,9 @@ pub mod simulation;
 mod tasks;
 mod threads;
 
-#[doc(hidden)]
-pub use clock::process_cpu_time;
 pub use clock::{boot_time, unix_time};
+#[doc(hidden)]
+pub use clock::{process_cpu_time, thread_cpu_time};
 pub use tasks::{schedulable, spawn, spawn_blocking, spawn_on};
 pub use threads::{Signal, sleep_thread, spawn_thread};
 

@@ -6,7 +6,7 @@
 
 #![allow(unsafe_code, reason = "sets a thread's scheduling policy")]
 
-use crate::activity;
+use crate::{activity, thread_cpu_time};
 use parking_lot::{Condvar, Mutex};
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -302,12 +302,6 @@ fn total_cpu_time() -> Duration {
     let helped =
         HELPER_CPU_NANOS.with_borrow(|helped| helped.as_ref().map_or(0, |helped| helped.load(Ordering::Relaxed)));
     thread_cpu_time() + Duration::from_nanos(helped)
-}
-
-/// CPU time of the calling thread.
-fn thread_cpu_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::new(time.tv_sec.try_into().unwrap_or_default(), time.tv_nsec.try_into().unwrap_or_default())
 }
 
 /// A blocking semaphore that limits concurrent low-priority work.

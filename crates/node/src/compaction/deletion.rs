@@ -147,9 +147,8 @@ impl RowDeleter {
             rest = later;
             if self.local.readers.has_stable_scans() {
                 let (readers, rows) = (self.local.readers.clone(), rows.to_vec());
-                let [size, free] =
-                    [&self.metrics.disk_bytes, &self.metrics.disk_bytes_available].map(|n| n.load(Ordering::Relaxed));
-                let has_space = free >= (size / 20).min(FREE_BYTES_MIN);
+                let disk = self.metrics.disk();
+                let has_space = disk.available >= (disk.size / 20).min(FREE_BYTES_MIN);
                 blocking(move || readers.preserve(&rows, has_space)).await?;
             }
             failpoint::hit("compaction.before-delete");

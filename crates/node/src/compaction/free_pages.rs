@@ -2,10 +2,10 @@
 
 use crate::error::NodeError;
 use crate::host::blocking;
-use crate::host::cpu::thread_cpu_time;
 use crate::log::LocalLog;
 use crate::write::LogThread;
 use netsy_runtime::simulation::{self, limit};
+use netsy_runtime::thread_cpu_time;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,8 +1,6 @@
-//! The CPU time of the machine and of a thread.
+//! Whether the machine has idle CPU time.
 
 use netsy_runtime::simulation;
-use rustix::time::{ClockId, clock_gettime};
-use std::time::Duration;
 
 /// A machine with less idle time is saturated. Some remains under any load, because the threads also wait for each other.
 const IDLE_PERCENT_MAX: u64 = 25;
@@ -31,11 +29,6 @@ impl CpuTimes {
     pub(crate) fn was_saturated_since(self, before: Self) -> bool {
         self.idle.saturating_sub(before.idle) * 100 < self.total.saturating_sub(before.total) * IDLE_PERCENT_MAX
     }
-}
-
-/// CPU time of the calling thread.
-pub(crate) fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 #[cfg(test)]

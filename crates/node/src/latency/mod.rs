@@ -74,8 +74,8 @@ impl LatencyMonitor {
         self.findings.lock().slowness
     }
 
-    /// An operator has chosen `primary`, so leadership stays there for a while. That node is told at once, because this one
-    /// may stop before the next probe.
+    /// An operator has chosen `primary`, so leadership stays there for a while. This node sends the hold to that node at once, because
+    /// it may stop before the next probe.
     pub(crate) async fn hold_for_operator(&self, primary: &NodeId) {
         self.findings.lock().hold.after_operators_transfer(Instant::now());
         if *primary != self.registry.me.node_id {

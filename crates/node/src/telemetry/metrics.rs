@@ -4,6 +4,7 @@ use super::alarm_causes::AlarmCauses;
 use super::etcd::EtcdMetrics;
 use super::quota::Usage;
 use crate::error::{NodeError, Unavailable};
+use crate::host::disk::Disk;
 use netsy_api::ids::NodeId;
 use netsy_mvcc::Outcome;
 pub use netsy_objects::calls::{CallCounts, CallEnd, CallOutcome, KindCounts, ObjectKind, StoreMetrics};
@@ -309,6 +310,14 @@ impl Metrics {
     /// Why the local database currently cannot be written, if so.
     pub fn local_fault(&self) -> Option<String> {
         self.local_fault.lock().clone()
+    }
+
+    /// The last measurement of the data directory's disk. Its size is 0 before the first.
+    pub(crate) fn disk(&self) -> Disk {
+        Disk {
+            size: self.disk_bytes.load(Ordering::Relaxed),
+            available: self.disk_bytes_available.load(Ordering::Relaxed),
+        }
     }
 }
 

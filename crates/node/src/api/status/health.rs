@@ -10,7 +10,6 @@ use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
 use prost::Message;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -89,10 +88,8 @@ impl Node {
 
     fn own_health(&self) -> NodeHealth {
         let damage = self.damage().map(|damage| format!("the local database is damaged: {damage}"));
-        let [size, available] = [&self.0.metrics.disk_bytes, &self.0.metrics.disk_bytes_available]
-            .map(|bytes| bytes.load(Ordering::Relaxed));
         let full =
-            (size > 0 && available < DISK_FREE_BYTES_MIN).then(|| "its disk is full: free some space".to_owned());
+            self.0.metrics.disk().lacks(DISK_FREE_BYTES_MIN).then(|| "its disk is full: free some space".to_owned());
         NodeHealth {
             unfit: damage.or(self.status().ready.err()).or(full),
             problems: [self.archive_status().trouble(), self.integrity_status().trouble()].concat(),
