@@ -227,7 +227,9 @@ async fn a_lower_history_limit_frees_space_without_a_write() {
     let mut server = Server::start_with(Options { template, extra_args, ..Options::default() }).await;
     let (client, store) = (server.client().await, server.data_dir().join("store"));
     churn(&client, 8).await;
-    let snapshots = scrape(&server).await["netsy_snapshots_total"];
+    // Segments are deleted whole, and the later ones may reach into the history that stays. The first has over 3 MiB.
+    let snapshots =
+        until(&server, "a segment", |found| found["netsy_segments_total"] > 0.0).await["netsy_snapshots_total"];
     while scrape(&server).await["netsy_snapshots_total"] < snapshots + 3.0 {
         churn(&client, 1).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -237,7 +239,7 @@ async fn a_lower_history_limit_frees_space_without_a_write() {
     let before = stored_mib(&store);
     set_limit("1 MiB");
     server.start_again().await;
-    eventually("the history to be deleted", || stored_mib(&store) < before - 7.0).await;
+    eventually("the history to be deleted", || stored_mib(&store) < before - 3.0).await;
 }
 
 fn tenant(number: usize) -> Permission {
