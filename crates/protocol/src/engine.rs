@@ -208,6 +208,9 @@ impl Engine {
                 self.failover.peers.up(&node);
                 self.nodes.resting.remove(&node);
                 self.nodes.look_up(self.now, &node);
+                // It may know only an earlier address of this node, and without the bucket no Elector tells it.
+                let report = self.my_report();
+                self.outbox.send(&node, Message::Report(report));
             }
             Event::PeerDown(node) => self.on_peer_down(node),
             Event::LocalDone(seq) => self.on_local_done(seq),

@@ -8,7 +8,7 @@ use crate::manifest::ProcessId;
 use crate::reconcile::{Run, Runs};
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Revision, Session, Term};
 
-/// A node's report of its own state to the Elector.
+/// A node's report of its own state, to the Elector and to each node that connects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeReport {
     /// The sender.

@@ -419,6 +419,19 @@ fn members_that_all_move_during_an_outage_find_each_other_by_their_stable_names(
     }
 }
 
+/// Node 0 is down while node 1 moves, and returns during an outage. From then on, every commit needs it.
+#[test]
+fn a_node_that_missed_a_move_learns_the_address_from_the_node_itself() {
+    let faults = [
+        (AT, Fault::NewAddresses { machines: 0b010, outage: 0 }),
+        (AT, Fault::Crash { node: 0, down: 7_000, disk: DiskFate::Kept }),
+        (AT + 4_000, Fault::MoveTo { node: 1 }),
+        (AT + 6_000, Fault::StoreDown { length: FOR_GOOD }),
+        (AT + 6_500, Fault::Crash { node: 2, down: FOR_GOOD, disk: DiskFate::Kept }),
+    ];
+    assert!(writes_between(&clean(Scenario { listed: false, ..scenario(3, &faults) }), AT + 7_000, END));
+}
+
 #[test]
 fn a_member_moves_after_its_update_and_rejoins_after_a_foreign_disk() {
     let faults = [(AT, Fault::UpdateAddress { node: 1 }), (AT + 6_000, Fault::ForeignDisk { node: 1 })];
