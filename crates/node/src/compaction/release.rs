@@ -11,13 +11,14 @@ use crate::host::{blocking, failpoint};
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_runtime::simulation::limit;
+use std::ops::Range;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 /// Index keys that a compaction scans per lock acquisition.
 const COMPACT_KEYS_PER_STEP: usize = 1024;
-/// Rows from which a batch is queued.
+/// Rows in a queued batch.
 const BATCH_ROWS: usize = 4096;
 /// Pause while a long read pins the rows to be removed.
 const PIN_PAUSE: Duration = Duration::from_millis(20);
@@ -49,6 +50,33 @@ pub(super) enum Cause {
     Compacted { revision: Revision, began: Instant, rows: usize, versions: u64 },
     /// Later rows of the same system records, leases or alarms.
     Superseded,
+}
+
+/// The rows that a compaction has taken out of the index, which it scans by key.
+#[derive(Default)]
+struct Removed {
+    rows: Vec<Position>,
+    /// The runs of key versions. Only the order of each key's own versions matters within a run.
+    versions: Vec<Range<usize>>,
+}
+
+impl Removed {
+    /// Adds the rows of a step, of which the last `versions` belong to keys.
+    fn extend(&mut self, rows: &[Position], versions: usize) {
+        self.rows.extend(rows);
+        let run = self.rows.len() - versions..self.rows.len();
+        match self.versions.last_mut() {
+            Some(last) if last.end == run.start => last.end = run.end,
+            _ => self.versions.push(run),
+        }
+    }
+
+    /// Orders each run as the rows are stored, so that their deletion rewrites each page once. The file's last pages are then
+    /// also freed last, and a shrink finds them at the head of SQLite's free list.
+    fn into_deletion_order(mut self) -> Vec<Position> {
+        self.versions.into_iter().for_each(|run| self.rows[run].sort_unstable());
+        self.rows
+    }
 }
 
 impl RowDeleter {
@@ -90,7 +118,7 @@ impl RowDeleter {
         revision: Revision,
         logged: LogIndex,
     ) -> Result<bool, NodeError> {
-        let (began, mut rows, mut total) = (Instant::now(), Vec::new(), 0);
+        let (began, mut removed, mut total) = (Instant::now(), Removed::default(), 0);
         let (mut versions, mut locked) = (0, Duration::ZERO);
         let (through, dead_by) = rules::release_bounds(revision, logged);
         if let Some(index) = rules::upload_before_release(logged) {
@@ -100,28 +128,31 @@ impl RowDeleter {
             if let Some(index) = rules::apply_before_release(self.state.store.installed()) {
                 self.state.wait_applied(index).await?;
             }
-            let step = {
+            let (step, step_versions) = {
                 let mut store = self.state.store.write();
                 if store.generation() != state {
                     return Ok(false);
                 }
                 let (step_began, before) = (Instant::now(), store.compacted_versions());
                 let step = store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by);
-                versions += store.compacted_versions() - before;
                 locked += step_began.elapsed();
-                step
+                (step, store.compacted_versions() - before)
             };
             failpoint::hit("compaction.index-step");
-            total += step.removed.len();
-            rows.extend(step.removed);
+            (total, versions) = (total + step.removed.len(), versions + step_versions);
+            removed.extend(&step.removed, step_versions as usize);
+            if (step.done || step.waiting) && !removed.rows.is_empty() {
+                let removed = std::mem::take(&mut removed);
+                let rows = blocking(move || removed.into_deletion_order()).await.map_err(|_| Unavailable::Stopped)?;
+                for batch in rows.chunks(limit(BATCH_ROWS, 4)) {
+                    self.enqueue(queue, state, logged, batch.to_vec(), Cause::Compacting).await?;
+                }
+            }
             if step.done {
                 self.metrics.etcd.index_compaction_pauses.observe_duration(locked);
                 let cause = Cause::Compacted { revision, began, rows: total, versions };
-                self.enqueue(queue, state, logged, rows, cause).await?;
+                self.enqueue(queue, state, logged, Vec::new(), cause).await?;
                 return Ok(true);
-            }
-            if rows.len() >= if step.waiting { 1 } else { limit(BATCH_ROWS, 1) } {
-                self.enqueue(queue, state, logged, std::mem::take(&mut rows), Cause::Compacting).await?;
             }
             if step.waiting {
                 // A long-running read still needs these rows.
@@ -171,5 +202,19 @@ impl RowDeleter {
         self.metrics.usage.release(footprint);
         rows.shrink_to_fit();
         Ok(queue.send(Released { state, logged, rows, footprint, cause }).await.map_err(|_| Unavailable::Stopped)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_deleted_as_they_are_stored_and_other_rows_keep_their_turn() {
+        let mut removed = Removed::default();
+        for (rows, versions) in [(&[9, 1, 7, 8][..], 2), (&[], 0), (&[3, 6], 2), (&[5, 2], 0), (&[11, 10], 2)] {
+            removed.extend(&rows.iter().copied().map(Position).collect::<Vec<_>>(), versions);
+        }
+        assert_eq!(removed.into_deletion_order(), [9, 1, 3, 6, 7, 8, 5, 2, 10, 11].map(Position));
     }
 }
