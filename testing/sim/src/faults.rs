@@ -111,7 +111,7 @@ impl World {
                 .or_else(elected)
                 .is_some_and(|node| self.inject(fault(node)))
         };
-        let with_turn = |act: &dyn Fn(Turn)| self.turn_with_whole_bucket().map(act).is_some();
+        let with_turn = |act: &dyn Fn(Turn)| self.turn_with_whole_bucket(fault).map(act).is_some();
         match fault {
             Fault::Crash { node, down, disk } => return self.crash(node, down, disk),
             Fault::CrashPrimary { down, disk } => return on_primary(&|node| Fault::Crash { node, down, disk }),
@@ -194,12 +194,12 @@ impl World {
             Fault::Wipe { node } | Fault::Clock { node, .. } if self.process(node).is_some() => return false,
             Fault::Wipe { node } => self.change_disk(node, DiskFate::Wiped),
             Fault::Clock { node, by } => self.machine(node).clock_offset += by,
-            Fault::OtherStore { node, disk } => return self.restart_with(Mistake::OtherStore, node, disk),
+            Fault::OtherStore { node, disk } => return self.restart_with(fault, Mistake::OtherStore, node, disk),
             Fault::DropFlags { node } => {
-                return self.scenario.listed && self.restart_with(Mistake::DroppedFlags, node, DiskFate::Kept);
+                return self.scenario.listed && self.restart_with(fault, Mistake::DroppedFlags, node, DiskFate::Kept);
             }
-            Fault::ForeignNode { node, reaches_peers } => return self.intrude(node, false, reaches_peers),
-            Fault::ForeignDatabase { node } => return self.intrude(node, true, true),
+            Fault::ForeignNode { node, reaches_peers } => return self.intrude(fault, node, false, reaches_peers),
+            Fault::ForeignDatabase { node } => return self.intrude(fault, node, true, true),
             Fault::HideChunks { count, length } => {
                 let objects = &mut self.store.lock().objects;
                 let newest = objects.keys().rev().filter(|key| keys::parse_chunk(key).is_some()).take(count);
@@ -210,7 +210,9 @@ impl World {
                     world.store.lock().objects.extend(hidden);
                 });
             }
-            Fault::LoseObjects(loss) => return !*self.mistake_in_progress.lock() && self.lose_objects(loss),
+            Fault::LoseObjects(loss) => {
+                return (self.scenario.overlaps_mistakes || self.mistakes.lock().is_empty()) && self.lose_objects(loss);
+            }
             Fault::CopyBucket => {
                 let (is_occupied, store) = (self.is_occupied(), self.store.lock());
                 // Not while it holds another cluster, or before it holds this one.
@@ -218,21 +220,25 @@ impl World {
                 *self.bucket_copy.lock() = is_own.then(|| store.objects.clone());
             }
             Fault::UnrelatedCluster { length } => {
-                return self.turn_for_mistake().map(|turn| losses::occupy(self, turn, length)).is_some();
+                return self.turn_for_mistake(fault).map(|turn| losses::occupy(self, turn, length)).is_some();
             }
             Fault::Replace { node } => {
                 return self.has_every_vote()
-                    && self.turn_for_mistake().is_some()
+                    && self.turn_for_mistake(fault).is_some()
                     && self.crash(node, 50, DiskFate::Wiped);
             }
             Fault::OldPrefix { node } => {
-                return self.has_every_vote() && self.restart_with(Mistake::OldPrefix, node, DiskFate::Wiped);
+                return self.has_every_vote() && self.restart_with(fault, Mistake::OldPrefix, node, DiskFate::Wiped);
             }
             Fault::CloneDisk { node, renamed } => {
-                return self.turn_for_mistake().map(|turn| mistakes::clone_disk(self, turn, node, renamed)).is_some();
+                return self
+                    .turn_for_mistake(fault)
+                    .map(|turn| mistakes::clone_disk(self, turn, node, renamed))
+                    .is_some();
             }
             Fault::OlderDisk { node, length } => {
-                let turn = self.turn_for_mistake().filter(|_| self.has_every_vote() && self.all_know_later_start(node));
+                let turn =
+                    self.turn_for_mistake(fault).filter(|_| self.has_every_vote() && self.all_know_later_start(node));
                 let Some(turn) = turn else { return false };
                 self.inject(Fault::StoreRefuses { length, reads: true });
                 self.restore_image(node, 50);
@@ -243,33 +249,30 @@ impl World {
                 self.restore_image(node, down);
             }
             Fault::SwappedDisks { node } => {
-                let Some(turn) = self.turn_for_mistake().filter(|_| self.has_every_vote()) else { return false };
+                let Some(turn) = self.turn_for_mistake(fault).filter(|_| self.has_every_vote()) else { return false };
                 let other = (node + 1) % nodes;
                 self.crash(node, 1_000, DiskFate::Kept);
                 self.crash(other, 1_000, DiskFate::Kept);
                 mistakes::swap_disks(self, turn, node, other);
             }
             Fault::OtherEndpoint { node } => {
-                return self.has_every_vote() && self.restart_with(Mistake::OtherEndpoint, node, DiskFate::Kept);
+                return self.has_every_vote() && self.restart_with(fault, Mistake::OtherEndpoint, node, DiskFate::Kept);
             }
             Fault::MountLate { machines, length } => {
-                return self
-                    .turn_with_whole_bucket()
-                    .map(|turn| images::mount_late(self, turn, machines, length))
-                    .is_some();
+                return with_turn(&|turn| images::mount_late(self, turn, machines, length));
             }
             Fault::Drill { machines, length } => {
-                return self.turn_with_whole_bucket().map(|turn| images::drill(self, turn, machines, length)).is_some();
+                return with_turn(&|turn| images::drill(self, turn, machines, length));
             }
             Fault::RevertAll { age } => {
-                return self.turn_with_whole_bucket().map(|turn| images::revert_all(self, turn, age)).is_some();
+                return with_turn(&|turn| images::revert_all(self, turn, age));
             }
             Fault::ImagesTakeOver { length } => {
                 self.journal.is_lenient.store(true, Ordering::Relaxed);
                 images::take_over(self, length);
             }
             Fault::SecondInstallation => {
-                return self.turn_with_whole_bucket().map(|turn| mistakes::install_again(self, turn)).is_some();
+                return with_turn(&|turn| mistakes::install_again(self, turn));
             }
             Fault::Rejoin { .. } | Fault::UpdateAddress { .. } if !self.scenario.listed => return false,
             Fault::Rejoin { node, is_down, as_learner } => {
@@ -299,23 +302,25 @@ impl World {
         true
     }
 
-    /// A mistake needs a cluster whose running nodes all serve, or one that has not started at all.
-    fn turn_for_mistake(self: &Arc<Self>) -> Option<Turn> {
+    /// A first mistake needs a cluster whose running nodes all serve, or one that has not started at all.
+    fn turn_for_mistake(self: &Arc<Self>, mistake: Fault) -> Option<Turn> {
         let serves =
             |machine| self.process(machine).and_then(|process| process.status()).is_some_and(|s| s.primary_ready);
         let is_ready = (0..self.scenario.nodes).all(serves) || self.journal.counted("start") == 0;
-        is_ready.then(|| Turn::take(self)).flatten()
+        let is_second = !self.mistakes.lock().is_empty();
+        (is_ready || is_second).then(|| Turn::take(self, mistake)).flatten()
     }
 
     /// For a mistake that only the bucket exposes.
-    fn turn_with_whole_bucket(self: &Arc<Self>) -> Option<Turn> {
+    fn turn_with_whole_bucket(self: &Arc<Self>, mistake: Fault) -> Option<Turn> {
         let holder = self.store.lock().read::<ElectorLock>(keys::ELECTOR).map(|lock| lock.node_id);
         let is_whole = self.has_every_vote() && holder.is_some() && self.missing_control_object().is_none();
-        if is_whole { self.turn_for_mistake() } else { None }
+        let is_second = !self.mistakes.lock().is_empty();
+        (is_whole || is_second).then(|| self.turn_for_mistake(mistake)).flatten()
     }
 
     /// Whether every node runs with the database that holds its vote.
-    fn has_every_vote(&self) -> bool {
+    pub(crate) fn has_every_vote(&self) -> bool {
         self.rests_on_disks()
             && (0..self.scenario.nodes).all(|node| self.process(node).is_some_and(|p| Self::has_vote(&p)))
     }
@@ -337,14 +342,16 @@ impl World {
         self.journal.count("backup restored");
     }
 
-    fn restart_with(self: &Arc<Self>, mistake: Mistake, node: usize, disk: DiskFate) -> bool {
-        let Some(turn) = self.turn_for_mistake() else { return false };
+    fn restart_with(self: &Arc<Self>, fault: Fault, mistake: Mistake, node: usize, disk: DiskFate) -> bool {
+        let Some(turn) = self.turn_for_mistake(fault) else { return false };
         self.machine(node).next_mistake = Some((mistake, turn));
         self.crash(node, 50, disk)
     }
 
-    fn intrude(self: &Arc<Self>, node: usize, has_database: bool, reaches_peers: bool) -> bool {
-        self.turn_for_mistake().map(|turn| mistakes::intrude(self, turn, node, has_database, reaches_peers)).is_some()
+    fn intrude(self: &Arc<Self>, fault: Fault, node: usize, has_database: bool, reaches_peers: bool) -> bool {
+        self.turn_for_mistake(fault)
+            .map(|turn| mistakes::intrude(self, turn, node, has_database, reaches_peers))
+            .is_some()
     }
 
     fn crash(self: &Arc<Self>, node: usize, down: u64, disk: DiskFate) -> bool {

@@ -25,7 +25,8 @@ impl Scenario {
             3 | 11 if voters_elect => return scenario.losing_objects_amid_failures(&mut rng),
             7 if voters_elect => return scenario.losing_objects_amid_mistakes(&mut rng),
             14 if voters_elect => return scenario.changing_members(&mut rng),
-            5 | 6 | 13 if voters_elect => return scenario.mistakes_with_machines(&mut rng),
+            6 if voters_elect => return scenario.two_mistakes_at_once(&mut rng),
+            5 | 13 if voters_elect => return scenario.mistakes_with_machines(&mut rng),
             2 | 4 | 8 if voters_elect => scenario.focus_on_electing_without_the_bucket(&mut rng),
             0 | 8 => scenario.focus_on_catching_up(&mut rng),
             4 | 12 => scenario.focus_on_stalled_replicas(&mut rng),
@@ -215,6 +216,43 @@ impl Scenario {
                 _ => Fault::Move,
             };
             vec![change, failure]
+        });
+        self
+    }
+
+    /// Mistakes and changes of the members overlap, while nodes crash and are partitioned, and registrations are lost.
+    fn two_mistakes_at_once(mut self, rng: &mut Rng) -> Self {
+        let nodes = self.nodes.max(3);
+        self.rest_on_disks(rng);
+        (self.nodes, self.started, self.weather) = (nodes, nodes, Weather::FAIR);
+        (self.settings.copies_min, self.listed, self.names_peers) = (2, rng.chance(700), true);
+        (self.keep_vote_on_stop, self.overlaps_mistakes) = (rng.chance(500), true);
+        self.replace_faults(rng, (800, 2_500), |rng| {
+            let (node, length) = (rng.below(nodes as u64) as usize, rng.range(200, 6_000));
+            let machines = rng.range(1, (1 << nodes) - 1) as u8;
+            let mistake = match rng.below(10) {
+                0 | 1 => Fault::MountLate { machines: 1 << node, length },
+                2 => Fault::Drill { machines, length: length + 6_000 },
+                3 => Fault::SecondInstallation,
+                4 => Fault::CloneDisk { node, renamed: rng.chance(500) },
+                5 => Fault::OtherEndpoint { node },
+                6 => Fault::Rejoin { node, is_down: rng.chance(400), as_learner: rng.chance(600) },
+                7 => Fault::UpdateAddress { node },
+                8 => Fault::NewAddresses { machines, outage: 0 },
+                _ => Fault::ForeignDisk { node },
+            };
+            let (node, length, disk) = (rng.below(nodes as u64) as usize, rng.range(20, 1_500), DiskFate::Kept);
+            let failure = match rng.below(12) {
+                0 => Fault::Crash { node, down: length, disk },
+                1 => Fault::Stop { node, down: length },
+                2 => Fault::Isolate { node, length },
+                3 => Fault::IsolatePrimary { length },
+                4 => Fault::Cut { from: node, to: (node + 1) % nodes, length },
+                5 => Fault::LoseObjects(Loss::Registrations),
+                6 => Fault::LoseObjects(Loss::DamagedRegistration(node)),
+                _ => Fault::Move,
+            };
+            vec![mistake, failure]
         });
         self
     }
@@ -447,6 +485,7 @@ impl Scenario {
             listed: false,
             member_calls: false,
             names_peers: false,
+            overlaps_mistakes: false,
             new_machines: seed.is_multiple_of(3),
             reboots: false,
             settings,

@@ -97,7 +97,8 @@ pub(crate) fn drill(world: &Arc<World>, turn: Turn, machines: u8, length: u64) {
     world.spawn(|world| async move {
         let (spare, _turn) = (world.scenario.nodes, turn);
         world.machine(spare).faults = Faults::none(spare);
-        for machine in selected(&world, machines) {
+        let has_data = |machine: &usize| ClusterCache::read(&world.machine(*machine).data_dir()).is_some();
+        for machine in selected(&world, machines).into_iter().filter(has_data) {
             let process = Process::new(&world, spare);
             process.state.lock().mistake = Some(Mistake::Copy);
             let mut settings = node::settings(&process);

@@ -4,6 +4,7 @@ use crate::environment::machine::{Faults, copy_database};
 use crate::environment::process::Process;
 use crate::environment::{bucket, network};
 use crate::node::{self, node_id};
+use crate::scenario::Fault;
 use crate::world::{World, sleep, within};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_mvcc::WriteRequest;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 pub(crate) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 /// A process on the wrong store must have stopped after this many milliseconds.
 const STOP_MAX: u64 = 20_000;
+/// Counts as one more machine, because the guarantees do not cover the loss of two voters' disks at once.
+const LOSES_DISK: u8 = 1 << 7;
 
 /// What is wrong with a machine's next process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,23 +37,43 @@ impl Mistake {
     }
 }
 
-/// Marks a mistake as in progress. They run one at a time, so that each has one correct outcome.
-pub(crate) struct Turn(Arc<World>);
+/// Marks a mistake as in progress. Two at once never concern the same machine, so that each has one correct outcome.
+pub(crate) struct Turn {
+    world: Arc<World>,
+    machines: u8,
+}
 
 impl Turn {
-    /// `None` during another mistake.
-    pub(crate) fn take(world: &Arc<World>) -> Option<Self> {
-        let is_busy = std::mem::replace(&mut *world.mistake_in_progress.lock(), true);
-        (!is_busy).then(|| {
-            world.other_store.lock().objects.clear();
-            Self(world.clone())
-        })
+    /// `None` if the mistakes in progress leave no room for `mistake`.
+    pub(crate) fn take(world: &Arc<World>, mistake: Fault) -> Option<Self> {
+        let spare = 1 << world.scenario.nodes;
+        let machines = match mistake {
+            _ if !world.scenario.overlaps_mistakes => u8::MAX,
+            Fault::MountLate { machines, .. } => machines | LOSES_DISK,
+            Fault::Rejoin { node, .. } => 1 << node | LOSES_DISK,
+            Fault::ForeignDisk { node } => 1 << node | spare | LOSES_DISK,
+            Fault::NewAddresses { machines, .. } => machines,
+            Fault::UpdateAddress { node } | Fault::OtherEndpoint { node } => 1 << node,
+            Fault::CloneDisk { node, .. } => 1 << node | spare,
+            Fault::Drill { .. } | Fault::SecondInstallation => spare,
+            _ => u8::MAX,
+        };
+        let is_possible = machines & LOSES_DISK == 0 || !world.scenario.overlaps_mistakes || world.has_every_vote();
+        let mut others = world.mistakes.lock();
+        match others[..] {
+            _ if !is_possible => return None,
+            [] => world.other_store.lock().objects.clear(),
+            [other] if other & machines == 0 => world.journal.count("two mistakes at once"),
+            _ => return None,
+        }
+        others.push(machines);
+        Some(Self { world: world.clone(), machines })
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        *self.0.mistake_in_progress.lock() = false;
+        self.world.mistakes.lock().retain(|machines| *machines != self.machines);
     }
 }
 

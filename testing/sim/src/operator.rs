@@ -37,6 +37,11 @@ pub(crate) async fn follow_remedy(process: &Process, refusal: &Refusal) -> bool 
             world.check_superseded(machine);
             return true;
         }
+        // Start it again, once the bucket has the registration of the database that has replaced this one.
+        (Refusal::UnknownDatabase { .. }, _) if world.scenario.overlaps_mistakes => {
+            world.check_superseded(machine);
+            return true;
+        }
         // Run `member add`, empty the data directory, and start with `--initial-cluster-state=existing`.
         (Refusal::Removed(_) | Refusal::NotAdded { .. }, Some(Awaited::Removal { as_learner })) => {
             add(world, machine, as_learner).await;

@@ -78,6 +78,7 @@ pub const RARE: &[&str] = &[
     "returned disk was replaced",
     "registration_ignored",
     "machines reverted",
+    "two mistakes at once",
     "member changed",
     "member list checked",
     // Members that are replaced or move (R26).

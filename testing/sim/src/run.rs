@@ -135,7 +135,7 @@ async fn direct(world: &Arc<World>) -> RunResult {
     }
 
     // A mistake with whole machines ends by itself.
-    if !wait_until(SETTLE_MAX, || !*world.mistake_in_progress.lock()).await && world.scenario.changes_members() {
+    if !wait_until(SETTLE_MAX, || world.mistakes.lock().is_empty()).await && world.scenario.changes_members() {
         world.journal.violation(format!("a change of the members has not finished: {}", describe(world)));
     }
     let settled_ms = settle(world).await;

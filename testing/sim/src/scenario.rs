@@ -273,6 +273,8 @@ pub struct Scenario {
     pub member_calls: bool,
     /// `NETSY_PEERS` has a stable URL for each node.
     pub names_peers: bool,
+    /// A second mistake may begin before the first has ended, and objects may be lost meanwhile.
+    pub overlaps_mistakes: bool,
     /// A node that loses its disk returns on another machine, so it must find out whether its earlier process is gone.
     pub new_machines: bool,
     /// So must a node after a [`Fault::PowerLoss`], because its machine has a new boot ID.
@@ -354,6 +356,7 @@ impl Scenario {
             listed: false,
             member_calls: false,
             names_peers: false,
+            overlaps_mistakes: false,
             new_machines: false,
             reboots: false,
             settings,

@@ -30,7 +30,8 @@ pub(crate) struct World {
     /// The processes of a drill, by the machine that each is a copy of.
     pub(crate) copies: Mutex<BTreeMap<usize, Arc<Process>>>,
     pub(crate) keeps_votes: Mutex<bool>,
-    pub(crate) mistake_in_progress: Mutex<bool>,
+    /// The machines that each mistake in progress concerns, as bits.
+    pub(crate) mistakes: Mutex<Vec<u8>>,
     pub(crate) key_service_down_until: Mutex<u64>,
     pub(crate) log: Mutex<CommittedLog>,
     pub(crate) clients: Mutex<Clients>,
@@ -59,7 +60,7 @@ impl World {
             bucket_copy: Mutex::default(),
             copies: Mutex::default(),
             keeps_votes: Mutex::new(scenario.keep_vote_on_stop),
-            mistake_in_progress: Mutex::default(),
+            mistakes: Mutex::default(),
             key_service_down_until: Mutex::default(),
             log: Mutex::new(CommittedLog::new(journal.clone())),
             clients: Mutex::default(),

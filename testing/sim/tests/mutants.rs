@@ -50,6 +50,7 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::NoTailUpload, 1),
     (Mutant::OverwriteChunks, 1),
     (Mutant::OwnRegistrationLooksNewer, 90),
+    (Mutant::PartialListingLooksStopped, 22),
     (Mutant::ProofAlone, 2),
     (Mutant::ReadAcrossInstall, 8),
     (Mutant::ReadBeforeReady, 2),

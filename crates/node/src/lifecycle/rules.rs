@@ -2,7 +2,7 @@
 
 use crate::cluster::description::{Description, DiskState};
 use netsy_api::ids::{Incarnation, Nonce, Term};
-use netsy_objects::manifest::{ElectorLock, Registration};
+use netsy_objects::manifest::{ElectorLock, Registration, VoterId};
 use netsy_runtime::simulation::is_mutant;
 
 /// R11: a `database` whose boot counter is lower than the `registered` one is a restored backup.
@@ -69,4 +69,13 @@ pub(super) fn is_still_stopped(member: &DiskState, own: &DiskState, stopped: Ter
 /// R30: an entry that was committed in `term` must not be lost, unless an operator has `recovered` the cluster since.
 pub(super) fn must_keep(term: Term, recovered: Option<Term>) -> bool {
     recovered.is_none_or(|recovered| recovered <= term) && !is_mutant("OnlyCopyQuarantined")
+}
+
+/// R23: whether the registrations show that no node runs. Those that a bucket has not lost may be only tombstones and
+/// reservations, so each voter's must be among them.
+pub(super) fn is_cluster_stopped(registrations: &[Registration], voters: &[VoterId]) -> bool {
+    let is_listed = |voter: &VoterId| registrations.iter().any(|r| r.incarnation == voter.incarnation);
+    !registrations.is_empty()
+        && registrations.iter().all(|r| r.stopped)
+        && (voters.iter().all(is_listed) || is_mutant("PartialListingLooksStopped"))
 }

@@ -142,7 +142,8 @@ impl<'a> OwnerCheck<'a> {
 
     async fn survey(&self, registrations: &[Registration]) -> Result<Survey, StartFailure> {
         let earlier = self.earlier(registrations);
-        let is_stopped = !registrations.is_empty() && registrations.iter().all(|r| r.stopped);
+        let voters = self.store.newest().map(|manifest| manifest.voters).unwrap_or_default();
+        let is_stopped = rules::is_cluster_stopped(registrations, &voters);
         if !rules::must_check_for_live_member() || earlier.is_none() && !self.must_hear_cluster || is_stopped {
             return Ok(Survey::Clear);
         }
