@@ -18,6 +18,8 @@ const BATCH_WRITES_MIN: u32 = 4;
 const RATE_SHARE_MIN: f64 = 0.8;
 /// Periods without gaps after they have lowered the rate.
 const BACKOFF_PERIODS: u32 = 5;
+/// After this many periods with gaps follows one without. The gaps themselves make batches large, even of few writers.
+const SPACED_PERIODS_MAX: u32 = 25;
 
 #[derive(Default)]
 pub(super) struct Spacing {
@@ -27,6 +29,7 @@ pub(super) struct Spacing {
     /// Writes a second in the last period without gaps.
     free_rate: f64,
     backoff_periods: u32,
+    spaced_periods: u32,
 }
 
 #[derive(Default)]
@@ -64,7 +67,8 @@ impl Spacing {
         } else if rate < self.free_rate * RATE_SHARE_MIN {
             self.backoff_periods = BACKOFF_PERIODS;
         }
-        self.gap = match is_saturated && self.backoff_periods == 0 {
+        self.spaced_periods = if self.gap.is_zero() { 0 } else { self.spaced_periods + 1 };
+        self.gap = match is_saturated && self.backoff_periods == 0 && self.spaced_periods < SPACED_PERIODS_MAX {
             true => GAP_MAX.min(elapsed * BATCH_WRITES / period.writes),
             false => Duration::ZERO,
         };
@@ -91,6 +95,22 @@ mod tests {
             now += Duration::from_millis(2);
         }
         paused.as_secs_f64() / 10.0
+    }
+
+    #[test]
+    fn the_gaps_end_after_a_burst_although_they_keep_the_batches_large() {
+        let (mut spacing, began) = (Spacing::default(), Instant::now());
+        let (mut now, mut had_gaps) = (began, false);
+        while now - began < Duration::from_secs(10) {
+            let took = spacing.pause(now, 1).max(Duration::from_millis(1));
+            // A thousand writes a second arrive on a schedule. The burst only comes in larger batches.
+            let took = if now - began < Duration::from_secs(1) { took.max(Duration::from_millis(5)) } else { took };
+            now += took;
+            let total = (now - began).as_millis() as u64;
+            spacing.record(now, took.as_millis() as usize, || Some(CpuTimes { total, idle: 0 }));
+            had_gaps |= !spacing.gap.is_zero();
+        }
+        assert!(had_gaps && spacing.gap.is_zero());
     }
 
     #[test]
