@@ -188,6 +188,12 @@ impl Readers {
         Ok(self.pragma_number("SELECT page_count FROM pragma_page_count")? * PAGE_BYTES)
     }
 
+    /// The length of the database file, which follows [`size_bytes`](Self::size_bytes) at each checkpoint.
+    #[doc(hidden)]
+    pub fn file_bytes(&self) -> Result<u64, Error> {
+        Ok(std::fs::metadata(self.path()).map_err(|e| Error::io(self.path(), "inspecting", e))?.len())
+    }
+
     /// The database's size in bytes, excluding free pages.
     pub fn in_use_bytes(&self) -> Result<u64, Error> {
         let used = "SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count";

@@ -263,8 +263,7 @@ impl Writer {
     pub fn is_truncated(&self) -> Result<bool, Error> {
         let pages = self.conn.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0));
         let pages = pages.map_err(|e| self.failed("counting the pages of", e))?;
-        let file = std::fs::metadata(self.path()).map_err(|e| Error::io(self.path(), "inspecting", e))?;
-        let is_truncated = file.len() <= pages as u64 * PAGE_BYTES;
+        let is_truncated = self.readers.file_bytes()? <= pages as u64 * PAGE_BYTES;
         if !is_truncated {
             self.checkpointer.wake();
         }

@@ -10,6 +10,7 @@ use crate::telemetry::metrics::Metrics;
 use netsy_api::ids::LogIndex;
 use netsy_localdb as localdb;
 use netsy_objects::object_log::LogPoint;
+use netsy_runtime::simulation;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -110,7 +111,11 @@ impl LocalLog {
     pub(crate) async fn measure_size(&self) {
         let measuring = self.metrics.usage.begin();
         let (readers, metrics) = (self.readers.clone(), self.metrics.clone());
-        let sizes = blocking(move || Ok((readers.size_bytes()?, metrics.usage.in_use(&readers)?)));
+        let sizes = blocking(move || {
+            // A shrink takes effect only at a checkpoint, on whose thread a simulation must not depend.
+            let file_bytes = if simulation::is_active() { 0 } else { readers.file_bytes()? };
+            Ok((readers.size_bytes()?.max(file_bytes), metrics.usage.in_use(&readers)?))
+        });
         match sizes.await.flatten() {
             Ok((size, in_use)) => {
                 self.metrics.db_bytes.store(size, Ordering::Relaxed);
