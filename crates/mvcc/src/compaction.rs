@@ -19,8 +19,9 @@ pub(crate) struct Compaction {
 pub struct CompactStep {
     /// Rows to delete from the local database, once no reader holds their positions.
     ///
-    /// Delete them in this order or atomically: after any prefix, the remaining rows still load to the same state. All
-    /// belong to entries up to `logged` whose revision is at most the compaction revision.
+    /// Delete them in this order or atomically: after any prefix, the remaining rows still load to the same state. The
+    /// versions of keys come last, and those of different keys may be reordered, also across steps with no other rows
+    /// between them. All belong to entries up to `logged` whose revision is at most the compaction revision.
     pub removed: Vec<Position>,
     /// Whether this and earlier steps have returned every row that the visible compaction, capped at `through`, can
     /// remove.

@@ -189,6 +189,7 @@ mutants! {
     ResumesAfterLaterTerm "R21: a cluster resumes from its disks although a member has served since it stopped";
     ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
     OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";
+    AppliedIndexUncapped "R8, driver: a database marks entries as applied that it does not store yet";
     PartialListingLooksStopped "R23: a cluster counts as stopped when the bucket has lost its running nodes' registrations";
     EndpointIgnored "R28: a bucket of the same name at another endpoint counts as the node's own";
     NewPlaceUnchecked "R23: a process on another machine registers without hearing from the cluster, if its name is free";

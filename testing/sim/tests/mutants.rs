@@ -37,6 +37,7 @@ fn each_seeded_mutant_is_caught() {
 }
 
 const SEEDS: &[(Mutant, u64)] = &[
+    (Mutant::AppliedIndexUncapped, 7),
     (Mutant::ApplyIgnoresInstall, 4),
     (Mutant::BlindManifestWrite, 33),
     (Mutant::CommitQuorumMinusOne, 9),

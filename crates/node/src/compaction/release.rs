@@ -20,6 +20,8 @@ use tokio::time::Instant;
 const COMPACT_KEYS_PER_STEP: usize = 1024;
 /// Rows in a queued batch.
 const BATCH_ROWS: usize = 4096;
+/// Rows that are collected before they are sorted and queued.
+const SORTED_ROWS_MAX: usize = 1 << 23;
 /// Pause while a long read pins the rows to be removed.
 const PIN_PAUSE: Duration = Duration::from_millis(20);
 /// Interval between checks for superseded rows and for a replaced state.
@@ -141,7 +143,7 @@ impl RowDeleter {
             failpoint::hit("compaction.index-step");
             (total, versions) = (total + step.removed.len(), versions + step_versions);
             removed.extend(&step.removed, step_versions as usize);
-            if (step.done || step.waiting) && !removed.rows.is_empty() {
+            if removed.rows.len() >= if step.done || step.waiting { 1 } else { limit(SORTED_ROWS_MAX, 16) } {
                 let removed = std::mem::take(&mut removed);
                 let rows = blocking(move || removed.into_deletion_order()).await.map_err(|_| Unavailable::Stopped)?;
                 for batch in rows.chunks(limit(BATCH_ROWS, 4)) {

@@ -18,7 +18,7 @@ pub(super) fn after_failed_commit(failure: NotStored) -> Result<(), NotStored> {
 /// R8: a node may have `applied` more than it stores. Its database marks only entries up to its own `end` as applied,
 /// because after a crash other entries may follow that end before they are committed.
 pub(super) fn stored_applied_index(applied: LogIndex, end: LogIndex) -> LogIndex {
-    applied.min(end)
+    if is_mutant("AppliedIndexUncapped") { applied } else { applied.min(end) }
 }
 
 /// R8: a Primary applies what is `committed` before it rolls back.
