@@ -70,7 +70,8 @@ pub enum Refusal {
         "the local database in {data_dir} has data, but is not registered in the bucket {store}, which was emptied, holds \
          another cluster named {name:?}, or has removed or replaced this node: correct NETSY_STORAGE_URL, or \
          storage.bucket_name, storage.key_prefix and the endpoint; if the bucket was emptied, follow \"When the bucket is \
-         gone\" in docs/troubleshooting.md; to join the cluster that is there now, move the data directory away"
+         gone\" in docs/troubleshooting.md; if it has lost only this node's registration, start the node again once the \
+         Primary has rewritten that; to join the cluster that is there now, move the data directory away"
     )]
     UnknownDatabase { data_dir: PathBuf, store: String, name: String },
     /// The explanation is that of a running node.

@@ -37,7 +37,7 @@ pub(crate) async fn follow_remedy(process: &Process, refusal: &Refusal) -> bool 
             world.check_superseded(machine);
             return true;
         }
-        // Start it again, once the bucket has the registration of the database that has replaced this one.
+        // Start it again once the Primary has rewritten the registration. Only a database without a vote is refused.
         (Refusal::UnknownDatabase { .. }, _) if world.scenario.overlaps_mistakes => {
             world.check_superseded(machine);
             return true;

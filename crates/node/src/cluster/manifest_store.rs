@@ -10,7 +10,7 @@ use netsy_api::ids::{ClusterUid, NodeId, Session};
 use netsy_objects::encryption::{EncryptionState, KeySettings, Keyring};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
-use netsy_objects::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration};
+use netsy_objects::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, VoterId};
 use netsy_objects::process::store_location;
 use netsy_objects::reach::LogReach;
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
@@ -248,6 +248,11 @@ impl ManifestStore {
     /// The newest manifest read or written.
     pub(crate) fn newest(&self) -> Option<ClusterManifest> {
         self.newest.lock().clone()
+    }
+
+    /// The voters of the [newest](Self::newest) manifest.
+    pub(crate) fn voters(&self) -> Vec<VoterId> {
+        self.newest().map(|manifest| manifest.voters).unwrap_or_default()
     }
 
     /// Reads the manifest; `None` if the bucket has none.

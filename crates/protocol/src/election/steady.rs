@@ -54,7 +54,7 @@ impl Engine {
                 && !report.stopping
                 && self.now.saturating_sub(*at) <= self.config.heartbeat_timeout()
         };
-        // Only the Elector gets reports.
+        // Only the Elector gets regular reports.
         let is_well = |node: &NodeId| {
             node == me
                 || !peers.is_down(node) && (!self.failover.lock.held || peers.report_of(node).is_some_and(reports_well))

@@ -105,7 +105,9 @@ async fn accepted_level(
     }
     let began = Instant::now();
     let fresh = store.registrations().await?;
-    let accepted = common(&fresh);
+    // The bucket may have lost the registration of a voter that runs an older release.
+    let is_complete = manifest.election_participants().all(|voter| fresh.iter().any(|r| r.node_id == voter.node_id));
+    let accepted = if is_complete { common(&fresh) } else { level };
     driver.observe_registrations(began, fresh);
     Ok(accepted)
 }
@@ -126,7 +128,8 @@ mod tests {
     use crate::api::Node;
     use crate::lifecycle::start::Opened;
     use crate::test_nodes::{buckets, eventually};
-    use netsy_api::ids::NodeId;
+    use netsy_api::ids::{Incarnation, NodeId};
+    use netsy_protocol::quorum::Voter;
     use std::path::Path;
 
     async fn open(directory: &Path, name: &str, max: u32) -> Result<Opened, StartError> {
@@ -166,6 +169,22 @@ mod tests {
         stop(node).await;
         let node = start(directory, 1).await;
         assert_eq!((node.feature_level(), has_checksums(directory)), (FeatureLevel(2), [true; 3]));
+        stop(node).await;
+    }
+
+    #[tokio::test]
+    async fn the_level_waits_for_a_voter_whose_registration_is_lost() {
+        let directory = tempfile::tempdir().expect("a directory");
+        drop(open(directory.path(), "b", 1).await.expect("b registers"));
+        let node = start(directory.path(), 2).await;
+        let (registry, driver, old) = (&node.0.registry, &node.0.driver, NodeId::new("b").expect("name"));
+        let mut manifest = (*registry.manifest().expect("a manifest")).clone();
+        manifest.voters.push(Voter { node_id: old.clone(), incarnation: Incarnation(1) });
+        manifest.config_version += 100;
+        registry.observe_manifest(&manifest);
+        registry.store.delete_registrations(&[old]).await.expect("deleted");
+        driver.refresh_registrations().await;
+        assert_eq!(accepted_level(registry, driver, &mut None).await.expect("checked"), FeatureLevel(1));
         stop(node).await;
     }
 

@@ -5,6 +5,7 @@ use crate::api::membership::{name_of, share_a_url};
 use crate::cluster::description::survey;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
+use crate::lifecycle::rules;
 use netsy_objects::Buckets;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::UNSTARTED;
@@ -40,7 +41,8 @@ pub async fn check_replaceable(
         return Err(refusal);
     }
     let running = registrations.iter().filter(|r| !r.stopped).count();
-    let Some(lock) = store.read_lock().await?.filter(|_| running > 0) else { return Ok(()) };
+    let is_stopped = rules::is_cluster_stopped(&registrations, &store.voters());
+    let Some(lock) = store.read_lock().await?.filter(|_| !is_stopped) else { return Ok(()) };
     tokio::time::sleep_until(challenge_lock(&store, &lock, running, leader_timeout).await?).await;
     match store.read_lock().await? {
         Some((renewed, _)) if renewed.counter != lock.0.counter => {

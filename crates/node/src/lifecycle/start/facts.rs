@@ -187,7 +187,11 @@ impl Inquiry<'_> {
         // The node may have had another name, or only its registration is gone.
         let voters = view.manifest.iter().flat_map(|manifest| manifest.voters.iter().chain(&manifest.kept));
         let mut named = voters.map(|voter| voter.incarnation).chain(view.registrations.iter().map(|r| r.incarnation));
-        if !self.binding.has_entries || is_identified && own.is_some() || named.any(|one| one == identity.incarnation) {
+        // Where no Primary is left to write it again, the bucket's log is complete, and no vote depends on this database.
+        let is_stopped = view.manifest.as_ref().is_some_and(|manifest| manifest.voters.is_empty());
+        let is_member =
+            own.is_some() || is_stopped && self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket));
+        if !self.binding.has_entries || is_identified && is_member || named.any(|one| one == identity.incarnation) {
             return Ok(());
         }
         let config = &self.settings.config;

@@ -142,8 +142,7 @@ impl<'a> OwnerCheck<'a> {
 
     async fn survey(&self, registrations: &[Registration]) -> Result<Survey, StartFailure> {
         let earlier = self.earlier(registrations);
-        let voters = self.store.newest().map(|manifest| manifest.voters).unwrap_or_default();
-        let is_stopped = rules::is_cluster_stopped(registrations, &voters);
+        let is_stopped = rules::is_cluster_stopped(registrations, &self.store.voters());
         if !rules::must_check_for_live_member() || earlier.is_none() && !self.must_hear_cluster || is_stopped {
             return Ok(Survey::Clear);
         }
@@ -212,7 +211,7 @@ impl<'a> OwnerCheck<'a> {
     }
 }
 
-/// Makes a live Elector renew the lock. Returns the time by which it will have, in a cluster of `running` nodes.
+/// Makes a live Elector renew the lock. Returns the time by which it will have, in a cluster with `running` registrations.
 pub(super) async fn challenge_lock(
     store: &ManifestStore,
     (lock, version): &(ElectorLock, Version),
@@ -221,7 +220,7 @@ pub(super) async fn challenge_lock(
 ) -> Result<Instant, StartError> {
     // If the swap is lost, the holder has renewed the lock or another node has challenged it.
     store.swap_lock(Some(version), &ElectorLock { nonce: nonce()?, ..lock.clone() }).await?;
-    let next_read = if running == 1 { LOCK_READ_ALONE } else { leader_timeout / 2 };
+    let next_read = if running == 1 && store.voters().len() <= 1 { LOCK_READ_ALONE } else { leader_timeout / 2 };
     Ok(Instant::now() + next_read + CHALLENGE_RESPONSE)
 }
 

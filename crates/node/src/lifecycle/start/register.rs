@@ -121,7 +121,7 @@ impl Inquiry<'_> {
             extra: earlier.map(|earlier| earlier.extra.clone()).unwrap_or_default(),
         };
         if let Some(found) = found {
-            registration.set_replaced(found, &store.newest().map(|manifest| manifest.voters).unwrap_or_default());
+            registration.set_replaced(found, &store.voters());
         }
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);

@@ -105,6 +105,21 @@ async fn a_voters_disk_returns_after_empty_starts_but_its_backup_does_not() {
 }
 
 #[tokio::test]
+async fn a_stopped_cluster_starts_on_its_disk_after_the_registrations_expire() {
+    let machine = Machine::new().await;
+    let database = machine.run().await;
+    let node = Node::start_on(Opened::attempt(&machine.settings, machine.buckets.clone()).await.expect("opens"), None);
+    let node = node.expect("starts");
+    node.serving().await.expect("serves");
+    node.close(async {}).await.expect("stops");
+    node.release();
+    assert_eq!(node.0.registry.store.voters(), []);
+    machine.store().delete_registrations(std::slice::from_ref(&node.config().node_id)).await.expect("deleted");
+    assert_eq!(machine.run().await, database);
+    assert!(!machine.has_quarantined());
+}
+
+#[tokio::test]
 async fn a_superseded_disk_stays_until_the_bucket_has_its_writes() {
     let mut machine = Machine::new().await;
     machine.settings.config.chunk_age = Duration::from_secs(3_600);
