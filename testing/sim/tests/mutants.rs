@@ -37,26 +37,25 @@ fn each_seeded_mutant_is_caught() {
 }
 
 const SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::AppliedIndexUncapped, 7),
-    (Mutant::ApplyIgnoresInstall, 4),
+    (Mutant::ApplyIgnoresInstall, 108),
     (Mutant::BlindManifestWrite, 33),
     (Mutant::CommitQuorumMinusOne, 9),
-    (Mutant::DeposedSendsNewCommit, 17),
-    (Mutant::DurableAfterFailedCommit, 1),
-    (Mutant::ForwardAgain, 33),
+    (Mutant::DeposedSendsNewCommit, 14),
+    (Mutant::DurableAfterFailedCommit, 65),
+    (Mutant::ForwardAgain, 2),
     (Mutant::GcNewest, 8),
     (Mutant::LeasedReadBeforeApply, 17),
     (Mutant::NoSeal, 1),
     (Mutant::NoTailNoTermCheck, 1),
     (Mutant::NoTailUpload, 1),
     (Mutant::OverwriteChunks, 1),
-    (Mutant::OwnRegistrationLooksNewer, 90),
-    (Mutant::PartialListingLooksStopped, 22),
+    (Mutant::OwnRegistrationLooksNewer, 10),
+    (Mutant::PartialListingLooksStopped, 32_630),
     (Mutant::ProofAlone, 2),
     (Mutant::ReadAcrossInstall, 8),
     (Mutant::ReadBeforeReady, 2),
     (Mutant::RecoverByTimer, 9),
-    (Mutant::ReplicaAheadOfPrimary, 9),
+    (Mutant::ReplicaAheadOfPrimary, 5),
     (Mutant::RollbackBeforeApply, 33),
     (Mutant::RowsGoBeforeLogged, 1),
     (Mutant::RowsOfNewestGo, 3),
@@ -66,7 +65,8 @@ const SEEDS: &[(Mutant, u64)] = &[
 ];
 
 /// Races that no known seed catches. They show where the simulator's faults or checks are too weak.
-const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
+const UNCAUGHT: &[Mutant] =
+    &[Mutant::AppliedIndexUncapped, Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
 
 /// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[

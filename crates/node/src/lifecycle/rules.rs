@@ -74,8 +74,11 @@ pub(super) fn must_keep(term: Term, recovered: Option<Term>) -> bool {
 /// R23: whether the registrations show that no node runs. Those that a bucket has not lost may be only tombstones and
 /// reservations, so each voter's must be among them.
 pub(super) fn is_cluster_stopped(registrations: &[Registration], voters: &[VoterId]) -> bool {
-    let is_listed = |voter: &VoterId| registrations.iter().any(|r| r.incarnation == voter.incarnation);
     !registrations.is_empty()
         && registrations.iter().all(|r| r.stopped)
-        && (voters.iter().all(is_listed) || is_mutant("PartialListingLooksStopped"))
+        && voters.iter().all(|voter| is_listed(voter, registrations))
+}
+
+fn is_listed(voter: &VoterId, registrations: &[Registration]) -> bool {
+    registrations.iter().any(|r| r.incarnation == voter.incarnation) || is_mutant("PartialListingLooksStopped")
 }
