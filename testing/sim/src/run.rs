@@ -258,7 +258,7 @@ async fn quiesce(world: &World) {
 }
 
 /// Returns false if `condition` does not hold within `millis`.
-async fn wait_until(millis: u64, condition: impl Fn() -> bool) -> bool {
+pub(crate) async fn wait_until(millis: u64, condition: impl Fn() -> bool) -> bool {
     for _ in 0..millis / POLL_INTERVAL {
         if condition() {
             return true;

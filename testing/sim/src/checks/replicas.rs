@@ -4,6 +4,7 @@ use crate::environment::bucket;
 use crate::environment::key_service;
 use crate::environment::process::Process;
 use crate::node::{CLUSTER_ID, node_id};
+use crate::run::wait_until;
 use crate::workload::{auth, client};
 use crate::world::World;
 use async_trait::async_trait;
@@ -19,6 +20,8 @@ use std::sync::Arc;
 
 /// Milliseconds after which a bucket that lost objects is whole again.
 const REFILL_MAX: u64 = 150_000;
+/// Milliseconds after which a node whose disk works again accepts clients.
+const STALL_CLEARS_MAX: u64 = 1_000;
 
 /// Reads all keys from each node into the history, and returns each node's leases and hash. Also recounts its quotas.
 pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
@@ -27,6 +30,8 @@ pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
         let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         client::send(world, u32::MAX, &process, Request::Range(all)).await;
         let Some(running) = process.state.lock().running.clone() else { continue };
+        // A disk operation that stalled before the calm may have ended only now.
+        wait_until(STALL_CLEARS_MAX, || running.node.stall().is_none()).await;
         let client = auth::authorized(world, &running.client);
         let state = async move {
             let hash: pb::HashKvResponse = client.call(Call::HashKv(Default::default())).await?;
