@@ -1,7 +1,7 @@
 //! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R20, R21, R23, R28, R30).
 
 use crate::cluster::description::{Description, DiskState};
-use netsy_api::ids::{Incarnation, Nonce, Term};
+use netsy_api::ids::{Incarnation, Session, Term};
 use netsy_objects::manifest::{ElectorLock, Registration, VoterId};
 use netsy_runtime::simulation::is_mutant;
 
@@ -20,9 +20,15 @@ fn compared_boot(boot_counter: u64) -> u64 {
     boot_counter + u64::from(is_mutant("RaiseBootFirst"))
 }
 
-/// R11: a registration with the nonce that this process `tried` is its own, and no sign of a later start.
-pub(super) fn is_own_registration(found: Nonce, tried: Option<Nonce>) -> bool {
-    tried == Some(found) && !is_mutant("OwnRegistrationLooksNewer")
+/// R11: the registration of the start that this process has `counted` is its own, and no sign of a later start. Its nonce
+/// does not show that, because a member call may have rewritten it.
+pub(super) fn is_own_registration(
+    found: &Registration,
+    counted: Option<u64>,
+    own: Incarnation,
+    session: Session,
+) -> bool {
+    counted == Some(found.boot) && found.names_process(own, session) && !is_mutant("OwnRegistrationLooksNewer")
 }
 
 /// R13: only a database that has seen no log may run on the bucket of any cluster.

@@ -51,13 +51,15 @@ impl Inquiry<'_> {
         if self.binding.uid != Some(uid) {
             database.record_uid(uid).await?;
         }
-        let (mut counted, mut tried) = (None, None);
+        let mut counted = None;
         former_vote::check_renamed(self.settings, store, identity.incarnation).await?;
         let wrapping_keys = self.settings.keys.stored_names().await;
         loop {
             let (found, version) = store.registration(&config.node_id).await?.unzip();
-            // An earlier attempt may have succeeded without a response, and been marked as stopped before it was read back.
-            let is_own = found.as_ref().is_some_and(|r| rules::is_own_registration(r.nonce, tried));
+            // An earlier attempt may have succeeded without a response, and been changed before it was read back.
+            let is_own = found
+                .as_ref()
+                .is_some_and(|r| rules::is_own_registration(r, counted, identity.incarnation, store.session));
             if self.judge(found.as_ref(), view.manifest.as_ref())? == Registered::Superseded && !is_own {
                 return Err(StartError::Behind.into());
             }
@@ -68,7 +70,6 @@ impl Inquiry<'_> {
             failpoint::hit("start.counted");
             let mut registration = self.registration(&identity, boot, found.as_ref())?;
             registration.set_wrapping_keys(wrapping_keys.clone());
-            tried = Some(registration.nonce);
             if let Swapped::Won(_) = store.swap_registration(version.as_ref(), &registration).await? {
                 failpoint::hit("start.registered");
                 return Ok(registration);

@@ -255,6 +255,8 @@ async fn a_start_recognizes_its_own_registration_after_it_was_marked_as_stopped(
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         mark_stopped(&elector, node, first).await.expect("marked");
+        // Unlike the mark, a member call also changes the nonce.
+        elector.amend(node, |own| own.peer_urls = vec!["http://updated:2380".to_owned()]).await.expect("updated");
         assert!(registered().await.stopped);
     };
     let (started, ()) = tokio::join!(machine.register(), marked);
