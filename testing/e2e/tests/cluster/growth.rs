@@ -226,13 +226,14 @@ async fn a_lower_history_limit_frees_space_without_a_write() {
     let extra_args = vec![format!("--config={}", config.display())];
     let mut server = Server::start_with(Options { template, extra_args, ..Options::default() }).await;
     let (client, store) = (server.client().await, server.data_dir().join("store"));
-    churn(&client, 8).await;
+    churn(&client, 4).await;
     // Segments are deleted whole, and the later ones may reach into the history that stays. The first has over 3 MiB.
-    let snapshots =
-        until(&server, "a segment", |found| found["netsy_segments_total"] > 0.0).await["netsy_snapshots_total"];
-    while scrape(&server).await["netsy_snapshots_total"] < snapshots + 3.0 {
-        churn(&client, 1).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
+    for (counter, more) in [("netsy_segments_total", 1.0), ("netsy_snapshots_total", 3.0)] {
+        let wanted = scrape(&server).await[counter] + more;
+        while scrape(&server).await[counter] < wanted {
+            churn(&client, 1).await;
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
     }
     assert_eq!(scrape(&server).await[SHORTENED], 0.0);
     server.stop().await;
