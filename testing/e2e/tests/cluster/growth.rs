@@ -227,8 +227,8 @@ async fn a_lower_history_limit_frees_space_without_a_write() {
     let mut server = Server::start_with(Options { template, extra_args, ..Options::default() }).await;
     let (client, store) = (server.client().await, server.data_dir().join("store"));
     churn(&client, 4).await;
-    // Segments are deleted whole, and the later ones may reach into the history that stays. The first has over 3 MiB.
-    for (counter, more) in [("netsy_segments_total", 1.0), ("netsy_snapshots_total", 3.0)] {
+    // Segments are deleted whole, and the later ones may reach into the history that stays. Any two have over 7 MiB.
+    for (counter, more) in [("netsy_segments_total", 2.0), ("netsy_snapshots_total", 3.0)] {
         let wanted = scrape(&server).await[counter] + more;
         while scrape(&server).await[counter] < wanted {
             churn(&client, 1).await;
@@ -240,7 +240,7 @@ async fn a_lower_history_limit_frees_space_without_a_write() {
     let before = stored_mib(&store);
     set_limit("1 MiB");
     server.start_again().await;
-    eventually("the history to be deleted", || stored_mib(&store) < before - 3.0).await;
+    eventually("the history to be deleted", || stored_mib(&store) < before - 7.0).await;
 }
 
 fn tenant(number: usize) -> Permission {
