@@ -40,10 +40,9 @@ pub async fn check_replaceable(
     if let Some(refusal) = survey_members(&store, &registrations, tls).await {
         return Err(refusal);
     }
-    let running = registrations.iter().filter(|r| !r.stopped).count();
     let is_stopped = rules::is_cluster_stopped(&registrations, &store.voters());
     let Some(lock) = store.read_lock().await?.filter(|_| !is_stopped) else { return Ok(()) };
-    tokio::time::sleep_until(challenge_lock(&store, &lock, running, leader_timeout).await?).await;
+    tokio::time::sleep_until(challenge_lock(&store, &lock, &registrations, leader_timeout).await?).await;
     match store.read_lock().await? {
         Some((renewed, _)) if renewed.counter != lock.0.counter => {
             Err(refusal(&store, &format!("{} renews the elector lock", renewed.node_id)))
@@ -72,4 +71,46 @@ fn refusal(store: &ManifestStore, evidence: &str) -> StartError {
          NETSY_STORAGE_URL to an empty prefix",
         store.describe()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{alone, buckets};
+    use netsy_api::ids::{Incarnation, NodeId, Nonce};
+    use netsy_objects::manifest::{ElectorLock, VoterId};
+
+    const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+
+    /// The restoring member has stopped, and the bucket has lost the registrations of the two other voters.
+    #[tokio::test]
+    async fn voters_without_a_registration_keep_their_prefix_while_they_renew_the_lock() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        let name = node.config().node_id.clone();
+        node.finish().await;
+        let buckets = buckets(directory.path()).await;
+        let store = ManifestStore::new(buckets.control.clone());
+        let (mut manifest, version) = store.read_versioned().await.expect("read").expect("a manifest");
+        let voter =
+            |n| VoterId { node_id: NodeId::new(&format!("lost{n}")).expect("a name"), incarnation: Incarnation(n) };
+        (manifest.voters, manifest.nonce) = (vec![voter(1), voter(2)], Nonce(1));
+        store.swap(Some(&version), &manifest).await.expect("swapped");
+        store.amend(&name, |registration| registration.stopped = true).await.expect("amended");
+        let name = name.to_string();
+        let check = || check_replaceable(&buckets, &name, &[], None, LEADER_TIMEOUT);
+        tokio::time::pause();
+
+        // An Elector with peers may read the lock this late.
+        let renew = async {
+            tokio::time::sleep(LEADER_TIMEOUT / 2).await;
+            let (lock, version) = store.read_lock().await.expect("read").expect("a lock");
+            let renewed = ElectorLock { counter: lock.counter + 1, nonce: Nonce(2), ..lock };
+            store.swap_lock(Some(&version), &renewed).await.expect("renewed");
+        };
+        let refusal = tokio::join!(check(), renew).0.expect_err("the cluster is running");
+        assert!(refusal.to_string().contains("renews the elector lock"), "{refusal}");
+
+        check().await.expect("nobody renews the lock");
+    }
 }

@@ -118,9 +118,9 @@ impl<'a> OwnerCheck<'a> {
                 (Survey::Connected(refusal), _) => Some(refusal),
                 (Survey::Silent(lock, version), None) => {
                     tracing::info!(event = "takeover_check", "checking that this node's earlier process is gone");
-                    let running = registrations.iter().filter(|r| !r.stopped).count();
                     let (counter, timeout) = (lock.counter, self.settings.config.leader_timeout);
-                    challenge = Some((counter, challenge_lock(self.store, &(lock, version), running, timeout).await?));
+                    let deadline = challenge_lock(self.store, &(lock, version), &registrations, timeout).await?;
+                    challenge = Some((counter, deadline));
                     None
                 }
                 (Survey::Silent(lock, _), Some((counter, _)))
@@ -211,15 +211,16 @@ impl<'a> OwnerCheck<'a> {
     }
 }
 
-/// Makes a live Elector renew the lock. Returns the time by which it will have, in a cluster with `running` registrations.
+/// Makes a live Elector renew the lock. Returns the time by which it will have.
 pub(super) async fn challenge_lock(
     store: &ManifestStore,
     (lock, version): &(ElectorLock, Version),
-    running: usize,
+    registrations: &[Registration],
     leader_timeout: Duration,
 ) -> Result<Instant, StartError> {
     // If the swap is lost, the holder has renewed the lock or another node has challenged it.
     store.swap_lock(Some(version), &ElectorLock { nonce: nonce()?, ..lock.clone() }).await?;
+    let running = registrations.iter().filter(|r| !r.stopped).count();
     let next_read = if running == 1 && store.voters().len() <= 1 { LOCK_READ_ALONE } else { leader_timeout / 2 };
     Ok(Instant::now() + next_read + CHALLENGE_RESPONSE)
 }
