@@ -112,8 +112,9 @@ impl LocalLog {
         let measuring = self.metrics.usage.begin();
         let (readers, metrics) = (self.readers.clone(), self.metrics.clone());
         let sizes = blocking(move || {
-            // A shrink takes effect only at a checkpoint, on whose thread a simulation must not depend.
-            let file_bytes = if simulation::is_active() { 0 } else { readers.file_bytes()? };
+            // A shrink takes effect only at a checkpoint, on whose thread a simulation must not depend. The open
+            // database keeps working if its path is gone, and so must the quota.
+            let file_bytes = if simulation::is_active() { 0 } else { readers.file_bytes().unwrap_or(0) };
             Ok((readers.size_bytes()?.max(file_bytes), metrics.usage.in_use(&readers)?))
         });
         match sizes.await.flatten() {
