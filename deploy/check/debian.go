@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,13 +12,13 @@ func (at places) debianEtcd() error {
 	if _, err := exec.LookPath("apt-get"); err != nil {
 		return ignored("there is no apt-get")
 	}
-	replace, err := at.recipe("## Plain hosts")
+	page, err := at.page("replace-etcd.md")
 	if err != nil {
 		return err
 	}
-	rollBack, err := at.recipe("### Roll back")
-	if err != nil {
-		return err
+	replace, rollBack := page.block("## Plain hosts", 1), page.block("### Roll back", 1)
+	if page.missing != nil {
+		return page.missing
 	}
 	files, err := at.debianPackages("etcd-server", "etcd-client")
 	if err != nil {
@@ -59,23 +58,6 @@ test "$(property Result)" = success
 test "$(program)" = /usr/bin/etcd
 test "$(get written-by)" = etcd
 `)
-}
-
-// The first shell block under a heading of docs/replace-etcd.md.
-func (at places) recipe(heading string) (string, error) {
-	page := filepath.Join(at.deploy, "../docs/replace-etcd.md")
-	text, err := os.ReadFile(page)
-	if err != nil {
-		return "", err
-	}
-	_, section, _ := strings.Cut(string(text), "\n"+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n##")
-	_, block, _ := strings.Cut(section, "```sh\n")
-	commands, _, found := strings.Cut(block, "```")
-	if !found {
-		return "", fmt.Errorf("%s has no shell block under %q", page, heading)
-	}
-	return commands, nil
 }
 
 // Downloads packages, as files for /root of a booted machine.

@@ -25,6 +25,8 @@ func machineChecks(at places) ([]check, error) {
 		{"systemd::unit", at.unit},
 		{"systemd::backup_units", at.backupUnits},
 		{"systemd::service", at.service},
+		{"systemd::setup_of_three_members", at.threeMembers},
+		{"systemd::setup_of_one_node", at.oneNode},
 		{"systemd::user_data", at.userData},
 		{"systemd::debian_etcd", at.debianEtcd},
 	}, nil

@@ -29,9 +29,9 @@ func (at places) setupWorks() error {
 		return err
 	}
 	values := setupValues.FindSubmatch(page)
-	commands := setupCommand.FindAllStringSubmatch(strings.ReplaceAll(string(page), "\\\n", ""), -1)
-	if values == nil || len(commands) != 2 {
-		return errors.New("docs/setups.md lacks values.yaml, or the two commands for netsy-0")
+	command := setupCommand.FindStringSubmatch(strings.ReplaceAll(string(page), "\\\n", ""))
+	if values == nil || command == nil {
+		return errors.New("docs/setups.md lacks values.yaml, or the command for netsy-0")
 	}
 	file := filepath.Join(at.work, "setup.yaml")
 	if err := os.WriteFile(file, []byte(string(values[1])+"listenAddress: \"[::]\"\n"), 0o600); err != nil {
@@ -70,12 +70,11 @@ func (at places) setupWorks() error {
 	}
 	encode := base64.StdEncoding.EncodeToString
 	key, value := fmt.Sprintf(`"key":%q`, encode([]byte("hello"))), fmt.Sprintf(`"value":%q`, encode([]byte("world")))
-	history := strings.Fields(commands[0][1])
 	// In a real pod, the node also listens on the default endpoint.
-	undelete := append(strings.Fields(commands[1][1]), "--endpoints", first.address()+":2379")
+	undelete := append(strings.Fields(command[1]), "--endpoints", first.address()+":2379")
 	for _, step := range []func() error{
 		func() error { return first.responds(`"revision":"2"`, "put", key+","+value) },
-		func() error { return first.awaitPrints("world", history...) },
+		func() error { return first.awaitPrints("world", "history", "hello") },
 		func() error { return job.prints("reaches revision 2", job.spec.Containers[0].Args...) },
 		func() error {
 			return job.prints("is intact: cluster prod-1, 1 key", "verify", "/etc/netsy/config/backup.jsonc")
