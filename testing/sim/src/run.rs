@@ -155,7 +155,8 @@ async fn direct(world: &Arc<World>) -> RunResult {
         replicas::states(world).await
     };
     let backups = ["database_is_backup", "peer_forgetful"].map(|event| world.journal.counted(event));
-    let replaced = world.journal.counted("returned disk was replaced");
+    let replaced =
+        world.journal.counted("returned disk was replaced") + world.journal.counted("clone of a stopped node started");
     if (backups[0] > replaced || backups[1] > 0)
         && ["backup restored", "machines reverted"].iter().all(|event| world.journal.counted(event) == 0)
     {
