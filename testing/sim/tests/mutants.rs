@@ -38,7 +38,7 @@ fn each_seeded_mutant_is_caught() {
 
 const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::ApplyIgnoresInstall, 108),
-    (Mutant::BlindManifestWrite, 33),
+    (Mutant::BlindManifestWrite, 3),
     (Mutant::CommitQuorumMinusOne, 9),
     (Mutant::DeposedSendsNewCommit, 14),
     (Mutant::DurableAfterFailedCommit, 65),
@@ -58,15 +58,14 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::ReplicaAheadOfPrimary, 5),
     (Mutant::RollbackBeforeApply, 33),
     (Mutant::RowsGoBeforeLogged, 1),
-    (Mutant::RowsOfNewestGo, 3),
+    (Mutant::RowsOfNewestGo, 50),
     (Mutant::SealsDeleted, 33),
     (Mutant::SkipOnConflict, 9),
     (Mutant::SnapshotPastObjectLog, 2),
 ];
 
 /// Races that no known seed catches. They show where the simulator's faults or checks are too weak.
-const UNCAUGHT: &[Mutant] =
-    &[Mutant::AppliedIndexUncapped, Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
+const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
 
 /// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[
@@ -195,6 +194,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::OnlyCopyQuarantined,
     // In `slow_members.rs`.
     Mutant::UnstoredValuesEvicted,
+    Mutant::AppliedIndexUncapped,
 ];
 
 #[test]

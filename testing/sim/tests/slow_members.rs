@@ -99,6 +99,21 @@ fn a_replica_keeps_values_in_memory_until_it_has_stored_them() {
 }
 
 #[test]
+fn a_backlog_of_several_batches_marks_only_stored_entries_as_applied() {
+    fn put_large_during_stall(at: u64) -> Request {
+        let value = vec![b'v'; if at < FROM { 1 } else { 256 << 10 }];
+        Request::Put(PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() })
+    }
+    let stall = [(FROM, Fault::StallSync { node: 1, length: 2_000 })];
+    let violations = |mutant| {
+        run(scenario(Elections::Voters, FROM + 2_000, &stall, &[put_large_during_stall]), mutant, false).violations
+    };
+    assert_eq!(violations(None), Vec::<String>::new());
+    let caught = violations(Some(Mutant::AppliedIndexUncapped));
+    assert!(caught.iter().any(|violation| violation.contains("as applied")), "{caught:?}");
+}
+
+#[test]
 fn a_steadily_slow_disk_on_any_member_slows_no_request_and_moves_no_leadership() {
     for slow in [0, 1] {
         let result = load(

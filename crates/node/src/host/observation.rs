@@ -18,6 +18,8 @@ pub enum Observation {
     Applied(Vec<Arc<Entry>>),
     /// The engine takes the log for durable through `reported`, and the database ends at `stored`.
     Durable { reported: LogIndex, stored: LogIndex },
+    /// The database marks its entries through `applied` as applied, and ends at `stored`.
+    Marked { applied: LogIndex, stored: LogIndex },
     /// The Primary of `term` sent entries with this commit index.
     Sent { term: Term, commit: LogIndex },
     /// The database lacks rows of entries through this index.

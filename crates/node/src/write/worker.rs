@@ -385,6 +385,7 @@ impl LogWorker {
     /// Publishes the log's bounds after a change to the database.
     pub(super) fn changed(&mut self) {
         self.local.observe_database(&self.db);
+        observe(|| Observation::Marked { applied: self.db.progress().visible_index, stored: self.db.end().index });
         let partial = self.db.progress().partial_through;
         if partial != self.progress.partial {
             observe(|| Observation::Trimmed(partial));

@@ -118,6 +118,10 @@ impl CommittedLog {
                 self.journal
                     .violation(format!("{node} takes entry {reported} for durable, but its log ends at {stored}"));
             }
+            Observation::Marked { applied, stored } if applied > stored => {
+                self.journal
+                    .violation(format!("{node} marks entry {applied} as applied, but its log ends at {stored}"));
+            }
             // After a recovery, a deposed Primary's index may belong to an earlier branch.
             Observation::Sent { term, commit } if self.branches.is_empty() => {
                 if let Some(entry) = self.entries.get(&commit).filter(|entry| entry.term > term) {
@@ -139,6 +143,7 @@ impl CommittedLog {
                     .violation(format!("{node} refuses watches below {floor}, but no such compaction was requested"));
             }
             Observation::Durable { .. }
+            | Observation::Marked { .. }
             | Observation::Sent { .. }
             | Observation::Trimmed(_)
             | Observation::WatchFloor(_) => {}
