@@ -13,6 +13,8 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Less free space is not worth moving pages for, unless the file is near the quota.
 const FREE_BYTES_MIN: u64 = 16 << 20;
+/// The CPU time that a step should take. The time for one page depends on the order of the free list.
+const STEP_CPU_TIME: Duration = Duration::from_millis(2);
 /// Longer than kube-apiserver's compaction interval, and shorter than etcd's alert for a half-empty file waits.
 const UNUSED_AFTER: Duration = Duration::from_secs(6 * 60);
 /// How long a shrink waits for the checkpoint that truncates the file. Under load, a later one does it.
@@ -24,21 +26,18 @@ const STEP_PAUSE: Duration = Duration::from_millis(2);
 /// How much a shrink may delay writes.
 #[derive(Clone, Copy)]
 pub(crate) struct Pace {
-    /// The CPU time that a step should take. The time for one page depends on the order of the free list.
-    step_cpu_time: Duration,
     step_pages_max: u32,
     /// Each step is followed by a pause this many times as long.
     pause_factor: u32,
 }
 
 impl Pace {
-    const BACKGROUND: Self = Self { step_cpu_time: Duration::from_millis(1), step_pages_max: 32, pause_factor: 4 };
-    pub(crate) const DEFRAGMENT: Self =
-        Self { step_cpu_time: Duration::from_millis(2), step_pages_max: 256, pause_factor: 0 };
+    const BACKGROUND: Self = Self { step_pages_max: 32, pause_factor: 4 };
+    pub(crate) const DEFRAGMENT: Self = Self { step_pages_max: 256, pause_factor: 0 };
 
     /// The size of the step after one of `pages` that `took` this much CPU time.
     fn next_step(self, pages: u32, took: Duration) -> u32 {
-        let fitting = u128::from(pages) * self.step_cpu_time.as_micros() / took.as_micros().max(1);
+        let fitting = u128::from(pages) * STEP_CPU_TIME.as_micros() / took.as_micros().max(1);
         fitting.clamp(1, u128::from(self.step_pages_max.min(pages + pages / 8 + 1))) as u32
     }
 }
@@ -132,7 +131,7 @@ mod tests {
     fn steps_grow_slowly_and_shrink_at_once() {
         let next = |pages, micros| Pace::BACKGROUND.next_step(pages, Duration::from_micros(micros));
         assert_eq!([next(1, 0), next(16, 100), next(32, 100)], [2, 19, 32]);
-        assert_eq!([next(32, 8_000), next(32, 500_000), next(1, 5_000)], [4, 1, 1]);
+        assert_eq!([next(32, 8_000), next(32, 500_000), next(1, 5_000)], [8, 1, 1]);
     }
 
     #[tokio::test]
