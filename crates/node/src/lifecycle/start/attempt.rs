@@ -17,6 +17,7 @@ use crate::host::random::random_128;
 use crate::lifecycle::background::feature_level;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
+use futures::future::abortable;
 use netsy_api::ids::{ChunkSeq, LogIndex, Session};
 use netsy_localdb as localdb;
 use netsy_objects::encryption::{KeyObject, Keyring};
@@ -223,14 +224,20 @@ impl Attempt {
         let binding = self.binding();
         let (may_skip_bucket, may_lead) =
             (self.deadline.is_some(), self.deadline.is_some() || binding.holds_delegation);
-        let (view, own, log_end) = tokio::join!(
-            limit.all(async { Ok(BucketView::read(store).await?) }),
-            limit.reads(may_skip_bucket, async { unguarded.registration(&node).await.ok()? }),
-            limit.reads(may_lead, read_log_end(&log, binding.uploaded)),
-        );
-        let is_own_cluster = store.newest().is_some_and(|manifest| manifest.cluster_uid() == binding.uid);
-        if is_own_cluster {
-            self.log_end = self.log_end.max(log_end.unwrap_or_default());
+        let is_own_cluster = || store.newest().is_some_and(|manifest| manifest.cluster_uid() == binding.uid);
+        // The log's end counts only beside this cluster's manifest, and requests for the log have a longer timeout.
+        let (log_end, reading_log) = abortable(limit.reads(may_lead, read_log_end(&log, binding.uploaded)));
+        let view = async {
+            let view = limit.all(async { Ok(BucketView::read(store).await?) }).await;
+            if !is_own_cluster() {
+                reading_log.abort();
+            }
+            view
+        };
+        let own = limit.reads(may_skip_bucket, async { unguarded.registration(&node).await.ok()? });
+        let (view, own, log_end) = tokio::join!(view, own, log_end);
+        if is_own_cluster() {
+            self.log_end = self.log_end.max(log_end.ok().flatten().unwrap_or_default());
         }
 
         let mut findings = Findings::new(Disk::Dependent);

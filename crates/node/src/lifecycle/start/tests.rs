@@ -285,6 +285,21 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
 }
 
 #[tokio::test]
+async fn a_voter_that_cannot_read_the_manifest_does_not_wait_for_the_log() {
+    let mut machine = Machine::new().await;
+    machine.settings.default_elections = crate::Elections::Voters;
+    machine.run().await;
+    let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
+    (machine.buckets.control, machine.buckets.data) = (faulty.clone(), faulty.clone());
+    faulty.inject(BucketOp::Get, keys::CLUSTER, 0, u64::MAX, BucketFault::Unavailable);
+    faulty.inject(BucketOp::List, "log/", 0, u64::MAX, BucketFault::Hang(Duration::from_secs(3_600)));
+    machine.settings.bucket_wait = Duration::from_secs(3_600);
+    let opening = Opened::attempt(&machine.settings, machine.buckets.clone());
+    let opened = tokio::time::timeout(Duration::from_secs(60), opening).await.expect("no wait for the log");
+    assert!(!opened.expect("opens").is_registered());
+}
+
+#[tokio::test]
 async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
     let mut other = Machine::new().await;
     let node = alone(other.directory.path(), |_| ()).await;
