@@ -145,7 +145,7 @@ pub(crate) fn clone_disk(world: &Arc<World>, turn: Turn, machine: usize, renamed
             world.journal.count("clone refused");
         } else if original.is_some_and(|original| original.is_alive()) {
             world.journal.violation(format!("a clone of {} was not refused at once: {opened:?}", node_id(machine)));
-        } else if process.state.lock().has_written {
+        } else if !renamed && process.state.lock().has_registered {
             // The disk may have been moved to this machine. Its higher boot counter makes the original a backup (R11).
             world.journal.count("clone of a stopped node started");
         }
