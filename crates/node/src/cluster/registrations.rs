@@ -11,11 +11,12 @@ use netsy_api::ids::{Incarnation, NodeId};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_runtime::simulation::is_mutant;
 
-/// Whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced. Two new
-/// databases that register at once can replace each other, and then the stored one wins.
+/// Whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced and that has not
+/// started since. Two new databases that register at once can replace each other, and then the stored one wins.
 pub(crate) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
+    let has_returned = known.boot_of(stored.incarnation).is_some_and(|last| stored.boot > last);
     stored.incarnation == known.incarnation && stored.boot < known.boot
-        || known.has_replaced(stored) && !stored.has_replaced(known)
+        || known.has_replaced(stored) && !stored.has_replaced(known) && !has_returned
 }
 
 /// R24: whether `database` holds the vote of `node`. No registration then takes that name from it.
@@ -164,6 +165,18 @@ mod tests {
         let mut retried = all[17].clone();
         retried.set_replaced(&all[18], &[]);
         assert!(!is_outdated(&retried, &all[18]), "both would keep running");
+    }
+
+    /// The bucket had lost the candidate's registration, so the returning database does not name it.
+    #[test]
+    fn a_candidate_outdates_only_the_starts_that_preceded_it() {
+        let mut candidate = registration(2, 1);
+        candidate.set_replaced(&registration(1, 5), &[]);
+        for (boot, newest) in [(4, 2), (5, 2), (6, 1)] {
+            let mut listing = vec![registration(1, boot)];
+            add_lacking(&mut listing, [candidate.clone()]);
+            assert_eq!(listing.iter().map(|r| r.incarnation).collect::<Vec<_>>(), [Incarnation(newest)], "boot {boot}");
+        }
     }
 
     #[test]

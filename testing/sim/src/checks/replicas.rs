@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::log::{Entry, Row};
 use netsy_history::{NodeState, Request};
+use netsy_node::ClusterCache;
 use netsy_objects::format::ChunkInfo;
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{LogPoint, ObjectLog};
@@ -32,6 +33,17 @@ pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
         let Some(running) = process.state.lock().running.clone() else { continue };
         // A disk operation that stalled before the calm may have ended only now.
         wait_until(STALL_CLEARS_MAX, || running.node.stall().is_none()).await;
+        let knows_its_vote = || {
+            let Some(cache) = ClusterCache::read(&world.machine(process.machine).data_dir()) else { return true };
+            let voter = cache.manifest.voters.iter().find(|voter| voter.node_id == cache.node_id);
+            voter.zip(cache.own()).is_none_or(|(voter, own)| voter.incarnation == own.incarnation)
+        };
+        if !wait_until(STALL_CLEARS_MAX, knows_its_vote).await {
+            let name = node_id(process.machine);
+            world
+                .journal
+                .violation(format!("{name} takes another database for its own, and cannot start in an outage"));
+        }
         let client = auth::authorized(world, &running.client);
         let state = async move {
             let hash: pb::HashKvResponse = client.call(Call::HashKv(Default::default())).await?;
