@@ -26,6 +26,7 @@ install_setup() {
       s/CLONE/../; /^helm/s/\$/ --set '$secrets'/" "Install the chart" 4 "$setups"
 }
 
+# The forwarding runs until the nodes stop.
 first_put() {
   on lan sh -c 'kubectl port-forward service/netsy 2379 >netsy-setup/forward.log 2>&1 &' &&
     within 60 grep -q Forwarding "$work/home/netsy-setup/forward.log" &&
@@ -33,11 +34,15 @@ first_put() {
       /^kubectl \(apply\|wait\)/d" "Connect a client" 2 "$setups"
 }
 
-first_backup() { types lan "$undo" 1 "$setups" && kube logs job/first-backup | grep 'reaches revision'; }
+is_uploaded() { kube exec netsy-0 -- netsy history hello | grep world; }
+
+first_backup() {
+  within 60 is_uploaded && types lan "$undo" 1 "$setups" && kube logs job/first-backup | grep -w 'reaches revision 2'
+}
 
 undo_delete() {
   types_edited lan "1i cd netsy-setup; $(block "$setups" "Connect a client" 2 | grep ^export)
-    s|server/ca|ca|; s|client/tls|node-netsy-0|g" "$undo" 2 "$setups" | tee /dev/stderr | tail -n 1 | grep -x world
+    s|server/ca|ca|; s|client/tls|node-netsy-0|g" "$undo" 2 "$setups" | grep -x world
 }
 
 stage_chart-setup() {

@@ -17,7 +17,7 @@ sleep infinity | netsy-harness --nodes 0 --store fake --store-address 127.0.0.1:
 until grep --quiet endpoint store.log; do sleep 0.1; done
 `
 
-// What the manual tells the reader to add for a store of their own.
+// Selects the mock, where the manual has the reader name a store of their own.
 const ownStore = `
 printf '%s\n' AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ALLOW_HTTP=true AWS_EC2_METADATA_DISABLED=true | tee -a nodes.env backup.env
 `
@@ -45,7 +45,7 @@ func (at places) threeMembers() error {
 		return []string{
 			p.block(configure, 1), p.block(configure, 2), copyToMachine, p.block("## Start a node with systemd", 1),
 			"(" + p.block(use, 2) + ") &", "(" + p.block(use, 3) + ") &", awaitUnit,
-			p.block(use, 4), p.block(use, 5), p.block(use, 6),
+			p.block(use, 4), p.block(use, 5), p.block(use, 6), "etcdctl endpoint health",
 		}
 	})
 }
