@@ -41,7 +41,7 @@ first_backup() {
 }
 
 undo_delete() {
-  types_edited lan "1i cd netsy-setup; $(block "$setups" "Connect a client" 2 | grep ^export)
+  types_edited lan "$enter_setup; $(block "$setups" "Connect a client" 2 | grep ^export)
     s|server/ca|ca|; s|client/tls|node-netsy-0|g" "$undo" 2 "$setups" | grep -x world
 }
 

@@ -69,17 +69,22 @@ func (at places) debianPackages(names ...string) (map[string]string, error) {
 	if _, err := output("env", append([]string{"--chdir", folder, "apt-get", "download"}, names...)...); err != nil {
 		return nil, ignored("apt-get cannot download etcd: " + lastLine(err))
 	}
-	entries, err := os.ReadDir(folder)
+	packages, err := filepath.Glob(filepath.Join(folder, "*.deb"))
 	if err != nil {
 		return nil, err
 	}
+	return homeFiles(packages...)
+}
+
+// Reads files for the directory in which a booted machine runs its script.
+func homeFiles(paths ...string) (map[string]string, error) {
 	files := map[string]string{}
-	for _, entry := range entries {
-		content, err := os.ReadFile(filepath.Join(folder, entry.Name()))
+	for _, path := range paths {
+		content, err := os.ReadFile(path)
 		if err != nil {
 			return nil, err
 		}
-		files["/root/"+entry.Name()] = string(content)
+		files["/root/"+filepath.Base(path)] = string(content)
 	}
 	return files, nil
 }

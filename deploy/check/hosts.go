@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 )
@@ -12,7 +11,7 @@ var hostSettings = strings.NewReplacer("s3://", "s3://test/", "10.0.0.", "127.0.
 // Starts the S3 mock, which exits at the end of its input.
 const workstation = `
 chmod 755 etcdctl netsy-harness
-export HOME=/root PATH="/root:$PATH"
+export HOME="$PWD" PATH="$PWD:$PATH"
 sleep infinity | netsy-harness --nodes 0 --store fake --store-address 127.0.0.1:9000 >store.log &
 until grep --quiet endpoint store.log; do sleep 0.1; done
 `
@@ -22,7 +21,7 @@ const ownStore = `
 printf '%s\n' AWS_ENDPOINT_URL=http://127.0.0.1:9000 AWS_ALLOW_HTTP=true AWS_EC2_METADATA_DISABLED=true | tee -a nodes.env backup.env
 `
 
-const copyToMachine = "\nln -s /root/netsy /root/netsy.service /root/netsy-backup.* .\n"
+const copyToMachine = "\nln -s ~/netsy ~/netsy.service ~/netsy-backup.* .\n"
 
 const awaitUnit = `
 until journalctl --unit=netsy | grep --quiet 'ready to serve client requests'; do sleep 0.1; done
@@ -74,16 +73,10 @@ func (at places) hostSetup(name string, steps func(*page) []string) error {
 	if err != nil {
 		return err
 	}
-	files := map[string]string{}
-	for _, path := range []string{
-		strings.TrimSpace(harness), filepath.Join(at.etcd, "bin/etcdctl"),
-		filepath.Join(at.deploy, "systemd/netsy-backup.service"), filepath.Join(at.deploy, "systemd/netsy-backup.timer"),
-	} {
-		content, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-		files["/root/"+filepath.Base(path)] = string(content)
+	files, err := homeFiles(strings.TrimSpace(harness), filepath.Join(at.etcd, "bin/etcdctl"),
+		filepath.Join(at.deploy, "systemd/netsy-backup.service"), filepath.Join(at.deploy, "systemd/netsy-backup.timer"))
+	if err != nil {
+		return err
 	}
 	return at.boot(name, files, script)
 }

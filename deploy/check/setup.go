@@ -24,17 +24,17 @@ var (
 // Follows the Kubernetes setup in docs/setups.md, with its values and its commands, on pods and a backup job that run as
 // processes. The docs suite cannot, because it has no Helm.
 func (at places) setupWorks() error {
-	page, err := os.ReadFile(filepath.Join(at.deploy, "../docs/setups.md"))
+	page, err := at.page("setups.md")
 	if err != nil {
 		return err
 	}
-	values := setupValues.FindSubmatch(page)
-	command := setupCommand.FindStringSubmatch(strings.ReplaceAll(string(page), "\\\n", ""))
+	values := setupValues.FindStringSubmatch(page.text)
+	command := setupCommand.FindStringSubmatch(strings.ReplaceAll(page.text, "\\\n", ""))
 	if values == nil || command == nil {
 		return errors.New("docs/setups.md lacks values.yaml, or the command for netsy-0")
 	}
 	file := filepath.Join(at.work, "setup.yaml")
-	if err := os.WriteFile(file, []byte(string(values[1])+"listenAddress: \"[::]\"\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(values[1]+"listenAddress: \"[::]\"\n"), 0o600); err != nil {
 		return err
 	}
 	if err := at.checkSet(file); err != nil {
