@@ -200,6 +200,7 @@ mutants! {
     OlderDisksLead "R25: the voters' Primary serves although the object log has entries that it lacks";
     RegistrationOverridesList "R26: a registration in the bucket decides who is a member, whatever the log says";
     LostRegistrationStays "R27: nobody writes a lost registration again";
+    ReturnedDatabaseStaysReplaced "R27: a registration outdates even later starts of a database that it has replaced";
     OnlyCopyQuarantined "R30: a superseded database is quarantined although the object log lacks entries that it has committed";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";

@@ -52,6 +52,7 @@ impl World {
         if is_quarantined && votes {
             self.journal.violation(format!("{} quarantined the intact database of a voter", node_id(machine)));
         }
+        self.machine(machine).superseded += usize::from(is_quarantined);
         self.journal.count(if is_quarantined { "returned disk was replaced" } else { "returned disk kept" });
     }
 }

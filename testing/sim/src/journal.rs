@@ -39,11 +39,26 @@ pub(crate) struct Journal {
 pub(crate) struct Record {
     pub(crate) violations: Vec<String>,
     pub(crate) counters: BTreeMap<String, u64>,
+    /// The machine of each `database_is_backup` event.
+    pub(crate) backups: Vec<usize>,
+    /// The database with which each machine's node last started.
+    pub(crate) databases: BTreeMap<usize, String>,
     pub(crate) steps: u64,
     pub(crate) digest: DefaultHasher,
     /// The machine whose task is running.
     machine: Option<usize>,
     pub(crate) task: u64,
+}
+
+impl Record {
+    /// Keeps what the checks need to know about the machine that logged an event.
+    fn observe(&mut self, fields: &Fields) {
+        match (fields.event.as_str(), self.machine) {
+            ("database_is_backup", Some(machine)) => self.backups.push(machine),
+            ("node_started", Some(machine)) => drop(self.databases.insert(machine, fields.database.clone())),
+            _ => {}
+        }
+    }
 }
 
 impl Journal {
@@ -116,6 +131,7 @@ impl<S: Subscriber> Layer<S> for Events {
         if fields.event == "election_begun" {
             self.0.count(&fields.why);
         }
+        self.0.record.lock().observe(&fields);
         if FORBIDDEN_EVENTS.contains(&fields.event.as_str()) {
             self.0.violation(format!("a node logged {}:{}", fields.event, fields.text));
         }
@@ -126,6 +142,7 @@ impl<S: Subscriber> Layer<S> for Events {
 struct Fields {
     event: String,
     why: String,
+    database: String,
     text: String,
 }
 
@@ -140,6 +157,9 @@ impl Visit for Fields {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        if field.name() == "database" {
+            self.database = format!("{value:?}");
+        }
         // Writing to a String cannot fail.
         let _ = match field.name() {
             "message" => write!(self.text, " {value:?}"),

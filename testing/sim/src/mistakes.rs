@@ -147,6 +147,7 @@ pub(crate) fn clone_disk(world: &Arc<World>, turn: Turn, machine: usize, renamed
             world.journal.violation(format!("a clone of {} was not refused at once: {opened:?}", node_id(machine)));
         } else if !renamed && process.state.lock().has_registered {
             // The disk may have been moved to this machine. Its higher boot counter makes the original a backup (R11).
+            world.machine(machine).superseded += 1;
             world.journal.count("clone of a stopped node started");
         }
         process.kill();

@@ -154,14 +154,7 @@ async fn direct(world: &Arc<World>) -> RunResult {
         quiesce(world).await;
         replicas::states(world).await
     };
-    let backups = ["database_is_backup", "peer_forgetful"].map(|event| world.journal.counted(event));
-    let replaced =
-        world.journal.counted("returned disk was replaced") + world.journal.counted("clone of a stopped node started");
-    if (backups[0] > replaced || backups[1] > 0)
-        && ["backup restored", "machines reverted"].iter().all(|event| world.journal.counted(event) == 0)
-    {
-        world.journal.violation("a node took its intact database for a backup".to_owned());
-    }
+    check_backups(world);
     replicas::check_restore(world).await;
     wait_until(QUIET_MAX, || world.clients.lock().in_flight == 0).await;
 
@@ -174,6 +167,18 @@ async fn direct(world: &Arc<World>) -> RunResult {
     workload::plan::check(world);
     history::check(world, states);
     RunResult { halted, puts, put_keys, history, settled_ms, ..RunResult::default() }
+}
+
+/// Unless a disk was really put back, a database counts as a backup only after another has taken its place.
+fn check_backups(world: &World) {
+    let backups = world.journal.record.lock().backups.clone();
+    let is_unfounded =
+        |machine: &usize| backups.iter().filter(|other| *other == machine).count() > world.machine(*machine).superseded;
+    if (backups.iter().any(is_unfounded) || world.journal.counted("peer_forgetful") > 0)
+        && ["backup restored", "machines reverted"].iter().all(|event| world.journal.counted(event) == 0)
+    {
+        world.journal.violation("a node took its intact database for a backup".to_owned());
+    }
 }
 
 /// Lasts until the scenario's end, and longer while there have been too few operations or faults.

@@ -56,6 +56,7 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::ReadBeforeReady, 2),
     (Mutant::RecoverByTimer, 9),
     (Mutant::ReplicaAheadOfPrimary, 5),
+    (Mutant::ReturnedDatabaseStaysReplaced, 68_054),
     (Mutant::RollbackBeforeApply, 33),
     (Mutant::RowsGoBeforeLogged, 1),
     (Mutant::RowsOfNewestGo, 50),

@@ -23,23 +23,22 @@ use std::sync::Arc;
 const REFILL_MAX: u64 = 150_000;
 /// Milliseconds after which a node whose disk works again accepts clients.
 const STALL_CLEARS_MAX: u64 = 1_000;
+/// Milliseconds after which a node has saved a change to its cache, which it does twice a second.
+const CACHE_LAG_MAX: u64 = 1_000;
 
 /// Reads all keys from each node into the history, and returns each node's leases and hash. Also recounts its quotas.
 pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
     let mut states = vec![];
     for process in world.started() {
+        // Work that a fault has stalled can outlast the fault, and the node may not have noticed it yet.
+        let busy_until = process.state.lock().busy_until;
+        world.sleep_until(busy_until).await;
+        wait_until(STALL_CLEARS_MAX, || process.node().is_none_or(|node| node.stall().is_none())).await;
         let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         client::send(world, u32::MAX, &process, Request::Range(all)).await;
         let Some(running) = process.state.lock().running.clone() else { continue };
-        // A disk operation that stalled before the calm may have ended only now.
-        wait_until(STALL_CLEARS_MAX, || running.node.stall().is_none()).await;
-        let knows_its_vote = || {
-            let Some(cache) = ClusterCache::read(&world.machine(process.machine).data_dir()) else { return true };
-            let voter = cache.manifest.voters.iter().find(|voter| voter.node_id == cache.node_id);
-            voter.zip(cache.own()).is_none_or(|(voter, own)| voter.incarnation == own.incarnation)
-        };
-        if !wait_until(STALL_CLEARS_MAX, knows_its_vote).await {
-            let name = node_id(process.machine);
+        let name = node_id(process.machine).to_string();
+        if !wait_until(CACHE_LAG_MAX, || knows_its_database(world, process.machine)).await {
             world
                 .journal
                 .violation(format!("{name} takes another database for its own, and cannot start in an outage"));
@@ -55,7 +54,6 @@ pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
                 running.node.recount_quotas(),
             ))
         };
-        let name = node_id(process.machine).to_string();
         match process.run(state).await {
             Some(Ok((hash, leases, index, usage))) => {
                 if !usage.as_ref().is_ok_and(|[counted, recounted]| counted == recounted) {
@@ -71,6 +69,13 @@ pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
         }
     }
     states
+}
+
+/// Whether the node's own registration in its cache, if there is one, is that of the database with which it runs.
+fn knows_its_database(world: &World, machine: usize) -> bool {
+    let cache = ClusterCache::read(&world.machine(machine).data_dir());
+    let Some(cached) = cache.and_then(|cache| Some(cache.own()?.incarnation)) else { return true };
+    world.journal.record.lock().databases[&machine] == cached.to_string()
 }
 
 /// Restores the bucket. Snapshots were checked when they were written, so only the path to the log's end remains.

@@ -36,6 +36,8 @@ pub(crate) struct Machine {
     pub(crate) lost_databases: Vec<Incarnation>,
     /// The database on a volume that was mounted late, until a start has decided what becomes of it.
     pub(crate) returned: Option<Incarnation>,
+    /// How often an intact database of this machine has rightly become a backup, because another took its place (R11).
+    pub(crate) superseded: usize,
     pub(crate) boot_id: u64,
     /// Milliseconds by which the clocks are ahead.
     pub(crate) clock_offset: u64,
@@ -102,6 +104,7 @@ impl Machine {
             backup: None,
             lost_databases: vec![],
             returned: None,
+            superseded: 0,
             boot_id: 0,
             clock_offset: rng.range(1, 1_000),
             clock_rate_ppm: 1_000_000 - scenario.drift_ppm / 2 + rng.below(scenario.drift_ppm + 1),

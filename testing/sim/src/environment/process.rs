@@ -50,6 +50,8 @@ pub(crate) struct State {
     pub(crate) has_registered: bool,
     /// The store has rejected one of its requests.
     pub(crate) was_refused: bool,
+    /// When the last of the work that it has begun will end.
+    pub(crate) busy_until: u64,
 }
 
 impl Process {
@@ -81,6 +83,40 @@ impl Process {
 
     pub(crate) fn status(self: &Arc<Self>) -> Option<netsy_protocol::status::Status> {
         self.node().map(|node| self.enter(|| node.engine_status()))
+    }
+
+    /// How long `work` takes, under the current weather and faults.
+    fn draw_millis(&self, work: Work) -> u64 {
+        let (world, weather) = (&self.world, self.world.weather());
+        let is_slow = world.machine(self.machine).faults.slow_disk > world.now();
+        // Only some tasks starve, so that the others overtake them.
+        let until = world.machine(self.machine).faults.starved;
+        let is_starved = until > world.now() && (until + world.journal.record.lock().task).is_multiple_of(3);
+        let stall =
+            world.machine(self.machine).faults.stall.filter(|(until, kind, _)| *kind == work && *until > world.now());
+        let stall = stall.map_or(0, |(.., length)| length);
+        if work == Work::DiskWrite {
+            let stalled = std::mem::take(&mut world.machine(self.machine).faults.stalled_sync);
+            if stalled > 0 {
+                return stalled;
+            }
+        }
+        let range = match work {
+            _ if stall > 0 && (work == Work::Apply || world.chance(333)) => (stall, stall),
+            Work::DiskWrite if is_slow => weather.slow_sync_ms,
+            Work::DiskWrite => weather.sync_ms,
+            Work::Load => weather.load_ms,
+            _ if is_starved && world.chance(100) => (1, world.pick(&[200, 200, 3_000, 9_000]).unwrap_or(200)),
+            _ if world.chance(weather.stalls) => (1, if world.chance(100) { 2_000 } else { 50 }),
+            Work::Apply => weather.apply_ms,
+            Work::Blocking => (0, 1),
+            Work::Preemption => (0, 0),
+        };
+        let millis = world.between(range);
+        if work == Work::Preemption && millis > 0 {
+            world.scheduler.preempt(world.journal.record.lock().task, world.now() + millis);
+        }
+        millis
     }
 
     pub(crate) fn is_alive(&self) -> bool {
@@ -155,35 +191,9 @@ impl Simulator for Process {
     }
 
     fn duration(&self, work: Work) -> Duration {
-        let (world, weather) = (&self.world, self.world.weather());
-        let is_slow = world.machine(self.machine).faults.slow_disk > world.now();
-        // Only some tasks starve, so that the others overtake them.
-        let until = world.machine(self.machine).faults.starved;
-        let is_starved = until > world.now() && (until + world.journal.record.lock().task).is_multiple_of(3);
-        let stall =
-            world.machine(self.machine).faults.stall.filter(|(until, kind, _)| *kind == work && *until > world.now());
-        let stall = stall.map_or(0, |(.., length)| length);
-        if work == Work::DiskWrite {
-            let stalled = std::mem::take(&mut world.machine(self.machine).faults.stalled_sync);
-            if stalled > 0 {
-                return Duration::from_millis(stalled);
-            }
-        }
-        let range = match work {
-            _ if stall > 0 && (work == Work::Apply || world.chance(333)) => (stall, stall),
-            Work::DiskWrite if is_slow => weather.slow_sync_ms,
-            Work::DiskWrite => weather.sync_ms,
-            Work::Load => weather.load_ms,
-            _ if is_starved && world.chance(100) => (1, world.pick(&[200, 200, 3_000, 9_000]).unwrap_or(200)),
-            _ if world.chance(weather.stalls) => (1, if world.chance(100) { 2_000 } else { 50 }),
-            Work::Apply => weather.apply_ms,
-            Work::Blocking => (0, 1),
-            Work::Preemption => (0, 0),
-        };
-        let millis = world.between(range);
-        if work == Work::Preemption && millis > 0 {
-            world.scheduler.preempt(world.journal.record.lock().task, world.now() + millis);
-        }
+        let millis = self.draw_millis(work);
+        let state = &mut *self.state.lock();
+        state.busy_until = state.busy_until.max(self.world.now() + millis);
         Duration::from_millis(millis)
     }
 
