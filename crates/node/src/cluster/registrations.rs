@@ -14,10 +14,14 @@ use netsy_runtime::simulation::is_mutant;
 /// Whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced and that has not
 /// started since. Two new databases that register at once can replace each other, and then the stored one wins.
 pub(crate) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
-    let has_returned = known.boot_of(stored.incarnation).is_some_and(|last| stored.boot > last)
-        && !is_mutant("ReturnedDatabaseStaysReplaced");
     stored.incarnation == known.incarnation && stored.boot < known.boot
-        || known.has_replaced(stored) && !stored.has_replaced(known) && !has_returned
+        || known.has_replaced(stored) && !stored.has_replaced(known) && !has_returned(stored, known)
+}
+
+/// R27: whether the database of `stored` has started again since `known` replaced it.
+fn has_returned(stored: &Registration, known: &Registration) -> bool {
+    known.boot_of(stored.incarnation).is_some_and(|last| stored.boot > last)
+        && !is_mutant("ReturnedDatabaseStaysReplaced")
 }
 
 /// R24: whether `database` holds the vote of `node`. No registration then takes that name from it.
