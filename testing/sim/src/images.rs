@@ -33,8 +33,7 @@ impl World {
 
     /// R30 has kept the machine's database from a quarantine, for which it must have been due.
     pub(crate) fn check_superseded(&self, machine: usize) {
-        let cache = ClusterCache::read(&self.machine(machine).data_dir());
-        let database = cache.and_then(|cache| Some(cache.own()?.incarnation));
+        let database = self.machine(machine).cached_database();
         let voters = self.manifest().map(|manifest| manifest.voters).unwrap_or_default();
         if voters.iter().any(|voter| Some(voter.incarnation) == database) && self.machine(machine).restored != database
         {
@@ -66,8 +65,7 @@ pub(crate) fn mount_late(world: &Arc<World>, turn: Turn, machines: u8, length: u
                 world.process(machine).inspect(|process| process.kill());
                 let mut disk = world.machine(machine);
                 disk.mount(is_mounted).expect("a writable directory");
-                let cache = ClusterCache::read(&disk.data_dir());
-                disk.returned = cache.and_then(|cache| Some(cache.own()?.incarnation));
+                disk.returned = disk.cached_database();
                 drop(disk);
                 boot_after(&world, machine, world.between((20, 300)));
             }

@@ -11,7 +11,6 @@ use async_trait::async_trait;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::log::{Entry, Row};
 use netsy_history::{NodeState, Request};
-use netsy_node::ClusterCache;
 use netsy_objects::format::ChunkInfo;
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{LogPoint, ObjectLog};
@@ -73,8 +72,7 @@ pub(crate) async fn states(world: &Arc<World>) -> Vec<NodeState> {
 
 /// Whether the node's own registration in its cache, if there is one, is that of the database with which it runs.
 fn knows_its_database(world: &World, machine: usize) -> bool {
-    let cache = ClusterCache::read(&world.machine(machine).data_dir());
-    let Some(cached) = cache.and_then(|cache| Some(cache.own()?.incarnation)) else { return true };
+    let Some(cached) = world.machine(machine).cached_database() else { return true };
     world.journal.record.lock().databases[&machine] == cached.to_string()
 }
 

@@ -113,6 +113,11 @@ impl Machine {
         }
     }
 
+    /// The database that the cache in its data directory names as the node's own.
+    pub(crate) fn cached_database(&self) -> Option<Incarnation> {
+        Some(ClusterCache::read(&self.data_dir())?.own()?.incarnation)
+    }
+
     /// Its peer URL.
     pub(crate) fn url(&self) -> String {
         self.url_at(self.address)
@@ -183,7 +188,7 @@ impl Machine {
     pub(crate) fn restore_image(&mut self, database: Option<Incarnation>) -> io::Result<()> {
         self.wipe(database)?;
         copy_database(&self.directory.join("backup"), &self.data_dir())?;
-        self.restored = ClusterCache::read(&self.data_dir()).and_then(|cache| Some(cache.own()?.incarnation));
+        self.restored = self.cached_database();
         Ok(())
     }
 }
