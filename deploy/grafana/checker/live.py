@@ -44,19 +44,24 @@ def faster(rules):
     return re.sub(r"(?<=\[)\w+(?=\])", lambda found: f"{max(RANGE_MIN_S, int(seconds(found[0]) / FASTER))}s", rules)
 
 
-def small_disk(folder):
-    """A file system of its own for the last node, which ends with this process; None without the right to make one."""
-    at = folder / "n3/data"
-    at.mkdir(parents=True)
+def small_disks(folder: Path) -> list[Path]:
+    """Mounts a file system for each node, so that no alert depends on how full the machine's disk is.
+
+    The mounts end with this process. Returns none without the right to mount."""
+    disks = [folder / name / "data" for name in ("n1", "n2", "n3")]
     if LIBC.unshare(CLONE_NEWNS) != 0:
-        print(f"no disk of its own for a node: {os.strerror(ctypes.get_errno())}", flush=True)
-        return None
-    for command in (["mount", "--make-rprivate", "/"], ["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "netsy-check", str(at)]):
+        print(f"the nodes share the machine's disk: {os.strerror(ctypes.get_errno())}", flush=True)
+        return []
+    commands = [["mount", "--make-rprivate", "/"]]
+    for disk in disks:
+        disk.mkdir(parents=True)
+        commands.append(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "netsy-check", str(disk)])
+    for command in commands:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:
-            print(f"no disk of its own for a node: {done.stderr.strip()}", flush=True)
-            return None
-    return at
+            print(f"the nodes share the machine's disk: {done.stderr.strip()}", flush=True)
+            return []
+    return disks
 
 
 def refused(node, client):
@@ -75,7 +80,7 @@ class Live:
         self.here = here
         self.dashboard = Dashboard(here / "netsy-dashboard.json")
         self.folder = Path(tempfile.mkdtemp(prefix="netsy-grafana-"))
-        self.disk = small_disk(self.folder)
+        self.disks = small_disks(self.folder)
         self.cluster = Harness([f"--program={netsy}", f"--dir={self.folder}", "--tls", "--store=fake", f"--config={json.dumps(SETTINGS)}"])
         tls = self.cluster.tls
         self.client = Client([str(tools / "bin/etcdctl"), f"--cacert={tls['ca']}", f"--cert={tls['cert']}", f"--key={tls['key']}"])
@@ -87,15 +92,18 @@ class Live:
         rules = self.folder / "netsy-alerts.yaml"
         rules.write_text(faster((self.here / "netsy-alerts.yaml").read_text()))
         self.prometheus = Prometheus(self.folder / "prometheus", [rules], [node.health for node in self.cluster.nodes])
-        wait_until("the cluster is well", READY_WITHIN_S, self.is_well)
+        try:
+            wait_until("the cluster is well", READY_WITHIN_S, self.is_well)
+        except AssertionError as error:
+            raise AssertionError(f"{error}; firing: {sorted(self.firing(), key=str)}") from error
 
     def close(self, keep):
         self.load.stop()
         if self.prometheus:
             self.prometheus.stop()
         self.cluster.close()
-        if self.disk:
-            subprocess.run(["umount", str(self.disk)], check=True)
+        for disk in self.disks:
+            subprocess.run(["umount", str(disk)], check=True)
         if keep:
             print(f"logs are in {self.folder}")
         else:
@@ -192,15 +200,15 @@ class Live:
     def check_bucket_away(self):
         self.cluster.run("pause store")
         expected = [("NetsyBucketDown", None), ("NetsyUnarchived", None)]
-        # Two nodes share the machine's disk, which other programs may be filling.
+        # The disks are small, so the backlog's growth may be enough to predict a full disk.
         yield from self.provoke(expected, lambda: self.cluster.run("resume store"), {"NetsyBackgroundWorkFails", "NetsyBacklogFillsDisk"})
 
     def check_disk_nearly_full(self):
-        if not self.disk:
+        if not self.disks:
             yield "needs the right to mount a file system (root)"
             return
-        ballast = self.disk / "ballast"
-        free = shutil.disk_usage(self.disk).free
+        ballast = self.disks[-1] / "ballast"
+        free = shutil.disk_usage(self.disks[-1]).free
         with ballast.open("wb") as file:
             for _ in range((free - DISK_MIB * 2**20 // 20) >> 20):
                 file.write(bytes(1 << 20))
