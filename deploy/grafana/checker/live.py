@@ -95,7 +95,8 @@ class Live:
         try:
             wait_until("the cluster is well", READY_WITHIN_S, self.is_well)
         except AssertionError as error:
-            raise AssertionError(f"{error}; firing: {sorted(self.firing(), key=str)}") from error
+            names = {alert["labels"]["alertname"] for alert in self.prometheus.ask("alerts")["alerts"]}
+            raise AssertionError(f"{error}; firing or pending: {sorted(names)}") from error
 
     def close(self, keep):
         self.load.stop()
