@@ -95,7 +95,7 @@ class Live:
         try:
             wait_until("the cluster is well", READY_WITHIN_S, self.is_well)
         except AssertionError as error:
-            names = {alert["labels"]["alertname"] for alert in self.prometheus.ask("alerts")["alerts"]}
+            names = {alert["labels"]["alertname"] for alert in self.prometheus.active()}
             raise AssertionError(f"{error}; firing or pending: {sorted(names)}") from error
 
     def close(self, keep):
@@ -128,7 +128,7 @@ class Live:
         self.cluster.run("check")
         full = self.prometheus.query("sum(netsy_ready) == 3 and max(netsy_primary_healthy_replicas) == 2")
         # A pending alert could fire during the next check, which would be blamed for it.
-        return bool(full) and not self.prometheus.ask("alerts")["alerts"]
+        return bool(full) and not self.prometheus.active()
 
     def provoke(self, expected, mend, tolerated=()):
         """Waits for alerts, mends what is broken, and waits until they are over. `expected` are those that must fire, as

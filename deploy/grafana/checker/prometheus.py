@@ -82,9 +82,13 @@ class Prometheus:
         """Every recording rule."""
         return [rule for group in self.ask("rules")["groups"] for rule in group["rules"] if rule["type"] == "recording"]
 
+    def active(self) -> list[dict]:
+        """The alerts that are firing or pending now."""
+        return self.ask("alerts")["alerts"]
+
     def firing(self):
         """The alerts that fire now."""
-        return [alert for alert in self.ask("alerts")["alerts"] if alert["state"] == "firing"]
+        return [alert for alert in self.active() if alert["state"] == "firing"]
 
     def stop(self):
         self.process.stop()
