@@ -12,7 +12,7 @@ use crate::random::Random;
 use crate::server::{Kind, Options, READY_TIMEOUT, Server};
 use netsy_api::etcdserverpb as pb;
 use netsy_api::mvccpb::Event;
-use netsy_history::{Op, Outcome, Step, revision_of};
+use netsy_history::{Op, Outcome, Request, Step, revision_of};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -44,7 +44,7 @@ pub struct Plan {
     pub snapshot_retention: &'static str,
     /// A binary built with `crashfs`, which loses unsynced writes when it is killed.
     pub crashfs: Option<PathBuf>,
-    /// After this many lives, rolls the data directory back to an earlier copy. The run must then fail.
+    /// After at least this many lives, rolls the data directory back past an acknowledged put. The run must then fail.
     pub roll_back_after: Option<u32>,
 }
 
@@ -155,7 +155,7 @@ pub async fn run(plan: Plan) -> Result<Report, String> {
 
 impl Run {
     async fn all_lives(&mut self) -> Result<(), String> {
-        while self.report.kills < self.plan.kills {
+        while self.report.kills < self.plan.kills || self.plan.roll_back_after.is_some() {
             let end = match self.random.below(100) {
                 0..10 if self.life > 0 => End::KillAtStart,
                 10..15 => End::Stop,
@@ -208,7 +208,8 @@ impl Run {
             }
         }
         self.end_work(work).await;
-        self.after_kill()
+        self.after_kill()?;
+        self.roll_back_when_due()
     }
 
     /// Makes the server kill itself at a failpoint, under load or during startup. Restore failpoints need a wipe.
@@ -335,17 +336,25 @@ impl Run {
             self.server.options_mut().env.pop();
             recovered?;
         }
-        if let Some(after) = self.plan.roll_back_after {
-            let kept = data.with_extension("kept");
-            if self.life == after / 2 {
-                copy_directory(&data, &kept)?;
-            } else if self.life == after {
-                std::fs::remove_dir_all(&data).map_err(|error| error.to_string())?;
-                copy_directory(&kept, &data)?;
-            }
-        }
         self.wipe_next = self.random.chance(self.plan.wipe_percent) && self.server.has_local_database();
         Ok(())
+    }
+
+    /// Runs after a life with load. A short life may acknowledge nothing, and a rollback would then lose nothing.
+    fn roll_back_when_due(&mut self) -> Result<(), String> {
+        let Some(after) = self.plan.roll_back_after.filter(|after| self.life >= after / 2) else { return Ok(()) };
+        let data = self.server.data_dir();
+        let kept = data.with_extension("kept");
+        if !kept.exists() {
+            return copy_directory(&data, &kept);
+        }
+        let is_acknowledged_put = |op: &Op| matches!(op.request, Request::Put(_)) && op.done().is_some();
+        if self.life < after || !self.ops.iter().any(is_acknowledged_put) {
+            return Ok(());
+        }
+        self.plan.roll_back_after = None;
+        std::fs::remove_dir_all(&data).map_err(|error| error.to_string())?;
+        copy_directory(&kept, &data)
     }
 
     /// Checks the server's state against the recorded operations, then lets the watches catch up.
