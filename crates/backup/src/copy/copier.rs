@@ -55,13 +55,15 @@ pub(super) struct Copier<'a> {
     /// The number and size of the objects that were copied.
     pub(super) objects: usize,
     pub(super) bytes: u64,
+    /// Objects that the backup had lost were among them.
+    pub(super) repaired: bool,
 }
 
 impl<'a> Copier<'a> {
     pub(super) fn new(source: &'a Timeline, target: Arc<dyn Bucket>) -> Self {
         let (target, (present, read_back, recopied, data_keys)) =
             (ObjectLog::new(target, source.cluster_id()), Default::default());
-        Self { source, target, present, read_back, recopied, data_keys, objects: 0, bytes: 0 }
+        Self { source, target, present, read_back, recopied, data_keys, objects: 0, bytes: 0, repaired: false }
     }
 
     /// Copies the data keys, and lists the target, so that what it has is not copied again.
@@ -86,7 +88,7 @@ impl<'a> Copier<'a> {
         self.present.get(key).copied()
     }
 
-    /// Copies an object again whose copy is damaged.
+    /// Copies an object again whose copy is damaged or lost.
     pub(super) async fn replace(&mut self, key: String) -> Result<()> {
         delete_all(&**self.target.bucket(), std::slice::from_ref(&key)).await?;
         self.present.remove(&key);

@@ -201,6 +201,10 @@ impl Follower<'_> {
         if let Some(first) = upkeep::run(&mut copier, head).await? {
             (self.report)(Followed::Expired(first));
         }
+        if copier.repaired {
+            let reason = "the backup had lost objects, which were copied again: check it for lifecycle rules";
+            (self.report)(Followed::Failed(Error::unusable(self.target.describe(), reason)));
+        }
         Ok(true)
     }
 

@@ -39,7 +39,7 @@ pub struct Copied {
     pub gap_after: Option<Revision>,
     /// The source's log has a gap, and the points before this revision were not copied.
     pub skipped_before: Option<Revision>,
-    /// The backup had lost objects that its latest state needs, and the source's history was copied again.
+    /// The backup had lost objects, and those that the source still has were copied again.
     pub repaired: bool,
 }
 
@@ -92,6 +92,7 @@ pub async fn backup_with_scrutiny(
     let (mut done, mut copier) = catch_up(source, &mut head, retention, scrutiny).await?;
     done.expired_before = upkeep::run(&mut copier, &Mutex::new(head)).await?;
     (done.copied.objects, done.copied.bytes) = (copier.objects, copier.bytes);
+    done.copied.repaired |= copier.repaired;
     Ok(done)
 }
 

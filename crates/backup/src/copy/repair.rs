@@ -1,11 +1,15 @@
-//! Finds objects that were damaged after they were copied into a backup, and copies them again.
+//! Finds objects that were damaged or lost after they were copied into a backup, and copies them again.
 
 use super::Run;
+use super::copier::Copier;
 use crate::error::Result;
-use crate::timeline::{Catalog, Timeline, start_of};
+use crate::timeline::{Base, Catalog, Timeline, last_chunk, start_of};
 use futures::{StreamExt, stream};
+use netsy_api::ids::ChunkSeq;
 use netsy_objects::Bucket;
 use netsy_objects::encryption::keyless::check_object;
+use netsy_objects::object_log::Source;
+use netsy_objects::placeholder::BackupState;
 use netsy_objects::read::ReadError;
 use std::collections::BTreeMap;
 
@@ -25,10 +29,13 @@ fn part_sizes(catalog: &Catalog) -> impl Iterator<Item = (String, u64)> {
     catalog.bases.iter().flatten().flat_map(|snapshot| &snapshot.parts).map(|part| (part.key.clone(), part.bytes))
 }
 
-/// The objects that a restore from the source can use. Another chunk may be a void seal under a reused name (R4).
+/// The log objects that a restore from the source can use. Another chunk may be a void seal under a reused name (R4).
+fn usable_log(source: &Catalog) -> impl Iterator<Item = Source> {
+    source.bases.iter().flat_map(|base| source.plan(start_of(base).seq).objects)
+}
+
 fn originals(source: &Catalog) -> BTreeMap<String, u64> {
-    let log = source.bases.iter().flat_map(|base| source.plan(start_of(base).seq).objects);
-    log.map(|object| (object.key(), object.bytes())).chain(part_sizes(source)).collect()
+    usable_log(source).map(|object| (object.key(), object.bytes())).chain(part_sizes(source)).collect()
 }
 
 /// `None` if the object is intact.
@@ -37,6 +44,71 @@ async fn damage(bucket: &dyn Bucket, key: &str) -> Result<Option<ReadError>> {
         Err(error @ (ReadError::Bad { .. } | ReadError::Missing { .. })) => Ok(Some(error)),
         checked => Ok(checked.map(|()| None)?),
     }
+}
+
+/// Copies lost objects that only earlier points need. `has_latest_state` misses them if the backup has a newer snapshot.
+pub(super) async fn copy_lost_objects(
+    copier: &mut Copier<'_>,
+    source: &Catalog,
+    own: &Catalog,
+    state: &BackupState,
+) -> Result<()> {
+    for snapshot in own.bases.iter().filter(|base| source.bases.contains(base)) {
+        if snapshot.as_ref().is_some_and(|snapshot| !copier.has_parts(snapshot)) {
+            copy_lost_snapshot(copier, snapshot).await?;
+        }
+    }
+    for &(after, last) in &state.stretches {
+        copy_lost_log(copier, source, own, after, last).await?;
+        let Some(oldest) = source.bases.iter().find(|base| (after..=last).contains(&start_of(base).seq)) else {
+            continue;
+        };
+        let wanted = start_of(oldest).seq;
+        let restores_it = |base: &Base| {
+            let start = start_of(base).seq;
+            start <= wanted && base.iter().all(|snapshot| copier.has_parts(snapshot)) && own.plan(start).last >= wanted
+        };
+        if !own.bases.iter().any(restores_it) {
+            copy_lost_snapshot(copier, oldest).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn copy_lost_snapshot(copier: &mut Copier<'_>, base: &Base) -> Result<()> {
+    let Some(snapshot) = base else { return Ok(()) };
+    copier.source.progress.begin("repairing a snapshot");
+    copier.copy_snapshot(snapshot).await?;
+    copier.repaired = true;
+    Ok(())
+}
+
+/// Fills the gaps between the chunks `after` and `last` with the source's intact objects.
+async fn copy_lost_log(
+    copier: &mut Copier<'_>,
+    source: &Catalog,
+    own: &Catalog,
+    after: ChunkSeq,
+    last: ChunkSeq,
+) -> Result<()> {
+    let mut reached = own.plan(after).last;
+    if reached >= last {
+        return Ok(());
+    }
+    let offered: BTreeMap<_, _> = usable_log(source).map(|object| (last_chunk(&object), object)).collect();
+    for (&end, object) in offered.range(..=last) {
+        if end <= reached {
+            continue;
+        }
+        let first = if let Source::Segment(segment) = object { segment.first } else { end };
+        reached = own.plan(reached.max(ChunkSeq(first.0.saturating_sub(1)))).last;
+        if reached < end && damage(&**copier.source.log.bucket(), &object.key()).await?.is_none() {
+            copier.source.progress.begin("repairing the log");
+            copier.replace(object.key()).await?;
+            copier.repaired = true;
+        }
+    }
+    Ok(())
 }
 
 impl Run<'_, '_> {

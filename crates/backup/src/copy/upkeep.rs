@@ -3,10 +3,11 @@
 
 use super::copier::Copier;
 use super::head::Head;
+use super::repair;
 use super::retention::{self, Retention};
 use crate::error::{Error, Result};
 use crate::point::Moment;
-use crate::timeline::{Catalog, Timeline, start_of};
+use crate::timeline::{Timeline, start_of};
 use netsy_api::ids::ChunkSeq;
 use netsy_objects::keys;
 use netsy_objects::placeholder::BackupState;
@@ -42,11 +43,11 @@ pub(super) async fn run(copier: &mut Copier<'_>, head: &Mutex<Head>) -> Result<O
 }
 
 /// Random overwrites change every part of a snapshot, so a newer one is copied only once the log has outgrown it or the
-/// retention needs it. Returns the size of the log that it covers.
+/// retention needs it. Returns the size of the log that it covers. The same listings serve to replace lost objects.
 async fn refresh_snapshot(copier: &mut Copier<'_>, backup: &Timeline, retention: Retention) -> Result<Option<u64>> {
     let Some(state) = &backup.backup else { return Ok(None) };
     let (source, own) = (copier.source.catalog().await?, backup.catalog().await?);
-    copy_lost_parts(copier, &source, &own).await?;
+    repair::copy_lost_objects(copier, &source, &own, state).await?;
     let current = own.bases.last().cloned().flatten();
     let newest = source.bases.iter().flatten().rfind(|snapshot| snapshot.seq <= state.end.seq);
     let Some(newest) = newest.filter(|newest| newest.seq > start_of(&current).seq) else { return Ok(None) };
@@ -59,17 +60,6 @@ async fn refresh_snapshot(copier: &mut Copier<'_>, backup: &Timeline, retention:
     copier.source.progress.begin("copying a snapshot");
     copier.copy_snapshot(newest).await?;
     Ok(Some(covered_bytes))
-}
-
-/// Completes the backup's snapshots that the source still has, even if the latest state is restorable without them.
-async fn copy_lost_parts(copier: &mut Copier<'_>, source: &Catalog, own: &Catalog) -> Result<()> {
-    for snapshot in own.bases.iter().filter(|base| source.bases.contains(base)).flatten() {
-        if !copier.has_parts(snapshot) {
-            copier.source.progress.begin("repairing a snapshot");
-            copier.copy_snapshot(snapshot).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Replaces chunks by the segments that the source has merged them into. A follower copies every chunk before that.

@@ -360,12 +360,17 @@ async fn a_follower_fills_an_emptied_backup_again() {
     command.args(["backup", "--follow", "--bucket", &store, "--to", &text(&backup)]).env(VARIABLE, &key);
     follower.start(&mut command).unwrap();
     retry(60, async || run(&key, &["verify", &text(&backup)])).await;
-    for name in ["keys", "log", "segments", "snapshots", "cluster.json"] {
+    for name in ["keys", "log", "segments", "snapshots"] {
         // The follower may be writing, and a backup may have no segment.
         drop(std::fs::rename(backup.join(name), nodes.directory().join(format!("deleted-{name}"))));
     }
+    // A save that is in progress brings the file back before the follower can notice.
+    eventually("a warning", || {
+        drop(std::fs::remove_file(backup.join("cluster.json")));
+        follower.log_tail().contains("warning: ")
+    })
+    .await;
     retry(60, async || run(&key, &["verify", &text(&backup)])).await;
-    assert!(follower.log_tail().contains("warning: "));
     std::fs::rename(&backup, nodes.directory().join("deleted")).unwrap();
     retry(60, async || run(&key, &["verify", &text(&backup)])).await;
 }

@@ -132,8 +132,8 @@ fn warn(copied: &Copied) {
     }
     if copied.repaired {
         logs::on_stderr(
-            "warning: the backup had lost objects, and its latest state was copied again: check it for lifecycle rules, \
-             and run `netsy verify` for the earlier points",
+            "warning: the backup had lost objects, and those that the source still has were copied again: check it for \
+             lifecycle rules, and run `netsy verify`",
         );
     }
 }

@@ -107,6 +107,38 @@ async fn a_backup_that_lost_objects_is_reported_and_repaired() {
 }
 
 #[tokio::test]
+async fn the_lost_objects_of_earlier_points_are_copied_again() {
+    let (mut source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let to = source.directory().join("backup");
+    let first = client.put("key", "first").await;
+    write_until(&client, || manifests(&source.store()).len() >= 2).await;
+    source.node(1).stop().await;
+    // With a retention, the backup also has the newest snapshot, so its latest state survives the loss of the early log.
+    backup_with(&source, &to, &["--retention", "30d"]).unwrap();
+    assert_eq!(manifests(&to).len(), 1);
+    let intact = run(&["verify", &text(&to)]).unwrap();
+    let mut random = Random::new(5);
+    for round in 0..8 {
+        let log = ["log", "segments"].map(|prefix| files(&to.join(prefix))).concat();
+        // The first round loses the put, which is in the second chunk or in a segment.
+        let is_lost = |path: &&PathBuf| match round {
+            0 => path.ends_with(format!("{:020}.netsy", 2)) || path.parent().unwrap().ends_with("segments"),
+            1 => true,
+            _ => random.chance(30),
+        };
+        let lost: Vec<_> = log.iter().filter(is_lost).collect();
+        lost.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+        let output = backup(&source, &to).unwrap();
+        assert!(run(&["verify", &text(&to)]).is_ok(), "after the loss of {lost:?}");
+        assert!(round > 1 || output.contains("the backup had lost objects"), "{output}");
+    }
+    let first_range = |output: &str| output.lines().find(|line| line.starts_with("Restorable: ")).unwrap().to_owned();
+    assert_eq!(first_range(&run(&["verify", &text(&to)]).unwrap()), first_range(&intact));
+    assert!(backup(&source, &to).unwrap().contains("Copied 0 objects"));
+    assert_eq!(restored(&to, &["--at", &first.to_string()]).await.1.get("key").await.unwrap().value, "first");
+}
+
+#[tokio::test]
 async fn every_damaged_object_of_a_backup_is_replaced_but_never_by_a_damaged_original() {
     let (mut source, client) = started(1, FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
