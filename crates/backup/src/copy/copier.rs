@@ -76,12 +76,11 @@ impl<'a> Copier<'a> {
     /// Whether the target listed every object of the latest state of `backup`.
     pub(super) async fn has_latest_state(&self, backup: &Timeline) -> Result<bool> {
         let catalog = backup.catalog().await?;
-        let has_parts = |base: &Base| base.iter().all(|snapshot| self.has_parts(snapshot));
-        Ok(catalog.bases.iter().any(|base| has_parts(base) && catalog.plan(start_of(base).seq).gap.is_none()))
+        Ok(catalog.bases.iter().any(|base| self.has_parts(base) && catalog.plan(start_of(base).seq).gap.is_none()))
     }
 
-    pub(super) fn has_parts(&self, snapshot: &SnapshotManifest) -> bool {
-        snapshot.parts.iter().all(|part| self.present.contains_key(&part.key))
+    pub(super) fn has_parts(&self, base: &Base) -> bool {
+        base.iter().flat_map(|snapshot| &snapshot.parts).all(|part| self.present.contains_key(&part.key))
     }
 
     pub(super) fn size_of(&self, key: &str) -> Option<u64> {

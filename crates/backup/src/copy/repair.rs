@@ -53,9 +53,9 @@ pub(super) async fn copy_lost_objects(
     own: &Catalog,
     state: &BackupState,
 ) -> Result<()> {
-    for snapshot in own.bases.iter().filter(|base| source.bases.contains(base)) {
-        if snapshot.as_ref().is_some_and(|snapshot| !copier.has_parts(snapshot)) {
-            copy_lost_snapshot(copier, snapshot).await?;
+    for base in own.bases.iter().filter(|base| source.bases.contains(base)) {
+        if !copier.has_parts(base) {
+            copy_lost_snapshot(copier, base).await?;
         }
     }
     for &(after, last) in &state.stretches {
@@ -66,7 +66,7 @@ pub(super) async fn copy_lost_objects(
         let wanted = start_of(oldest).seq;
         let restores_it = |base: &Base| {
             let start = start_of(base).seq;
-            start <= wanted && base.iter().all(|snapshot| copier.has_parts(snapshot)) && own.plan(start).last >= wanted
+            start <= wanted && copier.has_parts(base) && own.plan(start).last >= wanted
         };
         if !own.bases.iter().any(restores_it) {
             copy_lost_snapshot(copier, oldest).await?;
