@@ -271,10 +271,16 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
 async fn a_bucket_that_lost_its_keys_or_its_manifest_stays_encrypted_and_readable() {
     netsy_only!();
     let (mut nodes, key) = encrypted_node().await;
-    std::fs::write(&files(&nodes.store().join("keys"), ".json")[0], "damaged").unwrap();
-    assert!(run("", &["keys", "list", "--bucket", &text(nodes.store())]).unwrap_err().contains("MISSING"));
+    let key_object = &files(&nodes.store().join("keys"), ".json")[0];
+    std::fs::write(key_object, "damaged").unwrap();
     nodes.node(1).stop().await;
     assert!(run(&key, &["verify", &text(nodes.store())]).unwrap().contains("is intact"));
+
+    // A running Primary may write the object back at any time.
+    let written_back = std::fs::read(key_object).unwrap();
+    std::fs::write(key_object, "damaged").unwrap();
+    assert!(run("", &["keys", "list", "--bucket", &text(nodes.store())]).unwrap_err().contains("MISSING"));
+    std::fs::write(key_object, written_back).unwrap();
 
     let (data, target) =
         (text(nodes.node(1).database_dir()), format!("file://{}", text(nodes.directory().join("new"))));
