@@ -203,8 +203,8 @@ async fn assert_rollback_is_reported(mut nodes: Nodes, [witness, rolled_back, ab
     let (data, image) =
         (nodes.node(rolled_back).data_dir().join("node"), nodes.node(rolled_back).data_dir().join("image"));
     fs::create_dir(&image).expect("create");
-    // The node is idle, so the copy is consistent.
-    for file in files(&data, "") {
+    // The node is idle, so the copy is consistent. It may still rename a temporary file.
+    for file in files(&data, "").into_iter().filter(|file| file.extension().is_none_or(|ending| ending != "new")) {
         fs::copy(&file, image.join(file.file_name().expect("a name"))).expect("copy");
     }
     nodes.node(absent).kill();

@@ -118,6 +118,13 @@ async fn a_bucket_and_its_backup_reveal_nothing_and_every_command_needs_the_key(
 async fn verify_without_a_key_notices_that_the_end_of_the_log_is_missing() {
     netsy_only!();
     let (mut nodes, _) = encrypted_node().await;
+    // A snapshot that covered the last put would make its chunk dispensable.
+    nodes.node(1).stop().await;
+    let (_, config) = nodes.node(1).options_mut().template.as_mut().unwrap();
+    let mut settings: Value = config.parse().unwrap();
+    settings.as_object_mut().unwrap().remove("snapshot").unwrap();
+    *config = format!("{settings:#}");
+    nodes.start().await;
     nodes.node(1).client().await.put("after the snapshot", "value").await;
     nodes.node(1).stop().await;
     let store = text(nodes.store());
@@ -307,9 +314,8 @@ async fn plaintext_also_leaves_the_bucket_of_an_idle_cluster() {
     nodes.node(1).stop().await;
     configure(&mut nodes, 1, &key);
     nodes.start().await;
-    assert!(
-        rotate(&nodes, &key).unwrap().contains("Plaintext will leave") && !files_with_marker(&nodes.store()).is_empty()
-    );
+    assert!(!files_with_marker(&nodes.store()).is_empty());
+    assert!(rotate(&nodes, &key).unwrap().contains("Plaintext will leave"));
     eventually("the plaintext to expire", || encryption(&nodes, 1)["plaintext_remains"] == false).await;
     assert_eq!(files_with_marker(&nodes.store()), [] as [PathBuf; 0]);
 }

@@ -87,6 +87,9 @@ async fn a_member_whose_bucket_is_the_authority_leaves_an_emptied_prefix_empty()
     server.command(&["cluster", "set", "--elections=bucket", "--endpoints", server.address()]).unwrap();
     add_learner(server, new_url()).await;
     let store = members.storage().1.trim_start_matches("file://").to_owned();
+    let registrations =
+        || std::fs::read_dir(format!("{store}/nodes")).into_iter().flatten().flatten().filter(is_json).count();
+    eventually("the learner's registration", || registrations() == 2).await;
     std::fs::remove_file(format!("{store}/cluster.json")).unwrap();
     std::fs::remove_dir_all(format!("{store}/nodes")).unwrap();
     for _ in 0..3 {
@@ -94,7 +97,7 @@ async fn a_member_whose_bucket_is_the_authority_leaves_an_emptied_prefix_empty()
         drop(server.command(&["member", "list", "--endpoints", server.address()]));
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }
-    assert_eq!(std::fs::read_dir(format!("{store}/nodes")).into_iter().flatten().flatten().filter(is_json).count(), 0);
+    assert_eq!(registrations(), 0);
 }
 
 fn is_json(file: &std::fs::DirEntry) -> bool {
