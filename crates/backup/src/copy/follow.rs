@@ -202,7 +202,8 @@ impl Follower<'_> {
             (self.report)(Followed::Expired(first));
         }
         if copier.repaired {
-            let reason = "the backup had lost objects, which were copied again: check it for lifecycle rules";
+            let reason = "the backup had lost objects, and those that the source still has were copied again: check it \
+                          for lifecycle rules, and run `netsy verify` on it";
             (self.report)(Followed::Failed(Error::unusable(self.target.describe(), reason)));
         }
         Ok(true)

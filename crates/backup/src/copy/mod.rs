@@ -114,8 +114,10 @@ async fn catch_up<'a>(
     }
     run.done.copied.repaired = run.head.state.is_some() && !run.copier.has_latest_state(&backup).await?;
     source.progress.begin("copying");
-    // So that a backup of this backup has the same origin.
-    run.copier.copy_small(head::first_seal(source).await?.map(|(seq, _)| keys::chunk(seq))).await?;
+    if run.head.state.is_none() {
+        // So that a backup of this backup has the same origin.
+        run.copier.copy_small(head::first_seal(source).await?.map(|(seq, _)| keys::chunk(seq))).await?;
+    }
     let state = loop {
         match run.extend().await {
             Err(Error::Read(error)) => run.copier.recover_from(error).await?,

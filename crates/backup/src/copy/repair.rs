@@ -2,15 +2,16 @@
 
 use super::Run;
 use super::copier::Copier;
+use super::head::first_seal;
 use crate::error::Result;
 use crate::timeline::{Base, Catalog, Timeline, last_chunk, start_of};
 use futures::{StreamExt, stream};
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::Bucket;
 use netsy_objects::encryption::keyless::check_object;
 use netsy_objects::object_log::Source;
 use netsy_objects::placeholder::BackupState;
 use netsy_objects::read::ReadError;
+use netsy_objects::{Bucket, keys};
 use std::collections::BTreeMap;
 
 const READS_PARALLEL: usize = 8;
@@ -53,6 +54,13 @@ pub(super) async fn copy_lost_objects(
     own: &Catalog,
     state: &BackupState,
 ) -> Result<()> {
+    // The source keeps its first seal even when no base of its own needs it.
+    if let Some((seq, _)) = first_seal(copier.source).await?
+        && copier.size_of(&keys::chunk(seq)).is_none()
+    {
+        copier.copy_small([keys::chunk(seq)]).await?;
+        copier.repaired |= state.stretches.iter().any(|&(after, _)| after < seq);
+    }
     for base in own.bases.iter().filter(|base| source.bases.contains(base)) {
         if !copier.has_parts(base) {
             copy_lost_snapshot(copier, base).await?;
@@ -83,7 +91,7 @@ async fn copy_lost_snapshot(copier: &mut Copier<'_>, base: &Base) -> Result<()> 
     Ok(())
 }
 
-/// Fills the gaps between the chunks `after` and `last` with the source's intact objects.
+/// Fills the gaps between the chunks `after` and `last`. Fails on a damaged original, which the next listing leaves out.
 async fn copy_lost_log(
     copier: &mut Copier<'_>,
     source: &Catalog,
@@ -102,8 +110,10 @@ async fn copy_lost_log(
         }
         let first = if let Source::Segment(segment) = object { segment.first } else { end };
         reached = own.plan(reached.max(ChunkSeq(first.0.saturating_sub(1)))).last;
-        if reached < end && damage(&**copier.source.log.bucket(), &object.key()).await?.is_none() {
+        // Stretches may overlap, and `own` does not list what this run has copied.
+        if reached < end && copier.size_of(&object.key()).is_none() {
             copier.source.progress.begin("repairing the log");
+            check_object(&**copier.source.log.bucket(), &object.key()).await?;
             copier.replace(object.key()).await?;
             copier.repaired = true;
         }

@@ -54,7 +54,7 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
     let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
     backup(&source, &to).unwrap();
-    let next_chunk = source.store().join(format!("log/{:020}.netsy", 3));
+    let next_chunk = source.store().join(chunk(3));
     client.put("key", "second").await;
     write_until(&client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
     assert!(backup(&source, &to).unwrap().contains(&format!("no longer has the log after revision {first},")));
@@ -96,7 +96,7 @@ async fn a_backup_that_lost_objects_is_reported_and_repaired() {
         client.put("key", value).await;
     }
     backup(&source, &to).unwrap();
-    std::fs::remove_file(to.join(format!("log/{:020}.netsy", 3))).unwrap();
+    std::fs::remove_file(to.join(chunk(3))).unwrap();
     assert!(backup(&source, &to).unwrap().contains("the backup had lost objects"));
     assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
     std::fs::remove_file(to.join("cluster.json")).unwrap();
@@ -122,7 +122,7 @@ async fn the_lost_objects_of_earlier_points_are_copied_again() {
         let log = ["log", "segments"].map(|prefix| files(&to.join(prefix))).concat();
         // The first round loses the put, which is in the second chunk or in a segment.
         let is_lost = |path: &&PathBuf| match round {
-            0 => path.ends_with(format!("{:020}.netsy", 2)) || path.parent().unwrap().ends_with("segments"),
+            0 => path.ends_with(chunk(2)) || path.parent().unwrap().ends_with("segments"),
             1 => true,
             _ => random.chance(30),
         };
@@ -136,6 +136,57 @@ async fn the_lost_objects_of_earlier_points_are_copied_again() {
     assert_eq!(first_range(&run(&["verify", &text(&to)]).unwrap()), first_range(&intact));
     assert!(backup(&source, &to).unwrap().contains("Copied 0 objects"));
     assert_eq!(restored(&to, &["--at", &first.to_string()]).await.1.get("key").await.unwrap().value, "first");
+}
+
+/// A stopped cluster, and a backup with its whole log and its newest snapshot. The log is too short to be merged.
+async fn backup_with_a_snapshot() -> (Nodes, PathBuf) {
+    let (mut source, client) = started(1, r#""snapshot": { "threshold_records": 5 },"#).await;
+    let to = source.directory().join("backup");
+    for number in 0..10 {
+        client.put(format!("key/{number}"), "").await;
+    }
+    netsy_e2e::eventually("a snapshot", || !manifests(&source.store()).is_empty()).await;
+    source.node(1).stop().await;
+    backup_with(&source, &to, &["--retention", "30d"]).unwrap();
+    assert_eq!(manifests(&to).len(), 1);
+    (source, to)
+}
+
+fn chunk(seq: u64) -> String {
+    format!("log/{seq:020}.netsy")
+}
+
+#[tokio::test]
+async fn a_lost_first_seal_is_copied_again_after_the_source_has_deleted_its_early_log() {
+    let (source, to) = backup_with_a_snapshot().await;
+    std::fs::remove_file(source.store().join(chunk(2))).unwrap();
+    std::fs::remove_file(to.join(chunk(1))).unwrap();
+    run(&["verify", &text(&to)]).unwrap_err();
+    let output = backup(&source, &to).unwrap();
+    assert!(output.contains("the backup had lost objects"), "{output}");
+    run(&["verify", &text(&to)]).unwrap();
+}
+
+#[tokio::test]
+async fn a_damaged_original_of_a_lost_object_is_reported() {
+    let (source, to) = backup_with_a_snapshot().await;
+    std::fs::remove_file(to.join(chunk(2))).unwrap();
+    flip_a_bit(&source.store().join(chunk(2)));
+    let (Ok(output) | Err(output)) = backup(&source, &to);
+    assert!(output.contains(&chunk(2)) && !to.join(chunk(2)).exists(), "{output}");
+}
+
+#[tokio::test]
+async fn an_object_that_several_repaired_stretches_need_is_copied_once() {
+    let (source, to) = backup_with_a_snapshot().await;
+    for prefix in ["log", "snapshots"] {
+        files(&to.join(prefix)).iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    }
+    backup(&source, &to).unwrap();
+    std::fs::remove_file(to.join(chunk(2))).unwrap();
+    let output = backup(&source, &to).unwrap();
+    assert!(output.contains("Copied 1 object"), "{output}");
+    run(&["verify", &text(&to)]).unwrap();
 }
 
 #[tokio::test]
@@ -195,7 +246,7 @@ async fn a_damaged_log_is_never_copied_and_restores_up_to_the_damage() {
         client.put("key", value).await;
     }
     source.kill_all();
-    let key = format!("log/{:020}.netsy", 3);
+    let key = chunk(3);
     flip_a_bit(&source.store().join(&key));
     let to = source.directory().join("backup");
     let target = Nodes::new(1, "");
