@@ -2,10 +2,11 @@
 # Installs pinned test tools into .tools (or NETSY_TOOLS), links them into its bin directory, and prints the directory.
 # Tools that are already installed cost nothing.
 #
-# Usage: scripts/tools.sh TOOL...      cargo-deny, cargo-machete, etcdctl, helm, mdbook, mypy, rclone, ruff,
+# Usage: scripts/tools.sh TOOL...      actionlint, cargo-deny, cargo-machete, etcdctl, helm, mdbook, mypy, rclone, ruff,
 #                                        seaweedfs, shellcheck, vault: from conda-forge (micromamba, mamba or conda)
 #                                      gcc-x86_64, gcc-aarch64: from conda-forge, a C compiler that links with glibc 2.28
 #                                      moto: from PyPI (Python 3.10 with venv); azurite: from npm; s3s: built by cargo
+#                                      tree-sitter: from PyPI, with Rust's grammar, for tree-sitter/bin/python
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
 #                                      etcd36: the same for the version that kubeadm ships
 #        scripts/tools.sh              moto, rclone, seaweedfs and s3s
@@ -70,6 +71,18 @@ moto() {
   cp "$requirements" "$venv/.installed"
 }
 
+# tree_sitter REQUIREMENT...
+tree_sitter() {
+  local venv="$tools/tree-sitter"
+  cmp -s - "$venv/.installed" <<<"$*" && return
+  command -v python3 >/dev/null || fail "tree-sitter needs 'python3' in PATH: install Python 3.11 or later with venv"
+
+  echo "scripts/tools.sh: installing $*"
+  python3 -m venv --clear "$venv"
+  "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --no-deps "$@"
+  echo "$*" >"$venv/.installed"
+}
+
 azurite() {
   local binary="azurite-$1/node_modules/.bin/azurite-blob"
   if [[ ! -x "$tools/$binary" ]]; then
@@ -123,6 +136,7 @@ exec 9>"$tools/tools.lock"
 flock 9
 for tool; do
   case "$tool" in
+  actionlint) conda_forge actionlint 1.7.12 actionlint ;;
   azurite) azurite 3.35.0 ;;
   cargo-deny) conda_forge cargo-deny 0.19.0 cargo-deny ;;
   cargo-machete) conda_forge cargo-machete 0.9.1 cargo-machete ;;
@@ -140,9 +154,10 @@ for tool; do
   s3s) s3s 0.14.1 ;;
   seaweedfs) conda_forge seaweedfs 4.18 weed ;;
   shellcheck) conda_forge shellcheck 0.11.0 shellcheck ;;
+  tree-sitter) tree_sitter tree-sitter==0.27.0 tree-sitter-rust==0.24.2 ;;
   vault) conda_forge vault 2.0.1 vault ;;
-  *) fail "unknown tool '$tool': choose from azurite, cargo-deny, cargo-machete, etcd36, etcd37, etcdctl, gcc-aarch64, gcc-x86_64,\
- helm, mdbook, moto, mypy, rclone, ruff, s3s, seaweedfs, shellcheck, vault" ;;
+  *) fail "unknown tool '$tool': choose from actionlint, azurite, cargo-deny, cargo-machete, etcd36, etcd37, etcdctl, gcc-aarch64,\
+ gcc-x86_64, helm, mdbook, moto, mypy, rclone, ruff, s3s, seaweedfs, shellcheck, tree-sitter, vault" ;;
   esac >&2
 done
 echo "$tools"
