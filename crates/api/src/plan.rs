@@ -44,7 +44,8 @@ impl Entry {
     pub fn numbered(&self) -> impl Iterator<Item = (Revision, u32, &Mutation)> {
         let is_plan = self.is_plan();
         let later_changes = if is_plan { (self.revisions_taken() - 1).max(0) } else { 0 };
-        let (mut revision, mut changes) = (Revision(self.revision.0.saturating_sub(later_changes)), 0);
+        let mut revision = Revision(self.revision.0.saturating_sub(later_changes));
+        let mut changes = 0;
         self.mutations.iter().map(move |mutation| {
             if !mutation.is_key_change() {
                 return (revision, 0, mutation);

@@ -64,7 +64,8 @@ impl Values {
     /// The versions must be those of the state `at`.
     pub async fn fetch(timeline: &Timeline, at: Moment, versions: impl Iterator<Item = &Version>) -> Result<Self> {
         let mut places: HashMap<_, _> = versions.map(|version| (version.position, None)).collect();
-        let (mut file, mut offset) = (BufWriter::new(tempfile::tempfile().map_err(in_temporary)?), 0);
+        let mut file = BufWriter::new(tempfile::tempfile().map_err(in_temporary)?);
+        let mut offset = 0;
         if !places.is_empty() {
             timeline.progress.begin("reading values");
             let consume = async |batch: Batch| {

@@ -32,7 +32,9 @@ impl EtcdImage {
     pub fn read(file: File, progress: &Progress) -> io::Result<Self> {
         let file = EtcdFile::open(file, "etcd's snapshot", false, progress).map_err(io::Error::other)?;
         progress.begin("reading etcd's snapshot");
-        let (mut leases, mut records, mut keys) = (BTreeMap::new(), BTreeMap::new(), HashMap::new());
+        let mut leases = BTreeMap::new();
+        let mut records = BTreeMap::new();
+        let mut keys = HashMap::new();
         let mut compact_revision = Revision(0);
         let revision = file.for_each(&mut |revision, _, mutation| {
             progress.add(mutation.payload_bytes());
@@ -58,7 +60,8 @@ impl EtcdImage {
         own: StateExport,
         mut visit: impl FnMut(Revision, Vec<Mutation>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (mut current, mut changes) = (own.revision.next(), self.outdated_keys(&own)?);
+        let mut current = own.revision.next();
+        let mut changes = self.outdated_keys(&own)?;
         // It keeps compacted rows from being deleted.
         drop(own);
         self.progress.begin("copying keys");
@@ -114,7 +117,8 @@ impl EtcdImage {
     /// because the result is logged.
     pub fn difference(mut self, own: &StateExport) -> io::Result<Option<String>> {
         self.progress.begin("comparing keys");
-        let (mut count, mut first) = (0, None);
+        let mut count = 0;
+        let mut first = None;
         own.for_each_value(|change| {
             if let RowMutation::Put { key, create_revision, version, lease, value, .. } = change.what
                 && own.is_live_at(&change, self.revision)
@@ -135,7 +139,8 @@ impl EtcdImage {
         })?;
         let missing = self.keys.values().map(|(revision, _)| (*revision, "is missing in netsy")).min();
         Ok(first.or(missing).map(|(revision, how)| {
-            let (at, count) = (self.revision, count + self.keys.len());
+            let at = self.revision;
+            let count = count + self.keys.len();
             format!("etcd and netsy differ in {count} of their keys at revision {at}: one with mod revision {revision} {how}")
         }))
     }

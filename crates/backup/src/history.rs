@@ -123,12 +123,16 @@ mod tests {
             Some(writer) => Mutation::from(Record { name: Writer::RECORD, value: &writer.encode() }),
             None => Mutation::Delete { key: "writer".into() },
         };
-        let (position, index, term, time) = (Position(1), LogIndex(1), Term(1), UnixMillis(0));
+        let position = Position(1);
+        let index = LogIndex(1);
+        let term = Term(1);
+        let time = UnixMillis(0);
         Row { position, index, term, time, revision: Revision(revision), sub: 0, mutation }
     }
 
     fn writers(causes: &mut Causes, batch: Batch) -> Vec<Writer> {
-        let (rows, mut found) = (causes.rows_of(batch), vec![]);
+        let rows = causes.rows_of(batch);
+        let mut found = vec![];
         let visited = causes.each_change(&rows, |_, _, cause| {
             found.push(cause.writer.clone());
             Ok(())
@@ -139,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_writer_holds_across_batches_but_not_across_a_gap_or_below_a_compaction() {
-        let (alice, bob) = (Writer::User("alice".into()), Writer::User("bob".into()));
+        let alice = Writer::User("alice".into());
+        let bob = Writer::User("bob".into());
         let mut causes = Causes { writers_from: Revision(6), ..Causes::default() };
         // The record of revision 3's writer is gone.
         let snapshot = vec![row(2, Some(&alice)), row(3, None), row(5, Some(&bob)), row(6, None)];

@@ -87,8 +87,9 @@ impl State {
         self.key_changes += u64::from(row.mutation.is_key_change());
         match row.mutation {
             Mutation::Put { ref key, ref value, create_revision, version, lease } if key.starts_with(prefix) => {
-                let (position, mod_revision, value_hash) =
-                    (row.position, row.revision, xxhash_rust::xxh3::xxh3_128(value));
+                let position = row.position;
+                let mod_revision = row.revision;
+                let value_hash = xxhash_rust::xxh3::xxh3_128(value);
                 let version = Version { position, value_hash, create_revision, mod_revision, version, lease };
                 self.keys.insert(key[..].into(), version);
             }

@@ -54,7 +54,8 @@ pub async fn verify(timeline: &Timeline) -> Result<Verified> {
 
 /// Runs a scan through the state machine. Also returns the number of keys at its end.
 async fn load<T>(timeline: &Timeline, produce: impl AsyncFnOnce(Output) -> Result<T>) -> Result<(T, usize)> {
-    let (mut replica, rejected) = (Replica::new(), |error| Error::unusable(timeline.name(), error));
+    let mut replica = Replica::new();
+    let rejected = |error| Error::unusable(timeline.name(), error);
     let produced = scan(&timeline.progress, produce, async |batch| replica.take(batch).map_err(rejected)).await?;
     replica.finish_load().map_err(rejected)?;
     Ok((produced, replica.live_key_count()))
@@ -63,12 +64,14 @@ async fn load<T>(timeline: &Timeline, produce: impl AsyncFnOnce(Output) -> Resul
 /// Reads each part once, and continues past damaged ones.
 async fn check_parts(timeline: &Timeline) -> Result<()> {
     timeline.progress.begin("reading snapshots");
-    let (mut seen, mut missing) = (HashSet::new(), vec![]);
+    let mut seen = HashSet::new();
+    let mut missing = vec![];
     for snapshot in timeline.catalog().await?.bases.into_iter().flatten() {
         let mut unread = SnapshotManifest::clone(&snapshot);
         unread.parts.retain(|part| seen.insert(part.key.clone()));
         while !unread.parts.is_empty() {
-            let (mut parts, mut read) = (load_snapshot(timeline.log.bucket().clone(), &unread), 0);
+            let mut parts = load_snapshot(timeline.log.bucket().clone(), &unread);
+            let mut read = 0;
             while let Some(part) = parts.next().await {
                 read += 1;
                 match part {

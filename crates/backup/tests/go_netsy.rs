@@ -24,7 +24,9 @@ fn records() -> Vec<Record> {
     // Key, create revision, version and lease. Version 0 deletes.
     let changes = [("_netsy", 1, 1, 0), ("a", 2, 1, 0), ("b", 3, 1, 0), ("a", 2, 2, 9), ("b", 3, 0, 0), ("c", 6, 1, 0)];
     let record = |((key, create_revision, version, lease), revision): ((&'static str, _, _, _), i64)| {
-        let (key, value, deleted) = (key.into(), revision.to_string().into(), version == 0);
+        let key = key.into();
+        let value = revision.to_string().into();
+        let deleted = version == 0;
         Record { revision, key, value, deleted, create_revision, version, lease, ..Default::default() }
     };
     changes.into_iter().zip(1..).map(record).collect()
@@ -33,11 +35,13 @@ fn records() -> Vec<Record> {
 async fn restore(objects: &[(&str, &[u8])]) -> netsy_backup::Result<(Restored, State)> {
     let directory = tempfile::tempdir().unwrap();
     let open = async |name: &Path| netsy_objects::open(&StorageConfig::file(name)).await.unwrap().data;
-    let (old, new) = (open(&directory.path().join("old")).await, open(&directory.path().join("new")).await);
+    let old = open(&directory.path().join("old")).await;
+    let new = open(&directory.path().join("new")).await;
     for (key, bytes) in objects {
         old.create(key, bytes.to_vec().into()).await.unwrap();
     }
-    let (progress, options) = (Progress::default(), RestoreOptions { point: Point::Latest, bump_revision: None });
+    let progress = Progress::default();
+    let options = RestoreOptions { point: Point::Latest, bump_revision: None };
     let target =
         Target::open(new.clone(), ClusterSettings { cluster_id: "new".into(), quorum: -1, copies_min: 2 }).await?;
     let restored = target.restore(&Source::in_bucket(old, &progress).await?, options, &progress).await?;

@@ -32,7 +32,8 @@ struct Log {
 impl Log {
     /// Step `n`, from 1, is one entry in its own chunk, written at minute `n`.
     async fn of(steps: &[Step]) -> Self {
-        let (directory, start) = (tempfile::tempdir().unwrap(), now().0 - 3_600_000);
+        let directory = tempfile::tempdir().unwrap();
+        let start = now().0 - 3_600_000;
         let bucket = netsy_objects::open(&StorageConfig::file(directory.path())).await.unwrap().data;
         let mut revision = Revision(1);
         for (number, step) in (1u64..).zip(steps) {
@@ -44,12 +45,14 @@ impl Log {
                 }
                 Put => {
                     revision = revision.next();
-                    let (key, value) = (number.to_string().into(), "".into());
+                    let key = number.to_string().into();
+                    let value = "".into();
                     Mutation::Put { key, value, create_revision: revision, version: 1, lease: LeaseId(0) }
                 }
                 Compact(to) => Mutation::Compact { revision: Revision(to) },
             };
-            let (index, time) = (LogIndex(number), UnixMillis(start + number as i64 * 60_000));
+            let index = LogIndex(number);
+            let time = UnixMillis(start + number as i64 * 60_000);
             let entry = Entry { index, term: Term(1), time, revision, mutations: vec![mutation] };
             append(&bucket, "live", entry).await;
         }

@@ -8,12 +8,16 @@ use netsy_objects::StorageConfig;
 
 /// The revision at `minute` of a log that began an hour ago, and has one put at each of `minutes`.
 async fn revision_at(minutes: &[i64], minute: i64) -> Result<i64, Error> {
-    let (directory, start) = (tempfile::tempdir().unwrap(), now().0 - 3_600_000);
+    let directory = tempfile::tempdir().unwrap();
+    let start = now().0 - 3_600_000;
     let time = |minute: i64| UnixMillis(start + minute * 60_000);
     let bucket = netsy_objects::open(&StorageConfig::file(directory.path())).await.unwrap().data;
     for (number, minute) in (1u64..).zip(minutes) {
-        let (index, revision, time) = (LogIndex(number), Revision(number as i64 + 1), time(*minute));
-        let (key, value) = (number.to_string().into(), "".into());
+        let index = LogIndex(number);
+        let revision = Revision(number as i64 + 1);
+        let time = time(*minute);
+        let key = number.to_string().into();
+        let value = "".into();
         let put = Mutation::Put { key, value, create_revision: revision, version: 1, lease: LeaseId(0) };
         let entry = Entry { index, term: Term(1), time, revision, mutations: vec![put] };
         append(&bucket, "clocks", entry).await;

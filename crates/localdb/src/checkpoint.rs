@@ -81,7 +81,8 @@ impl Checkpointer {
             requests: Mutex::new(Requests::default()),
             requested: Condvar::new(),
         });
-        let (shared, path) = (Arc::clone(&state), database.to_path_buf());
+        let shared = Arc::clone(&state);
+        let path = database.to_path_buf();
         let thread = std::thread::Builder::new()
             .name("db-checkpoint".to_string())
             .spawn(move || run(&shared, &path))
@@ -310,11 +311,13 @@ mod tests {
     fn overlapping_readers_do_not_prevent_a_wal_reset() {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
-        let (over, began) = (AtomicBool::new(false), Instant::now());
+        let over = AtomicBool::new(false);
+        let began = Instant::now();
         let (reads, reading) = std::sync::mpsc::channel();
         let mut value = vec![1; CHECKPOINT_FRAMES as usize / 4 * PAGE_BYTES as usize];
         let (longest, last) = std::thread::scope(|scope| {
-            let (readers, over) = (&readers, &over);
+            let readers = &readers;
+            let over = &over;
             scope.spawn(move || {
                 let read = || {
                     let pooled = readers.acquire().expect("a connection");
@@ -333,9 +336,11 @@ mod tests {
                 }
             });
             reading.recv().expect("it reads");
-            let (mut longest, mut last) = (0, 0);
+            let mut longest = 0;
+            let mut last = 0;
             while last >= longest && last < 10 * READER_WAIT_FRAMES && writer.set_note("large", &value).is_ok() {
-                (longest, last) = (last, writer.wal_frames());
+                longest = last;
+                last = writer.wal_frames();
                 // SQLite does not rewrite an unchanged page.
                 value.iter_mut().for_each(|byte| *byte = !*byte);
             }

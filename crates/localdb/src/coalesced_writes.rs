@@ -138,7 +138,8 @@ unsafe fn flush_buffer(file: *mut ffi::sqlite3_file) -> c_int {
         if (*buffer).bytes.is_empty() {
             return ffi::SQLITE_OK;
         }
-        let (from, count) = ((*buffer).bytes.as_ptr(), (*buffer).bytes.len());
+        let from = (*buffer).bytes.as_ptr();
+        let count = (*buffer).bytes.len();
         let code = call_original!(file, xWrite, from.cast(), count as c_int, (*buffer).at);
         if code == ffi::SQLITE_OK {
             (*buffer).written.fetch_add(count as u64, Ordering::Relaxed);
@@ -161,7 +162,8 @@ macro_rules! after_flush {
 unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, from: *const c_void, count: c_int, at: i64) -> c_int {
     // SAFETY: SQLite passes an open file, as it does to every method below, and `count` bytes, at least one.
     unsafe {
-        let (buffer, bytes) = (buffer(file), std::slice::from_raw_parts(from.cast::<u8>(), count as usize));
+        let buffer = buffer(file);
+        let bytes = std::slice::from_raw_parts(from.cast::<u8>(), count as usize);
         let follows = (*buffer).at + (*buffer).bytes.len() as i64 == at;
         if !follows || (*buffer).bytes.len() + bytes.len() > BUFFER_BYTES_MAX {
             let code = flush_buffer(file);
@@ -181,7 +183,8 @@ unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, to: *mut c_void, count: 
     // SAFETY: as in `write`.
     unsafe {
         let buffer = buffer(file);
-        let (from, end) = ((*buffer).at, (*buffer).at + (*buffer).bytes.len() as i64);
+        let from = (*buffer).at;
+        let end = (*buffer).at + (*buffer).bytes.len() as i64;
         // Flush only for an overlapping read. SQLite also reads during a rollback, when the buffer must not be written.
         if at + i64::from(count) <= from || end <= at {
             return call_original!(file, xRead, to, count, at);
@@ -298,7 +301,8 @@ pub(crate) mod tests {
              INSERT INTO t SELECT n, randomblob(4000) FROM c",
         )
         .expect("filled");
-        let (writes, pages) = (WRITES.load(Ordering::Relaxed), 1000);
+        let writes = WRITES.load(Ordering::Relaxed);
+        let pages = 1000;
         assert!(writes < pages / 10, "{writes} writes");
         // Update scattered pages, and read them on this connection before the commit.
         conn.execute_batch("BEGIN; UPDATE t SET x = 'changed' WHERE n % 100 = 7").expect("changed");

@@ -104,7 +104,9 @@ mod tests {
         let (mut db, _readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("c")).expect("open");
         let entries = [1, 2, 3].map(|n| {
             let mutations = vec![Mutation::Compact { revision: Revision(1) }];
-            let (index, term, time) = (LogIndex(n), Term(1), UnixMillis(0));
+            let index = LogIndex(n);
+            let term = Term(1);
+            let time = UnixMillis(0);
             (Position(n), Arc::new(Entry { index, term, time, revision: Revision(1), mutations }))
         });
         db.commit(&Batch { entries: &entries, ..Batch::default() }).expect("commit");

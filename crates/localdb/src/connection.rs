@@ -212,7 +212,8 @@ pub(crate) fn checkpoint_restart(conn: &Connection, timeout: Duration) -> rusqli
 
 /// Runs one checkpoint. The flag is true if it could not complete (`SQLITE_BUSY`).
 fn checkpoint(conn: &Connection, mode: std::ffi::c_int) -> rusqlite::Result<(Checkpointed, bool)> {
-    let (mut frames, mut done) = (0, 0);
+    let mut frames = 0;
+    let mut done = 0;
     // SAFETY: the handle is open; "main" is a C string; both ints outlive the call.
     let code = unsafe { ffi::sqlite3_wal_checkpoint_v2(conn.handle(), c"main".as_ptr(), mode, &mut frames, &mut done) };
     if code != ffi::SQLITE_OK && code != ffi::SQLITE_BUSY {

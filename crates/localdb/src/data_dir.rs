@@ -151,7 +151,8 @@ mod tests {
     #[test]
     fn a_database_is_never_left_without_its_wal() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (data, quarantine_dir) = (dir.path().join("data"), dir.path().join("aside"));
+        let data = dir.path().join("data");
+        let quarantine_dir = dir.path().join("aside");
         let open = || {
             let (_writer, _readers, identity) = LocalDb::open(&data, &OpenOptions::new("test")).expect("open");
             identity.incarnation

@@ -125,7 +125,8 @@ unsafe fn descriptor(system: &System, file: *mut ffi::sqlite3_file, path: &Path)
         return None;
     }
     // SAFETY: the file is open.
-    let (opened, named) = (unsafe { borrowed(fd) }.metadata().ok()?, path.metadata().ok()?);
+    let opened = unsafe { borrowed(fd) }.metadata().ok()?;
+    let named = path.metadata().ok()?;
     ((opened.dev(), opened.ino()) == (named.dev(), named.ino())).then_some(fd)
 }
 
@@ -221,7 +222,8 @@ mod tests {
             let path = directory.path().join("db");
             let conn = connection::open(&path, None, Role::Writer).expect("open");
             conn.execute_batch("CREATE TABLE t (x)").expect("commit");
-            let (synced, wal) = (SYNCED.take(), ("fdatasync", inode(directory.path().join("db-wal"))));
+            let synced = SYNCED.take();
+            let wal = ("fdatasync", inode(directory.path().join("db-wal")));
             assert!(synced.ends_with(&[wal, ("fsync", inode(directory.path())), wal]), "{synced:?}");
             connection::sync_database(&conn).expect("sync");
             assert_eq!(SYNCED.take(), [("fdatasync", inode(&path))]);

@@ -142,7 +142,8 @@ impl Readers {
     /// The wrapping sum of the checksums of the rows before `end`. It is derived from a total
     /// that the writer maintains in memory; none of those rows is read.
     pub fn row_digest_before(&self, end: Position) -> Result<u64, Error> {
-        let (pooled, shared) = (self.acquire()?, self.shared());
+        let pooled = self.acquire()?;
+        let shared = self.shared();
         let _no_deletions = shared.deleting.lock();
         let state = shared.inventory.read().state.clone();
         let mut digest = state.row_digest;

@@ -25,7 +25,8 @@ impl Readers {
     /// Does one short step. Returns whether to call it again at once.
     pub fn update_index_cache(&self) -> Result<bool, Error> {
         // The connection also keeps a restore from replacing the database.
-        let (pooled, shared) = (self.acquire()?, self.shared());
+        let pooled = self.acquire()?;
+        let shared = self.shared();
         let update = self.due_update(&shared.index_cache.lock());
         match update {
             Some(Update::Create) => {
@@ -42,7 +43,8 @@ impl Readers {
                 let committed = progress.visible_index.max(progress.partial_through);
                 let mut holds_no_lock = true;
                 let frame = self.confirming(|end| {
-                    let (mut frame, may_sleep) = (Frame::default(), std::mem::take(&mut holds_no_lock));
+                    let mut frame = Frame::default();
+                    let may_sleep = std::mem::take(&mut holds_no_lock);
                     self.walk(&pooled, cursor.after.next()..=end, false, |row, checksum| {
                         if row.head.index > committed {
                             return Ok(false);

@@ -60,7 +60,8 @@ impl Inventory {
             let (columns, checksum) = Columns::verified(row, false).map_err(|detail| Error::damaged(path, detail))?;
             tally.add(&columns, checksum);
         }
-        let (Tally { positions, digest, footprint }, expected) = (tally, state.row_digest);
+        let Tally { positions, digest, footprint } = tally;
+        let expected = state.row_digest;
         if digest != expected {
             let detail = format!("rows are missing or stale: their digest is {digest:016x}, expected {expected:016x}");
             return Err(Error::damaged(path, detail));
@@ -81,7 +82,8 @@ impl Inventory {
 
     /// Applies a committed transaction.
     pub(crate) fn advance(&mut self, state: State, deleted: &[Position]) {
-        let (before, after) = (self.state.end.position.0, state.end.position.0);
+        let before = self.state.end.position.0;
+        let after = state.end.position.0;
         self.positions.extend(before + 1..=after);
         for position in deleted.iter().map(|position| position.0).chain(after + 1..=before) {
             self.positions.remove(position);

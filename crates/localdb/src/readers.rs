@@ -95,7 +95,8 @@ impl Readers {
         }
         let pooled = self.acquire()?;
         self.confirming(|end| {
-            let (mut rows, mut bytes) = (Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut bytes = 0;
             self.walk(&pooled, after.next()..=end, true, |row, _| {
                 let row = row.to_row()?;
                 bytes += row.mutation.payload_bytes();
@@ -122,7 +123,8 @@ impl Readers {
             check_not_compacted()?;
             let mut entries: Vec<(Position, Entry)> = Vec::new();
             let first = self.search(conn, end, |row| row.index >= from)?.unwrap_or(end.next());
-            let (mut bytes, mut next) = (0, first);
+            let mut bytes = 0;
+            let mut next = first;
             self.walk(conn, first..=end, true, |row, _| {
                 let row = row.to_row()?;
                 let begins = entries.last().is_none_or(|(_, entry)| entry.index != row.index);
@@ -233,7 +235,9 @@ impl Readers {
         if lowest < 0 || highest == i64::MAX {
             return Err(self.damaged(format!("rows at positions {lowest} to {highest}")));
         }
-        let (mut low, mut high, mut found) = (1, end.0 + 1, None);
+        let mut low = 1;
+        let mut high = end.0 + 1;
+        let mut found = None;
         while low < high {
             let middle = low + (high - low) / 2;
             let mut probed = None;

@@ -152,7 +152,8 @@ impl Writer {
         let Restore { conn, path, partial_through, tally, runs, runs_written, syncs, file, .. } = restore;
         let mut state = self.state.clone();
         state.end = restore.end;
-        (state.row_digest, state.footprint) = (tally.digest, tally.footprint);
+        state.row_digest = tally.digest;
+        state.footprint = tally.footprint;
         state.progress = Progress { visible_index: end.visible_index, uploaded: end.uploaded, partial_through };
         state.amend(|ledger| ledger.runs = runs);
         let write = || {
@@ -227,7 +228,8 @@ impl Restore {
         let mut insert = self.conn.prepare_cached(INSERT).map_err(|e| self.failed(e))?;
         for row in rows {
             if row.position <= self.last || self.snapshot_done {
-                let (given, expected) = (row.position.0, self.last.next().0);
+                let given = row.position.0;
+                let expected = self.last.next().0;
                 return Err(Error::NotContiguous { what: "position", given, expected });
             }
             self.last = row.position;
@@ -246,7 +248,8 @@ impl Restore {
     /// Ends the snapshot's rows, and records the end and the term runs of the log that it covers. Entries may follow.
     pub fn end_snapshot(&mut self, end: LogEnd, runs: Vec<TermRun>) -> Result<(), Error> {
         if end.position < self.last || self.snapshot_done {
-            let (given, expected) = (end.position.0, self.last.0);
+            let given = end.position.0;
+            let expected = self.last.0;
             return Err(Error::NotContiguous { what: "position of the snapshot's end", given, expected });
         }
         self.snapshot_done = true;
@@ -266,7 +269,8 @@ impl Restore {
     /// Adds entries that follow the snapshot, or that start the log if there is no snapshot.
     pub fn push_entries(&mut self, entries: &[(Position, Arc<Entry>)]) -> Result<(), Error> {
         if self.last > self.end.position {
-            let (given, expected) = (self.last.0, self.end.position.0);
+            let given = self.last.0;
+            let expected = self.end.position.0;
             return Err(Error::NotContiguous { what: "position before the snapshot's end was given", given, expected });
         }
         let (end, runs) = check_contiguous(self.end, entries)?;
@@ -334,7 +338,9 @@ mod tests {
 
     fn entry(revision: i64) -> [(Position, Arc<Entry>); 1] {
         let mutations = vec![Mutation::Compact { revision: Revision(1) }];
-        let (index, term, time) = (LogIndex(1), Term(1), UnixMillis(0));
+        let index = LogIndex(1);
+        let term = Term(1);
+        let time = UnixMillis(0);
         [(Position(1), Arc::new(Entry { index, term, time, revision: Revision(revision), mutations }))]
     }
 

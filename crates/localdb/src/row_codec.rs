@@ -89,12 +89,16 @@ impl<'a> Columns<'a> {
     pub(crate) fn of(head: RowHead, mutation: &'a Mutation) -> Self {
         let mut key: Option<&[u8]> = None;
         let mut value: Option<&[u8]> = None;
-        let (mut create, mut version, mut lease) = (None::<i64>, None::<i64>, None::<i64>);
+        let mut create = None::<i64>;
+        let mut version = None::<i64>;
+        let mut lease = None::<i64>;
         let kind = match mutation {
             Mutation::Put { key: k, value: v, create_revision, version: n, lease: l } => {
                 key = Some(k);
                 value = Some(v);
-                (create, version, lease) = (Some(create_revision.0), Some(*n), Some(l.0));
+                create = Some(create_revision.0);
+                version = Some(*n);
+                lease = Some(l.0);
                 PUT
             }
             Mutation::Delete { key: k } => {
@@ -102,7 +106,8 @@ impl<'a> Columns<'a> {
                 DELETE
             }
             Mutation::LeaseGrant { id, ttl_seconds } => {
-                (version, lease) = (Some(*ttl_seconds), Some(id.0));
+                version = Some(*ttl_seconds);
+                lease = Some(id.0);
                 LEASE_GRANT
             }
             Mutation::LeaseRevoke { id } => {
@@ -110,7 +115,8 @@ impl<'a> Columns<'a> {
                 LEASE_REVOKE
             }
             Mutation::LeaseCheckpoint { id, remaining_seconds } => {
-                (version, lease) = (Some(*remaining_seconds), Some(id.0));
+                version = Some(*remaining_seconds);
+                lease = Some(id.0);
                 LEASE_CHECKPOINT
             }
             Mutation::Compact { revision } => {
@@ -118,8 +124,9 @@ impl<'a> Columns<'a> {
                 COMPACT
             }
             Mutation::Alarm { member_id, alarm, active } => {
-                (create, version, lease) =
-                    (Some(i64::from(*active)), Some(i64::from(*alarm as i32)), Some(*member_id as i64));
+                create = Some(i64::from(*active));
+                version = Some(i64::from(*alarm as i32));
+                lease = Some(*member_id as i64);
                 ALARM
             }
         };
@@ -172,7 +179,8 @@ impl<'a> Columns<'a> {
     /// Decodes and verifies a row; also returns its checksum.
     pub(crate) fn verified(row: &'a rusqlite::Row<'_>, with_value: bool) -> Result<(Self, u64), Damage> {
         let columns = Self::read(row, with_value)?;
-        let (of_row, of_value) = (number(row, 13)? as u64, number(row, 14)? as u64);
+        let of_row = number(row, 13)? as u64;
+        let of_value = number(row, 14)? as u64;
         if columns.checksum(of_value) != of_row {
             return Err(Damage::RowChecksum(columns.head.position));
         }
@@ -272,7 +280,9 @@ pub(crate) fn insert_entry(
     };
     let mut footprint = 0;
     for (place, (revision, sub, mutation)) in entry.numbered().enumerate() {
-        (head.position, head.revision, head.sub) = (Position(first.0 + place as u64), revision, sub);
+        head.position = Position(first.0 + place as u64);
+        head.revision = revision;
+        head.sub = sub;
         let columns = Columns::of(head, mutation);
         *digest = digest.wrapping_add(insert_row(insert, &columns)?);
         footprint += columns.footprint();

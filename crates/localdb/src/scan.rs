@@ -254,7 +254,8 @@ impl Readers {
         positions: std::ops::Range<u64>,
         send: &SyncSender<Result<Batch, Error>>,
     ) -> Result<bool, Error> {
-        let (mut first, last) = (Position(positions.start), Position(positions.end - 1));
+        let mut first = Position(positions.start);
+        let last = Position(positions.end - 1);
         let with_values = plan.values_after.is_some_and(|after| last > after);
         loop {
             let (batch, covered) = self.confirming(|end| {

@@ -107,7 +107,8 @@ impl StableScan {
         let (mut page, mut covered) = {
             let pooled = readers.acquire()?;
             readers.confirming(|end| {
-                let (mut page, through) = (Page::new(), end.min(*last));
+                let mut page = Page::new();
+                let through = end.min(*last);
                 let covered =
                     readers.walk(&pooled, first..=through, with_values, |row, sum| add(&mut page, row, sum))?;
                 Ok((page, covered))
@@ -165,7 +166,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("c")).expect("open");
         let entry = |n: u64| {
-            let (key, value) = (n.to_string().into(), vec![n as u8; 5_000].into());
+            let key = n.to_string().into();
+            let value = vec![n as u8; 5_000].into();
             let revision = Revision(n as i64 + 1);
             let mutations =
                 vec![Mutation::Put { key, value, create_revision: revision, version: 1, lease: LeaseId(0) }];

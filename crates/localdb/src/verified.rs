@@ -69,7 +69,8 @@ impl Readers {
         if first > last {
             return Ok(last);
         }
-        let (failed, damaged) = (|e| self.failed("reading rows from", e), |damage: Damage| self.damaged(damage));
+        let failed = |e| self.failed("reading rows from", e);
+        let damaged = |damage: Damage| self.damaged(damage);
         let mut select = conn.prepare_cached(if with_values { SELECT_VALUES } else { SELECT_KEYS }).map_err(failed)?;
         let mut rows = select.query([first.0 as i64, last.0 as i64]).map_err(failed)?;
         let mut found = Vec::new();
@@ -97,7 +98,8 @@ impl Readers {
         }
         let failed = |e| self.failed("reading a value from", e);
         let mut rows = select.query([position.0 as i64]).map_err(failed)?;
-        let (mut found, mut value) = (None, None);
+        let mut found = None;
+        let mut value = None;
         if let Some(row) = rows.next().map_err(failed)? {
             let [index, term, stored] = words(row).map_err(failed)?;
             let id = RowId { position, index: LogIndex(index), term: Term(term) };

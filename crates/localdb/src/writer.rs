@@ -126,7 +126,8 @@ impl Writer {
     /// the effect of a failed sync is unknown until a restart.
     pub fn commit(&mut self, batch: &Batch<'_>) -> Result<(), Error> {
         if batch.delete.len() > DELETE_ROWS_MAX {
-            let (what, given) = ("the number of rows to delete", batch.delete.len());
+            let what = "the number of rows to delete";
+            let given = batch.delete.len();
             return Err(Error::TooMany { what, given, max: DELETE_ROWS_MAX });
         }
         let (end, new_runs) = check_contiguous(self.state.end, batch.entries)?;
@@ -187,7 +188,8 @@ impl Writer {
             let detail = format!("no row after entry {index}, but the log ends at {}", self.state.end.index);
             return Err(shared.record_if_damage(Error::damaged(self.path(), detail)));
         };
-        let (mut revision, mut row_digest) = (self.state.end.revision, self.state.row_digest);
+        let mut revision = self.state.end.revision;
+        let mut row_digest = self.state.row_digest;
         let mut footprint = self.state.footprint;
         let tail = first..=self.state.end.position;
         let mut compaction: Option<(LogIndex, i64)> = None;
@@ -213,7 +215,8 @@ impl Writer {
             conn.execute("DELETE FROM rows WHERE position >= ?1", [first.0 as i64])?;
             conn.execute("DELETE FROM term_runs WHERE first_index > ?1", [index.0 as i64])?;
             state.end = LogEnd { index, term, position: Position(first.0 - 1), revision };
-            (state.row_digest, state.footprint) = (row_digest, footprint);
+            state.row_digest = row_digest;
+            state.footprint = footprint;
             state.amend(|ledger| ledger.runs.retain(|run| run.first_index <= index));
             Ok(())
         })
@@ -287,9 +290,11 @@ impl Writer {
         doing: &'static str,
         apply: impl FnOnce(&Connection, &mut State, &mut Vec<Position>) -> rusqlite::Result<()>,
     ) -> Result<(), Error> {
-        let (mut state, mut deleted) = (self.state.clone(), Vec::new());
+        let mut state = self.state.clone();
+        let mut deleted = Vec::new();
         state.commits += 1;
-        let (shared, mut is_logged) = (Arc::clone(&self.shared), false);
+        let shared = Arc::clone(&self.shared);
+        let mut is_logged = false;
         let committed = self.transaction(doing, |conn| {
             apply(conn, &mut state, &mut deleted)?;
             is_logged = !deleted.is_empty();
@@ -396,7 +401,8 @@ pub(crate) fn check_contiguous(
         let check = |what, given: u64, expected: u64, ok: bool| {
             if ok { Ok(()) } else { Err(Error::NotContiguous { what, given, expected }) }
         };
-        let (index, position) = (end.index.next(), end.position.next());
+        let index = end.index.next();
+        let position = end.position.next();
         check("index", entry.index.0, index.0, entry.index == index)?;
         check("position", first.0, position.0, *first == position)?;
         check("term", entry.term.0, end.term.0, entry.term >= end.term)?;
@@ -463,7 +469,8 @@ mod tests {
             version: index as i64,
             lease: LeaseId(0),
         }];
-        let (time, revision) = (UnixMillis(0), Revision(index as i64 + 1));
+        let time = UnixMillis(0);
+        let revision = Revision(index as i64 + 1);
         (Position(index), Arc::new(Entry { index: LogIndex(index), term: Term(1), time, revision, mutations }))
     }
 

@@ -27,7 +27,8 @@ fn entry(n: u64) -> (Position, Arc<Entry>) {
         version: 1,
         lease: LeaseId(0),
     };
-    let (index, term) = (LogIndex(n), Term(1 + n / 25));
+    let index = LogIndex(n);
+    let term = Term(1 + n / 25);
     (Position(n), Arc::new(Entry { index, term, time: UnixMillis(0), revision, mutations: vec![put] }))
 }
 
@@ -72,7 +73,8 @@ fn reads_are_right(readers: &Readers) -> bool {
 fn a_zeroed_or_stale_page_is_never_misread() {
     let (source, earlier) = filled();
     let intact = fs::read(source.path().join(DATABASE)).unwrap();
-    let (dir, mut detected) = (tempfile::tempdir().unwrap(), 0);
+    let dir = tempfile::tempdir().unwrap();
+    let mut detected = 0;
     let zeroes = [0; PAGE];
     let zeroed = (0..intact.len() / PAGE).map(|page| (page, &zeroes[..]));
     for (case, (page, content)) in zeroed.chain(earlier.chunks(PAGE).enumerate()).enumerate() {

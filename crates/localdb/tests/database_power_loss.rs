@@ -238,7 +238,8 @@ fn run_and_kill(role: &str, dir: &Path, round: u64, acks_min: u64) -> u64 {
     // Read on another thread, so that the timed kill can hit any point of the child's work.
     let (first_ack, seen) = std::sync::mpsc::channel();
     let reader = std::thread::spawn(move || {
-        let (mut last, mut count) = (0, 0);
+        let mut last = 0;
+        let mut count = 0;
         for line in BufReader::new(out).lines() {
             let Ok(line) = line else { break };
             if let Some(number) = line.strip_prefix("ack ").and_then(|text| text.parse().ok()) {

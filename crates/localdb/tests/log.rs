@@ -331,7 +331,8 @@ fn a_scan_returns_every_row_in_order() {
     }
     // An error from the callback ends the scan.
     let stopped = readers.scan::<Error>(ScanOptions::default(), |row| {
-        let (path, detail) = (Default::default(), "enough".to_string());
+        let path = Default::default();
+        let detail = "enough".to_string();
         if row.position.0 < 10 { Ok(()) } else { Err(Error::Damaged { path, detail }) }
     });
     assert!(matches!(stopped, Err(Error::Damaged { ref detail, .. }) if detail == "enough"));
@@ -458,7 +459,8 @@ fn the_footprint_is_close_to_the_pages_in_use() {
     for length in [10, 300, 1_500, 2_500, 4_200, 9_000, 70_000] {
         let dir = tempfile::tempdir().expect("a directory");
         let (mut writer, readers, _) = open(dir.path());
-        let (empty, value) = (readers.in_use_bytes().expect("size"), "v".repeat(length));
+        let empty = readers.in_use_bytes().expect("size");
+        let value = "v".repeat(length);
         let put = |n: u64| (Position(n), entry(n, 1, n as i64 + 1, vec![put(&n.to_string(), &value, n as i64 + 1)]));
         commit(&mut writer, &(1..=(1 << 20) / (length as u64 + 60)).map(put).collect::<Vec<_>>());
         let ratio = readers.footprint() as f64 / (readers.in_use_bytes().expect("size") - empty) as f64;
@@ -476,7 +478,8 @@ fn the_footprint_follows_every_change() {
         all
     };
     commit(&mut writer, &puts(1, 100));
-    let (full, delete) = (check(&readers), [9, 3, 4, 20].map(Position));
+    let full = check(&readers);
+    let delete = [9, 3, 4, 20].map(Position);
     let deleted = readers.footprint_of(delete.to_vec()).expect("footprint");
     writer.commit(&Batch { delete: &delete, ..Batch::default() }).expect("delete");
     assert_eq!(check(&readers), full - deleted);

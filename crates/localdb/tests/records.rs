@@ -14,7 +14,8 @@ fn record(name: &str, value: &str) -> Mutation {
 }
 
 fn put(key: &'static str, revision: i64) -> Mutation {
-    let (key, value) = (key.into(), "value".into());
+    let key = key.into();
+    let value = "value".into();
     Mutation::Put { key, value, create_revision: Revision(revision), version: 1, lease: LeaseId(0) }
 }
 
@@ -42,7 +43,9 @@ fn database(log: Vec<(i64, Mutation)>) -> (TempDir, Writer, Readers) {
     let directory = tempfile::tempdir().expect("a directory");
     let (mut writer, readers) = open(&directory);
     let entry = |(number, (revision, mutation))| {
-        let (index, revision, mutations) = (LogIndex(number), Revision(revision), vec![mutation]);
+        let index = LogIndex(number);
+        let revision = Revision(revision);
+        let mutations = vec![mutation];
         (Position(number), Arc::new(Entry { index, term: Term(1), time: UnixMillis(7), revision, mutations }))
     };
     let entries: Vec<_> = (1..).zip(log).map(entry).collect();
@@ -72,7 +75,8 @@ fn a_scan_without_values_returns_whole_records() {
     let (directory, writer, readers) = database(log("second"));
     drop((writer, readers));
     let (_writer, readers) = open(&directory);
-    let (mut others, mut puts) = (vec![], vec![]);
+    let mut others = vec![];
+    let mut puts = vec![];
     let scan = readers.scan(ScanOptions::default(), |row| {
         match row.what {
             RowMutation::Other(mutation) => others.push(mutation.clone()),

@@ -179,7 +179,9 @@ fn operations(store: &mut Store, keys: u64, value: &Bytes) {
     let compact = WriteRequest::Compact { revision: Revision(revision.0 - 1) };
     store.evaluate(Term(1), UnixMillis(1), &compact, &NoValues).expect("a compaction");
     store.set_visible(store.last_index());
-    let (mut steps, mut removed, mut longest) = (0, 0, 0.0_f64);
+    let mut steps = 0;
+    let mut removed = 0;
+    let mut longest = 0.0_f64;
     let started = Clock::now();
     loop {
         let step_started = Clock::now();
@@ -201,7 +203,9 @@ fn rebuild(keys: u64, config: StoreConfig) {
     let mut store = Store::new(config);
     for n in 0..keys {
         let key = key(n);
-        let (position, index, revision) = (Position(n + 1), netsy_api::ids::LogIndex(n + 1), Revision(n as i64 + 2));
+        let position = Position(n + 1);
+        let index = netsy_api::ids::LogIndex(n + 1);
+        let revision = Revision(n as i64 + 2);
         let what =
             RowMutation::Put { key: &key, create_revision: revision, version: 1, lease: netsy_api::ids::LeaseId(0) };
         let row = RowMeta { position, index, term: Term(1), time: UnixMillis(1), revision, sub: 0, what };

@@ -57,7 +57,8 @@ impl Store {
             effects.abort();
             return Err(ApplyError::RevisionMismatch { index: entry.index, expected, got: entry.revision });
         }
-        let (term, time) = (entry.term, entry.time);
+        let term = entry.term;
+        let time = entry.time;
         let done = effects.commit(term, time, Some(entry));
         Ok(Applied { first_position: done.first_position, events: done.events })
     }
@@ -141,7 +142,8 @@ fn apply_one(effects: &mut Effects<'_>, mutation: &Mutation) -> Result<(), Strin
             effects.checkpoint(*id, *remaining_seconds);
         }
         Mutation::Compact { revision } => {
-            let (compact, head) = (effects.store.head.compact, effects.store.head.revision);
+            let compact = effects.store.head.compact;
+            let head = effects.store.head.revision;
             if *revision <= compact || *revision > head || *revision < Revision(0) {
                 return Err(format!("a compaction to {revision}, expected a revision between {compact} and {head}"));
             }

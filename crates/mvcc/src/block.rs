@@ -253,7 +253,8 @@ impl<T> Block<T> {
             ends.push(suffixes.len() as u32);
         }
         suffixes.shrink_to_fit();
-        (self.suffixes, self.ends) = (suffixes, ends);
+        self.suffixes = suffixes;
+        self.ends = ends;
     }
 }
 
@@ -268,7 +269,8 @@ mod tests {
 
     #[test]
     fn matches_a_map_model() {
-        let (mut block, mut map) = (Block::new(), BTreeMap::new());
+        let mut block = Block::new();
+        let mut map = BTreeMap::new();
         let mut random = 7u32;
         for round in 0..3_000u32 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

@@ -79,7 +79,8 @@ impl Store {
 
     /// Takes the lease, alarm, compaction and system record rows that a compacted entry superseded.
     fn take_dead_rows(&mut self, budget: usize, logged: LogIndex, removed: &mut Vec<Position>) {
-        let (revision, by) = (self.compaction.finished, self.visible.index.min(logged));
+        let revision = self.compaction.finished;
+        let by = self.visible.index.min(logged);
         for rows in [&mut self.dead_rows, &mut self.writer.dead_rows] {
             while let Some(dead) = rows.front()
                 && dead.revision <= revision

@@ -137,13 +137,15 @@ impl<'a> Effects<'a> {
             // Nothing reads a copy of etcd yet, so the value is needed only until its own row is stored.
             store.cache.supersede(version.slot, position, position);
         }
-        let (mut create, mut times) = (version.create, version.version);
+        let mut create = version.create;
+        let mut times = version.version;
         let before = store.index.push(&key, version, |version, before| {
             if let Some(before) = before.filter(|b| b.is_live()) {
                 version.create = before.create;
                 version.version = before.version.saturating_add(1);
             }
-            (create, times) = (version.create, version.version);
+            create = version.create;
+            times = version.version;
         });
         let before = before.filter(Version::is_live);
         if let Some(before) = &before {

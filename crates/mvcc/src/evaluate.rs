@@ -51,7 +51,8 @@ impl Store {
         if outcome.is_ok() && allowance.is_exceeded {
             drop(outcome);
             effects.abort();
-            (effects, allowance) = (Effects::new(self, 0, bytes_max).by(writer), Allowance::UNLIMITED);
+            effects = Effects::new(self, 0, bytes_max).by(writer);
+            allowance = Allowance::UNLIMITED;
             outcome = run(&mut effects, request, values, &mut allowance);
         }
         match outcome.and_then(|outcome| effects.check_quotas().map(|()| outcome)) {
@@ -169,7 +170,8 @@ fn run(
 /// Executes a put whose lease the caller has validated.
 pub(crate) fn put(effects: &mut Effects<'_>, put: &PutRequest, values: &dyn ValueSource) -> Result<(), Error> {
     let store = &*effects.store;
-    let (mut lease, mut kept) = (LeaseId(put.lease), None);
+    let mut lease = LeaseId(put.lease);
+    let mut kept = None;
     if put.ignore_value || put.ignore_lease {
         let before = store.head_version(&put.key).ok_or(Error::KeyNotFound)?;
         if put.ignore_lease {
@@ -213,7 +215,8 @@ pub(crate) fn delete_range(
         }
     };
     effects.check_deletes(&keys)?;
-    let (mut deleted, mut prevs) = (0, Vec::new());
+    let mut deleted = 0;
+    let mut prevs = Vec::new();
     for key in keys {
         if effects.delete(key)? {
             deleted += 1;

@@ -316,7 +316,8 @@ impl KeyIndex {
     ) -> Option<Version> {
         let Some(place) = self.place(key) else {
             finish(&mut version, None);
-            let (mut leaf, mut leaves) = (Leaf::new(), Block::new());
+            let mut leaf = Leaf::new();
+            let mut leaves = Block::new();
             leaf.insert(0, key, version);
             leaves.insert(0, key, leaf);
             self.branches.push(Branch { start: Box::default(), leaves });
@@ -397,7 +398,8 @@ impl KeyIndex {
     fn merge_or_remove_leaf(&mut self, place: LeafLocation) {
         let Some(branch) = self.branches.get_mut(place.branch) else { return };
         let leaf_len = |at: usize| branch.leaves.item(at).map_or(usize::MAX, |leaf| leaf.len());
-        let (here, next) = (leaf_len(place.leaf), leaf_len(place.leaf + 1));
+        let here = leaf_len(place.leaf);
+        let next = leaf_len(place.leaf + 1);
         if here == 0 {
             branch.leaves.remove(place.leaf);
             if branch.leaves.len() == 0 {
@@ -452,7 +454,8 @@ impl KeyIndex {
             if stop < leaf.len() {
                 return None;
             }
-            (place, start) = (self.next_leaf(place)?, 0);
+            place = self.next_leaf(place)?;
+            start = 0;
         }
     }
 
@@ -467,7 +470,8 @@ impl KeyIndex {
         mut dropped: impl FnMut(&Version),
     ) -> Option<Box<[u8]>> {
         let mut next = from.to_vec();
-        let (mut scanned, mut versions) = (0, 0);
+        let mut scanned = 0;
+        let mut versions = 0;
         loop {
             let mut place = self.place(&next)?;
             let leaf = self.leaf(place)?;
@@ -534,7 +538,8 @@ mod tests {
         assert_eq!(index.len(), map.len());
         let starts: Vec<&[u8]> = index.branches.iter().map(|b| &*b.start).collect();
         assert!(starts.is_sorted_by(|a, b| a < b), "{starts:?}");
-        let (start, end) = (random.key(keys), random.key(keys));
+        let start = random.key(keys);
+        let end = random.key(keys);
         let end = match random.below(4) {
             0 => vec![0],
             1 => vec![],
@@ -557,7 +562,8 @@ mod tests {
             let age = [0, 10, newest][random.below(3) as usize];
             let at = Revision(newest - random.below(age as u64 + 1) as i64).max(floor);
             let exists = |key: &[u8]| map[key].iter().rfind(|v| v.main <= at).is_some_and(Version::is_live);
-            let (mut counted, mut after) = (0, after);
+            let mut counted = 0;
+            let mut after = after;
             loop {
                 let step = index.count(&range, after.as_deref(), at, 5);
                 counted += step.keys;
@@ -592,14 +598,17 @@ mod tests {
     #[test]
     fn matches_a_model_of_version_lists() {
         for seed in 0..8 {
-            let (mut index, mut map, mut random) = (KeyIndex::default(), Map::new(), Random(seed));
+            let mut index = KeyIndex::default();
+            let mut map = Map::new();
+            let mut random = Random(seed);
             // Few keys give long histories, and many give a deep tree. Keys are deleted and recreated.
             let keys = [20, 200, 2_000, 8_000][seed as usize % 4];
             let mut compacted = Revision(0);
             for n in 1..8_000u64 {
                 let key =
                     if seed >= 4 && n < 3_000 { format!("/in/order/{n:06}").into_bytes() } else { random.key(keys) };
-                let (position, main) = (Position(n), Revision(n as i64));
+                let position = Position(n);
+                let main = Revision(n as i64);
                 match random.below(10) {
                     0 => {
                         let popped = index.pop(&key).map(|(v, before)| (v.position, before.map(|b| b.position)));
@@ -624,7 +633,8 @@ mod tests {
                 if n % 1_500 == 0 {
                     let floor = Revision(random.below(n) as i64);
                     compacted = compacted.max(floor);
-                    let (mut next, mut dropped) = (Some(Box::<[u8]>::default()), Vec::new());
+                    let mut next = Some(Box::<[u8]>::default());
+                    let mut dropped = Vec::new();
                     while let Some(from) = next {
                         let before = dropped.len();
                         next = index.compact(&from, 7, floor, |v| dropped.push(v.position));

@@ -97,7 +97,10 @@ mod tests {
         };
         let mut stores = [Store::new(StoreConfig::default()), Store::new(StoreConfig::default())];
         let timers = stores[0].lease_timers();
-        let (mut now_ms, mut fast, mut resets, mut expired) = (0, 0, 0, 0);
+        let mut now_ms = 0;
+        let mut fast = 0;
+        let mut resets = 0;
+        let mut expired = 0;
         for _ in 0..20_000 {
             now_ms += below(40_000);
             let id = LeaseId(1 + below(3) as i64);

@@ -41,7 +41,8 @@ impl Store {
         if lease.deadline_ms.is_some_and(|deadline| deadline <= now_ms) && !self.lessor.is_new(id) {
             return Renewal::Expiring;
         }
-        let (ttl_seconds, reset_checkpoint) = (lease.ttl_seconds, lease.remaining_seconds > 0);
+        let ttl_seconds = lease.ttl_seconds;
+        let reset_checkpoint = lease.remaining_seconds > 0;
         self.lessor.extend(id, ttl_seconds, now_ms);
         self.lessor.open_timer(id, self.head.index);
         Renewal::Renewed { ttl_seconds, reset_checkpoint }

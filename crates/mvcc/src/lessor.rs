@@ -127,7 +127,8 @@ impl Lessor {
     /// Restores the revoked lease when entry `by` is rolled back.
     pub(crate) fn restore_revoked(&mut self, id: LeaseId, by: LogIndex) {
         if let Some(mut lease) = self.revoked.remove(&(id, by)) {
-            let (deadline, checkpoint) = (lease.deadline_ms.take(), lease.checkpoint_due_ms.take());
+            let deadline = lease.deadline_ms.take();
+            let checkpoint = lease.checkpoint_due_ms.take();
             lease.due_ms = None;
             self.leases.insert(id, lease);
             self.set_deadline(id, deadline, checkpoint);
@@ -269,12 +270,15 @@ impl Lessor {
 
     /// Clears all deadlines, because this node is no longer Primary.
     pub(crate) fn forget_deadlines(&mut self) {
-        (self.visible_at_last_check, self.check) = (None, None);
+        self.visible_at_last_check = None;
+        self.check = None;
         self.timers.close_all();
         self.due.clear();
         self.checkpoint_due.clear();
         for lease in self.leases.values_mut().chain(self.revoked.values_mut()) {
-            (lease.deadline_ms, lease.due_ms, lease.checkpoint_due_ms) = (None, None, None);
+            lease.deadline_ms = None;
+            lease.due_ms = None;
+            lease.checkpoint_due_ms = None;
         }
     }
 
@@ -287,7 +291,8 @@ impl Lessor {
         // A grant that becomes visible later in this check is still new at the next one.
         let (_, visible) = *self.check.insert(self.check.filter(|(at, _)| *at == now_ms).unwrap_or((now_ms, visible)));
         let again = now_ms.saturating_add(EXPIRE_RETRY_MS);
-        let (mut over, mut last) = (Vec::new(), None);
+        let mut over = Vec::new();
+        let mut last = None;
         while over.len() < max {
             // An extended lease is due again at once if the clock has saturated.
             let Some((_, id)) = self.due.first().copied().filter(|next| next.0 <= now_ms && Some(*next) > last) else {
@@ -315,7 +320,8 @@ impl Lessor {
     /// Up to `max` leases that are due for a checkpoint.
     pub(crate) fn due_checkpoints(&mut self, now_ms: u64, max: usize) -> Vec<LeaseId> {
         let again = now_ms.saturating_add(CHECKPOINT_INTERVAL_MS);
-        let (mut due, mut last) = (Vec::new(), None);
+        let mut due = Vec::new();
+        let mut last = None;
         // A lease is due again at once if the clock has saturated.
         while due.len() < max
             && let Some((_, id)) =

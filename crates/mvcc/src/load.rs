@@ -142,7 +142,8 @@ impl Store {
             ));
         }
         let mut new = Version::put(row.position, row.revision, lease);
-        (new.create, new.version) = (create, version);
+        new.create = create;
+        new.version = version;
         if let Some(value) = value
             && (value.is_empty() || self.cache.has_space(value.len()))
         {
@@ -151,7 +152,8 @@ impl Store {
         if let Some(before) = self.index.push(key, new, |_, _| {}) {
             // Compaction removes only a key's oldest rows, so the remaining versions must be consecutive. A
             // migration that copies etcd again continues after a tombstone with a version from before this revision.
-            let (follows, is_live) = (before.version + 1, before.is_live());
+            let follows = before.version + 1;
+            let is_live = before.is_live();
             let is_copied = !is_live && create < row.revision;
             if (version != follows && !is_copied) || (is_live && create != before.create) {
                 self.index.pop(key);

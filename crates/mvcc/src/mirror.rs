@@ -97,7 +97,8 @@ impl Mirror<'_> {
 
     fn check_empty(&self) -> Result<(), MirrorError> {
         let store = &*self.store;
-        let (revision, leases) = (store.head.revision, store.lessor.len());
+        let revision = store.head.revision;
+        let leases = store.lessor.len();
         if revision > Revision(1) || leases > 0 || !store.head_records.is_unused() {
             let users = store.head_records.auth.user_names().count();
             return Err(MirrorError::NotEmpty { revision, leases, users });

@@ -32,7 +32,8 @@ impl Store {
     ) -> Result<(Evaluated, Vec<PlanConflict>), Error> {
         let WritePlanRequest { writes, skip_conflicts } = &plan.request;
         self.check_alarms_for(writes.iter().any(|write| !write.delete), !writes.is_empty())?;
-        let (mut accepted, mut conflicts) = (Vec::with_capacity(writes.len()), vec![]);
+        let mut accepted = Vec::with_capacity(writes.len());
+        let mut conflicts = vec![];
         for (index, write) in (0..).zip(writes) {
             match self.conflict(write, plan.put_bytes_max) {
                 Some(reason) => conflicts.push(PlanConflict { index, reason: reason.into() }),
@@ -79,7 +80,8 @@ fn run(effects: &mut Effects<'_>, writes: &[&PlannedWrite]) -> Result<(), Error>
     effects.begin_plan();
     for write in writes {
         // Copy the key and value, which are slices of a large receive buffer.
-        let (key, value) = (Bytes::copy_from_slice(&write.key), Bytes::copy_from_slice(&write.value));
+        let key = Bytes::copy_from_slice(&write.key);
+        let value = Bytes::copy_from_slice(&write.value);
         if write.delete {
             effects.delete(key)?;
         } else {

@@ -34,7 +34,8 @@ pub struct PrefixQuota {
 impl PrefixQuota {
     /// The length of the matching prefix of `key`, and how many of its bytes the pattern spells out.
     fn matches(&self, key: &[u8]) -> Option<(usize, usize)> {
-        let (mut rest, mut literal) = (key, 0);
+        let mut rest = key;
+        let mut literal = 0;
         for (at, part) in self.pattern.split('*').enumerate() {
             if at > 0 {
                 rest = &rest[rest.iter().position(|byte| *byte == b'/')?..];
@@ -225,7 +226,9 @@ impl Store {
                     self.index.get(key).and_then(|all| all.before(Position(position))).filter(|_| *version > 1);
                 let replaced_bytes =
                     replaced.and_then(|old| self.ledger.charges.get(&old.position)).map(|old| old.bytes);
-                let (pattern, key, bytes) = (account.quota.pattern.clone(), key.clone(), charge.bytes);
+                let pattern = account.quota.pattern.clone();
+                let key = key.clone();
+                let bytes = charge.bytes;
                 self.ledger.refused.push(RefusedPut { pattern, key, bytes, replaced_bytes, excess_bytes });
             }
         }

@@ -46,8 +46,10 @@ pub struct PrefixScan {
 impl PrefixScan {
     /// Counts the next `keys_budget` keys, at least one. Returns true at the end of the index.
     pub fn step(&mut self, store: &Store, keys_budget: usize) -> bool {
-        let (after, revision) = (self.after.take(), store.visible_revision());
-        let (mut head, mut counted) = (Vec::with_capacity(PREFIX_BYTES_MAX), 0);
+        let after = self.after.take();
+        let revision = store.visible_revision();
+        let mut head = Vec::with_capacity(PREFIX_BYTES_MAX);
+        let mut counted = 0;
         self.after = store.index.for_each(&KeyRange::new(&[], &[0]), after.as_deref(), |key, versions| {
             head.clear();
             for part in key.parts() {

@@ -193,7 +193,8 @@ impl RangeReader {
         }
         let after = self.after.take();
         let range = std::mem::replace(&mut self.range, KeyRange::new(&[], &[]));
-        let (mut cost, mut stopped_at) = (0, None);
+        let mut cost = 0;
+        let mut stopped_at = None;
         if self.collected < self.fetch {
             self.reserve(keys_budget);
             let mut chunk = BytesMut::new();
@@ -296,8 +297,13 @@ impl RangeReader {
     /// Starts again at the same revision if the result was discarded, and keeps all of it this time.
     pub(crate) fn restart_if_discarded(&mut self) {
         if self.discarded.take().is_some() {
-            (self.scanned, self.collected, self.count, self.key_bytes) = (0, 0, 0, 0);
-            (self.after, self.kept_bytes_max, self.done) = (None, usize::MAX, false);
+            self.scanned = 0;
+            self.collected = 0;
+            self.count = 0;
+            self.key_bytes = 0;
+            self.after = None;
+            self.kept_bytes_max = usize::MAX;
+            self.done = false;
         }
     }
 
@@ -425,7 +431,9 @@ mod tests {
 
     #[test]
     fn a_long_list_grows_in_proportion() {
-        let (mut len, mut capacity, mut copied) = (0, 0, 0);
+        let mut len = 0;
+        let mut capacity = 0;
+        let mut copied = 0;
         while len < 10_000_000 {
             if capacity - len < 512 {
                 copied += len;

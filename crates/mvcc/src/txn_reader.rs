@@ -48,7 +48,8 @@ impl TxnReader {
         let path = Compares { store, at, values, budget: &mut budget }.path(txn)?;
         let ops = branch(txn, &path, &mut 0);
         check_ops(ops, &path, &mut 1, (at, store.visible.compact), &|_| Ok(()))?;
-        let (mut ranges, mut lowest) = (Vec::with_capacity(ops.len()), at);
+        let mut ranges = Vec::with_capacity(ops.len());
+        let mut lowest = at;
         for op in ops {
             if let Some(Request::RequestRange(range)) = &op.request {
                 ranges.push(RangeReader::fixed(range, at, at)?);
@@ -58,7 +59,8 @@ impl TxnReader {
             }
         }
         let pin = Some(store.pins.pin(lowest));
-        let (succeeded, allowance) = (path.first().copied().unwrap_or(false), Allowance::new(&store.config));
+        let succeeded = path.first().copied().unwrap_or(false);
+        let allowance = Allowance::new(&store.config);
         Ok(Self { at, succeeded, ranges, next: 0, budget: budget.0, allowance, measured_bytes: 0, pin })
     }
 
@@ -86,7 +88,9 @@ impl TxnReader {
         if self.allowance.is_exceeded {
             self.ranges.iter_mut().for_each(RangeReader::restart_if_discarded);
             self.measured_bytes = self.allowance.total;
-            (self.next, self.budget, self.allowance) = (0, usize::MAX, Allowance::UNLIMITED);
+            self.next = 0;
+            self.budget = usize::MAX;
+            self.allowance = Allowance::UNLIMITED;
             return Ok(false);
         }
         self.pin = None;

@@ -198,7 +198,9 @@ impl Matcher {
             };
         }
         if let Some(group) = self.groups[at as usize].as_mut() {
-            (group.left, group.right, group.max_end) = (left, right, max_end);
+            group.left = left;
+            group.right = right;
+            group.max_end = max_end;
         }
     }
 

@@ -121,19 +121,24 @@ fn steps() -> impl Strategy<Value = Vec<(&'static str, (&'static str, &'static s
 proptest! {
     #[test]
     fn permissions_match_the_model(steps in steps()) {
-        let (mut h, mut model) = (enabled(), Model::new());
+        let mut h = enabled();
+        let mut model = Model::new();
         for (role, (key, end), kind, revokes) in steps {
-            let (before, readable_before) = (h.store.auth().clone(), permitted(&model, Type::Read));
+            let before = h.store.auth().clone();
+            let readable_before = permitted(&model, Type::Read);
             if let Some(((role, key, end), _)) = revokes.then(|| model.pop_first()).flatten() {
                 commit(&mut h, [revoke(role, key, end)]);
             } else {
                 model.insert((role, key, end), kind);
                 commit(&mut h, [grant(role, kind, key, end)]);
             }
-            let (auth, readable, writable) = (h.store.auth(), permitted(&model, Type::Read), permitted(&model, Type::Write));
+            let auth = h.store.auth();
+            let readable = permitted(&model, Type::Read);
+            let writable = permitted(&model, Type::Write);
             prop_assert_eq!(auth.keeps_read_access(&before, &alice()), readable_before.is_subset(&readable));
             for (key, end) in ranges() {
-                let (keys, delete) = (samples(key, end), WriteRequest::DeleteRange(common::delete(key, end)));
+                let keys = samples(key, end);
+                let delete = WriteRequest::DeleteRange(common::delete(key, end));
                 let read = auth.require_read(&alice(), key.as_bytes(), end.as_bytes());
                 prop_assert_eq!(read.is_ok(), keys.is_subset(&readable), "read {:?}", (key, end));
                 let write = h.store.authorize(&alice(), &delete);
@@ -201,7 +206,8 @@ fn a_token_is_valid_until_its_password_or_user_changes() {
 
 #[test]
 fn a_replica_applies_records_to_the_same_state() {
-    let (h, mut replica) = (history(), Store::new(StoreConfig::default()));
+    let h = history();
+    let mut replica = Store::new(StoreConfig::default());
     for entry in &h.entries {
         let events = replica.apply(entry.clone()).expect("apply").events;
         assert_eq!(events.len(), entry.mutations.iter().filter(|mutation| mutation.as_record().is_none()).count());
@@ -216,7 +222,8 @@ fn a_replica_applies_records_to_the_same_state() {
 #[test]
 fn a_pending_revocation_blocks_writes_until_it_is_rolled_back() {
     let mut h = history();
-    let (visible, before) = (h.store.last_index(), h.store.auth().clone());
+    let visible = h.store.last_index();
+    let before = h.store.auth().clone();
     let access = |store: &Store| {
         let write = store.authorize(&alice(), &WriteRequest::Put(put("a", "v")));
         (store.auth().require_read(&alice(), b"a", b"").is_ok(), write.is_ok())
@@ -313,7 +320,8 @@ fn fuzz_record_values() {
         Some([&[NAMES.iter().position(|name| *name == record.name)? as u8], record.value].concat())
     };
     let corpus: Vec<_> = records.filter_map(tagged).collect();
-    let (last, before) = (h.entries.last().expect("an entry").clone(), store.auth().clone());
+    let last = h.entries.last().expect("an entry").clone();
+    let before = store.auth().clone();
     netsy_fuzz::run("record values", &corpus, 5_000, |input| {
         let Some((kind, value)) = input.split_first() else { return Verdict::Refused };
         // The first record is valid, so a refusal has something to undo.

@@ -64,7 +64,8 @@ fn any_change() -> impl Strategy<Value = [usize; 5]> {
 
 fn change([kind, first, second, key, end]: [usize; 5]) -> AuthChange {
     let [name, role] = [first, second].map(|at| ["a", "a/1", "b"][at].to_owned());
-    let (key, end) = (["k", "l"][key], ["", "m", "n"][end]);
+    let key = ["k", "l"][key];
+    let end = ["", "m", "n"][end];
     match kind {
         0..3 => AuthChange::AddUser { name, password_hash: Some("hash".into()) },
         3 => AuthChange::DeleteUser { name },
@@ -86,7 +87,8 @@ proptest! {
     fn both_formats_give_the_same_state_however_many_rows_are_deleted(
         steps in prop::collection::vec((any_change(), prop::bool::weighted(0.6), 0..4_usize, any::<bool>()), 1..80),
     ) {
-        let (mut inline, mut h) = (Harness::default(), Harness::default());
+        let mut inline = Harness::default();
+        let mut h = Harness::default();
         for (numbers, per_grant, deleted, restarts) in steps {
             let change = change(numbers);
             let format = if per_grant { RecordFormat::PerGrant } else { RecordFormat::Inline };
@@ -136,7 +138,8 @@ fn the_conversion_of_an_imported_role_keeps_repeated_ranges() {
     let mut h = Harness::default();
     let permissions = [0, 1].map(|perm_type| Permission { perm_type, key: "a".into(), range_end: "b".into() });
     let value = record::Role { create_revision: 1, permissions: permissions.to_vec() }.encode_to_vec();
-    let (index, revision) = (LogIndex(1), h.store.head_revision());
+    let index = LogIndex(1);
+    let revision = h.store.head_revision();
     let mutations = vec![Record { name: b"role/app", value: &value }.into()];
     h.store.apply(Arc::new(Entry { index, term: h.term, time: UnixMillis(7), revision, mutations })).expect("apply");
     commit(&mut h, &grant("app", 0, "c", ""), RecordFormat::PerGrant).expect("a valid change");

@@ -51,7 +51,8 @@ fn a_rollback_undoes_everything_except_visible_entries() {
     h.write(grant(1, 60, 0)).unwrap();
     h.write(WriteRequest::Put(PutRequest { lease: 1, ..put("a", "1") })).unwrap();
     h.write(alarm(AlarmKind::NoSpace, true)).unwrap();
-    let (index, position) = (h.store.last_index(), h.store.next_position());
+    let index = h.store.last_index();
+    let position = h.store.next_position();
     h.evaluate(&alarm(AlarmKind::NoSpace, false)).unwrap();
     h.evaluate(&WriteRequest::Put(put("a", "2"))).unwrap();
     h.evaluate(&checkpoint(&[1], 30_000)).unwrap();
@@ -259,7 +260,8 @@ fn a_key_of_many_versions_is_compacted_in_several_steps() {
         h.put("a", "value");
     }
     h.compact(10_001).unwrap();
-    let (mut removed, mut most) = (0, 0);
+    let mut removed = 0;
+    let mut most = 0;
     loop {
         let step = h.store.compact_index(1_000, Revision(i64::MAX), LogIndex(u64::MAX));
         removed += step.removed.len();
@@ -632,7 +634,8 @@ fn a_transaction_over_its_scan_limit_is_refused_before_its_result_is_built() {
 #[test]
 fn a_transaction_that_is_measured_first_has_the_same_result_and_effects() {
     for ranges in [1, 2, 3, 10] {
-        let (mut measured, mut direct) = (with_long_keys(5_000), with_long_keys(1_000_000));
+        let mut measured = with_long_keys(5_000);
+        let mut direct = with_long_keys(1_000_000);
         let reads = vec![op_range("k", "l"); ranges];
         let read = txn(vec![], reads.clone(), vec![]);
         for step in [1, 7, 512] {

@@ -32,7 +32,9 @@ fn enter(h: &mut Harness, state: State) -> Result<(), MirrorError> {
 }
 
 fn put_at(revision: i64, created: i64, version: i64) -> Step {
-    let (key, value, create_revision) = ("key".into(), "value".into(), Revision(created));
+    let key = "key".into();
+    let value = "value".into();
+    let create_revision = Revision(created);
     Step::Revision(Revision(revision), vec![Mutation::Put { key, value, create_revision, version, lease: LEASE }])
 }
 
@@ -99,7 +101,8 @@ fn only_a_copy_may_skip_revisions_or_versions() {
 #[test]
 fn a_rollback_restores_the_ttl() {
     let mut h = following();
-    let (before, last) = (summary(&h.store), h.store.last_index());
+    let before = summary(&h.store);
+    let last = h.store.last_index();
     step(&mut h, Step::Grant([(LEASE, 30)].into())).unwrap();
     h.store.rollback(last).unwrap();
     assert_eq!(summary(&h.store), before);
@@ -122,7 +125,8 @@ fn an_attempt_either_completes_or_is_abandoned() {
 
 #[test]
 fn a_cluster_with_a_key_or_a_lease_cannot_start_a_migration() {
-    let (mut with_key, mut with_lease) = (Harness::default(), Harness::default());
+    let mut with_key = Harness::default();
+    let mut with_lease = Harness::default();
     with_key.put("key", "value");
     with_lease.grant(1, 60).unwrap();
     for mut h in [with_key, with_lease] {

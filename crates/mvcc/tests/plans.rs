@@ -35,7 +35,8 @@ fn revisions(store: &Store, at: i64) -> [i64; 4] {
 /// Revisions 4 to 7 update a, delete b, and create c and d.
 fn with_plan() -> Harness {
     let mut h = Harness::default();
-    let (a, b) = (h.put("a", "old"), h.put("b", "old"));
+    let a = h.put("a", "old");
+    let b = h.put("b", "old");
     let delete = PlannedWrite { key: "b".into(), mod_revision: b.0, delete: true, ..PlannedWrite::default() };
     let writes = [PlannedWrite { mod_revision: a.0, ..create("a") }, delete, create("c"), create("d")];
     assert_eq!(evaluate(&mut h, &writes, false), Ok(vec![]));

@@ -24,7 +24,8 @@ fn recorded(row: &Row) -> Option<Writer> {
 
 /// The writer that the rows give to each revision after `compacted`.
 fn attributed(h: &Harness, compacted: Revision) -> BTreeMap<Revision, Writer> {
-    let (mut current, mut found) = (Writer::Unknown, BTreeMap::new());
+    let mut current = Writer::Unknown;
+    let mut found = BTreeMap::new();
     for row in h.db.rows.values() {
         if let Some(writer) = recorded(row) {
             current = writer;
@@ -42,7 +43,9 @@ fn user(name: &str) -> Writer {
 #[test]
 fn only_a_key_change_by_another_writer_is_recorded() {
     let mut h = Harness::default();
-    let (alice, bob, write) = (user("alice"), user("bob"), WriteRequest::Put(put("writer", "v")));
+    let alice = user("alice");
+    let bob = user("bob");
+    let write = WriteRequest::Put(put("writer", "v"));
     let records = Arc::clone(h.store.records());
     assert!(evaluate(&mut h, &Writer::Unknown, &write) && !h.store.has_writer());
     assert!(evaluate(&mut h, &alice, &write) && h.store.has_writer());
@@ -83,7 +86,8 @@ fn every_retained_change_keeps_its_writer_and_compaction_frees_the_others() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (state >> 33) as usize % below
         };
-        let (mut h, mut replica) = (Harness::default(), Store::new(config(1 << 20)));
+        let mut h = Harness::default();
+        let mut replica = Store::new(config(1 << 20));
         let mut expected: BTreeMap<Revision, Writer> = BTreeMap::new();
         for _ in 0..300 {
             match random(12) {
@@ -115,7 +119,8 @@ fn every_retained_change_keeps_its_writer_and_compaction_frees_the_others() {
                     }
                 }
                 action => {
-                    let (writer, key) = (&writers[random(writers.len())], random(3).to_string());
+                    let writer = &writers[random(writers.len())];
+                    let key = random(3).to_string();
                     let request = match action {
                         4 | 5 => WriteRequest::DeleteRange(delete(&key, "")),
                         _ => WriteRequest::Put(put(&key, "v")),
@@ -133,7 +138,8 @@ fn every_retained_change_keeps_its_writer_and_compaction_frees_the_others() {
         for entry in &h.entries {
             replica.apply(entry.clone()).expect("apply");
         }
-        let (write, writer) = (WriteRequest::Put(put("k", "v")), &writers[random(writers.len())]);
+        let write = WriteRequest::Put(put("k", "v"));
+        let writer = &writers[random(writers.len())];
         let [own, successors] = [&mut h.store, &mut replica]
             .map(|store| store.evaluate_by(writer, h.term, UnixMillis(7), &write, &h.db).expect("a put").entry);
         assert_eq!(own, successors, "seed {seed}");

@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn one_line_per_second_is_logged_with_the_suppressed_count() {
-        let (limit, begin) = (LogRateLimit::default(), Instant::now());
+        let limit = LogRateLimit::default();
+        let begin = Instant::now();
         let at = |ms| limit.allow_at(begin + Duration::from_millis(ms));
         let results = [0, 1, 999, 1000, 1001, 5000].map(at);
         assert_eq!(results, [Some(0), None, None, Some(2), None, Some(1)]);

@@ -25,7 +25,8 @@ impl PendingHandshakes {
     /// Registers a connection until it is dropped or completes its handshake.
     pub fn add(&self) -> PendingHandshake {
         let mut inner = self.0.lock();
-        let (number, dismissed) = (inner.next, Arc::new(Notify::new()));
+        let number = inner.next;
+        let dismissed = Arc::new(Notify::new());
         inner.next += 1;
         inner.waiting.insert(number, dismissed.clone());
         PendingHandshake { all: self.clone(), number, dismissed }

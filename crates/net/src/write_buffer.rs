@@ -166,7 +166,9 @@ mod tests {
         let sizes = WriteBufferSizes { write: 10, held_max: 25, kept_max: 8 };
         let mut socket = WriteBuffer::new(Narrow { capacity: 0, got: vec![] }, sizes);
         let cx = &mut Context::from_waker(Waker::noop());
-        let (all, mut taken, mut reported): (Vec<u8>, _, _) = ((0..=255).collect(), 0, 0);
+        let all: Vec<u8> = (0..=255).collect();
+        let mut taken = 0;
+        let mut reported = 0;
         while taken < all.len() {
             match socket.poll_buffer(cx, &all[taken..], |n| reported += n) {
                 Poll::Ready(n) => taken += n.expect("no error"),

@@ -98,7 +98,8 @@ fn rows(page: &str, wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
 
 /// Returns the problems with the events in `sources`, given as (file name, text), and with their documentation.
 fn faults(sources: &[(String, String)], page: &str) -> Vec<String> {
-    let (mut wrong, mut calls) = (vec![], vec![]);
+    let mut wrong = vec![];
+    let mut calls = vec![];
     for (file, text) in sources {
         match text.parse::<TokenStream>() {
             Ok(tokens) => find(tokens, file, &mut calls),

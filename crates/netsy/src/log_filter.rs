@@ -12,7 +12,8 @@ const CRATES: [&str; 10] =
 /// Returns directives that always include a default level: only an explicit `off` hides errors.
 pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {
     let mut directives = vec![];
-    let (mut has_default, mut names_netsy) = (false, false);
+    let mut has_default = false;
+    let mut names_netsy = false;
     let mut unknown = vec![];
     for part in filter.split(',').map(|part| trim(part).trim_matches(['"', '\''])).filter(|part| !part.is_empty()) {
         if let Some(level) = level(part) {

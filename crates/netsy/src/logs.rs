@@ -238,7 +238,8 @@ impl Visit for WithoutEvent<'_> {
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn std::error::Error + 'static)) {
-        let (mut text, mut source) = (value.to_string(), value.source());
+        let mut text = value.to_string();
+        let mut source = value.source();
         while let Some(cause) = source {
             text = format!("{text}: {cause}");
             source = cause.source();

@@ -27,7 +27,9 @@ async fn every_role_serves_writes_reads_watches_and_leases() {
         nodes.push(member(directory.path(), name).await);
     }
     for (index, node) in nodes.iter().enumerate() {
-        let (client, other, key) = (node.client(), nodes[(index + 1) % 3].client(), format!("key{index}"));
+        let client = node.client();
+        let other = nodes[(index + 1) % 3].client();
+        let key = format!("key{index}");
         let mut watch =
             other.watch(WatchCreateRequest { key: key.clone().into(), ..Default::default() }).await.unwrap();
         let lease = client.lease_grant(60).await.unwrap().id;
@@ -159,7 +161,8 @@ async fn bad_settings_are_errors_that_name_the_value() {
 
 #[tokio::test]
 async fn a_node_neither_evicts_a_running_namesake_nor_brings_another_clusters_database() {
-    let (production, staging) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let production = tempfile::tempdir().unwrap();
+    let staging = tempfile::tempdir().unwrap();
     let running = builder(production.path(), "a").start().await.unwrap();
     let other = builder(staging.path(), "a").start().await.unwrap();
     other.client().put("staging", "1").await.unwrap();

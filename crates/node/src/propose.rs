@@ -195,7 +195,9 @@ mod tests {
         let gate = node.0.proposer.gate.clone();
         // Committed writes are now neither applied nor acknowledged.
         let guard = node.0.driver.pause_commands().await;
-        let (writer, large, before) = (node.clone(), put(1 << 20), node.0.state.applied_index());
+        let writer = node.clone();
+        let large = put(1 << 20);
+        let before = node.0.state.applied_index();
         let written = tokio::spawn(async move { writer.write(large).await });
         while node.0.driver.committed() == before {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -104,7 +104,8 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
         }
     };
     let begun = InitialData::with(&entries);
-    let (name, content) = (log.cluster_id().to_string(), entries.clone());
+    let name = log.cluster_id().to_string();
+    let content = entries.clone();
     let encode = move || meta(&name, created_at).and_then(|meta| NewChunk::encode(meta, &content));
     let chunk = blocking(encode).await?.map_err(|e| ReadError::format(keys::BOOTSTRAP, &e))?;
     // Check again, as the read may have taken minutes. A cluster may exist by now and have merged chunk 1 into a

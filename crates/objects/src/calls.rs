@@ -355,7 +355,8 @@ impl Bucket for CountedBucket {
     }
 
     async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        let (began, kind) = (Instant::now(), ObjectKind::of(key));
+        let began = Instant::now();
+        let kind = ObjectKind::of(key);
         match self.inner.upload(key).await {
             Ok(inner) => {
                 let metrics = self.metrics.clone();

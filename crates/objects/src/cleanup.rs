@@ -127,7 +127,8 @@ impl GarbageCollector {
         self.missing_before = std::mem::take(&mut self.missing);
         let mut report = GcReport::default();
         self.has_shortened = false;
-        let (mut covered, mut is_limited) = (ChunkSeq(0), false);
+        let mut covered = ChunkSeq(0);
+        let mut is_limited = false;
         if let Some(newest) = newest {
             is_limited = self.expire_snapshots(newest, policy, &mut report).await?;
             let horizon = if is_limited { UnixMillis(i64::MAX) } else { policy.horizon() };
@@ -247,7 +248,8 @@ impl GarbageCollector {
 
     async fn snapshot_info(&mut self, index: LogIndex) -> Result<&SnapshotInfo, ReadError> {
         if !self.manifests.contains_key(&index) {
-            let (bucket, cluster_id) = (&**self.log.bucket(), self.log.cluster_id());
+            let bucket = &**self.log.bucket();
+            let cluster_id = self.log.cluster_id();
             let manifest = match read_snapshot_manifest(bucket, cluster_id, index).await {
                 // Another wrapping key may open it, so it expires like any other.
                 Err(ReadError::Store(error)) if lacks_key(&error) => {
@@ -431,7 +433,8 @@ mod tests {
 
     #[test]
     fn retained_snapshots_stay_few_and_cover_the_retention_over_time() {
-        let (retention, mut kept) = (2400, Vec::new());
+        let retention = 2400;
+        let mut kept = Vec::new();
         for now in (0..20_000).step_by(10) {
             kept = left(&kept, now, retention, now);
             kept.push(now);
@@ -443,7 +446,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_dated_far_in_the_future_does_not_block_expiry() {
-        let (retention, mut kept) = (2400, Vec::new());
+        let retention = 2400;
+        let mut kept = Vec::new();
         for now in (0..20_000).step_by(10) {
             let newest = if now == 5_000 { 1_000_000 } else { now };
             kept = left(&kept, newest, retention, now);

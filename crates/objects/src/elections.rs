@@ -12,9 +12,10 @@ pub const LEVEL: FeatureLevel = FeatureLevel(3);
 
 /// Sets the field among a manifest's additional ones. It is left out where the Elector elects through the bucket.
 pub fn record(voters_elect: bool, fields: &mut Extra) {
-    match voters_elect {
-        true => extras::ELECTIONS.set(fields, &VOTERS.to_owned()),
-        false => drop(fields.swap_remove(extras::ELECTIONS.name)),
+    if voters_elect {
+        extras::ELECTIONS.set(fields, &VOTERS.to_owned())
+    } else {
+        drop(fields.swap_remove(extras::ELECTIONS.name))
     }
 }
 

@@ -200,7 +200,8 @@ impl Bucket for FaultBucket {
     }
 
     async fn swap(&self, key: &str, expected: Option<&Version>, bytes: Bytes) -> Result<SwapOutcome> {
-        let (name, expected) = (key.to_string(), expected.cloned());
+        let name = key.to_string();
+        let expected = expected.cloned();
         let work = |inner: Arc<dyn Bucket>| async move { inner.swap(&name, expected.as_ref(), bytes).await };
         self.write(BucketOp::Swap, "swap", key, SwapOutcome::Conflict, work).await
     }

@@ -59,7 +59,8 @@ pub fn segment(first: ChunkSeq, last: ChunkSeq) -> String {
 /// The numbers in a segment's key.
 pub fn parse_segment(key: &str) -> Option<(ChunkSeq, ChunkSeq)> {
     let (first, last) = key.strip_prefix(SEGMENTS)?.strip_suffix(SUFFIX)?.split_once('-')?;
-    let (first, last) = (number(first)?, number(last)?);
+    let first = number(first)?;
+    let last = number(last)?;
     (first <= last).then_some((ChunkSeq(first), ChunkSeq(last)))
 }
 

@@ -143,12 +143,15 @@ impl ObjectLog {
     }
 
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
-        let (stored, decoded_budget) = (ReadBudget::new(READ_BYTES_MAX), ReadBudget::new(DECODED_BYTES_MAX));
-        let (fetcher, decoder) = (self.clone(), self.clone());
+        let stored = ReadBudget::new(READ_BYTES_MAX);
+        let decoded_budget = ReadBudget::new(DECODED_BYTES_MAX);
+        let fetcher = self.clone();
+        let decoder = self.clone();
         // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
         #[allow(clippy::async_yields_async)]
         let fetched = stream::iter(sources).then(move |source| {
-            let (log, stored) = (fetcher.clone(), stored.clone());
+            let log = fetcher.clone();
+            let stored = stored.clone();
             async move {
                 let permit = stored.acquire(source.bytes()).await;
                 async move { log.fetch(&source).await.map(|bytes| (source, bytes, permit)) }
@@ -157,7 +160,8 @@ impl ObjectLog {
         // A second round of permits, because an object's decoded size is known only after the fetch.
         #[allow(clippy::async_yields_async)]
         let decoded = fetched.buffered(READ_PARALLEL).then(move |fetched| {
-            let (log, budget) = (decoder.clone(), decoded_budget.clone());
+            let log = decoder.clone();
+            let budget = decoded_budget.clone();
             async move {
                 // The decoder reports an unreadable header.
                 let decoded_bytes = fetched.as_ref().map_or(0, |(_, bytes, _)| decoded_size(bytes).unwrap_or(0));
@@ -315,7 +319,9 @@ mod tests {
             version: 1,
             lease: LeaseId(0),
         };
-        let (position, index, revision) = (Position(1), LogIndex(1), Revision(2));
+        let position = Position(1);
+        let index = LogIndex(1);
+        let revision = Revision(2);
         let row = Row { position, index, term: Term(1), time: UnixMillis(0), revision, sub: 0, mutation };
         part.push(&row).expect("a row");
         let packed = part.finish().expect("a part").encode().file.bytes;

@@ -464,7 +464,9 @@ impl JsonObject for SnapshotManifest {
         if self.base.is_some_and(|base| base >= self.last_index) {
             return bad("its base is not older".to_string());
         }
-        let (mut at, mut rows, mut digest) = (Position(0), 0u64, 0);
+        let mut at = Position(0);
+        let mut rows = 0u64;
+        let mut digest = 0;
         for part in &self.parts {
             if part.first_position <= at || part.last_position < part.first_position || part.rows == 0 {
                 return bad(format!("part {} is empty or out of order", part.key));

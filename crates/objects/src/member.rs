@@ -118,9 +118,6 @@ impl Registration {
     pub fn set_lost(&mut self, lost: bool) {
         self.stopped = lost;
         let start = self.start();
-        match lost {
-            true => extras::LOST.set(&mut self.extra, &start),
-            false => drop(self.extra.shift_remove(extras::LOST.name)),
-        }
+        if lost { extras::LOST.set(&mut self.extra, &start) } else { drop(self.extra.shift_remove(extras::LOST.name)) }
     }
 }

@@ -278,7 +278,8 @@ impl ObjectLog {
 
     /// Encrypts the chunk if the cluster has a data key.
     async fn encrypt(&self, chunk: &NewChunk) -> Result<EncodedFile, ReadError> {
-        let (name, file) = (keys::chunk(chunk.meta.seq), chunk.file.clone());
+        let name = keys::chunk(chunk.meta.seq);
+        let file = chunk.file.clone();
         let key = key_to_write(&*self.bucket, &name).await?;
         let encrypted = if key.is_none() || file.bytes.len() <= ENCRYPT_INLINE_BYTES {
             encrypt(file, key.as_deref())
@@ -312,7 +313,8 @@ impl ObjectLog {
                     },
                 };
                 // R3: the same term, session and checksum identify our own write.
-                let (ours, theirs) = (&chunk.meta, &found.meta);
+                let ours = &chunk.meta;
+                let theirs = &found.meta;
                 if (ours.term, ours.session, chunk.file.checksum) == (theirs.term, theirs.session, found.checksum) {
                     return Ok(Created::Landed);
                 }

@@ -69,7 +69,8 @@ mod tests {
 
     /// How long reads, and requests of any kind, wait while these statuses arrive 100 ms apart. 0 is no response.
     async fn waits(method: Method, statuses: &[u16]) -> (Duration, Duration) {
-        let (outage, began) = (Outage::default(), Instant::now());
+        let outage = Outage::default();
+        let began = Instant::now();
         let respond = async {
             for status in statuses {
                 outage.record(&method, "", StatusCode::from_u16(*status).ok());

@@ -116,7 +116,8 @@ pub struct BackupState {
 impl Placeholder {
     /// `nonce` must be random.
     pub fn new(cluster_id: &str, nonce: Nonce, holds: Contents) -> Self {
-        let (cluster_id, details) = (cluster_id.to_owned(), BackupDetails::default());
+        let cluster_id = cluster_id.to_owned();
+        let details = BackupDetails::default();
         Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id, nonce, holds, details }
     }
 

@@ -49,9 +49,10 @@ impl ElectorLock {
 
     /// The record names the renewal, because an older release copies it into its own.
     pub fn set_leaderless(&mut self, is_leaderless: bool) {
-        match is_leaderless {
-            true => extras::LEADERLESS_AT.set(&mut self.extra, &self.counter),
-            false => drop(self.extra.shift_remove(extras::LEADERLESS_AT.name)),
+        if is_leaderless {
+            extras::LEADERLESS_AT.set(&mut self.extra, &self.counter)
+        } else {
+            drop(self.extra.shift_remove(extras::LEADERLESS_AT.name))
         }
     }
 }

@@ -141,7 +141,8 @@ where
     D: Future<Output = Result<T, ReadError>>,
 {
     let mut fetched = Some(fetched);
-    let (fetch, decode) = (&fetch, &decode);
+    let fetch = &fetch;
+    let decode = &decode;
     let read = || {
         let fetched = fetched.take();
         async move {

@@ -145,7 +145,8 @@ pub use self::MergeError as Unfolded;
 
 /// Merges every eligible run that it can.
 pub async fn merge_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<CheckedSegment>, MergeError> {
-    let (mut gone, mut merged) = (HashSet::new(), Vec::new());
+    let mut gone = HashSet::new();
+    let mut merged = Vec::new();
     loop {
         match merge_listed(log, policy, &mut merged).await {
             Ok(None) => return Ok(merged),
@@ -212,7 +213,9 @@ pub async fn merge(
     let seqs = (run.first.0..=run.last.0).map(ChunkSeq);
     let sources = seqs.map(|seq| Source::Chunk(ListedChunk { seq, bytes: policy.chunk_bytes_max })).collect();
     let mut objects = log.read_objects(sources);
-    let (mut chunks, mut decoded_bytes, mut data_key) = (Vec::new(), 0, None);
+    let mut chunks = Vec::new();
+    let mut decoded_bytes = 0;
+    let mut data_key = None;
     while let Some(read) = objects.next().await {
         let read = read?;
         let LogFile::Chunk(chunk) = read.file else { continue };
@@ -221,7 +224,8 @@ pub async fn merge(
             if chunks.len() > 1 {
                 merged.push(write_segment(log, std::mem::take(&mut chunks), data_key).await?);
             }
-            (chunks, decoded_bytes) = (Vec::new(), 0);
+            chunks = Vec::new();
+            decoded_bytes = 0;
         }
         decoded_bytes += read.decoded_bytes;
         data_key = read.data_key.or(data_key);
@@ -252,7 +256,8 @@ async fn write_segment(
     data_key: Option<KeyId>,
 ) -> Result<CheckedSegment, ReadError> {
     let seq_of = |chunk: Option<&ChunkFile>| chunk.map_or(ChunkSeq(0), |chunk| chunk.meta.seq);
-    let (first, last) = (seq_of(chunks.first()), seq_of(chunks.last()));
+    let first = seq_of(chunks.first());
+    let last = seq_of(chunks.last());
     let key = keys::segment(first, last);
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
     check_continues(log, &infos).await?;

@@ -42,7 +42,8 @@ fn chunk(entries: &[Arc<Entry>]) -> Result<Vec<u8>, FormatError> {
 }
 
 fn placeholder() -> Placeholder {
-    let (end, stretches) = (LogPoint { seq: ChunkSeq(9), ..LogPoint::START }, vec![(ChunkSeq(0), ChunkSeq(9))]);
+    let end = LogPoint { seq: ChunkSeq(9), ..LogPoint::START };
+    let stretches = vec![(ChunkSeq(0), ChunkSeq(9))];
     let state = Some(BackupState {
         end,
         end_checksum: Some("fedcba9876543210".into()),
@@ -85,7 +86,8 @@ fn a_placeholder_is_read_but_never_as_a_manifest() {
 #[test]
 fn a_backups_identity_and_retention_are_stored_where_older_releases_ignore_them() {
     assert_eq!(placeholder().to_json().unwrap(), std::fs::read(PLACEHOLDER).unwrap());
-    let (json, detailed) = (std::fs::read(DETAILED).unwrap(), placeholder().with_details(DETAILS));
+    let json = std::fs::read(DETAILED).unwrap();
+    let detailed = placeholder().with_details(DETAILS);
     assert_eq!((Placeholder::from_json(&json).unwrap(), detailed.to_json().unwrap()), (detailed, json.clone()));
 
     #[derive(serde::Deserialize)]

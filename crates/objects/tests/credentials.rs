@@ -160,7 +160,8 @@ async fn the_container_of_eks_pod_identity() {
         line.starts_with("GET /v1/credentials").then_some(("application/json", body))
     });
     let case = Case::new().await.file("token", "secret of the pod");
-    let (uri, token) = (format!("{}/v1/credentials", service.endpoint), case.path("token"));
+    let uri = format!("{}/v1/credentials", service.endpoint);
+    let token = case.path("token");
     let case = case.env("AWS_CONTAINER_CREDENTIALS_FULL_URI", uri).env("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token);
     let who = case.run().await.unwrap();
     assert!(who.contains("Credential=AKPOD/") && who.ends_with(" pod"), "{who}");

@@ -167,7 +167,8 @@ fn merges(w: &Writer) -> impl Future<Output = ()> + Send + 'static {
 async fn covers(w: &mut Writer, newest: &CheckedSnapshot) -> (CheckedSnapshot, impl Future<Output = ()> + use<>) {
     // Written to a copy, and moved into the bucket when the action runs.
     let side_bucket = w.bucket.copy_of();
-    let (bucket, log) = (w.bucket.clone(), w.log.clone());
+    let bucket = w.bucket.clone();
+    let log = w.log.clone();
     w.bucket = side_bucket.clone();
     w.log = ObjectLog::new(side_bucket.clone(), CLUSTER);
     let mut newest = newest.clone();
@@ -258,7 +259,8 @@ async fn objects_superseded_by_snapshots_during_a_restore() {
 #[tokio::test]
 async fn a_copy_whose_segments_are_newer_than_its_log() {
     let mut w = written(6).await;
-    let (end, rows) = (w.at, w.rows());
+    let end = w.at;
+    let rows = w.rows();
     let copy = MemBucket::new();
     let copied = |w: &Writer, part: &str| {
         for key in w.bucket.keys_below(part) {
@@ -326,7 +328,8 @@ async fn an_object_listed_and_absent_twice_is_missing() {
 #[tokio::test]
 async fn a_chunk_deleted_outside_netsy_is_missing() {
     let w = written(16).await;
-    let (bucket, key) = (w.bucket.clone(), keys::chunk(ChunkSeq(6)));
+    let bucket = w.bucket.clone();
+    let key = keys::chunk(ChunkSeq(6));
     let log = InterleavingBucket::log(&w, key.clone(), async move { bucket.remove(&key) });
     let missing = restore(&log, &mut Collect::default()).await.unwrap_err().to_string();
     assert!(missing.contains("chunks 6 to 6 are missing"), "{missing}");

@@ -59,7 +59,8 @@ fn writer(bucket: &Arc<MemBucket>) -> Writer {
 }
 
 async fn snapshot(writer: &Writer) -> Vec<String> {
-    let (rows, options) = (stream_of(writer.rows()), SnapshotOptions { part_bytes_target: 256, parallel: 2 });
+    let rows = stream_of(writer.rows());
+    let options = SnapshotOptions { part_bytes_target: 256, parallel: 2 };
     let written = write_snapshot(writer.log.bucket(), writer.spec(0), rows, None, options).await.unwrap();
     written.manifest().parts.iter().map(|part| part.key.clone()).collect()
 }
@@ -140,8 +141,10 @@ async fn the_fixture_restores_what_was_written() {
             std::fs::write(fixture_directory().join(name.replace('/', "+")), bucket.bytes(&name)).unwrap();
         }
     }
-    let (plain, log) = (fill(Writer::new(&MemBucket::new())).await, log_of(&fixture(), &settings(&[FIXTURE_KEY])));
-    let (mut expected, mut found) = (Collect::default(), Collect::default());
+    let plain = fill(Writer::new(&MemBucket::new())).await;
+    let log = log_of(&fixture(), &settings(&[FIXTURE_KEY]));
+    let mut expected = Collect::default();
+    let mut found = Collect::default();
     restore(&plain.log, &mut expected).await.unwrap();
     restore(&log, &mut found).await.unwrap();
     assert_eq!((found.rows, found.entries, found.base), (expected.rows, expected.entries, Some(LogIndex(3))));
@@ -154,7 +157,8 @@ async fn the_fixture_restores_what_was_written() {
 
 #[tokio::test]
 async fn no_content_or_hash_of_it_is_stored() {
-    let (plain, bucket) = (fill(Writer::new(&MemBucket::new())).await, encrypted().await.bucket);
+    let plain = fill(Writer::new(&MemBucket::new())).await;
+    let bucket = encrypted().await.bucket;
     let manifest = read_snapshot_manifest(&*plain.bucket, CLUSTER, LogIndex(3)).await.unwrap();
     let crcs = manifest.parts.iter().map(|part| part.rows_crc).chain([manifest.state_digest]);
     let mut secrets: Vec<Vec<u8>> =
@@ -175,7 +179,8 @@ async fn no_content_or_hash_of_it_is_stored() {
 
 #[tokio::test]
 async fn every_flipped_bit_and_truncation_is_refused() {
-    let (bucket, key) = (fixture(), data_key(&fixture()).await);
+    let bucket = fixture();
+    let key = data_key(&fixture()).await;
     let files = encrypted_files(&bucket);
     assert!(
         [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS]
@@ -218,7 +223,8 @@ async fn an_object_under_another_name_is_refused() {
 
 #[tokio::test]
 async fn a_changed_snapshot_manifest_is_refused() {
-    let (bucket, key) = (fixture(), data_key(&fixture()).await);
+    let bucket = fixture();
+    let key = data_key(&fixture()).await;
     let stored = EncryptedSnapshotManifest::from_json(&bucket.bytes(&keys::snapshot_manifest(LogIndex(3)))).unwrap();
     let mut changed = stored.clone();
     changed.snapshot.compact_revision.0 += 1;
@@ -227,7 +233,8 @@ async fn a_changed_snapshot_manifest_is_refused() {
 
 #[tokio::test]
 async fn a_missing_or_wrong_key_is_named_and_is_not_damage() {
-    let (bucket, id) = (fixture(), data_key(&fixture()).await.id());
+    let bucket = fixture();
+    let id = data_key(&fixture()).await.id();
     let wrapping_key = LocalKey::new([FIXTURE_KEY; 32]);
     let refusal = async |log: ObjectLog| match restored(&log).await {
         Err(ReadError::Store(error)) if error.kind == ErrorKind::Refused => error.to_string(),
@@ -252,7 +259,8 @@ async fn a_missing_or_wrong_key_is_named_and_is_not_damage() {
 
 #[tokio::test]
 async fn rewrapping_adds_keys_and_drops_others_only_on_request() {
-    let (bucket, id) = (fixture(), data_key(&fixture()).await.id());
+    let bucket = fixture();
+    let id = data_key(&fixture()).await.id();
     let opens = async |key: u8| restored(&log_of(&bucket, &settings(&[key]))).await.is_ok();
     manage::rewrap(&*bucket, &settings(&[FIXTURE_KEY, 8]), id, Others::Keep).await.unwrap();
     manage::rewrap(&*bucket, &settings(&[8, 9]), id, Others::Keep).await.unwrap();
@@ -265,9 +273,11 @@ async fn rewrapping_adds_keys_and_drops_others_only_on_request() {
 
 #[tokio::test]
 async fn a_rewrap_that_crashes_at_any_request_keeps_the_old_key_and_can_be_repeated() {
-    let (both, mut applied) = (settings(&[FIXTURE_KEY, 8]), vec![]);
+    let both = settings(&[FIXTURE_KEY, 8]);
+    let mut applied = vec![];
     for (request, applies) in (1..).flat_map(|request| [(request, false), (request, true)]) {
-        let (bucket, id) = (fixture(), data_key(&fixture()).await.id());
+        let bucket = fixture();
+        let id = data_key(&fixture()).await.id();
         let opens = async |key: u8| restored(&log_of(&bucket, &settings(&[key]))).await.is_ok();
         bucket.last_call_applies.store(applies, SeqCst);
         bucket.stop_at.store(bucket.calls.load(SeqCst) + request, SeqCst);
@@ -318,7 +328,8 @@ async fn parts_are_reused_only_under_the_current_key() {
 #[tokio::test]
 async fn required_encryption_refuses_plaintext_but_not_seals() {
     let required = KeySettings { required: true, ..settings(&[FIXTURE_KEY]) };
-    let (bucket, plain) = (fixture(), fill(Writer::new(&MemBucket::new())).await);
+    let bucket = fixture();
+    let plain = fill(Writer::new(&MemBucket::new())).await;
     assert!(log_of(&bucket, &required).read_chunk(ChunkSeq(1)).await.unwrap().unwrap().meta.is_seal());
     assert_eq!(restored(&log_of(&bucket, &required)).await.unwrap(), 7);
     for name in [keys::chunk(ChunkSeq(6)), keys::snapshot_manifest(LogIndex(3))] {
@@ -331,13 +342,16 @@ async fn required_encryption_refuses_plaintext_but_not_seals() {
 
 #[tokio::test]
 async fn fuzz_encrypted_objects() {
-    let (bucket, key) = (fixture(), data_key(&fixture()).await);
+    let bucket = fixture();
+    let key = data_key(&fixture()).await;
     let without_checksum = |name: &String| {
         bucket.bytes(name)[..bucket.bytes(name).len() - 8 * usize::from(name.ends_with(".netsy"))].to_vec()
     };
-    let (seeds, files): (Vec<_>, _) = (bucket.keys().iter().map(without_checksum).collect(), encrypted_files(&bucket));
+    let seeds: Vec<_> = bucket.keys().iter().map(without_checksum).collect();
+    let files = encrypted_files(&bucket);
     netsy_fuzz::run("encrypted objects", &seeds, 6_000, |input| {
-        let (file, json) = (with_new_checksum(input), Bytes::copy_from_slice(input));
+        let file = with_new_checksum(input);
+        let json = Bytes::copy_from_slice(input);
         let decodes = [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS].iter().any(|kind| decode(kind, &file, &key).is_ok());
         assert!(!decodes || key_id_of(&file).is_none() || files.iter().any(|(_, bytes)| *bytes == file), "a forgery");
         for (bytes, key) in [(&file, Some(&*key)), (&file, None), (&json, Some(&*key))] {
@@ -368,8 +382,10 @@ impl WrappingKey for UnwrapOnly {
 
 #[tokio::test]
 async fn a_rewrap_leaves_a_key_that_only_unwraps_and_includes_replaced_clusters() {
-    let (bucket, id) = (fixture(), data_key(&fixture()).await.id());
-    let (name, prefix) = (keys::data_key(id), "replaced/20260101T000000.000Z/");
+    let bucket = fixture();
+    let id = data_key(&fixture()).await.id();
+    let name = keys::data_key(id);
+    let prefix = "replaced/20260101T000000.000Z/";
     bucket.put(&format!("{prefix}{name}"), bucket.bytes(&name));
     let listed = manage::list_with_replaced(&*bucket).await.unwrap();
     assert_eq!(listed, [(String::new(), id), (prefix.to_owned(), id)]);
@@ -394,7 +410,9 @@ async fn a_rewrap_leaves_a_key_that_only_unwraps_and_includes_replaced_clusters(
 
 #[tokio::test]
 async fn no_change_of_the_source_takes_a_wrapping_from_its_backup() {
-    let (source, backup, id) = (fixture(), fixture(), data_key(&fixture()).await.id());
+    let source = fixture();
+    let backup = fixture();
+    let id = data_key(&fixture()).await.id();
     let mut before = KeyObject::read(&*backup, id).await.unwrap().0.wrappings;
     for key in FIXTURE_KEY..FIXTURE_KEY + 20 {
         let mut object = manage::rewrap(&*source, &settings(&[key, key + 1]), id, Others::Drop).await.unwrap();
@@ -420,7 +438,8 @@ async fn garbage_collection_and_merges_continue_after_a_wrapping_key_is_lost() {
     let mut newest = None;
     for _ in 0..2 {
         writer.append(2).await;
-        let (rows, options) = (stream_of(writer.rows()), SnapshotOptions { part_bytes_target: 256, parallel: 2 });
+        let rows = stream_of(writer.rows());
+        let options = SnapshotOptions { part_bytes_target: 256, parallel: 2 };
         newest = Some(write_snapshot(writer.log.bucket(), writer.spec(0), rows, None, options).await.unwrap());
     }
     merge_all(&writer.log, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }).await.unwrap();
@@ -446,7 +465,8 @@ async fn without_a_snapshot_a_restore_needs_earlier_keys_but_not_that_of_a_refus
     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     let second = manage::create(&bucket, &settings(&[9]), None, Others::Drop).await.unwrap().id;
     for (current, wrapping_key, is_restorable) in [(first, 8, true), (second, 9, false)] {
-        let (mut check, keys) = (UnwrapCheck::default(), settings(&[wrapping_key]));
+        let mut check = UnwrapCheck::default();
+        let keys = settings(&[wrapping_key]);
         let found = check.run(&*bucket, &keys, current, Tried::Any).await.unwrap();
         assert_eq!(found.unusable.is_none(), is_restorable, "{found:?}");
     }
@@ -480,7 +500,8 @@ async fn a_transient_failure_of_a_wrapping_key_counts_only_if_it_persists() {
     let id = manage::create(&bucket, &settings(&[8]), None, Others::Drop).await.unwrap().id;
     for (tried, failures, works) in [(Tried::Each, 2, true), (Tried::Any, 1, true), (Tried::Any, 100, false)] {
         let key: Arc<dyn WrappingKey> = Arc::new(Throttled(LocalKey::new([8; 32]), AtomicUsize::new(failures)));
-        let (mut check, keys) = (UnwrapCheck::default(), KeySettings { wrapping_keys: vec![key], required: false });
+        let mut check = UnwrapCheck::default();
+        let keys = KeySettings { wrapping_keys: vec![key], required: false };
         let found = check.run(&*bucket, &keys, id, tried).await.unwrap();
         assert_eq!((found.unusable.is_none(), found.failing.len()), (works, 0), "{found:?}");
     }

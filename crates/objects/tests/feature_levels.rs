@@ -77,7 +77,8 @@ fn a_claim_of_support_does_not_survive_a_rollback() {
 
 #[test]
 fn the_fields_of_level_3_are_stable() {
-    let (uid, reach) = (ClusterUid(0x1234), LogReach { last_index: LogIndex(7), revision: Revision(5) });
+    let uid = ClusterUid(0x1234);
+    let reach = LogReach { last_index: LogIndex(7), revision: Revision(5) };
     check_fixture("identity", &ClusterIdentity::new(uid));
 
     let mut manifest: ClusterManifest = schema_2("cluster");
@@ -122,7 +123,8 @@ fn the_objects_of_an_import_are_stable() {
         last_pending: 9,
     };
     let mut report = ImportReport::new(directory.clone(), Nonce(1));
-    (report.seen, report.joined) = (vec![Nonce(2)], Some(Nonce(3)));
+    report.seen = vec![Nonce(2)];
+    report.joined = Some(Nonce(3));
     check_fixture("import-report", &report);
 
     let archive = Archive { prefix: "replaced/20270105T100000.000Z".into(), is_complete: true };

@@ -182,7 +182,8 @@ async fn versions_do_not_depend_on_the_clock() {
 #[tokio::test]
 async fn a_cached_read_sees_what_another_handle_wrote() {
     let dir = tempfile::tempdir().unwrap();
-    let (one, two) = (bucket(dir.path()).await, bucket(dir.path()).await);
+    let one = bucket(dir.path()).await;
+    let two = bucket(dir.path()).await;
     one.create("cluster.json", Bytes::from_static(b"0 x")).await.unwrap();
     for n in 0..50 {
         assert_eq!(common::count(&*one, "cluster.json").await, n);
@@ -195,7 +196,8 @@ async fn a_cached_read_sees_what_another_handle_wrote() {
 
 #[tokio::test]
 async fn links_that_lead_outside_are_not_followed() {
-    let (dir, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let outside = tempfile::tempdir().unwrap();
     std::fs::write(outside.path().join("secret"), "secret").unwrap();
     let bucket = bucket(dir.path()).await;
     symlink(outside.path().join("secret"), dir.path().join("link")).unwrap();

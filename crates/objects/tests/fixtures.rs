@@ -83,7 +83,8 @@ fn cluster() -> ClusterManifest {
 /// Sets every optional field. A renamed field would otherwise go unnoticed: it would be preserved as unknown, and
 /// ignored.
 fn whole_cluster() -> ClusterManifest {
-    let (node_id, incarnation) = (netsy_api::ids::NodeId::new("n2").unwrap(), netsy_api::ids::Incarnation(21));
+    let node_id = netsy_api::ids::NodeId::new("n2").unwrap();
+    let incarnation = netsy_api::ids::Incarnation(21);
     ClusterManifest {
         previous: Some(PrimaryId { node_id: node_id.clone(), incarnation, session: Session(22) }),
         read_lease_ms: Some(2_000),

@@ -49,7 +49,8 @@ fn entries() -> impl Strategy<Value = Vec<Arc<Entry>>> {
     let one = (proptest::collection::vec(mutation(), 1..5), any::<i64>(), 0..2u64, 0..2i64);
     (1..1u64 << 60, 1..1i64 << 60, 1..1u64 << 60, proptest::collection::vec(one, 0..30)).prop_map(
         |(first, revision, term, all)| {
-            let (mut term, mut revision) = (term, revision);
+            let mut term = term;
+            let mut revision = revision;
             let numbered = all.into_iter().enumerate();
             numbered
                 .map(|(i, (mutations, time, term_step, revision_step))| {

@@ -35,9 +35,11 @@ async fn start(auditor: &mut Auditor, w: &Writer) -> Option<HistoryStart> {
 
 #[tokio::test]
 async fn history_starts_at_the_oldest_snapshot_without_a_later_gap() {
-    let (mut w, mut auditor) = (Writer::new(&MemBucket::new()), Auditor::default());
+    let mut w = Writer::new(&MemBucket::new());
+    let mut auditor = Auditor::default();
     assert_eq!(auditor.history_start(), None);
-    let (first, second) = (snapshot(&mut w, 10).await, snapshot(&mut w, 20).await);
+    let first = snapshot(&mut w, 10).await;
+    let second = snapshot(&mut w, 20).await;
     let third = snapshot(&mut w, 30).await;
     w.append(1).await;
     w.append(1).await;
@@ -55,7 +57,8 @@ async fn history_starts_at_the_oldest_snapshot_without_a_later_gap() {
 
 #[tokio::test]
 async fn a_repeated_check_reads_no_old_manifest_again() {
-    let (mut w, mut auditor) = (Writer::new(&MemBucket::new()), Auditor::default());
+    let mut w = Writer::new(&MemBucket::new());
+    let mut auditor = Auditor::default();
     let first = snapshot(&mut w, 10).await;
     snapshot(&mut w, 20).await;
     let mut calls = vec![];

@@ -40,7 +40,8 @@ async fn compressible(chunks: usize) -> Writer {
     let mut w = Writer::new(&MemBucket::new());
     let value = Bytes::from(vec![0; 32 * MIB]);
     for _ in 0..chunks {
-        let (key, value) = (Bytes::from_static(b"k"), value.clone());
+        let key = Bytes::from_static(b"k");
+        let value = value.clone();
         let put = Mutation::Put { key, value, create_revision: Revision(2), version: 1, lease: LeaseId(0) };
         append(&mut w, vec![put]).await;
     }

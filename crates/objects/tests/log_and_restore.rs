@@ -91,7 +91,9 @@ async fn a_conflicting_create_returns_the_existing_chunk() {
     let ours = w.make(2);
     w.append(3).await;
     let mut rival = Writer::new(&w.bucket);
-    (rival.at, rival.term, rival.session) = (before, Term(3), Session(99));
+    rival.at = before;
+    rival.term = Term(3);
+    rival.session = Session(99);
     let chunk = rival.next(ours);
     match rival.log.create(&chunk).await.unwrap() {
         Created::Taken(found) => {
@@ -106,9 +108,12 @@ async fn a_conflicting_create_returns_the_existing_chunk() {
 async fn the_same_entries_of_another_session_are_not_ours() {
     let mut w = written(5).await;
     let mut rival = Writer::new(&w.bucket);
-    (rival.at, rival.term, rival.session) = (w.at, w.term, Session(99));
+    rival.at = w.at;
+    rival.term = w.term;
+    rival.session = Session(99);
     let entries = w.make(2);
-    let (ours, theirs) = (w.next(entries.clone()), rival.next(entries));
+    let ours = w.next(entries.clone());
+    let theirs = rival.next(entries);
     assert_eq!(ours.file.bytes.len(), theirs.file.bytes.len());
     assert_ne!(ours.file.checksum, theirs.file.checksum);
     assert!(matches!(w.log.create(&ours).await.unwrap(), Created::Landed));
@@ -196,7 +201,8 @@ async fn a_chunk_that_does_not_continue_the_one_before_is_named() {
     let mut w = written(6).await;
     let mut stale = Writer::new(&w.bucket);
     // Chunk 7 of another history, with different indexes.
-    (stale.at, stale.term) = (w.at, Term(3));
+    stale.at = w.at;
+    stale.term = Term(3);
     stale.at.last_index = LogIndex(1_000);
     let chunk = stale.next(stale.make(1));
     w.bucket.put(&keys::chunk(ChunkSeq(7)), chunk.file.bytes);
@@ -352,7 +358,9 @@ async fn a_void_seal_is_not_merged() {
     // Another node, which listed chunks 4 to 6 earlier, reads chunk 6 only now.
     merge_run(&w, 5, 9).await.unwrap();
     let mut late = Writer::new(&w.bucket);
-    (late.at, late.term, late.session) = (end, w.term, Session(1234));
+    late.at = end;
+    late.term = w.term;
+    late.session = Session(1234);
     w.bucket.put(&keys::chunk(ChunkSeq(6)), NewMeta::seal_at(&late));
     for seq in 7..=9 {
         w.bucket.remove(&keys::chunk(ChunkSeq(seq)));

@@ -39,7 +39,8 @@ async fn errors(bucket: &dyn Bucket) -> Vec<StoreError> {
 async fn a_proxys_404_is_an_outage_for_every_call() {
     for body in [TRAEFIK, "", "<html>/NoSuchKey was not found</html>", "<Error><Code>NoRoute</Code></Error>"] {
         join_all(start_all(Duration::from_millis(20)).await.into_iter().map(async |(fake, buckets)| {
-            let (dialect, bucket) = (fake.dialect(), buckets.data);
+            let dialect = fake.dialect();
+            let bucket = buckets.data;
             fake.inject(Fault::new(Calls::all(), FaultKind::Proxy(404, body)));
             for error in errors(&*bucket).await {
                 assert!(error.is_retryable(), "{dialect:?} {body:?}: {error}");

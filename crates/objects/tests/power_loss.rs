@@ -107,8 +107,10 @@ async fn run(cut: u64, observation: Observation) -> Option<u64> {
     let observer = bucket(&fs.bystander(), &config).await.unwrap();
     let seen: Arc<Mutex<Vec<&'static str>>> = Arc::default();
     {
-        let (seen, runtime) = (Arc::clone(&seen), tokio::runtime::Handle::current());
-        let (disk, root) = (fs.bystander(), dir.path().to_path_buf());
+        let seen = Arc::clone(&seen);
+        let runtime = tokio::runtime::Handle::current();
+        let disk = fs.bystander();
+        let root = dir.path().to_path_buf();
         fs.cut_before(cut, move || {
             let looking = async move {
                 for key in KEYS {

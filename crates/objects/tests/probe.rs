@@ -247,8 +247,10 @@ async fn the_live_check_passes_on_suitable_stores_and_removes_only_its_own_objec
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_live_check_names_exactly_the_missing_permissions() {
-    let [list, write] = [(Op::List, Permission::List), (Op::Put, Permission::Write)];
-    let [read, delete] = [(Op::Get, Permission::Read), (Op::Delete, Permission::Delete)];
+    let list = (Op::List, Permission::List);
+    let write = (Op::Put, Permission::Write);
+    let read = (Op::Get, Permission::Read);
+    let delete = (Op::Delete, Permission::Delete);
     for denied in [vec![list], vec![write], vec![read], vec![delete], vec![write, delete], vec![list, read, delete]] {
         for dialect in DIALECTS {
             let fake = FakeStore::start(dialect).await.unwrap();

@@ -100,7 +100,8 @@ fn writers() -> Vec<Arc<Entry>> {
             version,
             lease: LeaseId(0),
         };
-        let (index, revision) = (LogIndex(version as u64), Revision(version + 1));
+        let index = LogIndex(version as u64);
+        let revision = Revision(version + 1);
         Arc::new(Entry { index, term: Term(1), time: TIME, revision, mutations: vec![record, put] })
     };
     (1_i64..).zip(writers).map(entry).collect()
@@ -229,7 +230,8 @@ fn check_fixture(format: RecordFormat) {
         store.apply(entry).expect("apply");
     }
     store.set_visible(store.last_index());
-    let (auth, app) = (store.auth(), Caller::Certified("app".into()));
+    let auth = store.auth();
+    let app = Caller::Certified("app".into());
     assert_eq!((auth.is_enabled(), auth.revision(), auth.token_key()), (true, 9, TOKEN_KEY.as_bytes()));
     assert_eq!(auth.user("root").expect("root").password_hash, PASSWORD_HASH);
     assert!(auth.user("app").expect("app").no_password);

@@ -88,7 +88,8 @@ async fn equal_rows_have_an_equal_digest_however_they_are_cut() {
         let checked = write_snapshot(&dynamic(&w.bucket), w.spec(0), stream_of(w.rows()), None, options).await.unwrap();
         (checked.manifest().state_digest, checked.manifest().parts.len())
     };
-    let (few, many) = (digest(1 << 20).await, digest(200).await);
+    let few = digest(1 << 20).await;
+    let many = digest(200).await;
     assert_eq!(few.0, many.0);
     assert!(few.1 == 1 && many.1 > 10);
 }
@@ -159,11 +160,13 @@ async fn only_one_of_two_concurrent_snapshots_passes_its_check() {
     }
     let base = snapshot(&w, None).await;
     w.append(5).await;
-    let (spec, rows) = (w.spec(0), w.rows());
+    let spec = w.spec(0);
+    let rows = w.rows();
     w.append(5).await;
     let rival_bucket = dynamic(&w.bucket);
     // The earlier snapshot is written completely while the later one reads its rows.
-    let (rival_spec, rival_rows) = (spec, rows);
+    let rival_spec = spec;
+    let rival_rows = rows;
     let base_too = base.clone();
     let late_rows = w.rows();
     let stream = futures::stream::once(async move {

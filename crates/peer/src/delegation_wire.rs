@@ -191,7 +191,9 @@ mod tests {
 
     #[test]
     fn every_message_is_decoded_as_itself_and_as_nothing_else() {
-        let (term, session, incarnation) = (Term(7), Session(8), Incarnation(7));
+        let term = Term(7);
+        let session = Session(8);
+        let incarnation = Incarnation(7);
         let polled = |primary| DelegationMessage::Polled { record: record(), incarnation, promised: term, primary };
         for message in [
             DelegationMessage::Store(record()),

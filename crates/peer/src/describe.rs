@@ -35,7 +35,8 @@ async fn request(socket: Socket) -> Result<Bytes, h2::Error> {
     let (requests, connection) = h2::client::handshake(socket).await?;
     let response = async {
         let (response, _send) = open_call(&requests, DESCRIBE_PATH, None).await?;
-        let (mut body, mut bytes) = (response.await?.into_body(), Vec::new());
+        let mut body = response.await?.into_body();
+        let mut bytes = Vec::new();
         while let Some(data) = body.data().await {
             bytes.extend_from_slice(&data?);
             if bytes.len() > RESPONSE_BYTES_MAX {

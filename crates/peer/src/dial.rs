@@ -191,7 +191,8 @@ async fn dial(hub: &Arc<Hub>, slot: &Arc<Slot>, address: &str) -> Result<(Arc<Li
     let times = KeepaliveTimes { after: hub.config.keepalive_after, timeout: hub.config.keepalive_timeout };
     let counted = wire.counted();
     let round_trip: RoundTrip = {
-        let (hub, node_id) = (hub.clone(), slot.node_id.clone());
+        let hub = hub.clone();
+        let node_id = slot.node_id.clone();
         Box::new(move |took| hub.handler.event(PeerEvent::RoundTrip { node_id: node_id.clone(), took }))
     };
     let driver = Driver::new(Io::Client(h2), wire, tasks.clone(), None, session.clone(), times, Some(round_trip));
@@ -307,7 +308,9 @@ async fn connect_first<T, F: Future<Output = io::Result<T>>>(
     deadline: Instant,
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
-    let (mut left, mut silent, mut last) = (found.len() as u32, false, None);
+    let mut left = found.len() as u32;
+    let mut silent = false;
+    let mut last = None;
     for addr in found {
         let share = deadline.saturating_duration_since(Instant::now()) / left;
         left -= 1;
@@ -428,7 +431,8 @@ impl Opening {
 
 /// Spawns a stream's pump, whose failure ends the connection.
 fn spawn_pump(tasks: &Arc<Tasks>, outbox: &Arc<Outbox>, send: h2::SendStream<Bytes>) {
-    let (outbox, ended) = (outbox.clone(), tasks.clone());
+    let outbox = outbox.clone();
+    let ended = tasks.clone();
     tasks.spawn(Box::pin(async move {
         if let Some(lost) = pump(outbox, send, false).await {
             ended.end(lost);

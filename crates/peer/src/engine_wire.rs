@@ -375,7 +375,10 @@ mod tests {
 
     /// One message of each kind, plus variants without their optional fields.
     fn messages() -> Vec<Message> {
-        let (election, term, query, session) = (3, Term(9), 4, Session(5));
+        let election = 3;
+        let term = Term(9);
+        let query = 4;
+        let session = Session(5);
         let end = Run { term: Term(0), last_index: LogIndex(0) };
         let hand_over = |to: Option<&str>, reason| Message::HandOver {
             term,
@@ -383,7 +386,9 @@ mod tests {
             reason,
         };
         let promised = |building| {
-            let (process, stopping, store_age) = (process("a"), false, None);
+            let process = process("a");
+            let stopping = false;
+            let store_age = None;
             Message::Promised { election, term, process, end, stopping, store_age, building }
         };
         vec![
@@ -452,7 +457,8 @@ mod tests {
 
     #[test]
     fn a_term_or_index_near_overflow_is_rejected() {
-        let (election, process) = (3, process("a"));
+        let election = 3;
+        let process = process("a");
         for number in [u64::MAX, i64::MAX as u64] {
             let (term, end) = (Term(number), Run { term: Term(1), last_index: LogIndex(number) });
             for message in [

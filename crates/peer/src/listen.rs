@@ -47,7 +47,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) async fn run(hub: Arc<Hub>, listeners: Listeners) {
     let mut stopping = hub.stopping.subscribe();
     let mut connections = JoinSet::new();
-    let (pending_handshakes, full) = (PendingHandshakes::default(), LogRateLimit::default());
+    let pending_handshakes = PendingHandshakes::default();
+    let full = LogRateLimit::default();
     loop {
         let accepted = tokio::select! {
             biased;

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn the_first_and_last_message_of_each_family_is_decoded() {
-        let (node_id, session) = (NodeId::new("n1").expect("valid"), Session(8));
+        let node_id = NodeId::new("n1").expect("valid");
+        let session = Session(8);
         let process = ProcessId { node_id, incarnation: Incarnation(7), session };
         let left = Message::Left { process: process.clone() };
         for message in [
@@ -89,9 +90,10 @@ mod tests {
 
     #[test]
     fn an_older_release_takes_a_confirming_read_for_a_plain_one() {
-        let (id, session) = (3, Session(8));
-        let (message, plain) =
-            (PeerMessage::ConfirmingRead { id, session, term: Term(7) }, Message::ReadIndexAsk { id, session });
+        let id = 3;
+        let session = Session(8);
+        let message = PeerMessage::ConfirmingRead { id, session, term: Term(7) };
+        let plain = Message::ReadIndexAsk { id, session };
         assert_eq!(engine_wire::decode(encode(&message)), Ok(plain.clone()));
         for message in [message, plain.into()] {
             assert_eq!(decode(encode(&message)), Ok(message));

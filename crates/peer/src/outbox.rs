@@ -289,9 +289,10 @@ pub(crate) async fn pump(outbox: Arc<Outbox>, mut stream: SendStream<Bytes>, is_
                 Poll::Ready(Queued::Bytes(queued)) => queued,
                 Poll::Ready(Queued::End) => {
                     // An error means that the stream has already ended.
-                    let _ = match is_response {
-                        true => stream.send_trailers(ok_trailers()),
-                        false => stream.send_data(Bytes::new(), true),
+                    let _ = if is_response {
+                        stream.send_trailers(ok_trailers())
+                    } else {
+                        stream.send_data(Bytes::new(), true)
                     };
                     return Poll::Ready(None);
                 }

@@ -73,7 +73,8 @@ pub fn decode_stamps(bytes: &[u8]) -> Result<Vec<Stamp>, InvalidMessage> {
 }
 
 fn to_wire(Stamp { voter, term, number }: &Stamp) -> wire::Stamp {
-    let (node_id, incarnation) = (voter.node_id.to_string(), incarnation_to_wire(voter.incarnation));
+    let node_id = voter.node_id.to_string();
+    let incarnation = incarnation_to_wire(voter.incarnation);
     wire::Stamp { node_id, incarnation, term: term.0, number: *number }
 }
 

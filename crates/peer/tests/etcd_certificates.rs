@@ -87,9 +87,12 @@ impl Pki {
     /// `changes` apply to the leaf, the CAs above it, and last the trusted certificate.
     fn issue(&mut self, hosts: &[&str], changes: &[Change]) -> KeyPairFiles {
         self.issued += 1;
-        let (mut issuer, mut chain, mut key_pem) = (None::<Issuer<'_, KeyPair>>, String::new(), String::new());
+        let mut issuer = None::<Issuer<'_, KeyPair>>;
+        let mut chain = String::new();
+        let mut key_pem = String::new();
         for (depth, change) in changes.iter().enumerate().rev() {
-            let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+            let mut params = CertificateParams::default();
+            let key = KeyPair::generate().unwrap();
             params.distinguished_name.push(DnType::OrganizationName, format!("{} {depth}", self.issued));
             name(&mut params, "app_user".into());
             if depth == 0 {
@@ -181,7 +184,8 @@ impl Drop for Etcd {
 
 #[tokio::test]
 async fn exactly_the_chains_that_etcd_admits_are_admitted() {
-    let (mut pki, mut clients) = (Pki::new(), vec![]);
+    let mut pki = Pki::new();
+    let mut clients = vec![];
     let hosts = ["app.etcd", "*.w.etcd", "10.1.2.3"];
     for (n, &(form, change, admitted)) in FORMS.iter().enumerate() {
         for place in 0..3 {
@@ -189,7 +193,8 @@ async fn exactly_the_chains_that_etcd_admits_are_admitted() {
             changes[place] = change;
             clients.push((format!("{form} at {place}"), pki.issue(&hosts, &changes), admitted[place]));
             // No single form lifts the restriction of another.
-            let ((second, change, also), at) = (FORMS[(7 * n + 3 * place) % FORMS.len()], (place + 1) % 3);
+            let (second, change, also) = FORMS[(7 * n + 3 * place) % FORMS.len()];
+            let at = (place + 1) % 3;
             changes[at] = change;
             let both = admitted[place] && also[at];
             clients.push((format!("{form} at {place}, {second} at {at}"), pki.issue(&hosts, &changes), both));
@@ -208,7 +213,8 @@ async fn exactly_the_chains_that_etcd_admits_are_admitted() {
     let mut other = Pki::new();
     clients.push(("another CA's".into(), other.issue(&hosts, &[|_| {}, |_| {}, |_| {}]), false));
 
-    let (server, control) = (EtcdTls::load(config.clone()).unwrap(), Etcd::start(&config).await);
+    let server = EtcdTls::load(config.clone()).unwrap();
+    let control = Etcd::start(&config).await;
     let mut wrong = vec![];
     for (form, files, expected) in &clients {
         let admitted = netsy_admits(&server, files).await;

@@ -25,7 +25,8 @@ impl Ca {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let (directory, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+        let directory = tempfile::tempdir().unwrap();
+        let key = KeyPair::generate().unwrap();
         std::fs::write(directory.path().join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
         Self { directory, issuer: Issuer::new(params, key) }
     }
@@ -114,7 +115,8 @@ async fn connects(client: &EtcdTls, host: &str, server: &EtcdTls) -> bool {
 #[tokio::test]
 async fn a_trusted_ca_requires_a_certificate_and_client_cert_auth_names_the_user() {
     let ca = Ca::new();
-    let (mut config, app) = (ca.config(Side::Clients), ca.issue("app", &[]));
+    let mut config = ca.config(Side::Clients);
+    let app = ca.issue("app", &[]);
     let server = EtcdTls::load(config.clone()).unwrap();
     assert_eq!(name_of(&server, &app).await.unwrap(), "app");
     let other = Ca::new();
@@ -132,7 +134,8 @@ async fn a_trusted_ca_requires_a_certificate_and_client_cert_auth_names_the_user
 
 #[tokio::test]
 async fn a_certificate_marked_as_a_ca_is_checked_like_any_other() {
-    let (ca, other) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let other = Ca::new();
     let server = EtcdTls::load(ca.config(Side::Clients)).unwrap();
     for is_ca in [IsCa::NoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
         let issue = |ca: &Ca, change: fn(&mut CertificateParams)| {
@@ -166,7 +169,9 @@ async fn an_x509_version_1_client_is_accepted_in_both_protocol_versions() {
 #[tokio::test]
 async fn a_changed_revocation_list_applies_and_a_damaged_one_does_not() {
     let ca = Ca::new();
-    let (mut config, first, second) = (ca.config(Side::Clients), ca.issue("first", &[]), ca.issue("second", &[]));
+    let mut config = ca.config(Side::Clients);
+    let first = ca.issue("first", &[]);
+    let second = ca.issue("second", &[]);
     config.crl = Some(ca.revoke("first"));
     let server = EtcdTls::load(config).unwrap();
     assert!(name_of(&server, &first).await.unwrap_err().contains("Revoked"));
@@ -184,10 +189,12 @@ async fn allowed_names_apply_in_both_directions() {
     let ca = Ca::new();
     let peer = |name, hosts: &[&str], allowed| {
         let mut config = ca.config(Side::Peers);
-        (config.server, config.allowed) = (ca.issue(name, &[hosts, &["127.0.0.1"]].concat()), allowed);
+        config.server = ca.issue(name, &[hosts, &["127.0.0.1"]].concat());
+        config.allowed = allowed;
         EtcdTls::load(config).unwrap()
     };
-    let (good, bad) = (peer("good", &["good.test"], Allowed::Any), peer("bad", &[], Allowed::Any));
+    let good = peer("good", &["good.test"], Allowed::Any);
+    let bad = peer("bad", &[], Allowed::Any);
     for allowed in [Allowed::CommonNames(vec!["good".into()]), Allowed::Hosts(vec!["good.test".into()])] {
         let strict = peer("strict", &[], allowed);
         assert!(connects(&good, "127.0.0.1", &strict).await && connects(&strict, "127.0.0.1", &good).await);
@@ -240,11 +247,14 @@ fn a_mismatched_key_or_a_restriction_without_a_ca_does_not_load() {
 
 #[tokio::test]
 async fn the_ca_of_plain_clients_cannot_issue_identities() {
-    let (cluster, clients, directory) = (support::pki::Ca::new(), Ca::new(), tempfile::tempdir().unwrap());
+    let cluster = support::pki::Ca::new();
+    let clients = Ca::new();
+    let directory = tempfile::tempdir().unwrap();
     let files = cluster.write(directory.path(), &support::pki::Leaf::of("netsy://test/peer/a"));
     let node = KeyPairFiles { cert: files.server_cert.clone(), key: files.server_key.clone() };
     let load = |ca| TlsStore::load_with_plain_ca(files.clone(), "test", &support::node_id("a"), ca).unwrap().clients();
-    let (strict, lenient) = (load(None), load(Some(clients.cert())));
+    let strict = load(None);
+    let lenient = load(Some(clients.cert()));
     let plain = clients.issue("app", &[]);
     let operator = clients.issue_with("operator", &[], |params| {
         params.subject_alt_names.push(SanType::URI("netsy://test/operator/me".try_into().unwrap()));

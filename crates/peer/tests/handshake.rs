@@ -43,7 +43,8 @@ async fn an_unsupported_version_is_refused_with_both_version_ranges() {
     let node = Setup::new("b").start().await;
     for (min, max) in [(VERSION_MAX + 1, 9), (0, 0), (7, 2)] {
         let mut other = hello("a", "b");
-        (other.version_min, other.version_max) = (min, max);
+        other.version_min = min;
+        other.version_max = max;
         // The other fields may mean anything in another version.
         other.cluster_id = "\u{1f980}".into();
         let refusal = refused(&node, other).await;
@@ -411,7 +412,8 @@ async fn a_peer_that_refuses_connections_counts_as_connected_if_it_dialed_in() {
 async fn addresses_may_come_from_any_thread() {
     let a = Setup::new("a").start().await;
     let b = Setup::new("b").start().await;
-    let (peers, address) = (a.peers.clone(), b.peers.addr().to_string());
+    let peers = a.peers.clone();
+    let address = b.peers.addr().to_string();
     let setter = std::thread::spawn(move || peers.set_addresses([(node_id("b"), address)]));
     tokio::task::spawn_blocking(move || setter.join()).await.expect("waited").expect("no panic");
     a.event(|event| match event {

@@ -39,7 +39,8 @@ async fn responder() -> TestNode {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_arrive_complete_and_do_not_block_others() {
     let config = PeerConfig { message_bytes_max: MESSAGE_BYTES_MAX, ..quiet() };
-    let (a, b) = (Setup { config, ..Setup::new("a") }.start().await, responder().await);
+    let a = Setup { config, ..Setup::new("a") }.start().await;
+    let b = responder().await;
     a.dials(&[&b]);
     a.up(Direction::Outgoing).await;
     let lengths = [PART_BYTES, PART_BYTES + 1, 3 * PART_BYTES, 50 * PART_BYTES + 7, 40 * PART_BYTES, 0, 10];

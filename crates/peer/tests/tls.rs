@@ -115,7 +115,8 @@ fn the_earliest_expiry_in_a_file_is_reported_and_updated_on_reload() {
     const YEAR_2090: i64 = 3_786_912_000;
     const YEAR_2100: i64 = 4_102_444_800;
     let dir = TempDir::new().expect("a directory");
-    let (ca, other) = (Ca::new(), Ca::new());
+    let ca = Ca::new();
+    let other = Ca::new();
     let leaf = |until| Leaf { until, ..Leaf::of("netsy://test/peer/a") };
     let files = ca.write(dir.path(), &leaf(2100));
     std::fs::write(&files.ca_cert, format!("{}{}", ca.pem, other.issue(&leaf(2090)).0)).expect("written");
@@ -147,7 +148,8 @@ async fn an_expired_ca_in_the_bundle_is_reported_and_vouches_for_nobody() {
     const YEAR_2100: i64 = 4_102_444_800;
     const DAY: i64 = 86_400;
     let dir = TempDir::new().expect("a directory");
-    let (expired, current) = (Ca::until(2020), Ca::until(2100));
+    let expired = Ca::until(2020);
+    let current = Ca::until(2100);
     let issue = |ca: &Ca, name: &str, identity: &str| {
         let files = ca.write(&dir.path().join(name), &Leaf::of(identity));
         std::fs::write(&files.ca_cert, format!("{}{}", expired.pem, current.pem)).expect("written");
@@ -163,7 +165,8 @@ async fn an_expired_ca_in_the_bundle_is_reported_and_vouches_for_nobody() {
         let own = issue(ca, "client", "netsy://test/client/c");
         let client = OperatorTls::load(&own.ca_cert, &own.client_cert, &own.client_key).expect("valid");
         let (outgoing, incoming) = tokio::net::UnixStream::pair().expect("sockets");
-        let (server, stream) = (store.clients(), netsy_peer::net::Stream::Unix);
+        let server = store.clients();
+        let stream = netsy_peer::net::Stream::Unix;
         let (_client, accepted) =
             tokio::join!(client.handshake("a", stream(outgoing)), server.handshake(stream(incoming)));
         assert_eq!(accepted.is_ok(), admitted);
@@ -181,7 +184,8 @@ fn replace(ca: &Ca, into: &Path, leaf: &Leaf) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_change_without_a_restart_and_without_losing_a_connection() {
     let dir = TempDir::new().expect("a directory");
-    let (old, new) = (Ca::new(), Ca::new());
+    let old = Ca::new();
+    let new = Ca::new();
     let store_a = old.node(dir.path(), CLUSTER, "a");
     let store_b = old.node(dir.path(), CLUSTER, "b");
     let a = Setup { tls: Some(store_a.clone()), ..Setup::new("a") }.start().await;
@@ -227,7 +231,8 @@ async fn certificates_change_without_a_restart_and_without_losing_a_connection()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_files_are_reloaded_automatically() {
     let dir = TempDir::new().expect("a directory");
-    let (old, new) = (Ca::new(), Ca::new());
+    let old = Ca::new();
+    let new = Ca::new();
     let store_a = old.node(dir.path(), CLUSTER, "a");
     let b = Setup { tls: Some(new.node(dir.path(), CLUSTER, "b")), ..Setup::new("b") }.start().await;
     let a = Setup { tls: Some(store_a.clone()), ..Setup::new("a") }.start().await;
@@ -243,7 +248,8 @@ async fn changed_files_are_reloaded_automatically() {
 fn ecdsa_fixture(curve: u32, hash: u32, key_format: &str) -> TlsFiles {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/tls");
     let file = |name: &str| dir.join(format!("p{curve}-{name}"));
-    let (cert, key) = (file(&format!("sha{hash}.crt")), file(&format!("{key_format}.key")));
+    let cert = file(&format!("sha{hash}.crt"));
+    let key = file(&format!("{key_format}.key"));
     TlsFiles {
         ca_cert: file("ca.crt"),
         server_cert: cert.clone(),

@@ -197,7 +197,8 @@ async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
         let replicate: ReplicateFn = Box::new({
             let go_on = go_on.clone();
             move |_, stream| {
-                let (sent, go_on) = (sent_send.clone(), go_on.clone());
+                let sent = sent_send.clone();
+                let go_on = go_on.clone();
                 async move {
                     let stream = stream;
                     let batch = EncodedEntries::encode([&entry(1, 256 << 10)]);
@@ -276,7 +277,8 @@ async fn dropping_either_half_of_a_stream_is_noticed_at_the_other_end() {
     let (a, b) = Tls(None).pair(quiet(), never(), replicate).await;
     let stream = a.peer(&b).follow().await.expect("connected");
     stream.sender.try_send(&follow()).expect("room");
-    let (sender, receiver) = (stream.sender, stream.receiver);
+    let sender = stream.sender;
+    let receiver = stream.receiver;
     drop(sender);
     assert_eq!(ended.recv().await, Some("ended"));
     drop(receiver);
@@ -444,9 +446,11 @@ async fn calls_max_bounds_concurrent_calls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
-    let (begun, done) = (Arc::new(AtomicUsize::new(0)), Arc::new(Semaphore::new(0)));
+    let begun = Arc::new(AtomicUsize::new(0));
+    let done = Arc::new(Semaphore::new(0));
     let forward: ForwardFn = Box::new({
-        let (begun, done) = (begun.clone(), done.clone());
+        let begun = begun.clone();
+        let done = done.clone();
         move |request| {
             begun.fetch_add(1, Ordering::SeqCst);
             let done = done.clone();

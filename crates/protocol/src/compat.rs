@@ -304,7 +304,8 @@ mod tests {
     fn a_released_driver_stores_a_stamp_with_a_promise_and_then_sends_the_response() {
         let mut engine = Engine::new(1_000, start("a"));
         while engine.next_command().is_some() {}
-        let (primary, stamped) = (process("b").node_id, process("c"));
+        let primary = process("b").node_id;
+        let stamped = process("c");
         let stamp = Stamp { voter: stamped.voter(), term: Term(1), number: 1 };
         let store = WitnessMessage::Store { stamp: stamp.clone(), session: stamped.session, known: vec![] };
         engine.witness_message(1_000, primary.clone(), store);
@@ -322,7 +323,8 @@ mod tests {
 
     #[test]
     fn a_released_driver_gets_messages_as_commands() {
-        let (mut engine, peer) = (Engine::new(1_000, start("a")), process("b"));
+        let mut engine = Engine::new(1_000, start("a"));
+        let peer = process("b");
         while engine.next_command().is_some() {}
         let message = crate::message::Message::ReadIndexAsk { id: 7, session: peer.session };
         engine.handle(1_000, Event::Message { from: peer.node_id.clone(), message });

@@ -86,7 +86,8 @@ impl Engine {
     /// The other voters commit writes without this disk, but only until the entries that wait for it reach their
     /// bound. The election does not need this node's promise.
     pub(crate) fn tick_disk(&mut self) {
-        let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
+        let now = self.now;
+        let interval = self.config.settings.heartbeat_interval;
         let (full, stalled) = self.disk.check(now, self.log.first_pending(), interval, &mut self.outbox);
         let Some(primary) = self.primary.as_ref().filter(|_| full || stalled) else { return };
         if primary.phase != Phase::Ready {

@@ -90,7 +90,8 @@ impl ManifestView {
     }
 
     pub(crate) fn set_absent(&mut self, now: Millis) {
-        (self.latest, self.confirmed_at) = (None, now);
+        self.latest = None;
+        self.confirmed_at = now;
     }
 
     /// Adopts `state`. Returns false, and changes nothing, if a newer one is already known.
@@ -117,7 +118,8 @@ impl ManifestView {
             }
             self.config_differs = differs;
         }
-        (self.latest, self.elections) = (Some(manifest), elections);
+        self.latest = Some(manifest);
+        self.elections = elections;
         true
     }
 
@@ -193,7 +195,8 @@ impl Engine {
 
     /// Acts on a manifest that this process read, or wrote with a certain outcome (R1).
     pub(crate) fn observe_cluster(&mut self, state: ClusterState) {
-        let (term, primary) = (state.manifest.term, state.manifest.primary.clone());
+        let term = state.manifest.term;
+        let primary = state.manifest.primary.clone();
         let is_new_term = self.manifest.latest().is_some_and(|known| known.term < term);
         if !self.manifest.update(self.now, state, &self.config.settings, &mut self.outbox) {
             return;
@@ -228,7 +231,8 @@ impl Engine {
             self.nodes.look_up(self.now, &primary.node_id);
             self.follower.target = Some((term, primary));
             // The back-off built up against the old Primary must not delay following the new one.
-            (self.follower.retry_at, self.follower.backoff) = (self.now, 0);
+            self.follower.retry_at = self.now;
+            self.follower.backoff = 0;
             self.follower.leave_old_primary(term, &mut self.outbox);
             self.follower_handler().tick();
         }

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn only_a_tracked_process_without_a_recent_request_is_idle() {
-        let (activity, now) = (Activity::new(), Instant::now());
+        let activity = Activity::new();
+        let now = Instant::now();
         assert!(!activity.is_idle(now));
         *activity.busy_until.lock() = Some(now);
         assert!(activity.is_idle(now));

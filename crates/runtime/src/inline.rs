@@ -45,7 +45,8 @@ pub fn scope<T>(work: impl FnOnce() -> T) -> T {
     if IN_SCOPE.replace(true) {
         return work();
     }
-    let (_open, output) = (Open, work());
+    let _open = Open;
+    let output = work();
     let began = Instant::now();
     while let Some(task) = WOKEN.with_borrow_mut(VecDeque::pop_front) {
         task.poll();
@@ -99,7 +100,8 @@ impl Task {
             return;
         }
         {
-            let (_runtime, waker) = (self.runtime.enter(), Waker::from(self.clone()));
+            let _runtime = self.runtime.enter();
+            let waker = Waker::from(self.clone());
             self.future.lock().take_if(|future| future.poll_unpin(&mut Context::from_waker(&waker)).is_ready());
         }
         if self.polls_due.swap(0, Ordering::AcqRel) > 1 {

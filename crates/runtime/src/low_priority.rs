@@ -278,7 +278,8 @@ impl Starvation {
                 "low-priority work is starved of CPU time"
             );
         }
-        (self.took, self.cpu_time) = (Duration::ZERO, Duration::ZERO);
+        self.took = Duration::ZERO;
+        self.cpu_time = Duration::ZERO;
     }
 }
 
@@ -377,7 +378,8 @@ mod tests {
     #[test]
     fn concurrency_is_limited_to_the_slots() {
         let places = Slots::new(0);
-        let (first, taken) = (places.take(), AtomicBool::new(false));
+        let first = places.take();
+        let taken = AtomicBool::new(false);
         scope(|scope| {
             scope.spawn(|| {
                 let _second = places.take();

@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_signal_wakes_a_named_thread() {
-        let (signal, (woken, name)) = (Arc::new(Signal::default()), channel());
+        let signal = Arc::new(Signal::default());
+        let (woken, name) = channel();
         let awaited = signal.clone();
         let body = async move {
             awaited.wait(None).await;

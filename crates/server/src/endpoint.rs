@@ -74,8 +74,8 @@ impl Http2Options {
     pub(crate) fn limits(&self) -> ConnectionLimits {
         const NEVER: Duration = Duration::from_secs(365 * 86_400);
         let usual = ConnectionLimits::default();
-        let (after, timeout) =
-            (self.ping_after.unwrap_or(usual.ping_after), self.ping_timeout.unwrap_or(usual.ping_timeout));
+        let after = self.ping_after.unwrap_or(usual.ping_after);
+        let timeout = self.ping_timeout.unwrap_or(usual.ping_timeout);
         ConnectionLimits {
             client_ping_interval_min: self
                 .client_ping_interval_min

@@ -118,7 +118,8 @@ impl Server {
             gateway,
             requests: Arc::default(),
         });
-        let (client_addr, health_addr) = (clients.first_addr().unwrap_or(Address::UNIX), probes.first_addr());
+        let client_addr = clients.first_addr().unwrap_or(Address::UNIX);
+        let health_addr = probes.first_addr();
 
         let listening = health_port::listening(HealthPort(service), probes.handshake(), &metrics, true);
         let mut tasks = vec![tokio::spawn(listening.run(probes.listeners, draining.clone(), drain_timeout))];

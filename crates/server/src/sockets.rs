@@ -51,7 +51,8 @@ pub(crate) struct Group {
 
 impl Group {
     fn listen(endpoints: &[Endpoint]) -> Result<Self, ListenError> {
-        let (mut endpoints, mut listeners) = (endpoints.to_vec(), vec![]);
+        let mut endpoints = endpoints.to_vec();
+        let mut listeners = vec![];
         for Endpoint { address, .. } in &mut endpoints {
             let failed = |source| ListenError { address: address.clone(), source };
             let listener = Listener::bind(address).map_err(failed)?;
@@ -140,7 +141,8 @@ pub struct Starting {
 impl Starting {
     /// Listens for clients again, and stops responding to probes.
     pub async fn resume(self) -> Result<Sockets, ListenError> {
-        let (clients, http) = (Group::listen(&self.clients)?, Group::listen(&self.http)?);
+        let clients = Group::listen(&self.clients)?;
+        let http = Group::listen(&self.http)?;
         self.drain.send_replace(true);
         join(self.task).await;
         Ok(Sockets { clients, http, metrics: self.metrics, http2: self.http2, latencies: self.latencies })

@@ -303,7 +303,8 @@ async fn a_graceful_stop_waits_for_a_range_stream() {
 #[tokio::test]
 async fn leases() {
     let server = start().await;
-    let (mut lease, mut kv) = (server.lease().await, server.kv().await);
+    let mut lease = server.lease().await;
+    let mut kv = server.kv().await;
     let granted = lease.lease_grant(LeaseGrantRequest { id: 0, ttl: 1 }).await.unwrap().into_inner();
     assert_full(granted.header, &server.node, 1);
     assert!(granted.id > 0 && granted.ttl == 2 && granted.error.is_empty());
@@ -342,7 +343,8 @@ async fn leases() {
 #[tokio::test]
 async fn maintenance() {
     let server = start().await;
-    let (mut maintenance, mut kv) = (server.maintenance().await, server.kv().await);
+    let mut maintenance = server.maintenance().await;
+    let mut kv = server.kv().await;
     kv.put(put("a", "1")).await.unwrap();
     let member = server.node.identity().member_id();
     let status = maintenance.status(StatusRequest {}).await.unwrap().into_inner();
@@ -395,7 +397,8 @@ async fn maintenance() {
         assert!(refused.0 == code && refused.1.contains(text), "{refused:?}");
     }
     let mut snapshot = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
-    let (file, hash) = (snapshot.message().await.unwrap().unwrap(), snapshot.message().await.unwrap().unwrap());
+    let file = snapshot.message().await.unwrap().unwrap();
+    let hash = snapshot.message().await.unwrap().unwrap();
     assert_eq!((file.blob.len() % 4096, file.remaining_bytes, &*file.version), (0, 0, "3.6.0"));
     assert_eq!(hash.blob, ring::digest::digest(&ring::digest::SHA256, &file.blob).as_ref());
 }
@@ -463,7 +466,8 @@ async fn a_client_whose_calls_are_rejected_may_ping() {
 async fn deadlines_of_client_and_server() {
     // Nothing commits before its chunk is in the bucket, and the bucket is slow.
     let slow = |node: &mut NodeConfig, storage: &mut StorageConfig| {
-        (node.quorum, node.copies_min) = (0, 2);
+        node.quorum = 0;
+        node.copies_min = 2;
         storage.extra_latency = Duration::from_millis(400);
     };
     let config = ServerConfig { request_timeout: Duration::from_millis(100), ..ServerConfig::default() };
@@ -530,7 +534,8 @@ async fn the_servers_timeout_does_not_limit_a_scan() {
 async fn renewals_of_one_stream_share_leadership_confirmations() {
     // Each leadership confirmation is a read of the bucket.
     let slow = |node: &mut NodeConfig, storage: &mut StorageConfig| {
-        (node.quorum, node.copies_min) = (0, 2);
+        node.quorum = 0;
+        node.copies_min = 2;
         storage.extra_latency = Duration::from_millis(100);
     };
     let server = start_with(slow, ServerConfig::default()).await;

@@ -108,7 +108,8 @@ impl Raw {
             headers.extend(trailers);
         }
         let header = |name| headers.get(name).map(|value| value.to_str().unwrap().to_owned()).unwrap_or_default();
-        let (code, text) = (header("grpc-status").parse().unwrap(), header("grpc-message"));
+        let code = header("grpc-status").parse().unwrap();
+        let text = header("grpc-message");
         Answer { http: head.status.as_u16(), headers, code, text, body: body.freeze() }
     }
 }
@@ -195,7 +196,9 @@ async fn bombs_do_not_block_other_clients() {
         let raw = Raw::connect(&running).await;
         for bomb in [&zeroes, &blocks] {
             for _ in 0..8 {
-                let (raw, bomb, answered) = (raw.clone(), frame(1, bomb), answered.clone());
+                let raw = raw.clone();
+                let bomb = frame(1, bomb);
+                let answered = answered.clone();
                 attackers.spawn(async move {
                     loop {
                         let code = raw.call("KV/Put", GZIP, vec![bomb.clone()]).await.code;

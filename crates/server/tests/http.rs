@@ -392,7 +392,8 @@ async fn events_that_are_not_sent_yet_are_counted() {
     kv.put(put("a", "2")).await.unwrap();
     kv.put(put("b", "2")).await.unwrap();
     counted(&server, "etcd_debugging_mvcc_pending_events_total 3").await;
-    let (waker, mut items) = (noop_waker(), VecDeque::new());
+    let waker = noop_waker();
+    let mut items = VecDeque::new();
     while let Poll::Ready(taken) = stream.poll_items(&mut Context::from_waker(&waker), &mut items, usize::MAX) {
         taken.unwrap();
     }

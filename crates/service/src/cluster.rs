@@ -129,9 +129,10 @@ pub(crate) async fn member_promote(
         let ((), members) = change(service, cx, Rpc::MemberPromote, service.node.promote_member(&node_id)).await?;
         return Ok(Body::of(&MemberPromoteResponse { header: Some(service.header_without_revision()), members }));
     }
-    let text = match member.learner {
-        false => "etcdserver: can only promote a learner member",
-        true => "etcdserver: can only promote a learner member which is in sync with leader",
+    let text = if member.learner {
+        "etcdserver: can only promote a learner member which is in sync with leader"
+    } else {
+        "etcdserver: can only promote a learner member"
     };
     Err(Status::new(Code::FailedPrecondition, text))
 }
@@ -149,7 +150,8 @@ pub(crate) async fn member_update(
         return Ok(Body::of(&MemberUpdateResponse { header: Some(service.header_without_revision()), members }));
     }
     let members = until(cx.deadline, timed_out, members(service)).await?;
-    let (wanted, told) = (&request.peer_ur_ls, &member.peer_urls);
+    let wanted = &request.peer_ur_ls;
+    let told = &member.peer_urls;
     if members.iter().any(|other| other.id != request.id && other.peer_ur_ls.iter().any(|url| wanted.contains(url))) {
         return Err(Status::new(Code::FailedPrecondition, "etcdserver: Peer URLs already exists"));
     }

@@ -108,7 +108,8 @@ mod tests {
 
     fn context(certificate: Option<&str>, origin: Origin) -> RequestContext {
         let connection = Connection::new(certificate.map(|text| text.parse().expect("a certificate")));
-        let (now, caller) = (Instant::now(), connection.caller());
+        let now = Instant::now();
+        let caller = connection.caller();
         RequestContext {
             started: now,
             forwarded: false,

@@ -174,7 +174,8 @@ impl Service {
         if !self.has_caught_up() && (request.reads_data() || request.rpc() == Rpc::Status) {
             Box::pin(self.await_first_catch_up(cx.deadline)).await?;
         }
-        let (generation, reads) = (self.node.auth_generation(), request.reads_data());
+        let generation = self.node.auth_generation();
+        let reads = request.reads_data();
         let access = self.checks_access().then(|| Access::of(&request));
         if let Some(access) = &access {
             self.authorize(cx, access).await?;

@@ -65,7 +65,8 @@ pub(crate) async fn watch(
     sink: &mut dyn Responses,
 ) -> Result<(), Status> {
     let request: HealthCheckRequest = requests.single().await?;
-    let (mut stalls, mut sent) = (service.node.watch_stall(), None);
+    let mut stalls = service.node.watch_stall();
+    let mut sent = None;
     loop {
         let is_last = service.is_draining();
         let now = if request.service.is_empty() { serving(service) } else { ServingStatus::ServiceUnknown };

@@ -58,8 +58,8 @@ pub(crate) fn change_is_late() -> Status {
 
 /// Who elects the Primary.
 pub(crate) fn elections(service: &Service) -> Body {
-    let (elections, without_bucket) =
-        (service.node.elections().name().to_owned(), service.node.elects_without_bucket());
+    let elections = service.node.elections().name().to_owned();
+    let without_bucket = service.node.elects_without_bucket();
     Body::of(&wire::ElectionsView { elections, without_bucket })
 }
 

@@ -215,7 +215,8 @@ impl Service {
         encode::check_length(message.encoded_len())?;
         let bytes = framed(&message);
         drop(message);
-        let (length, mut reservation) = (bytes.len(), Reservation::default());
+        let length = bytes.len();
+        let mut reservation = Reservation::default();
         let adopted = self.node.response_budget().adopt(&mut reservation, length);
         until(cx.deadline, timed_out, adopted).await?.map_err(errors::status)?;
         Ok(Body::long(std::iter::once(bytes), length, reservation))

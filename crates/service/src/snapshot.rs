@@ -108,7 +108,8 @@ impl Write for Blobs {
         let blob = std::mem::replace(&mut self.buffer, Vec::with_capacity(BLOB_BYTES));
         self.hash.update(&blob);
         self.remaining_bytes = self.remaining_bytes.saturating_sub(blob.len() as u64);
-        let (remaining_bytes, version) = (self.remaining_bytes, self.version.to_owned());
+        let remaining_bytes = self.remaining_bytes;
+        let version = self.version.to_owned();
         let response = SnapshotResponse { header: None, remaining_bytes, blob: blob.into(), version };
         self.blobs.blocking_send(Body::of(&response)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }

@@ -75,7 +75,8 @@ impl<S: Storage> BoltFile<S> {
 
     /// The header of a top-level bucket.
     pub(crate) fn bucket(&self, name: &str) -> io::Result<Option<Bytes>> {
-        let (mut found, mut pages_left) = (None, self.meta.pages);
+        let mut found = None;
+        let mut pages_left = self.meta.pages;
         let root = self.node(self.meta.root, &mut pages_left)?;
         self.walk(&root, 0, &mut pages_left, &mut |flags, key, value| {
             if flags & BUCKET_ELEMENT != 0 && key == name {
@@ -123,7 +124,8 @@ impl<S: Storage> BoltFile<S> {
     }
 
     fn walk(&self, node: &Bytes, depth: usize, pages_left: &mut u64, visit: &mut Visitor<'_>) -> io::Result<()> {
-        let (kind, count) = (number::<2>(node, 8)? as u16, number::<2>(node, 10)? as usize);
+        let kind = number::<2>(node, 8)? as u16;
+        let count = number::<2>(node, 10)? as usize;
         if !matches!(kind, LEAF_PAGE | BRANCH_PAGE) || depth > DEPTH_MAX {
             return Err(damaged(format!("page {} is no node of a tree", number::<8>(node, 0)?)));
         }
@@ -134,9 +136,10 @@ impl<S: Storage> BoltFile<S> {
                 continue;
             }
             let word = |at: usize| number::<4>(node, element + 4 * at).map(|word| word as usize);
-            let (start, key_bytes) = (element.saturating_add(word(1)?), word(2)?);
-            let (key, value) =
-                (slice(node, start, key_bytes)?, slice(node, start.saturating_add(key_bytes), word(3)?)?);
+            let start = element.saturating_add(word(1)?);
+            let key_bytes = word(2)?;
+            let key = slice(node, start, key_bytes)?;
+            let value = slice(node, start.saturating_add(key_bytes), word(3)?)?;
             visit(word(0)? as u32, key, value)?;
         }
         Ok(())
@@ -159,7 +162,8 @@ fn leaf_bytes(leaf: &[u8]) -> io::Result<u64> {
 }
 
 fn parse_meta(bytes: &[u8]) -> Option<Meta> {
-    let (word, long) = (|at| number::<4>(bytes, at).ok(), |at| number::<8>(bytes, at).ok());
+    let word = |at| number::<4>(bytes, at).ok();
+    let long = |at| number::<8>(bytes, at).ok();
     let meta = Meta { page_bytes: word(8)?, root: long(16)?, pages: long(40)?, transaction: long(48)? };
     let is_valid = (word(0)?, word(4)?) == (MAGIC.into(), VERSION.into())
         && long(META_BYTES)? == fnv1a(&bytes[..META_BYTES])

@@ -26,7 +26,8 @@ const SMALL_OBJECT_BYTES: u64 = 1 << 20;
 
 /// Adds the source's data keys and their new wrappings, and returns their IDs.
 async fn copy_data_keys(source: &Timeline, target: &dyn Bucket) -> Result<HashSet<KeyId>> {
-    let (bucket, mut copied) = (&**source.log.bucket(), HashSet::new());
+    let bucket = &**source.log.bucket();
+    let mut copied = HashSet::new();
     for id in KeyObject::list(bucket).await? {
         match KeyObject::read(bucket, id).await {
             // An object that needs this key cannot be copied either, but there may be none.
@@ -61,8 +62,8 @@ pub(super) struct Copier<'a> {
 
 impl<'a> Copier<'a> {
     pub(super) fn new(source: &'a Timeline, target: Arc<dyn Bucket>) -> Self {
-        let (target, (present, read_back, recopied, data_keys)) =
-            (ObjectLog::new(target, source.cluster_id()), Default::default());
+        let target = ObjectLog::new(target, source.cluster_id());
+        let (present, read_back, recopied, data_keys) = Default::default();
         Self { source, target, present, read_back, recopied, data_keys, objects: 0, bytes: 0, repaired: false }
     }
 
@@ -120,7 +121,8 @@ impl<'a> Copier<'a> {
         self.copy_small(small.into_iter().map(Source::key).collect::<Vec<_>>()).await?;
         self.copy(large.into_iter().map(Source::key).collect(), COPIES_PARALLEL).await?;
         state.log_bytes += objects.iter().map(Source::bytes).sum::<u64>();
-        let (mut pieces, mut end) = (self.target.read(objects), None);
+        let mut pieces = self.target.read(objects);
+        let mut end = None;
         while let Some(piece) = pieces.try_next().await? {
             state.end.follow(&piece)?;
             state.end_checksum = piece.chunks.last().map(|chunk| hex(chunk.checksum));
@@ -148,7 +150,8 @@ impl<'a> Copier<'a> {
     async fn copy(&mut self, mut keys: Vec<String>, parallel: usize) -> Result<()> {
         self.read_back.extend(keys.iter().cloned());
         keys.retain(|key| !self.present.contains_key(key));
-        let (source, target) = (self.source.log.bucket(), self.target.bucket());
+        let source = self.source.log.bucket();
+        let target = self.target.bucket();
         let data_keys = &self.data_keys;
         let copy = async |key: String| {
             let bytes = get(&**source, &key).await?;

@@ -132,7 +132,8 @@ impl Follower<'_> {
     async fn pass_repeatedly(&self, head: &Mutex<Head>) -> Result<()> {
         loop {
             sleep(PASS_INTERVAL).await;
-            let (as_of, mut head) = (Instant::now(), head.lock().await);
+            let as_of = Instant::now();
+            let mut head = head.lock().await;
             match self.pass(&mut head).await {
                 Ok(true) => self.report_synced(&head, as_of),
                 Ok(false) => return Ok(()),

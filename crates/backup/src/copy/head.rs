@@ -34,7 +34,8 @@ impl Head {
         let origin = first_seal(source).await?.map(|(_, checksum)| hex(checksum));
         let Some((ClusterObject::Placeholder(found), version)) = ClusterObject::read(&*target).await? else {
             check_empty(&*target).await?;
-            let (log, cluster_uid) = (ObjectLog::new(target, source.cluster_id()), source.cluster_uid());
+            let log = ObjectLog::new(target, source.cluster_id());
+            let cluster_uid = source.cluster_uid();
             let mut head = Self { log, origin, cluster_uid, retention, state: None, version: None };
             head.save(None).await?;
             return Ok(head);
@@ -44,7 +45,8 @@ impl Head {
             return Err(Error::unusable(target.describe(), found.refusal()));
         };
         let differs = known.is_some() && origin.is_some() && known != origin;
-        let (log, retention) = (ObjectLog::new(target, &found.cluster_id), Retention::from_millis(retention_ms));
+        let log = ObjectLog::new(target, &found.cluster_id);
+        let retention = Retention::from_millis(retention_ms);
         let mut head = Self { log, origin: known.or(origin), cluster_uid, retention, state, version: Some(version) };
         if differs {
             return Err(head.other_history(source));
@@ -114,7 +116,8 @@ impl Head {
         if written.is_none() {
             return Err(Error::unusable(self.target().describe(), "another command wrote to it meanwhile: try again"));
         }
-        (self.state, self.version) = (state, written);
+        self.state = state;
+        self.version = written;
         Ok(())
     }
 }

@@ -91,7 +91,8 @@ pub async fn backup_with_scrutiny(
     let mut head = Head::claim(source, target, Retention::Forever).await?;
     let (mut done, mut copier) = catch_up(source, &mut head, retention, scrutiny).await?;
     done.expired_before = upkeep::run(&mut copier, &Mutex::new(head)).await?;
-    (done.copied.objects, done.copied.bytes) = (copier.objects, copier.bytes);
+    done.copied.objects = copier.objects;
+    done.copied.bytes = copier.bytes;
     done.copied.repaired |= copier.repaired;
     Ok(done)
 }
@@ -147,7 +148,8 @@ struct Run<'a, 'b> {
 impl Run<'_, '_> {
     /// Copies and reads back what one listing of the source adds.
     async fn extend(&mut self) -> Result<BackupState> {
-        let (source, previous) = (self.copier.source, self.head.state.as_ref());
+        let source = self.copier.source;
+        let previous = self.head.state.as_ref();
         let catalog = source.catalog().await?;
         if let Some(previous) = previous {
             self.check_history(&catalog, previous).await?;

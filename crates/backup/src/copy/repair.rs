@@ -125,7 +125,8 @@ impl Run<'_, '_> {
     /// What cannot be replaced stays in place, and is recorded as damage of `backup`.
     pub(super) async fn repair(&mut self, backup: &Timeline, scrutiny: Scrutiny) -> Result<()> {
         let (Some(state), source) = (&self.head.state, self.copier.source) else { return Ok(()) };
-        let (theirs, own) = (source.catalog().await?, backup.catalog().await?);
+        let theirs = source.catalog().await?;
+        let own = backup.catalog().await?;
         let originals = originals(&theirs);
         let log = own.objects().into_iter().map(|object| (object.key(), object.bytes()));
         let mut suspects: BTreeMap<_, _> = log.chain(part_sizes(&own)).collect();

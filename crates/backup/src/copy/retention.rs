@@ -141,7 +141,8 @@ async fn unused_snapshot_objects(
 ) -> Result<(Vec<String>, Vec<String>)> {
     let kept = catalog.bases.iter().flatten().filter(|snapshot| snapshot.last_index >= first.last_index);
     let named: HashSet<_> = kept.flat_map(|snapshot| &snapshot.parts).map(|part| &part.key).collect();
-    let (mut manifests, mut parts) = (vec![], vec![]);
+    let mut manifests = vec![];
+    let mut parts = vec![];
     for object in list_all(&**backup.log.bucket(), keys::SNAPSHOTS, None).await? {
         match keys::parse_snapshot(&object.key) {
             Some(SnapshotKey::Manifest(index)) if index < first.last_index => manifests.push(object.key),

@@ -46,7 +46,8 @@ pub(super) async fn run(copier: &mut Copier<'_>, head: &Mutex<Head>) -> Result<O
 /// retention needs it. Returns the size of the log that it covers. The same listings serve to replace lost objects.
 async fn refresh_snapshot(copier: &mut Copier<'_>, backup: &Timeline, retention: Retention) -> Result<Option<u64>> {
     let Some(state) = &backup.backup else { return Ok(None) };
-    let (source, own) = (copier.source.catalog().await?, backup.catalog().await?);
+    let source = copier.source.catalog().await?;
+    let own = backup.catalog().await?;
     repair::copy_lost_objects(copier, &source, &own, state).await?;
     let current = own.bases.last().cloned().flatten();
     let newest = source.bases.iter().flatten().rfind(|snapshot| snapshot.seq <= state.end.seq);

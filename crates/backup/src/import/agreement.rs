@@ -146,7 +146,9 @@ impl Reports {
 
     /// Leaves out damaged reports, whose members then count as missing.
     async fn read_others(&self) -> Result<Vec<ImportReport>> {
-        let (bucket, own, mut reports) = (&*self.bucket, self.directory(), vec![]);
+        let bucket = &*self.bucket;
+        let own = self.directory();
+        let mut reports = vec![];
         for object in
             list_all(bucket, keys::IMPORT, None).await?.iter().filter(|object| object.key != keys::IMPORT_LOCK)
         {
@@ -159,7 +161,8 @@ impl Reports {
     }
 
     async fn publish(&mut self) -> Result<()> {
-        let (key, json) = (keys::import_report(self.directory().member_id), self.own.to_json()?);
+        let key = keys::import_report(self.directory().member_id);
+        let json = self.own.to_json()?;
         while self.stored.as_ref() != Some(&self.own) {
             let is_mine = |found: &[u8]| found == json;
             match swap_settled(&*self.bucket, &key, self.version.as_ref(), json.clone().into(), &is_mine).await? {
@@ -221,7 +224,9 @@ mod tests {
     use netsy_api::ids::UnixMillis;
 
     fn directory(id: u64, applied: u64, last_pending: u64) -> DirectorySummary {
-        let (cluster_id, member_id, contents) = (MemberId(9), MemberId(id), format!("entry {applied}"));
+        let cluster_id = MemberId(9);
+        let member_id = MemberId(id);
+        let contents = format!("entry {applied}");
         DirectorySummary {
             cluster_id,
             member_id,
@@ -284,7 +289,9 @@ mod tests {
         let start = async |id, applied, nonce| {
             Reports::open(bucket.clone(), ImportReport::new(directory(id, applied, 0), Nonce(nonce))).await.unwrap()
         };
-        let (mut first, mut second, voters) = (start(1, 5, 1).await, start(2, 5, 2).await, voters(2));
+        let mut first = start(1, 5, 1).await;
+        let mut second = start(2, 5, 2).await;
+        let voters = voters(2);
         for _ in 0..2 {
             first.choose(&voters).await.unwrap();
             second.choose(&voters).await.unwrap();

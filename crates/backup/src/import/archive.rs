@@ -41,9 +41,10 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
     let Some(Archive { prefix, is_complete }) = lock.archive().await else { return Ok(()) };
     let mut objects = vec![];
     for name in keys::OF_CLUSTER {
-        match name.ends_with('/') {
-            true => objects.extend(list_all(&**bucket, name, None).await?.into_iter().map(|object| object.key)),
-            false => objects.push(name.to_owned()),
+        if name.ends_with('/') {
+            objects.extend(list_all(&**bucket, name, None).await?.into_iter().map(|object| object.key))
+        } else {
+            objects.push(name.to_owned())
         }
     }
     if !is_complete {
@@ -71,7 +72,8 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
 /// Returns the object's size.
 async fn copy(bucket: &dyn Bucket, prefix: &str, key: &str) -> Result<usize> {
     let Some(object) = retried(bucket, || bucket.get(key)).await? else { return Ok(0) };
-    let (target, bytes) = (format!("{prefix}/{key}"), object.bytes);
+    let target = format!("{prefix}/{key}");
+    let bytes = object.bytes;
     let copied = create_settled(bucket, &target, bytes.clone(), &|found| found == bytes).await?;
     // An earlier attempt may have copied an earlier version of a lock or registration, which holds no data.
     let is_mutable = key == keys::ELECTOR || key.starts_with(keys::NODES);

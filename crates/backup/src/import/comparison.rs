@@ -23,7 +23,8 @@ enum Likeness {
 
 /// `None` until every member has hashed what it shares with every other. Fails if members differ, and no majority decides.
 pub fn compare(own: MemberId, reports: &[&ImportReport], voters: &[EtcdMember]) -> Result<Option<Comparison>> {
-    let (mut differing, mut confirmations) = (vec![], 0);
+    let mut differing = vec![];
+    let mut confirmations = 0;
     for (at, first) in reports.iter().enumerate() {
         for second in &reports[at + 1..] {
             let pair = [first.directory.member_id, second.directory.member_id];
@@ -64,7 +65,8 @@ fn likeness(first: &ImportReport, second: &ImportReport) -> Option<Likeness> {
 
 /// Whether `later` has applied every entry that `earlier` has, and yet lacks their effect.
 fn contradicts(earlier: &ImportReport, before: &Digests, later: &ImportReport, after: &Digests) -> bool {
-    let (earlier, later) = (&earlier.directory, &later.directory);
+    let earlier = &earlier.directory;
+    let later = &later.directory;
     // With pending entries, a database may be further than its index says.
     if earlier.last_pending != 0 || earlier.applied > later.applied {
         return false;
@@ -119,7 +121,10 @@ mod tests {
 
     #[test]
     fn members_that_differ_without_a_majority_are_refused() {
-        let (a, b, c, old) = ((9, 5, "a"), (9, 5, "b"), (9, 5, "c"), (9, 5, ""));
+        let a = (9, 5, "a");
+        let b = (9, 5, "b");
+        let c = (9, 5, "c");
+        let old = (9, 5, "");
         for members in [&[a, b][..], &[a, b, c], &[a, b, old], &[a, a, b, b], &[a, a, a, b, old]] {
             assert!(matches!(compared(members), Err(ImportError::Diverged { .. })), "{members:?}");
         }

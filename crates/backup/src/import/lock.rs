@@ -49,7 +49,8 @@ impl Contender {
 
     /// Reads the lock, and takes it if it is `wanted` and free, expired, or left by this member's previous process.
     pub async fn poll(&mut self, wanted: bool) -> Result<Turn> {
-        let (mut version, mut archive) = (None, None);
+        let mut version = None;
+        let mut archive = None;
         if let Some(found) = retried(&*self.bucket, || self.bucket.get(keys::IMPORT_LOCK)).await? {
             let lock = ImportLock::from_json(&found.bytes).map_err(|source| ImportError::DamagedLock {
                 name: format!("{}/{}", self.bucket.describe(), keys::IMPORT_LOCK),
@@ -60,12 +61,14 @@ impl Contender {
             if lock.holder.is_some_and(|holder| holder != self.member) && since.elapsed() < EXPIRY {
                 return Ok(Turn::Busy);
             }
-            (version, archive) = (Some(found.version), lock.archive);
+            version = Some(found.version);
+            archive = lock.archive;
         }
         if !wanted {
             return Ok(Turn::Free);
         }
-        let (bucket, taken_at) = (self.bucket.clone(), Instant::now());
+        let bucket = self.bucket.clone();
+        let taken_at = Instant::now();
         let lock = HeldLock { bucket, member: self.member, taken_at, state: Mutex::new(State { version, archive }) };
         Ok(if lock.write(Some(self.member), |_| ()).await? { Turn::Mine(lock) } else { Turn::Busy })
     }
@@ -113,7 +116,8 @@ impl HeldLock {
         let mut renewed = self.taken_at;
         loop {
             tokio::time::sleep(RENEW_INTERVAL).await;
-            let (began, deadline) = (Instant::now(), renewed + HOLD_TIME);
+            let began = Instant::now();
+            let deadline = renewed + HOLD_TIME;
             if began >= deadline {
                 return self.lost();
             }

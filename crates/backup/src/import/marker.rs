@@ -22,7 +22,8 @@ pub fn read(data_dir: &Path) -> Result<Option<ImportReport>> {
 }
 
 pub fn write(data_dir: &Path, report: &ImportReport) -> Result<()> {
-    let (path, json) = (data_dir.join(FILE_NAME), report.to_json()?);
+    let path = data_dir.join(FILE_NAME);
+    let json = report.to_json()?;
     let write = || {
         std::fs::create_dir_all(data_dir)?;
         let mut file = tempfile::NamedTempFile::new_in(data_dir)?;

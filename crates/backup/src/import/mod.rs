@@ -104,7 +104,8 @@ impl Import<'_> {
     }
 
     async fn start_if_needed(&self, has_data: bool) -> Result<Option<Founders>> {
-        let (data_dir, progress) = (self.data_dir, Progress::default());
+        let data_dir = self.data_dir;
+        let progress = Progress::default();
         let paths = EtcdPaths::new(data_dir, self.wal_dir);
         let unreadable = |source| ImportError::Unreadable { member: paths.member.clone(), source };
         if !paths.has_data().map_err(unreadable)? {
@@ -116,7 +117,8 @@ impl Import<'_> {
             return Ok(None);
         }
         let work = async {
-            let (paths, reading) = (paths.clone(), progress.clone());
+            let paths = paths.clone();
+            let reading = progress.clone();
             let directory = tokio::task::spawn_blocking(move || EtcdDirectory::open(&paths, &reading)).await??;
             let is_imported = marker::compare(marked.as_ref(), &directory.summary, data_dir)?;
             if is_imported && has_data {
@@ -137,7 +139,8 @@ impl Import<'_> {
         has_data: bool,
         progress: &Progress,
     ) -> Result<Founders> {
-        let (own, data_dir) = (&directory.summary, self.data_dir);
+        let own = &directory.summary;
+        let data_dir = self.data_dir;
         if own.last_pending != 0 && directory.voters.iter().all(|voter| voter.id != own.member_id) {
             return Err(ImportError::OwnMemberUnlisted { data_dir: data_dir.into() });
         }
@@ -227,11 +230,13 @@ impl Import<'_> {
 
     /// Reads the prefix. Fails unless this member may join its cluster, or there may be an import.
     async fn judge(&self, reports: &Reports, may_import: bool) -> Result<Verdict> {
-        let (own, store) = (reports.directory(), self.buckets.data.describe());
+        let own = reports.directory();
+        let store = self.buckets.data.describe();
         // Before the prefix is read, because a member that responds may have just replaced the cluster.
-        let running = match own.restored {
-            true => netsy_node::refusal_if_running(self.buckets, Some(self.dialing_tls)).await?,
-            false => None,
+        let running = if own.restored {
+            netsy_node::refusal_if_running(self.buckets, Some(self.dialing_tls)).await?
+        } else {
+            None
         };
         let prefix = self.read_prefix().await?;
         if let Prefix::Cluster { record: Some(record), has_run, .. } = &prefix {

@@ -140,7 +140,8 @@ impl Target {
             return Err(Error::unusable(source.name(), reason));
         }
         progress.begin("writing the snapshot");
-        let (writer, mut rewriter) = (self.writer()?, Rewriter::new(&state, revision));
+        let writer = self.writer()?;
+        let mut rewriter = Rewriter::new(&state, revision);
         let (end, bytes) = self.write_snapshot(source, &writer, &mut rewriter, progress).await?;
         self.write_seal(&writer, &end).await?;
         let mut manifest = self.manifest(writer)?;
@@ -150,7 +151,9 @@ impl Target {
             manifest.set_encryption(EncryptionState { key, plaintext_remains: false });
         }
         self.swap(ClusterObject::Manifest(Box::new(manifest))).await?;
-        let (keys, leases, detached_keys) = (state.keys.len(), state.leases.len(), rewriter.detached_keys);
+        let keys = state.keys.len();
+        let leases = state.leases.len();
+        let detached_keys = rewriter.detached_keys;
         Ok(Restored { source: state.at, revision, keys, leases, detached_keys, bytes })
     }
 
@@ -186,7 +189,9 @@ impl Target {
         progress: &Progress,
     ) -> Result<(LogPoint, u64)> {
         let rows_max = rewriter.rows_max();
-        let (last_index, next_position, revision) = (LogIndex(rows_max), Position(rows_max + 1), rewriter.revision);
+        let last_index = LogIndex(rows_max);
+        let next_position = Position(rows_max + 1);
+        let revision = rewriter.revision;
         let covers = LogPoint { seq: SEAL, term: TERM, last_index, last_term: TERM, next_position, revision };
         let spec = SnapshotSpec {
             cluster_id: self.settings.cluster_id.clone(),

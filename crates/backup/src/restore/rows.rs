@@ -140,8 +140,8 @@ impl<'a> Rewriter<'a> {
     ) -> Result<Row, Unrestorable> {
         let (position, index, previous) = self.last;
         let is_compaction = matches!(mutation, Mutation::Compact { .. });
-        let (position, index) =
-            (position.next(), if revision == previous && !is_compaction { index } else { index.next() });
+        let position = position.next();
+        let index = if revision == previous && !is_compaction { index } else { index.next() };
         self.last = (position, index, revision);
         let row = Row { position, index, term: TERM, time, revision, sub, mutation };
         self.replica.load(&row).map_err(|error| Unrestorable::Inconsistent { revision, error })?;

@@ -38,15 +38,19 @@ impl DataDirectory {
     }
 
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {
-        let (name, readers, revision) = (self.name.clone(), self.readers.clone(), self.revision);
+        let name = self.name.clone();
+        let readers = self.readers.clone();
+        let revision = self.revision;
         output
             .blocking(move |output| {
-                let (mut after, mut time) = (Position(0), now());
+                let mut after = Position(0);
+                let mut time = now();
                 loop {
                     let rows = readers.rows_after(after, STEP_ROWS, STEP_BYTES);
                     let rows = rows.map_err(|error| Error::unusable(&name, error))?;
                     let Some(last) = rows.last() else { return Ok(Moment { revision, time }) };
-                    (after, time) = (last.position, last.time);
+                    after = last.position;
+                    time = last.time;
                     rows.into_iter().try_for_each(|row| output.push(row))?;
                 }
             })

@@ -64,7 +64,8 @@ impl EtcdFile {
     }
 
     pub(crate) async fn check_hash(&self, progress: &Progress) -> Result<()> {
-        let (bolt, progress) = (self.bolt.clone(), progress.clone());
+        let bolt = self.bolt.clone();
+        let progress = progress.clone();
         let check = move || check_hash(bolt.storage(), bolt.storage().metadata()?.len(), &progress);
         let checked = tokio::task::spawn_blocking(check).await.map_err(io::Error::other)?;
         checked.map_err(|error| Error::unusable(&self.name, error))
@@ -76,10 +77,12 @@ impl EtcdFile {
     }
 
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {
-        let (name, bolt) = (self.name.clone(), self.bolt.clone());
+        let name = self.name.clone();
+        let bolt = self.bolt.clone();
         output
             .blocking(move |output| {
-                let (time, mut position) = (now(), Position(0));
+                let time = now();
+                let mut position = Position(0);
                 let read = read(&*bolt, &mut |revision, sub, mutation| {
                     position = position.next();
                     let row =
@@ -100,7 +103,8 @@ fn check_hash(file: &File, size: u64, progress: &Progress) -> io::Result<()> {
         ));
     }
     progress.begin("checking the hash");
-    let (mut hash, mut buffer) = (digest::Context::new(&digest::SHA256), vec![0; HASHED_BYTES_PER_READ]);
+    let mut hash = digest::Context::new(&digest::SHA256);
+    let mut buffer = vec![0; HASHED_BYTES_PER_READ];
     let end = size - HASH_BYTES;
     for offset in (0..end).step_by(HASHED_BYTES_PER_READ) {
         let piece = &mut buffer[..(end - offset).min(HASHED_BYTES_PER_READ as u64) as usize];
@@ -148,7 +152,8 @@ fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<R
         ensure(is_consistent && version < i64::MAX, || {
             format!("revision {revision} holds a key with impossible revisions or version")
         })?;
-        let (create_revision, lease) = (Revision(kv.create_revision), LeaseId(kv.lease));
+        let create_revision = Revision(kv.create_revision);
+        let lease = LeaseId(kv.lease);
         visit(revision, sub, Mutation::Put { key, value, create_revision, version, lease })
     })?;
     // etcd resumes a scheduled compaction when it starts.
@@ -220,7 +225,8 @@ mod tests {
     /// Has a branch page, an overflow page and every bucket that is read.
     fn file() -> Vec<u8> {
         let put = |revision: i64| {
-            let (key, value) = ("key".into(), vec![1; if revision == 9 { 5000 } else { 100 }].into());
+            let key = "key".into();
+            let value = vec![1; if revision == 9 { 5000 } else { 100 }].into();
             let kv =
                 KeyValue { key, value, create_revision: 2, mod_revision: revision, version: revision - 1, lease: 7 };
             (revision_key(Revision(revision), 0), kv.encode_to_vec())
@@ -245,7 +251,8 @@ mod tests {
     }
 
     fn mutations(file: &[u8]) -> io::Result<(Revision, Vec<Mutation>)> {
-        let (bolt, mut all) = (BoltFile::open(Bytes::copy_from_slice(file), file.len() as u64)?, vec![]);
+        let bolt = BoltFile::open(Bytes::copy_from_slice(file), file.len() as u64)?;
+        let mut all = vec![];
         let revision = read(&bolt, &mut |_, _, mutation| {
             all.push(mutation);
             Ok(())

@@ -39,7 +39,8 @@ impl LegacyBucket {
             Ok::<_, Error>(found)
         };
         // Chunks first: one that is deleted meanwhile is in a snapshot.
-        let (chunks, snapshot) = (list(keys::LEGACY_CHUNKS).await?, list(keys::SNAPSHOTS).await?.pop());
+        let chunks = list(keys::LEGACY_CHUNKS).await?;
+        let snapshot = list(keys::SNAPSHOTS).await?.pop();
         let covered = snapshot.as_ref().map_or(0, |(revision, _)| *revision);
         let chunks: Vec<_> = chunks.into_iter().filter(|(last, _)| *last > covered).map(|(_, key)| key).collect();
         let snapshot = snapshot.map(|(_, key)| key);
@@ -47,7 +48,8 @@ impl LegacyBucket {
     }
 
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {
-        let (Self { bucket, snapshot, chunks }, runtime) = (self.clone(), Handle::current());
+        let Self { bucket, snapshot, chunks } = self.clone();
+        let runtime = Handle::current();
         output
             .blocking(move |output| {
                 let mut last = Moment { revision: Revision(0), time: now() };
@@ -95,10 +97,12 @@ fn read_file(key: &str, file: impl Read, last: &mut Moment, output: &mut Blockin
 /// A compacted record has lost its value, but a later one supersedes it.
 fn row(record: Record, Moment { revision, time }: Moment) -> Row {
     let Record { key, value, version, .. } = record;
-    let (create_revision, lease) = (Revision(record.create_revision), LeaseId(record.lease));
-    let mutation = match record.deleted {
-        true => Mutation::Delete { key },
-        false => Mutation::Put { key, value, create_revision, version, lease },
+    let create_revision = Revision(record.create_revision);
+    let lease = LeaseId(record.lease);
+    let mutation = if record.deleted {
+        Mutation::Delete { key }
+    } else {
+        Mutation::Put { key, value, create_revision, version, lease }
     };
     let number = revision.0.unsigned_abs();
     Row { position: Position(number), index: LogIndex(number), term: Term(1), time, revision, sub: 0, mutation }

@@ -55,7 +55,9 @@ impl Timeline {
         }
         let (first, last) = window(&samples, time);
         let until = catalog.bases.get(last).map(|base| start_of(base).seq);
-        let (mut crossings, mut gap, mut reached) = (Crossings::new(time), None, None);
+        let mut crossings = Crossings::new(time);
+        let mut gap = None;
+        let mut reached = None;
         for base in catalog.bases.iter().skip(first) {
             let mut log = start_of(base);
             if reached.is_some_and(|reached| log.seq <= reached) {
@@ -93,7 +95,8 @@ impl Timeline {
 /// window has a spare one at each end, and extends past every step back.
 fn window(samples: &[UnixMillis], time: UnixMillis) -> (usize, usize) {
     let before = samples.iter().take_while(|sample| **sample <= time).count();
-    let (mut latest, mut last) = (i64::MIN, 0);
+    let mut latest = i64::MIN;
+    let mut last = 0;
     for (at, sample) in samples.iter().enumerate() {
         if *sample <= time || sample.0.saturating_add(CLOCK_SKEW_MAX_MS) < latest {
             last = at;
@@ -188,7 +191,8 @@ impl Crossings {
     }
 
     fn cut(self, now: UnixMillis) -> Cut {
-        let (is_past, Self { time, earlier: mut all, mut current }) = (self.is_past(), self);
+        let is_past = self.is_past();
+        let Self { time, earlier: mut all, mut current } = self;
         // The present follows the last entry, which exposes a clock that is still ahead.
         Run::extend(&mut current.after, UnixMillis(now.max(time).0.saturating_add(CLOCK_SKEW_MAX_MS)));
         all.push(current);

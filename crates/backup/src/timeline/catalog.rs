@@ -110,7 +110,8 @@ impl Timeline {
 
     /// The snapshots after the last one that cannot be decrypted. Fails if that is the newest.
     pub(crate) async fn snapshots(&self) -> Result<Vec<Arc<SnapshotManifest>>> {
-        let (bucket, damaged) = (&**self.log.bucket(), self.damaged_keys());
+        let bucket = &**self.log.bucket();
+        let damaged = self.damaged_keys();
         let mut snapshots = vec![];
         let mut refusal = None;
         for index in list_snapshots(bucket).await? {

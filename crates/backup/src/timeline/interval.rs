@@ -61,7 +61,9 @@ impl Timeline {
         let Some(base) = catalog.bases.iter().rfind(precedes) else { return Ok(None) };
         let mut log = start_of(base);
         let plan = catalog.plan(log.seq);
-        let (mut pieces, mut later, mut is_past) = (self.log.read(plan.objects.clone()), None, false);
+        let mut pieces = self.log.read(plan.objects.clone());
+        let mut later = None;
+        let mut is_past = false;
         // The last entry that both points include, and whether the log may be part of a copy of etcd.
         let mut shared = base.as_ref().map(|base| (base.last_index, Moment::of_snapshot(base)));
         let mut may_be_copy = false;
@@ -115,7 +117,8 @@ impl Timeline {
     /// [`scan_start`](Self::scan_start), which finds a way around damage.
     pub(crate) async fn search_start(&self, interval: &Interval, search: &mut impl Search) -> Result<Option<Moment>> {
         let Some(Shortcut { snapshot, objects, start }) = &interval.shortcut else { return Ok(None) };
-        let (mut log, mut pieces) = (snapshot.covers(), self.log.read(objects.clone()));
+        let mut log = snapshot.covers();
+        let mut pieces = self.log.read(objects.clone());
         'log: while let Some(piece) = pieces.next().await {
             let mut position = log.next_position;
             let Ok(piece) = piece else { return Ok(None) };

@@ -70,7 +70,8 @@ impl Timeline {
     /// Lists nothing, as long as `cluster.json` is readable.
     pub(crate) async fn open_unchecked(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
         let unusable = |reason: &str| Err(Error::unusable(bucket.describe(), reason));
-        let (mut damage, opened_at) = (vec![], now());
+        let mut damage = vec![];
+        let opened_at = now();
         let object = ClusterObject::read(&*bucket).await;
         let found = object.as_ref().ok().and_then(Option::as_ref).map(|(object, _)| object.clone());
         let (cluster_id, backup) = match object {
@@ -167,7 +168,8 @@ impl Timeline {
     }
 
     async fn ranges_in(&self, catalog: &Catalog) -> Result<Vec<Range>, ReadError> {
-        let (mut ranges, mut reached) = (vec![], None);
+        let mut ranges = vec![];
+        let mut reached = None;
         for base in &catalog.bases {
             let start = start_of(base).seq;
             if reached.is_some_and(|reached| start <= reached) {

@@ -96,14 +96,16 @@ impl Timeline {
 
     /// Each attempt may find more damage, and with it an earlier end.
     async fn scan_what_is_left(&self, output: &Output) -> Result<Moment> {
-        let (mut stop, mut tried) = (Stop::End, None);
+        let mut stop = Stop::End;
+        let mut tried = None;
         loop {
             let scanned = self.scan_to(Point::Latest, stop, output).await;
             let Err(Error::Unavailable { ranges, .. }) = &scanned else { return scanned };
             let end = ranges.last().map(|range| range.last.revision);
             let Some(end) = end.filter(|end| tried.is_none_or(|tried| *end < tried)) else { return scanned };
             self.shortfall.lock().get_or_insert_with(|| "its latest state needs missing or damaged objects".to_owned());
-            (stop, tried) = (Stop::Revision(end), Some(end));
+            stop = Stop::Revision(end);
+            tried = Some(end);
         }
     }
 
@@ -158,7 +160,8 @@ impl Timeline {
     /// `None`: the snapshot cannot be read, and the caller must choose from a new catalog.
     async fn replay(&self, mut catalog: Catalog, base: &Base, stop: Stop, output: &Output) -> Result<Option<Replayed>> {
         output.send(Batch::Begin(base.clone())).await?;
-        let (mut first, mut copy) = (Moment::default(), EtcdCopy::default());
+        let mut first = Moment::default();
+        let mut copy = EtcdCopy::default();
         if let Some(snapshot) = base {
             first = Moment::of_snapshot(snapshot);
             let mut parts = load_snapshot(self.log.bucket().clone(), snapshot);
@@ -173,7 +176,8 @@ impl Timeline {
             }
             copy.end_snapshot(snapshot.revision);
         }
-        let (range, log) = (Range { first, last: first }, start_of(base));
+        let range = Range { first, last: first };
+        let log = start_of(base);
         let mut replayed = Replayed {
             range,
             log,
@@ -218,7 +222,8 @@ impl Timeline {
                 replayed.copy.see(entry);
             }
             if let Some(last) = entries.last() {
-                (replayed.range.last, replayed.last_index) = (Moment::of(last), last.index);
+                replayed.range.last = Moment::of(last);
+                replayed.last_index = last.index;
                 output.send(Batch::Entries(before.next_position, entries)).await?;
             }
         }

@@ -31,7 +31,8 @@ impl Index {
                     continue;
                 }
                 if let Some(wanted) = wanted {
-                    let (old, new) = (values.get(&wanted)?, self.value(put)?);
+                    let old = values.get(&wanted)?;
+                    let new = self.value(put)?;
                     let found = differences(&old, &new, true);
                     if old != new && (found.is_empty() || found.iter().any(|found| !found.is_minor)) {
                         review.changed_later.insert(key.clone());

@@ -90,7 +90,8 @@ struct Item<'a> {
 
 impl<'a> Item<'a> {
     fn new(key: &'a [u8], value: &[u8], action: Action, layout: &Layout) -> Self {
-        let (object, namespace) = (Object::of(value).map(Box::new), layout.namespace(key));
+        let object = Object::of(value).map(Box::new);
+        let namespace = layout.namespace(key);
         let path = layout.path(key).filter(|_| object.is_some() || is_encrypted(value));
         let has_owners = object.as_ref().is_some_and(|object| !object.owners.is_empty());
         let is_detachable = action == Action::Create && has_owners && without_owners(value).is_some();
@@ -186,7 +187,9 @@ fn divide(items: &[Item<'_>], size_max: Size) -> Commits {
 
 /// Fills commits with whole namespaces. Only one that is too large by itself is cut, with its passive objects first.
 fn pack(items: &[Item<'_>], namespaces: impl Iterator<Item = Vec<usize>>, size_max: Size) -> Vec<Vec<usize>> {
-    let (mut parts, mut part, mut used) = (vec![], vec![], Size::default());
+    let mut parts = vec![];
+    let mut part = vec![];
+    let mut used = Size::default();
     for mut namespace in namespaces {
         namespace.sort_by_key(|index| items[*index].group());
         let whole = Size { writes: namespace.len(), bytes: namespace.iter().map(|index| items[*index].bytes).sum() };

@@ -26,7 +26,9 @@ pub async fn compare(
     prefix: &[u8],
     wants: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Comparison> {
-    let (mut later, mut changed, mut existing) = (Recorder::new()?, BTreeSet::<Box<[u8]>>::new(), BTreeSet::new());
+    let mut later = Recorder::new()?;
+    let mut changed = BTreeSet::<Box<[u8]>>::new();
+    let mut existing = BTreeSet::new();
     let record = |row: &Row| {
         let Some(key) = key_of(row).filter(|key| wants(key)) else { return Ok(()) };
         if changed.insert(key.into()) && !matches!(row.mutation, Mutation::Put { version: 1, .. }) {
@@ -39,7 +41,8 @@ pub async fn compare(
     };
     timeline.progress.begin("reading keys");
     let new_search = || -> Result<Earlier<'_>> {
-        let (recorder, missing) = (Recorder::new()?, existing.clone());
+        let recorder = Recorder::new()?;
+        let missing = existing.clone();
         Ok(Earlier { recorder, missing, found: vec![], wants, has_keys: !changed.is_empty() })
     };
     let mut search = new_search()?;

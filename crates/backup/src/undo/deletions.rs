@@ -69,7 +69,9 @@ impl Index {
     }
 
     pub fn latest_deletion(&self, subject: &Subject) -> io::Result<Latest> {
-        let (mut chosen, mut others, mut intact) = (vec![], vec![], vec![]);
+        let mut chosen = vec![];
+        let mut others = vec![];
+        let mut intact = vec![];
         for part in subject.parts() {
             let mut found = self.find_deletions(&part, false)?;
             let Some(mut latest) = found.pop() else {
@@ -106,7 +108,8 @@ impl Index {
                 members.entry(container).or_default().push(*loss);
             }
         }
-        let (mut found, mut taken) = (vec![], HashSet::new());
+        let mut found = vec![];
+        let mut taken = HashSet::new();
         for mut container in containers {
             let members = members.get(container.key).map(Vec::as_slice).unwrap_or_default();
             if container.is_encrypted {
@@ -147,12 +150,14 @@ impl Index {
 
     /// Every delete that concerns the subject, and the namespaces, definitions and named objects that may be terminating.
     fn losses(&self, subject: &Subject) -> io::Result<Vec<Loss<'_>>> {
-        let (mut ends, mut updates): (Vec<Record>, Vec<Record>) = (vec![], vec![]);
+        let mut ends: Vec<Record> = vec![];
+        let mut updates: Vec<Record> = vec![];
         self.each_until(self.range.last.revision, |number, record| {
             let key = &self.keys[self.ranks[record.key_id]];
-            let is_end = match record.is_put() {
-                true => key.newest == number && (subject.layout.is_container(&key.name) || subject.names(&key.name)),
-                false => subject.depends_on(&key.name),
+            let is_end = if record.is_put() {
+                key.newest == number && (subject.layout.is_container(&key.name) || subject.names(&key.name))
+            } else {
+                subject.depends_on(&key.name)
             };
             ends.extend(is_end.then_some(*record));
             updates.extend((record.version > 1 && subject.layout.is_container(&key.name)).then_some(*record));
@@ -171,7 +176,8 @@ impl Index {
 
     /// The objects of a terminating namespace or definition that wait for a finalizer.
     fn survivors(&self, container: &Loss<'_>, marked: Range<Revision>, subject: &Subject) -> io::Result<Vec<Loss<'_>>> {
-        let (layout, mut survivors) = (&subject.layout, vec![]);
+        let layout = &subject.layout;
+        let mut survivors = vec![];
         for key in &self.keys {
             if layout.path(&key.name).is_some_and(|path| layout.containers(path).any(|own| own == container.key)) {
                 let newest = self.record(key.newest)?;
@@ -192,8 +198,11 @@ impl Index {
         losses: &[Loss<'_>],
         container: Option<&[u8]>,
     ) -> io::Result<Option<Deletion>> {
-        let (mut began, mut last) = (first, first);
-        let (mut versions, mut terminating, mut counted) = (BTreeMap::new(), BTreeSet::new(), vec![]);
+        let mut began = first;
+        let mut last = first;
+        let mut versions = BTreeMap::new();
+        let mut terminating = BTreeSet::new();
+        let mut counted = vec![];
         for loss in losses {
             last = std::cmp::max_by_key(last, loss.end(), |record| record.number);
             let own = loss.mark.filter(|mark| mark.revision < first.revision).unwrap_or(first);
@@ -265,7 +274,8 @@ fn bursts<'a, 'b>(losses: &'a [Loss<'b>]) -> Vec<&'a [Loss<'b>]> {
         let end = loss.end();
         match spans.last_mut() {
             Some((first, _, newest)) if (first.time.0 - end.time.0).abs() <= BURST_GAP_MS && *newest < end.revision => {
-                (*first, *newest) = (end, written.max(*newest));
+                *first = end;
+                *newest = written.max(*newest);
             }
             _ => spans.push((end, end, written)),
         }

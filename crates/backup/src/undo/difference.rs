@@ -190,7 +190,8 @@ fn lines(field: &str, before: &[u8], after: &[u8], found: &mut Vec<Difference>) 
             "" => format!("line {number}"),
             _ => format!("{field}, line {number}"),
         };
-        let (before, after) = (from.map(|at| Part::Text(old[at].to_vec())), to.map(|at| Part::Text(new[at].to_vec())));
+        let before = from.map(|at| Part::Text(old[at].to_vec()));
+        let after = to.map(|at| Part::Text(new[at].to_vec()));
         found.push(Difference::new(place, before, after));
     }
 }
@@ -199,7 +200,8 @@ fn lines(field: &str, before: &[u8], after: &[u8], found: &mut Vec<Difference>) 
 fn align<T: Eq + Hash>(old: &[T], new: &[T]) -> Vec<(Option<usize>, Option<usize>)> {
     let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
     let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(a, b)| a == b).count();
-    let (old, new) = (&old[start..old.len() - end], &new[start..new.len() - end]);
+    let old = &old[start..old.len() - end];
+    let new = &new[start..new.len() - end];
     let mut changed = vec![(0..old.len(), 0..new.len())];
     if old.len().min(new.len()) > 0 && old.len().saturating_mul(new.len()) <= CELLS_MAX {
         changed.clear();
@@ -262,8 +264,8 @@ mod tests {
 
     #[test]
     fn documents_differ_by_field_and_text_by_line() {
-        let (before, after) =
-            (br#"{"a":{"b":1},"c":[1,2],"t":"x\ny"}"#, br#"{"t":"x\nz","a":{"b":"1"},"c":[0,1,2],"d":{"e":null}}"#);
+        let before = br#"{"a":{"b":1},"c":[1,2],"t":"x\ny"}"#;
+        let after = br#"{"t":"x\nz","a":{"b":"1"},"c":[0,1,2],"d":{"e":null}}"#;
         assert_eq!(
             listed(before, after, false),
             ["a.b: 1 '1'", "c[0]: none 0", "t, line 2: 'y' 'z'", "d.e: none null"]
@@ -278,7 +280,8 @@ mod tests {
             let metadata = message(&[(5, uid), (12, &message(&[(1, b"applied"), (2, data)]))]);
             envelope("Secret", &metadata, &message(&[(1, b"password"), (2, data)]))
         };
-        let (before, after) = (secret(b"u1", b"old"), secret(b"u2", b"new"));
+        let before = secret(b"u1", b"old");
+        let after = secret(b"u2", b"new");
         let hidden =
             ["data.password: hidden hidden", "metadata.uid: 'u1' 'u2'", "metadata.annotations.applied: hidden hidden"];
         assert_eq!(listed(&before, &after, true), hidden);
@@ -292,7 +295,8 @@ mod tests {
             let metadata = format!(r#""metadata":{{"generation":{number},"uid":{number}}}"#);
             format!(r#"{{"apiVersion":"v1","kind":"K","status":{number},{metadata},"spec":{spec}}}"#).into_bytes()
         };
-        let (before, after) = (object(1, [("a", 0), ("b", 0)]), object(2, [("b", 1), ("a", 0)]));
+        let before = object(1, [("a", 0), ("b", 0)]);
+        let after = object(2, [("b", 1), ("a", 0)]);
         let expected = ["spec.c, order: 'a, b' 'b, a'", "spec.c[b].v: 0 1", "metadata.uid: 1 2"];
         assert_eq!(listed(&before, &after, false)[..3], expected);
         let minor: Vec<bool> = differences(&before, &after, false).iter().map(|found| found.is_minor).collect();

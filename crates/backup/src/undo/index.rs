@@ -149,11 +149,13 @@ impl Index {
             }
             Point::Time(time) if time >= first.time => (last.revision, time),
             _ => {
-                let (name, ranges) = (self.name.clone(), vec![self.range]);
+                let name = self.name.clone();
+                let ranges = vec![self.range];
                 return Err(Error::Unavailable { name, point, ranges, damage: vec![] });
             }
         };
-        let (mut moment, mut is_past) = (first, false);
+        let mut moment = first;
+        let mut is_past = false;
         self.each_until(until, |_, record| {
             if record.revision > first.revision {
                 is_past |= record.time > latest_time;
@@ -217,13 +219,16 @@ impl Index {
 
     /// The time of the first record at or after a revision.
     pub(super) fn time_of(&self, revision: Revision) -> io::Result<UnixMillis> {
-        let (mut low, mut high, mut time) = (0, self.count, self.range.last.time);
+        let mut low = 0;
+        let mut high = self.count;
+        let mut time = self.range.last.time;
         while low < high {
             let middle = self.record(low.midpoint(high))?;
             if middle.revision < revision {
                 low = middle.number + 1;
             } else {
-                (high, time) = (middle.number, middle.time);
+                high = middle.number;
+                time = middle.time;
             }
         }
         Ok(time)
@@ -302,7 +307,8 @@ struct Builder {
 
 impl Builder {
     fn new() -> io::Result<Self> {
-        let (values, records) = (BufWriter::new(tempfile::tempfile()?), BufWriter::new(tempfile::tempfile()?));
+        let values = BufWriter::new(tempfile::tempfile()?);
+        let records = BufWriter::new(tempfile::tempfile()?);
         Ok(Self {
             heads: BTreeMap::new(),
             leases: BTreeSet::new(),
@@ -342,7 +348,8 @@ impl Builder {
         {
             return Ok(*offset);
         }
-        let (value, offset) = (writer.encode(), self.value_bytes);
+        let value = writer.encode();
+        let offset = self.value_bytes;
         self.values.write_all(&(value.len() as u64).to_le_bytes())?;
         self.values.write_all(&value)?;
         self.value_bytes += 8 + value.len() as u64;

@@ -92,7 +92,8 @@ impl Object {
     pub fn of(value: &[u8]) -> Option<Self> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let document = decode(value).filter(is_object)?;
-        let (kind, metadata) = (document["kind"].as_str()?, &document["metadata"]);
+        let kind = document["kind"].as_str()?;
+        let metadata = &document["metadata"];
         let references = list(&metadata["ownerReferences"]);
         let owner =
             |owner: &Value| Owner { kind: text(&owner["kind"]), name: text(&owner["name"]), uid: text(&owner["uid"]) };

@@ -57,7 +57,8 @@ impl Index {
         let key = self.key_of(&record);
         let path = subject.layout.path(key);
         let value = if path.is_some() { self.value(&last_put)? } else { vec![] };
-        let (object, is_encrypted) = (Object::of(&value), is_encrypted(&value));
+        let object = Object::of(&value);
+        let is_encrypted = is_encrypted(&value);
         let path = path.filter(|_| object.is_some() || is_encrypted);
         let has_controller = object.as_ref().is_some_and(|object| object.has_controller);
         let is_transient = match path.map_or("", |path| path.resource) {

@@ -6,7 +6,8 @@ use serde_json::Value;
 /// The only manager whose entry in `managedFields` is new, has a new time or has gained a field. An entry also loses fields
 /// when someone else removes them, so that proves nothing. Without `before`, the write must have created the object.
 pub fn manager(before: Option<&[u8]>, after: &[u8]) -> Option<String> {
-    let (before, after) = (before.and_then(decode).unwrap_or_default(), decode(after)?);
+    let before = before.and_then(decode).unwrap_or_default();
+    let after = decode(after)?;
     let earlier = list(&before["metadata"]["managedFields"]);
     let has_written = |new: &&Value| {
         let is_same = |old: &&Value| ["manager", "operation", "subresource"].iter().all(|name| old[name] == new[name]);
@@ -35,7 +36,8 @@ mod tests {
             let entry = |(name, time, fields): &(&str, Option<u8>, Value)| json!({ "manager": name, "time": time, "fieldsV1": { "f:spec": fields } });
             json!({ "metadata": { "managedFields": entries.iter().map(entry).collect::<Vec<_>>() } }).to_string()
         };
-        let (one, two) = (json!({ "f:a": {} }), json!({ "f:a": {}, "f:b": {} }));
+        let one = json!({ "f:a": {} });
+        let two = json!({ "f:a": {}, "f:b": {} });
         let before = value(&[("old", Some(1), one.clone()), ("new", Some(2), two.clone())]);
         for (entries, expected) in [
             (vec![("new", Some(2), one.clone()), ("scaler", None, one.clone())], Some("scaler")),

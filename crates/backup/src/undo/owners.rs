@@ -47,7 +47,8 @@ fn child(message: &[u8], number: u32) -> Option<&[u8]> {
 }
 
 fn with_child(message: &[u8], number: u32, child: &[u8]) -> Option<Vec<u8>> {
-    let (fields, new) = (wire::encoded_fields(message)?, wire::encode(number, child));
+    let fields = wire::encoded_fields(message)?;
+    let new = wire::encode(number, child);
     Some(fields.iter().flat_map(|field| if field.0 == u64::from(number) { &new } else { field.1 }).copied().collect())
 }
 
@@ -58,7 +59,8 @@ mod tests {
 
     #[test]
     fn owners_return_to_a_value_that_changed_meanwhile() {
-        let (one, two) = (message(&[(4, b"one")]), message(&[(4, b"two")]));
+        let one = message(&[(4, b"one")]);
+        let two = message(&[(4, b"two")]);
         let owned = |data: &[u8]| envelope("Secret", &message(&[(1, b"s"), (13, &one), (13, &two), (14, b"f")]), data);
         let detached = |data: &[u8]| envelope("Secret", &message(&[(1, b"s"), (14, b"f")]), data);
         assert_eq!(without_owners(&owned(b"old")), Some(detached(b"old")));

@@ -103,14 +103,16 @@ impl Step {
     /// `None` for a deletion. `values` must be those of the step's plan.
     pub fn put(&self, values: &Values) -> io::Result<Option<PutRequest>> {
         let Some(wanted) = &self.wanted else { return Ok(None) };
-        let (key, value) = (Bytes::copy_from_slice(&self.key), values.get(wanted)?.into());
+        let key = Bytes::copy_from_slice(&self.key);
+        let value = values.get(wanted)?.into();
         Ok(Some(PutRequest { key, value, lease: wanted.lease.0, ..Default::default() }))
     }
 
     /// Like [`transaction`](Self::transaction), as part of a single commit.
     pub fn planned_write(&self, put: Option<PutRequest>) -> PlannedWrite {
         let PutRequest { value, lease, .. } = put.unwrap_or_default();
-        let (key, delete) = (Bytes::copy_from_slice(&self.key), self.wanted.is_none());
+        let key = Bytes::copy_from_slice(&self.key);
+        let delete = self.wanted.is_none();
         PlannedWrite { key, mod_revision: self.mod_revision.0, delete, value, lease }
     }
 

@@ -25,7 +25,8 @@ impl Planner {
     /// Call it once for each of the cluster's keys within the earlier state's prefix, with its value. They may be read at
     /// different revisions, since each step has its own guard.
     pub fn compare(&mut self, current: &KeyValue) {
-        let (key, mod_revision) = (&current.key[..], Revision(current.mod_revision));
+        let key = &current.key[..];
+        let mod_revision = Revision(current.mod_revision);
         let wanted = self.missing.remove(key);
         let with_same_value = wanted.filter(|wanted| wanted.has_value(&current.value));
         if mod_revision <= self.at.revision && with_same_value.is_none_or(|same| same.mod_revision != mod_revision) {
@@ -48,7 +49,8 @@ impl Planner {
         let create = |(key, wanted)| Step { key, mod_revision: Revision(0), wanted: Some(wanted) };
         steps.extend(missing.into_iter().map(create));
         steps.sort_by(|a, b| a.key.cmp(&b.key));
-        let (cluster_id, cluster_revision) = (header.cluster_id, Revision(header.revision));
+        let cluster_id = header.cluster_id;
+        let cluster_revision = Revision(header.revision);
         let mut plan = Plan { at, steps, skipped: vec![], cluster_revision, cluster_id, contradiction };
         plan.skip(|step| step.wanted.filter(|wanted| ended.contains(&wanted.lease)).map(|_| Skip::LeaseEnded));
         plan
@@ -70,9 +72,14 @@ mod tests {
         let time = UnixMillis(0);
         let mut state = State { at: Moment { revision: Revision(10), time }, ..State::default() };
         for &(key, value, revision, lease) in earlier {
-            let (key, value, revision, lease) = (key.into(), value.into(), Revision(revision), LeaseId(lease));
+            let key = key.into();
+            let value = value.into();
+            let revision = Revision(revision);
+            let lease = LeaseId(lease);
             let mutation = Mutation::Put { key, value, create_revision: revision, version: 1, lease };
-            let (position, index, term) = (Position(1), LogIndex(1), Term(1));
+            let position = Position(1);
+            let index = LogIndex(1);
+            let term = Term(1);
             state.apply(&Row { position, index, term, time, revision, sub: 0, mutation }, b"");
         }
         let mut planner = Planner::new(state);

@@ -162,6 +162,8 @@ impl Index {
 fn add_put(state: &mut State, key: &[u8], record: Record, value: Bytes) {
     let Record { number, revision, time, create_revision, version, lease, .. } = record;
     let mutation = Mutation::Put { key: Bytes::copy_from_slice(key), value, create_revision, version, lease };
-    let (position, index, term) = (Position(number), LogIndex(0), Term(0));
+    let position = Position(number);
+    let index = LogIndex(0);
+    let term = Term(0);
     state.apply(&Row { position, index, term, time, revision, sub: 0, mutation }, b"");
 }

@@ -28,8 +28,10 @@ pub(super) enum Binary {
 
 pub(super) fn decode(value: &[u8], binary: Binary) -> Option<Value> {
     let envelope = fields(value.strip_prefix(MAGIC)?)?;
-    let (types, body) = (fields(bytes_of(&envelope, 1)?)?, bytes_of(&envelope, 2)?);
-    let (api_version, kind) = (string(bytes_of(&types, 1)?), string(bytes_of(&types, 2)?));
+    let types = fields(bytes_of(&envelope, 1)?)?;
+    let body = bytes_of(&envelope, 2)?;
+    let api_version = string(bytes_of(&types, 1)?);
+    let kind = string(bytes_of(&types, 2)?);
     bytes_of(&fields(body)?, 1)?;
     let type_name = "meta/v1.ObjectMeta".to_owned();
     let only_metadata = [FieldSchema { number: 1, name: "metadata", shape: Shape::One, type_name }];
@@ -48,7 +50,8 @@ struct Decoder {
 
 impl Decoder {
     fn message(&self, bytes: &[u8], known: &[FieldSchema], depth: usize) -> Option<Value> {
-        let (mut object, mut unknown) = (Map::new(), vec![]);
+        let mut object = Map::new();
+        let mut unknown = vec![];
         for (number, field) in fields(bytes)? {
             let own = known.iter().find(|own| own.number == number);
             if own.and_then(|own| self.add(&mut object, own, field, depth)).is_none() {
@@ -114,7 +117,8 @@ impl Decoder {
 
 /// Map entries and most list items start with their name. As a label, it keeps them apart when others come and go.
 fn numbered(fields: &[(u64, Field<'_>)], depth: usize) -> Map<String, Value> {
-    let (mut object, mut repeats) = (Map::new(), std::collections::HashMap::<String, usize>::new());
+    let mut object = Map::new();
+    let mut repeats = std::collections::HashMap::<String, usize>::new();
     for &(number, field) in fields {
         let value = guessed(field, depth);
         let label =
@@ -181,7 +185,8 @@ pub(super) mod tests {
 
     #[test]
     fn an_unknown_kind_has_names_only_in_its_metadata() {
-        let (label, owner) = (message(&[(1, b"app"), (2, b"web")]), message(&[(1, b"Job"), (4, b"u")]));
+        let label = message(&[(1, b"app"), (2, b"web")]);
+        let owner = message(&[(1, b"Job"), (4, b"u")]);
         let metadata = message(&[(1, b"p"), (9, b"\x08\x3c"), (11, &label), (13, &owner)]);
         let spec = message(&[(2, &message(&[(1, b"web"), (2, b"nginx:1"), (3, b"sh"), (3, b"-c")]))]);
         let value = envelope("Future", &metadata, &spec);

@@ -105,7 +105,8 @@ impl Index {
     pub fn activity(&self, scope: &Scope, after: Revision, until: Revision) -> io::Result<Activity> {
         let after = after.max(self.range.first.revision);
         // A wrong clock can put the times out of order.
-        let (mut earliest, mut latest) = (i64::MAX, i64::MIN);
+        let mut earliest = i64::MAX;
+        let mut latest = i64::MIN;
         self.each_until(until, |_, record| {
             if record.revision > after {
                 earliest = earliest.min(record.time.0);
@@ -116,9 +117,11 @@ impl Index {
             return Ok(Activity { start: self.range.last.time, column_ms: 1, columns: vec![] });
         }
         let column_ms = latest.saturating_sub(earliest) / COLUMNS as i64 + 1;
-        let (span, mut columns) = (self.span(scope), vec![Column::default(); COLUMNS]);
+        let span = self.span(scope);
+        let mut columns = vec![Column::default(); COLUMNS];
         // A restore skips revisions, so the previous one is not always one less.
-        let (mut previous, mut current) = (after, after);
+        let mut previous = after;
+        let mut current = after;
         self.each_until(until, |_, record| {
             if record.revision > current {
                 previous = std::mem::replace(&mut current, record.revision);

@@ -143,8 +143,10 @@ impl<'a> Undeleter<'a> {
 
     /// Removes the steps that their values rule out.
     pub fn finish(self, plan: &mut Plan, values: &Values) -> io::Result<Review> {
-        let (subject, layout) = (self.subject, &self.subject.layout);
-        let (mut review, mut needed) = (Review::default(), BTreeSet::<Vec<u8>>::new());
+        let subject = self.subject;
+        let layout = &self.subject.layout;
+        let mut review = Review::default();
+        let mut needed = BTreeSet::<Vec<u8>>::new();
         for step in std::mem::take(&mut plan.steps) {
             let Some(wanted) = step.wanted else { continue };
             let value = values.get(&wanted)?;

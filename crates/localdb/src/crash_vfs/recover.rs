@@ -147,7 +147,8 @@ fn undo_dir_change(line: &str) -> io::Result<()> {
         "folder" => gone_is_fine(fs::remove_dir_all(path(1)?)),
         "removed" => gone_is_fine(fs::rename(path(2)?, path(1)?)),
         "renamed" => {
-            let (from, to) = (path(1)?, path(2)?);
+            let from = path(1)?;
+            let to = path(2)?;
             if !from.exists() {
                 gone_is_fine(fs::rename(&to, &from))?;
             }

@@ -42,7 +42,8 @@ impl FrameWriter {
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         let frame = [&length.to_le_bytes()[..], &xxh3_64_with_seed(payload, VERSION).to_le_bytes(), payload].concat();
         self.file.write_all_at(&frame, self.end)?;
-        (self.last_start, self.end) = (self.end, self.end + frame.len() as u64);
+        self.last_start = self.end;
+        self.end = self.end + frame.len() as u64;
         Ok(())
     }
 
@@ -69,7 +70,8 @@ impl FrameReader {
         let mut header = [0; HEADER_BYTES];
         self.file.read_exact(&mut header).ok()?;
         let mut header = &header[..];
-        let (length, checksum) = (header.get_u32_le(), header.get_u64_le());
+        let length = header.get_u32_le();
+        let checksum = header.get_u64_le();
         self.payload.clear();
         self.file.by_ref().take(length.into()).read_to_end(&mut self.payload).ok()?;
         (self.payload.len() == length as usize && xxh3_64_with_seed(&self.payload, VERSION) == checksum).then(|| {
@@ -125,7 +127,8 @@ impl RowCodec {
             *column = column.wrapping_add((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
         }
         let checksum = bytes.try_get_u64_le().ok()?;
-        let (shared, rest) = (decode_varint(bytes).ok()?, decode_varint(bytes).ok()?);
+        let shared = decode_varint(bytes).ok()?;
+        let rest = decode_varint(bytes).ok()?;
         self.key.truncate(shared as usize);
         self.key.extend_from_slice(bytes.split_off(..rest as usize)?);
         let [position, index, term, time, revision, sub, kind, create, version, lease, value_bytes] = self.columns;

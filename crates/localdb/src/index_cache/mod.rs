@@ -45,8 +45,11 @@ pub(crate) struct Extent {
 /// Adds up the rows that the index cache of `database` has after `commits` transactions. Changes nothing.
 pub(crate) fn tally(database: &Path, commits: u64) -> Option<(Tally, Extent)> {
     let open = |suffix| FrameReader::open(&DataDir::companion(database, suffix)).ok();
-    let (mut rows, mut deletions) = (KeyReader(open(KEYS_SUFFIX)?), open(DELETED_KEYS_SUFFIX)?);
-    let (mut tally, mut extent, mut deleted) = (Tally::default(), Extent::default(), RoaringTreemap::new());
+    let mut rows = KeyReader(open(KEYS_SUFFIX)?);
+    let mut deletions = open(DELETED_KEYS_SUFFIX)?;
+    let mut tally = Tally::default();
+    let mut extent = Extent::default();
+    let mut deleted = RoaringTreemap::new();
     loop {
         extent.deletions_bytes = deletions.end;
         // A crash can leave a deletion that never committed.
@@ -97,7 +100,8 @@ pub(crate) struct Frame {
 impl Frame {
     pub(crate) fn push(&mut self, row: &Columns<'_>, checksum: u64) {
         self.codec.encode(row, checksum, &mut self.bytes);
-        (self.rows, self.last) = (self.rows + 1, row.head.position);
+        self.rows = self.rows + 1;
+        self.last = row.head.position;
     }
 
     pub(crate) fn is_full(&self) -> bool {

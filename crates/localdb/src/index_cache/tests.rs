@@ -36,7 +36,8 @@ impl Db {
     /// Checks that a scan equals one of SQLite alone, and returns the last row of the index cache.
     fn checked(&self) -> Option<u64> {
         let scan = |values_after| {
-            let (mut rows, yields) = (Vec::new(), AtomicUsize::new(0));
+            let mut rows = Vec::new();
+            let yields = AtomicUsize::new(0);
             let count = || _ = yields.fetch_add(1, Ordering::Relaxed);
             let end =
                 self.1.scan(ScanOptions { values_after, after_row: Some(&count), ..ScanOptions::default() }, |row| {
@@ -52,8 +53,9 @@ impl Db {
 }
 
 fn entry(n: u64, term: u64) -> (Position, Arc<Entry>) {
-    let (key, id, revision) =
-        (format!("key/{}", n * 37 % 120).into(), LeaseId(i64::MIN + n as i64), Revision(n as i64));
+    let key = format!("key/{}", n * 37 % 120).into();
+    let id = LeaseId(i64::MIN + n as i64);
+    let revision = Revision(n as i64);
     let mutation = match n % 10 {
         0 => Mutation::Delete { key },
         1 => Mutation::LeaseGrant { id, ttl_seconds: 60 },
@@ -64,7 +66,9 @@ fn entry(n: u64, term: u64) -> (Position, Arc<Entry>) {
         6 => Record { name: b"record", value: &vec![1; n as usize % 3] }.into(),
         _ => Mutation::Put { key, value: vec![2; 5_000].into(), create_revision: revision, version: 1, lease: id },
     };
-    let (index, term, time) = (LogIndex(n), Term(term), UnixMillis(1_000 - n as i64));
+    let index = LogIndex(n);
+    let term = Term(term);
+    let time = UnixMillis(1_000 - n as i64);
     (Position(n), Arc::new(Entry { index, term, time, revision, mutations: vec![mutation] }))
 }
 
@@ -145,7 +149,8 @@ fn damaged_torn_and_foreign_files_change_no_result() {
     assert_eq!(open_with(read(other.path())), None);
     for (file, expected) in [&[Some(0), Some(8)][..], &[None]].into_iter().enumerate() {
         for at in (0..intact[file].len()).step_by(13) {
-            let (mut flipped, mut torn) = (intact.clone(), intact.clone());
+            let mut flipped = intact.clone();
+            let mut torn = intact.clone();
             flipped[file][at] ^= 1;
             torn[file].truncate(at);
             assert!([flipped, torn].map(open_with).iter().all(|last| expected.contains(last)), "file {file} at {at}");
@@ -187,7 +192,8 @@ fn a_restore_discards_the_index_cache() {
 #[test]
 fn a_restored_snapshot_brings_its_index_cache_and_an_abandoned_one_leaves_none() {
     let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let (mut db, mut source) = (sample(dir.path(), 1), sample(other.path(), 2));
+    let mut db = sample(dir.path(), 1);
+    let mut source = sample(other.path(), 2);
     source.append(4_970, 2);
     let rows = source.1.rows_after(Position(0), usize::MAX, usize::MAX).expect("rows");
     let [abandoned, restore] = [(); 2].map(|()| {
@@ -223,7 +229,8 @@ fn migrated_rows_can_be_truncated_and_replaced() {
 
 #[test]
 fn the_files_of_format_1_are_used() {
-    let (dir, fixtures) = (tempfile::tempdir().expect("a directory"), Path::new("tests/fixtures/keys-v1"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let fixtures = Path::new("tests/fixtures/keys-v1");
     sample(dir.path(), 1);
     for name in FILES {
         if std::env::var_os("NETSY_WRITE_FIXTURES").is_some() && !fixtures.join(name).exists() {

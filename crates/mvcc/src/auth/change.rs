@@ -83,7 +83,8 @@ impl AuthState {
             AuthChange::Enable { token_key } => {
                 let root = self.user(ROOT).map_err(|_| AuthError::RootUserMissing)?;
                 ensure(root.roles.iter().any(|role| role == ROOT), AuthError::RootRoleMissing)?;
-                let (revision, token_key) = (self.revision(), token_key.clone());
+                let revision = self.revision();
+                let token_key = token_key.clone();
                 settings = AuthSettings { enabled: true, revision, enabled_revision: revision, token_key };
                 vec![]
             }

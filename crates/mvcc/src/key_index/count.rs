@@ -103,7 +103,8 @@ impl KeyIndex {
                 step.stopped_at = Some(leaf.key(leaf.len() - 1));
                 return step;
             }
-            (place, start) = (next, 0);
+            place = next;
+            start = 0;
         }
     }
 
@@ -124,7 +125,8 @@ mod tests {
         let mut revision = 0;
         let mut write = |index: &mut KeyIndex, key: u32, live: bool| {
             revision += 1;
-            let (position, main) = (Position(revision as u64), Revision(revision));
+            let position = Position(revision as u64);
+            let main = Revision(revision);
             let version = if live { Version::put(position, main, LeaseId(0)) } else { Version::delete(position, main) };
             index.push(&key.to_be_bytes(), version, |_, _| {});
             main

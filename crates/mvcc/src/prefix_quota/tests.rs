@@ -133,7 +133,10 @@ fn restart(store: &Store, log: &Log) -> Store {
         if let Some((key, bytes)) = key_and_size(mutation) {
             loaded.charge_loaded_row(position, key, bytes);
         }
-        let (index, term, revision, what) = (entry.index, entry.term, entry.revision, RowMutation::Other(mutation));
+        let index = entry.index;
+        let term = entry.term;
+        let revision = entry.revision;
+        let what = RowMutation::Other(mutation);
         loaded.load_row(RowMeta { position, index, term, time: entry.time, revision, sub: 0, what }, None).unwrap();
     }
     let end = LoadEnd {
@@ -154,7 +157,9 @@ fn usage_equals_a_recount_after_writes_compactions_rollbacks_and_restarts() {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) % n
     };
-    let (mut store, mut log, mut refused) = (empty(QUOTAS), Log::new(), 0);
+    let mut store = empty(QUOTAS);
+    let mut log = Log::new();
+    let mut refused = 0;
     for _ in 0..3000 {
         let key = format!("/r/{}/{}", below(3), below(6));
         let mut request = None;

@@ -387,7 +387,8 @@ impl Run<'_> {
             lease: put.lease,
         };
         if let Some(prev) = &prev {
-            (kv.create, kv.version) = (prev.create, prev.version + 1);
+            kv.create = prev.create;
+            kv.version = prev.version + 1;
             if put.ignore_value {
                 kv.value = prev.value.clone();
             }

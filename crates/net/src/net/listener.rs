@@ -243,7 +243,8 @@ mod tests {
         let listeners: Listeners = (0..2).map(bind).collect();
         let connect = |at: usize| std::net::TcpStream::connect(listeners.all[at].address().unwrap().socket_addr());
         let _clients = [0, 0, 0, 1].map(|at| connect(at).unwrap());
-        let (first, second) = (listeners.accept().await.unwrap(), listeners.accept().await.unwrap());
+        let first = listeners.accept().await.unwrap();
+        let second = listeners.accept().await.unwrap();
         assert_ne!(first.listener, second.listener);
     }
 }

@@ -18,7 +18,8 @@ pub(super) struct Authorities {
 
 impl Authorities {
     pub(super) fn parse(path: &Path, pem: &[u8]) -> Result<Arc<Self>, TlsError> {
-        let (mut roots, mut ends) = (RootCertStore::empty(), vec![]);
+        let mut roots = RootCertStore::empty();
+        let mut ends = vec![];
         for certificate in certificates(path, pem)? {
             ends.push(earliest_expiry(path, std::slice::from_ref(&certificate))?);
             roots.add(certificate).map_err(|e| TlsError::new(path, e))?;

@@ -56,7 +56,8 @@ pub fn add_own_status(status: &mut Value, id: &str, own: anyhow::Result<Value>) 
             status["cluster"]["voters_confirmed"] = true.into();
         }
         // A status has one problem for each voter that is not connected. If both nodes miss it, neither is at fault.
-        let (problems, missed) = (list(&own["trouble"]), missed_voters(status));
+        let problems = list(&own["trouble"]);
+        let missed = missed_voters(status);
         let excused = missed_voters(&own).iter().filter(|name| missed.contains(name)).count();
         let texts: Vec<_> = problems.iter().filter_map(Value::as_str).collect();
         ensure!(problems.len() <= excused, "{}", texts.join("; "));
@@ -201,10 +202,12 @@ mod tests {
     #[test]
     fn a_missing_voter_counts_against_another_only_if_the_responding_node_reaches_it() {
         for (is_missed_by_both, problems, is_healthy) in [(true, 1, true), (true, 2, false), (false, 1, false)] {
-            let (mut status, mut own) = (during_upgrade(), during_upgrade());
+            let mut status = during_upgrade();
+            let mut own = during_upgrade();
             status["nodes"][1]["connected"] = json!(!is_missed_by_both);
             own["nodes"][1]["connected"] = json!(false);
-            (own["seen_by"], own["trouble"]) = (json!("n1"), json!(vec!["a problem"; problems]));
+            own["seen_by"] = json!("n1");
+            own["trouble"] = json!(vec!["a problem"; problems]);
             add_own_status(&mut status, "n1", Ok(own));
             assert_eq!(can_stop(&status, "n2").is_ok(), is_healthy, "{status}");
         }

@@ -208,14 +208,16 @@ struct Ca {
 
 impl Ca {
     fn open(dir: &Path) -> anyhow::Result<Self> {
-        let (crt, key) = (dir.join("ca.crt"), dir.join("ca.key"));
+        let crt = dir.join("ca.crt");
+        let key = dir.join("ca.key");
         let read = |path: &Path| {
             std::fs::read_to_string(path).map(|pem| input::trim(&pem).to_owned()).with_context(|| {
                 let dir = quoted(&dir.display().to_string());
                 format!("{}: create a CA first: netsy certs ca --cluster-id ID --dir {dir}", path.display())
             })
         };
-        let (crt_pem, key_pem) = (read(&crt)?, read(&key)?);
+        let crt_pem = read(&crt)?;
+        let key_pem = read(&key)?;
         let CaIdentity { cluster_id } = ca_identity(&crt_pem)
             .map_err(|e| anyhow!("{}: {e}: it was not created by netsy certs ca", crt.display()))?;
         let key_pair = KeyPair::from_pem(&key_pem).with_context(|| key.display().to_string())?;
@@ -338,7 +340,8 @@ mod tests {
             let entry = entry.unwrap();
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
         }
-        let (server_cert, server_key) = (certs.join("node-n1.crt"), certs.join("node-n1.key"));
+        let server_cert = certs.join("node-n1.crt");
+        let server_key = certs.join("node-n1.key");
         let files = TlsFiles {
             ca_cert: certs.join("ca.crt"),
             client_cert: server_cert.clone(),

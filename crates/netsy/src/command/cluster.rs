@@ -52,9 +52,10 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
                 }
                 set => set?,
             };
-            let view = match sets_numbers {
-                true => node.call("SetCluster", &SetClusterRequest { quorum, copies_min })?,
-                false => node.call("Cluster", &ClusterRequest {})?,
+            let view = if sets_numbers {
+                node.call("SetCluster", &SetClusterRequest { quorum, copies_min })?
+            } else {
+                node.call("Cluster", &ClusterRequest {})?
             };
             (view, set.or_else(|| read_elections(&node)))
         }

@@ -46,7 +46,8 @@ async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
         contact(&storage).await?;
     }
 
-    let (mut failed, mut write) = (0_usize, Duration::ZERO);
+    let mut failed = 0_usize;
+    let mut write = Duration::ZERO;
     let mut on_step = |step: Step| {
         let is_express = provider == Provider::S3 && storage.bucket.ends_with("--x-s3");
         let missing =
@@ -83,7 +84,8 @@ async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
         let each = if all.is_empty() { vec![all.clone()] } else { all.each() };
         for only in each {
             let name = only.wrapping_keys.first().map_or("no wrapping key", |key| key.name());
-            let (name, began) = (format!("unwrap the cluster's data key with {name}"), Instant::now());
+            let name = format!("unwrap the cluster's data key with {name}");
+            let began = Instant::now();
             let problem = stored.open_with(only).await.err().map(|error| error.to_string());
             failed += usize::from(problem.is_some());
             say(&line(&name, began.elapsed(), problem.as_deref(), None))?;
@@ -104,7 +106,8 @@ async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
 /// Prints where requests go, and fails promptly if nothing responds there. A refusal is left to the tests, which explain it.
 async fn contact(storage: &StorageConfig) -> anyhow::Result<()> {
     let impatient = StorageConfig { retry_max_age: storage.retry_max_age.min(CONTACT_RETRY_MAX), ..storage.clone() };
-    let (buckets, began) = (netsy_objects::open(&impatient).await?, Instant::now());
+    let buckets = netsy_objects::open(&impatient).await?;
+    let began = Instant::now();
     let problem = buckets.control.get(keys::CLUSTER).await.err().filter(|error| error.is_retryable());
     let name = format!("reach {}", buckets.metrics.route().unwrap_or("the store"));
     say(&line(&name, began.elapsed(), problem.as_ref().map(|error| error.reason.as_str()), None))?;

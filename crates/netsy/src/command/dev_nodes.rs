@@ -192,8 +192,11 @@ async fn serve(cluster: &Cluster) -> anyhow::Result<()> {
     }
     // The limit stops endless input such as /dev/zero, and is more than anyone types.
     let typed = tokio::io::AsyncReadExt::take(tokio::io::stdin(), 1 << 20);
-    let (mut typed, mut terminal) = (BufReader::new(typed).lines(), true);
-    let (started, mut welcomed, mut stop) = (Instant::now(), false, false);
+    let mut typed = BufReader::new(typed).lines();
+    let mut terminal = true;
+    let started = Instant::now();
+    let mut welcomed = false;
+    let mut stop = false;
     let mut failed = None;
     while !stop {
         tokio::select! {
@@ -312,7 +315,8 @@ async fn stop_all(
         }
     }
     let begun = Instant::now();
-    let (mut unclean, mut logged) = (vec![], false);
+    let mut unclean = vec![];
+    let mut logged = false;
     while nodes.iter().any(|node| node.child.is_some()) {
         let kill = tokio::select! {
             _ = interrupt.recv() => true,

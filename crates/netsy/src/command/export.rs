@@ -88,7 +88,8 @@ fn export(node: &NodeArgs) -> anyhow::Result<Exported> {
         anyhow::Ok((kvs, leases, revision))
     })?;
     ensure!(!kvs.is_empty(), "there is no key to export");
-    let (keys, count) = (kvs.len(), leases.len());
+    let keys = kvs.len();
+    let count = leases.len();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
     let entries = entries(kvs, &leases, revision, UnixMillis(now));
     let bytes = bootstrap::encode(&entries, UnixMillis(now)).context("encoding the bootstrap file")?;
@@ -121,7 +122,9 @@ async fn all_keys(
 async fn read_keys(
     range: &impl AsyncFn(RangeRequest) -> anyhow::Result<RangeResponse>,
 ) -> anyhow::Result<(Vec<KeyValue>, i64)> {
-    let (mut kvs, mut bytes, mut revision) = (Vec::new(), 0, 0);
+    let mut kvs = Vec::new();
+    let mut bytes = 0;
+    let mut revision = 0;
     let mut pages = RangePages::new(vec![0], vec![0]);
     let mut reported_at = Instant::now();
     while let Some(response) = pages.next(range).await? {
@@ -220,7 +223,8 @@ mod tests {
     /// Reads two keys, one per request, from a mock source whose revision rises with each request. The request for the
     /// second key fails as compacted `times` times. Also returns the number of requests.
     async fn read_while_it_compacts(times: usize) -> (anyhow::Result<(Vec<KeyValue>, i64)>, i64) {
-        let (requests, compactions) = (Cell::new(0), Cell::new(0));
+        let requests = Cell::new(0);
+        let compactions = Cell::new(0);
         let range = async |request: RangeRequest| {
             requests.set(requests.get() + 1);
             let first = request.revision == 0;

@@ -118,8 +118,10 @@ fn list(location: &Location) -> anyhow::Result<()> {
         let bucket = location.open_read_only().await?;
         let current = current_key(&*bucket).await?.flatten();
         progress.begin("reading headers");
-        let (mut usage, mut keys) = (usage::by_key(&*bucket, &|bytes| progress.add(bytes)).await?, vec![]);
-        let (mut ids, mut problems) = (KeyObject::list(&*bucket).await?, vec![]);
+        let mut usage = usage::by_key(&*bucket, &|bytes| progress.add(bytes)).await?;
+        let mut keys = vec![];
+        let mut ids = KeyObject::list(&*bucket).await?;
+        let mut problems = vec![];
         ids.extend(usage.keys().copied().flatten());
         for id in ids.into_iter().collect::<BTreeSet<_>>() {
             match KeyObject::read(&*bucket, id).await {
@@ -130,7 +132,8 @@ fn list(location: &Location) -> anyhow::Result<()> {
         keys.sort_by_key(|key| key.created_at);
         let mut lines = format!("not encrypted: {}\n", objects(usage.remove(&None)));
         for key in keys {
-            let (id, state) = (key.id, if Some(key.id) == current { " (current)" } else { "" });
+            let id = key.id;
+            let state = if Some(key.id) == current { " (current)" } else { "" };
             lines += &format!("data key {id}{state}: {}\n", objects(usage.remove(&Some(id))));
             lines += &format!("  created {}\n", utc(key.created_at));
             lines.extend(key.wrapped_by().iter().map(|name| format!("  wrapped by {name}\n")));

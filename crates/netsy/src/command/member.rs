@@ -57,7 +57,8 @@ pub fn run(command: MemberCommand) -> anyhow::Result<()> {
             let question = MovePrimaryRequest { to: names.id(&args.to.unwrap_or_default()) };
             let mut view: ClusterView = args.node.call("MovePrimary", &question)?;
             // The contacted node may not have learned of the transfer yet.
-            let (asked, term) = (Instant::now(), view.term);
+            let asked = Instant::now();
+            let term = view.term;
             while (moved(&view, &question.to).is_err() || view.term < term) && asked.elapsed() < TRANSFER_TIMEOUT {
                 std::thread::sleep(POLL_INTERVAL);
                 view = args.node.call("Cluster", &ClusterRequest {})?;

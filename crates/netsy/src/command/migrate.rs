@@ -188,7 +188,9 @@ fn status(node: &NodeArgs) -> anyhow::Result<MigrationView> {
 
 /// Reports progress on standard error.
 fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> anyhow::Result<MigrationView> {
-    let (mut reported, mut reported_at, mut well_at) = (String::new(), Instant::now(), Instant::now());
+    let mut reported = String::new();
+    let mut reported_at = Instant::now();
+    let mut well_at = Instant::now();
     loop {
         let (subject, line) = match status(node) {
             Ok(view) if !is_running(&view) => return Ok(view),
@@ -205,7 +207,8 @@ fn wait_while(node: &NodeArgs, is_running: impl Fn(&MigrationView) -> bool) -> a
         );
         if !line.is_empty() && (subject != reported || reported_at.elapsed() >= REPORT_INTERVAL) {
             logs::on_stderr(&line);
-            (reported, reported_at) = (subject, Instant::now());
+            reported = subject;
+            reported_at = Instant::now();
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -361,7 +361,8 @@ mod tests {
     #[test]
     fn the_next_endpoint_is_tried_after_a_handshake_timeout() {
         let directory = tempfile::tempdir().expect("a directory");
-        let ((_first, first), (_second, second)) = (hangs(), hangs());
+        let (_first, first) = hangs();
+        let (_second, second) = hangs();
         let asked = with_tls(&directory, [first, second]).call::<ClusterView>("Cluster", &ClusterRequest {});
         let error = format!("{:#}", asked.expect_err("no node responds"));
         assert!(error.contains(&first.to_string()) && error.contains(&second.to_string()), "{error}");
@@ -370,7 +371,8 @@ mod tests {
     #[test]
     fn the_next_endpoint_is_tried_after_a_failed_handshake() {
         let directory = tempfile::tempdir().expect("a directory");
-        let ((listener, first), (_second, second)) = (hangs(), hangs());
+        let (listener, first) = hangs();
+        let (_second, second) = hangs();
         let closes = std::thread::spawn(move || drop(listener.accept()));
         let asked = with_tls(&directory, [first, second]).call::<ClusterView>("Cluster", &ClusterRequest {});
         closes.join().expect("it was connected to");
@@ -380,7 +382,8 @@ mod tests {
 
     #[test]
     fn without_tls_a_recovery_tries_the_next_endpoint_after_a_hung_node() {
-        let ((_first, first), (_second, second)) = (hangs(), hangs());
+        let (_first, first) = hangs();
+        let (_second, second) = hangs();
         let node = NodeArgs { endpoints: vec![first.to_string(), second.to_string()], ..NodeArgs::at(first) };
         let asked = node.call::<RecoverResponse>(RECOVER, &RecoverRequest::default());
         let error = format!("{:#}", asked.expect_err("no node responds"));

@@ -209,7 +209,8 @@ impl Connected {
         path: &str,
         request: &Q,
     ) -> anyhow::Result<Streaming<M>> {
-        let (requests, token) = (self.requests.clone(), self.token.clone());
+        let requests = self.requests.clone();
+        let token = self.token.clone();
         let service = tower::service_fn(move |mut request: Request<Body>| {
             request.headers_mut().extend(token.clone().map(|token| (http::HeaderName::from_static("token"), token)));
             let response = requests.clone().send_request(request);

@@ -13,7 +13,8 @@ pub struct RangePages {
 
 impl RangePages {
     pub fn new(key: Vec<u8>, range_end: Vec<u8>) -> Self {
-        let (key, range_end) = (key.into(), range_end.into());
+        let key = key.into();
+        let range_end = range_end.into();
         Self { next: Some(RangeRequest { key, range_end, limit: PAGE_KEYS_MAX, ..RangeRequest::default() }) }
     }
 

@@ -111,7 +111,8 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
 }
 
 async fn until_end(launch: &Launch, command: &dyn NodeCommand, process: &Process<'_>) -> anyhow::Result<()> {
-    let (signal, mut is_sigterm) = (stop_signal()?, false);
+    let signal = stop_signal()?;
+    let mut is_sigterm = false;
     let stop = Box::pin(async { is_sigterm = signal.await == SignalKind::terminate() });
     let outcome = launch::run(launch, command, process, stop).await?;
     match outcome {

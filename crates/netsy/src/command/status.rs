@@ -290,7 +290,8 @@ fn node_row(node: &Value, seen_by: &Value) -> Vec<String> {
 
 /// The write rate and latency between two samples.
 fn writes(before: &Value, now: &Value) -> String {
-    let (then, counted) = (&before["writes"], &now["writes"]);
+    let then = &before["writes"];
+    let counted = &now["writes"];
     let since = |name: &str| Some(counted[name].as_f64()? - then[name].as_f64()?);
     let took = now["up_ms"].as_f64().zip(before["up_ms"].as_f64()).map(|(now, then)| (now - then) / 1000.0);
     let same = before["seen_by"] == now["seen_by"];
@@ -317,7 +318,8 @@ fn bucket(bucket: &Value) -> String {
         Some(ago) => format!("last response {} ago", seconds(ago)),
         None => "no response yet".to_owned(),
     };
-    let (entry, revision) = (number(&bucket["last_entry"]), number(&bucket["revision"]));
+    let entry = number(&bucket["last_entry"]);
+    let revision = number(&bucket["revision"]);
     format!("{}: {answered}; uploaded through index {entry}, revision {revision}", text(&bucket["place"]))
 }
 
@@ -335,9 +337,11 @@ pub(super) fn binary_size(bytes: u64) -> String {
 }
 
 fn size(database: &Value) -> String {
-    let (in_use, quota) = (&database["in_use_bytes"], &database["quota_bytes"]);
+    let in_use = &database["in_use_bytes"];
+    let quota = &database["quota_bytes"];
     let Some((used, limit)) = in_use.as_f64().zip(quota.as_f64()) else { return UNKNOWN.to_owned() };
-    let (percent, on_disk) = ((100.0 * used / limit).floor(), bytes(&database["size_bytes"]));
+    let percent = (100.0 * used / limit).floor();
+    let on_disk = bytes(&database["size_bytes"]);
     format!("{} in use, {percent} % of the {} quota; {on_disk} on disk", bytes(in_use), bytes(quota))
 }
 
@@ -352,7 +356,8 @@ fn contents(database: &Value) -> String {
 }
 
 fn restorable(bucket: &Value) -> String {
-    let (range, verdict) = (&bucket["restorable"], &bucket["verdict"]);
+    let range = &bucket["restorable"];
+    let verdict = &bucket["verdict"];
     if verdict["state"] == "unrestorable" {
         return "no: see the problems above".to_owned();
     }

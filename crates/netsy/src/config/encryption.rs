@@ -65,7 +65,8 @@ pub fn from_environment() -> Result<KeySettings, KeysError> {
 }
 
 fn from_variables(variables: Vec<(String, String)>) -> Result<KeySettings, KeysError> {
-    let (mut all, mut required) = (Vec::<String>::new(), false);
+    let mut all = Vec::<String>::new();
+    let mut required = false;
     for (name, value) in variables {
         if VARIABLES.contains(&name.as_str()) {
             all.extend(value.split(',').map(|key| input::trim(key).to_owned()).filter(|key| !key.is_empty()));

@@ -57,7 +57,8 @@ mod tests {
             loaded.map(|loaded| loaded.config.history_limit.bytes(&loaded.config, &directory.path().join("node")))
         };
         let local = json!({ "provider": "file", "path": directory.path() });
-        let (other_disk, bucket) = (json!({ "provider": "file", "path": "/dev" }), json!({ "bucket_name": "b" }));
+        let other_disk = json!({ "provider": "file", "path": "/dev" });
+        let bucket = json!({ "bucket_name": "b" });
         assert_eq!(limit(&local, Value::Null), Ok(Some(8 << 20)));
         assert_eq!(limit(&local, 0.into()), Ok(None));
         assert_eq!(limit(&other_disk, Value::Null), Ok(None));

@@ -72,7 +72,8 @@ pub async fn keep_existing(loaded: &mut Loaded) -> anyhow::Result<Option<String>
     let config = &mut loaded.config;
     let id = &config.cluster_id;
     let found = tokio::join!(find_manifest(&previous, id), find_manifest(&config.storage, id));
-    let (old, new) = (describe(&previous), describe(&config.storage));
+    let old = describe(&previous);
+    let new = describe(&config.storage);
     match found {
         // Two spellings of one location, such as an endpoint that a variable also sets.
         (Ok(Some(a)), Ok(Some(b))) if a == b => {}

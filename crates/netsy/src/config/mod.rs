@@ -66,7 +66,8 @@ pub struct ClusterConfig {
 impl ClusterConfig {
     /// Warns if `copies_min` exceeds `voters_max`, which is allowed but usually a mistake.
     pub fn copies_warning(&self) -> Option<String> {
-        let (copies_min, voters_max) = (self.copies_min, self.keys.voters_max);
+        let copies_min = self.copies_min;
+        let voters_max = self.keys.voters_max;
         (copies_min > voters_max).then(|| {
             format!(
                 "replication.copies_min {copies_min} is more than replication.voters_max, {voters_max}: every write \
@@ -219,7 +220,8 @@ fn read_cache_bytes_max(r: &mut Reader<'_>) -> usize {
     if bytes > BYTES_MAX {
         r.refuse(KEY, "must be at most 1 TiB");
     } else if let Some(limit) = limit.filter(|limit| bytes > limit / 2) {
-        let (bytes, limit) = (values::format_bytes(bytes), values::format_bytes(limit));
+        let bytes = values::format_bytes(bytes);
+        let limit = values::format_bytes(limit);
         r.warnings
             .push(format!("{KEY} is {bytes}, more than half of this process's memory limit of {limit}: lower it"));
     }

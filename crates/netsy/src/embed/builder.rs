@@ -24,7 +24,8 @@ impl Builder {
     pub fn new(config: &str, node_id: &str, data_dir: impl Into<PathBuf>) -> Result<Self, Error> {
         let loaded = config::parse(config).map_err(|problems| Error::Config(problems.join("\n")))?;
         let node_id = NodeId::new(input::node_name(node_id)).map_err(|error| Error::Config(error.to_string()))?;
-        let (listen, data_dir) = (Listen::new(node_id), data_dir.into());
+        let listen = Listen::new(node_id);
+        let data_dir = data_dir.into();
         Ok(Self { loaded, listen, data_dir, resume_cluster: None, feature_level_max: FeatureLevel::MAX })
     }
 
@@ -69,7 +70,9 @@ impl Builder {
     /// Keeps the cluster from rising above this feature level, so that a rollback stays possible (docs/upgrades.md). It does
     /// not lower the level of a cluster that is already higher. Fails if this release does not know the level.
     pub fn feature_level_max(self, level: u32) -> Result<Self, Error> {
-        let (level, min, max) = (FeatureLevel(level), FeatureLevel::MIN, FeatureLevel::MAX);
+        let level = FeatureLevel(level);
+        let min = FeatureLevel::MIN;
+        let max = FeatureLevel::MAX;
         if !(min..=max).contains(&level) {
             return Err(Error::Config(format!("feature level {level} is unknown: use {min} to {max}")));
         }

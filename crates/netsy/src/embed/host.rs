@@ -43,8 +43,10 @@ impl Host for Program {
 }
 
 pub(super) async fn start(launch: Launch, listen: Listen) -> Result<Embedded, Error> {
-    let ((stop, stopped), (end, ended)) = (oneshot::channel::<()>(), watch::channel(None));
-    let (tls, (started, mut has_started)) = (listen.tls.clone(), mpsc::channel(1));
+    let (stop, stopped) = oneshot::channel::<()>();
+    let (end, ended) = watch::channel(None);
+    let tls = listen.tls.clone();
+    let (started, mut has_started) = mpsc::channel(1);
     let mut running = Box::pin(async move {
         let program = Program { client: OnceLock::new(), started };
         result_of(launch::run(&launch, &listen, &program, stopped.map(drop).boxed()).await)

@@ -34,7 +34,8 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Flags> {
             }
         };
         for (inner, value) in entries(value).with_context(|| key.to_owned())? {
-            let (path, is_security) = (format!("{key}.{inner}"), key.ends_with("-transport-security"));
+            let path = format!("{key}.{inner}");
+            let is_security = key.ends_with("-transport-security");
             let unknown = set(&mut flags, &section(&inner), value, is_security).with_context(|| path.clone())?;
             warnings.extend(unknown.map(|nearest| unknown_key(&path, nearest)));
         }

@@ -77,7 +77,8 @@ impl Member {
         let mut founder = Self { existing: false, initial_cluster: vec![], sets_advertise_peer: true, ..self.clone() };
         for member in members {
             let urls = member.peer_urls.iter().map(|url| url.parse().map_err(|e| anyhow!("etcd's member list: {e}")));
-            let (mut name, mut urls) = (member.name.clone(), urls.collect::<anyhow::Result<Vec<Url>>>()?);
+            let mut name = member.name.clone();
+            let mut urls = urls.collect::<anyhow::Result<Vec<Url>>>()?;
             if name.is_empty() {
                 // Some versions of etcd do not store it. The member records its name when it starts.
                 name = format!("{:x}", member.id.0);

@@ -81,7 +81,8 @@ pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()>
     logging::start(&flags)?;
     warnings.extend(input::path_warning("--data-dir", &member.data_dir));
     report(&flags, &member, &cluster, warnings);
-    let (client_tls, peer_tls) = (client_tls.map(TlsPlan::load).transpose()?, peer_tls.map(TlsPlan::load).transpose()?);
+    let client_tls = client_tls.map(TlsPlan::load).transpose()?;
+    let peer_tls = peer_tls.map(TlsPlan::load).transpose()?;
     let endpoints = endpoints::for_clients(&flags, &member, client_tls.as_ref())?;
     let launch = Launch {
         feature_level_max,
@@ -152,7 +153,8 @@ fn check_server_variables(server: &clap::Command, warnings: &mut Vec<String>) ->
 
 fn feature_level_max() -> anyhow::Result<FeatureLevel> {
     let Ok(text) = std::env::var("NETSY_FEATURE_LEVEL_MAX") else { return Ok(FeatureLevel::MAX) };
-    let (min, max) = (FeatureLevel::MIN.0, FeatureLevel::MAX.0);
+    let min = FeatureLevel::MIN.0;
+    let max = FeatureLevel::MAX.0;
     let level = text.parse().ok().filter(|level| (min..=max).contains(level));
     level.map(FeatureLevel).with_context(|| format!("NETSY_FEATURE_LEVEL_MAX {text:?} is unknown: use {min} to {max}"))
 }

@@ -27,15 +27,21 @@ pub struct EtcdMode {
 impl EtcdMode {
     /// Whether the data directory has a database that has been part of a cluster.
     async fn has_data(&self) -> anyhow::Result<bool> {
-        let (data_dir, own_id) = (self.member.data_dir.clone(), self.cluster.config.cluster_id.clone());
+        let data_dir = self.member.data_dir.clone();
+        let own_id = self.cluster.config.cluster_id.clone();
         Ok(tokio::task::spawn_blocking(move || netsy_node::has_joined(&data_dir, &own_id)).await?)
     }
 
     /// The import's future is not `Send`, so it runs as a local task. Dropping this future aborts it.
     async fn import(&self, buckets: &Buckets, status: &StartStatus, has_data: bool) -> anyhow::Result<Option<Member>> {
-        let (mode, buckets, status, mut task) = (self.clone(), buckets.clone(), status.clone(), JoinSet::new());
+        let mode = self.clone();
+        let buckets = buckets.clone();
+        let status = status.clone();
+        let mut task = JoinSet::new();
         task.spawn_local(async move {
-            let (member, cluster, peer_tls) = (&mode.member, &mode.cluster, mode.peer_tls.as_ref());
+            let member = &mode.member;
+            let cluster = &mode.cluster;
+            let peer_tls = mode.peer_tls.as_ref();
             Import { member, cluster, peer_tls, buckets: &buckets, status: &status }.run(has_data).await
         });
         task.join_all().await.remove(0)
@@ -102,7 +108,9 @@ impl NodeCommand for EtcdMode {
 #[async_trait]
 impl Mode for EtcdMode {
     async fn prepare(&self, launch: &Launch, buckets: &Buckets, status: &StartStatus) -> anyhow::Result<Prepared> {
-        let (cluster, peer_tls, mut has_data) = (&self.cluster, self.peer_tls.as_ref(), self.has_data().await?);
+        let cluster = &self.cluster;
+        let peer_tls = self.peer_tls.as_ref();
+        let mut has_data = self.has_data().await?;
         let imported = self.import(buckets, status, has_data).await?;
         let member = imported.as_ref().unwrap_or(&self.member);
         if imported.is_some() {
@@ -119,7 +127,8 @@ impl Mode for EtcdMode {
         }
         // Before it joins, so that a port that is taken leaves no trace in the bucket.
         let peers = endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption)?;
-        (settings.has_asked_members, settings.peer_tls) = (true, Some(peers.tls.clone()));
+        settings.has_asked_members = true;
+        settings.peer_tls = Some(peers.tls.clone());
         Ok(Prepared { settings, peers: Some(peers) })
     }
 

@@ -192,7 +192,8 @@ fn allowed(flags: &Flags, names: &Names) -> anyhow::Result<Allowed> {
 fn protocols(flags: &Flags) -> anyhow::Result<Protocols> {
     let version =
         |name, default| flags.text(name).map_or(Ok(default), str::parse).map_err(|e| anyhow!("--{name}: {e}"));
-    let (min, max) = (version("tls-min-version", TlsVersion::V1_2)?, version("tls-max-version", TlsVersion::V1_3)?);
+    let min = version("tls-min-version", TlsVersion::V1_2)?;
+    let max = version("tls-max-version", TlsVersion::V1_3)?;
     Protocols::new(min, max, &flags.list("cipher-suites"))
         .map_err(|e| anyhow!("--cipher-suites, --tls-min-version, --tls-max-version: {e}"))
 }

@@ -26,7 +26,8 @@ pub fn create_if_missing(files: &KeyPairFiles, mut hosts: Vec<String>, years: i6
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let now = OffsetDateTime::now_utc();
     // Backdated for clients whose clocks are behind.
-    (params.not_before, params.not_after) = (now - Duration::HOUR, now + Duration::days(365 * years));
+    params.not_before = now - Duration::HOUR;
+    params.not_after = now + Duration::days(365 * years);
     let key = KeyPair::generate()?;
     // The certificate is removed first and written last, so that a crash cannot leave a mismatched pair.
     if files.cert.exists() {

@@ -58,7 +58,8 @@ fn merged(items: Vec<Node>, budget: &mut usize) -> anyhow::Result<Vec<Node>> {
     if !pairs.iter().any(|[key, _]| key.as_scalar() == Some(MERGE_KEY)) {
         return Ok(items);
     }
-    let (mut result, mut written) = (BTreeMap::new(), BTreeSet::new());
+    let mut result = BTreeMap::new();
+    let mut written = BTreeSet::new();
     for pair @ [key, value] in pairs {
         let sources = match value {
             _ if key.as_scalar() != Some(MERGE_KEY) => {

@@ -47,7 +47,8 @@ pub fn node_name(text: &str) -> String {
 pub fn host_and_port(text: &str) -> Option<(String, Option<u16>)> {
     let uri: http::Uri = text.trim_end_matches('/').parse().ok()?;
     let authority = uri.authority()?;
-    let (host, port) = (authority.host(), authority.port_u16());
+    let host = authority.host();
+    let port = authority.port_u16();
     let valid = !host.is_empty() && !host.contains(['$', ',']) && (port.is_some() || authority.as_str() == host);
     valid.then(|| (host.to_owned(), port))
 }

@@ -80,7 +80,8 @@ pub(super) async fn start(launch: &Launch, mode: &dyn Mode, host: &dyn Host) -> 
 
 /// A failure does not stop the node, which never reads the file. A command that misses it says so.
 fn record_bucket(data_dir: &Path, url: &str) {
-    let (file, line) = (data_dir.join(BUCKET_URL_FILE), format!("{url}\n"));
+    let file = data_dir.join(BUCKET_URL_FILE);
+    let line = format!("{url}\n");
     if std::fs::read_to_string(&file).is_ok_and(|recorded| recorded == line) {
         return;
     }

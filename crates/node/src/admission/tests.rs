@@ -80,7 +80,10 @@ fn a_stream_of_new_prefixes_starves_no_flow() {
 /// Floods a window for 20 s with writes of 2 KiB. Each commit takes the writes that were waiting when it began, and lasts
 /// `round_trip_ms` plus a millisecond for every `writes_per_ms`. Returns the writes and the duration of the last one.
 fn last_commit(round_trip_ms: u64, writes_per_ms: u64, clients: usize) -> (usize, u64) {
-    let (mut window, mut pending, mut now_ms, mut last) = (Window::default(), VecDeque::new(), 0, (0, 0));
+    let mut window = Window::default();
+    let mut pending = VecDeque::new();
+    let mut now_ms = 0;
+    let mut last = (0, 0);
     let refill = |window: &mut Window, pending: &mut VecDeque<Option<u64>>, now_ms: u64| {
         while pending.len() < clients && window.is_open() {
             pending.push_back(window.enter(2_048).then_some(now_ms));
@@ -109,7 +112,8 @@ fn the_window_fills_a_slow_bucket_and_stays_short_on_a_busy_disk() {
 /// Keeps `in_flight` writes of `cost` queued, over this many `prefixes` of client 0, and adds one quiet write. Returns the
 /// bytes that are admitted before it.
 fn bytes_before(quiet: (Flow, u64), (in_flight, cost, prefixes): (u64, u64, u64)) -> u64 {
-    let (mut queue, mut flood) = (FairQueue::new(), (0..).map(|number| Flow { client: 0, prefix: number % prefixes }));
+    let mut queue = FairQueue::new();
+    let mut flood = (0..).map(|number| Flow { client: 0, prefix: number % prefixes });
     for number in 0..2 * in_flight {
         if number >= in_flight {
             queue.pop();
@@ -163,7 +167,8 @@ proptest! {
                 queue.push(flows[at], *cost, (at, number));
             }
         }
-        let (mut bytes, mut counts) = ([0_u64; 3], [0_usize; 3]);
+        let mut bytes = [0_u64; 3];
+        let mut counts = [0_usize; 3];
         while let Some((cost, (at, number))) = queue.pop() {
             prop_assert_eq!(number, counts[at]);
             counts[at] += 1;

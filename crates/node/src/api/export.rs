@@ -54,7 +54,8 @@ impl Node {
     /// Pins the applied state.
     pub async fn export_state(&self) -> Result<StateExport, NodeError> {
         let export = {
-            let (store, now) = (self.0.state.store.read(), boot_millis());
+            let store = self.0.state.store.read();
+            let now = boot_millis();
             StateExport {
                 index: store.visible_index(),
                 term: self.term(),
@@ -147,7 +148,8 @@ impl StateExport {
     /// Takes in the history that was applied since, without moving the compaction revision.
     pub async fn extend(&mut self) -> Result<(), NodeError> {
         let newer = self.node.export_state().await?;
-        (self.index, self.revision) = (newer.index, newer.revision);
+        self.index = newer.index;
+        self.revision = newer.revision;
         Ok(())
     }
 

@@ -76,8 +76,10 @@ impl Node {
         };
         // Applied entries may not be in the local database yet.
         self.0.local.wait_durable(last).await?;
-        let (compact_revision, hash_revision) = (hasher.compact_revision(), hasher.revision());
-        let (readers, store) = (self.0.local.readers.clone(), self.0.state.store.clone());
+        let compact_revision = hasher.compact_revision();
+        let hash_revision = hasher.revision();
+        let readers = self.0.local.readers.clone();
+        let store = self.0.state.store.clone();
         let hashed = netsy_runtime::spawn_blocking(move || {
             let mut after = Position(0);
             loop {

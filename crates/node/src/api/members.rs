@@ -57,7 +57,8 @@ impl Node {
     /// Where the bucket is the authority, this reads it. Below feature level 5, the cached list of a cluster whose voters elect
     /// is returned while the Primary cannot reach the bucket either, because nothing can change the members then.
     pub async fn members_linearizable(&self) -> Result<Vec<MemberInfo>, ManifestStoreError> {
-        let (node, voters_elect) = (&self.0, self.0.registry.store.authority() != Authority::Bucket);
+        let node = &self.0;
+        let voters_elect = self.0.registry.store.authority() != Authority::Bucket;
         let is_in_log = node.registry.lists_in_log() && (voters_elect || self.has_membership());
         if is_in_log || voters_elect && !node.driver.primary_reaches_bucket() {
             return Ok(self.members_now().await);
@@ -93,7 +94,8 @@ impl Node {
     }
 
     fn members_of(&self, found: &[Registration]) -> Vec<MemberInfo> {
-        let (node, manifest) = (&self.0, self.0.registry.manifest());
+        let node = &self.0;
+        let manifest = self.0.registry.manifest();
         let is_voter = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
         let list = node.registry.member_list();
         let mut members: Vec<MemberInfo> = found
@@ -108,7 +110,8 @@ impl Node {
                         is_learner(manifest.as_deref(), &r.node_id, r.incarnation),
                     ),
                 };
-                let (peer_urls, client_urls) = (r.peer_urls.clone(), r.client_urls.clone());
+                let peer_urls = r.peer_urls.clone();
+                let client_urls = r.client_urls.clone();
                 listed.then(|| MemberInfo {
                     id: node.registry.member_id(&r.node_id),
                     name,

@@ -137,15 +137,17 @@ impl Node {
                 kept: kept.as_ref().filter(|v| v.node_id == node_id).map(|v| v.incarnation),
                 answers: running.is_some(),
                 stopped: running.is_none() && registered.is_some_and(|r| r.stopped),
-                log_end: match me {
-                    true => Some(status.end),
-                    false => known.and_then(|n| n.held.or(n.reported.map(|end| end.last_index))),
+                log_end: if me {
+                    Some(status.end)
+                } else {
+                    known.and_then(|n| n.held.or(n.reported.map(|end| end.last_index)))
                 },
                 node_id,
             }
         });
         let primary = node.driver.role().leader();
-        let (recovered, own_log) = (recovered(node, status).await, end_at(node, status.end).await);
+        let recovered = recovered(node, status).await;
+        let own_log = end_at(node, status.end).await;
         ClusterView {
             cluster_id: node.config.cluster_id.clone(),
             seen_by: node.config.node_id.clone(),

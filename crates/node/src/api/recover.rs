@@ -69,7 +69,8 @@ impl Node {
     pub async fn recover(&self, lost: Vec<NodeId>, confirm: &str) -> Result<ClusterView, String> {
         let node = &self.0;
         let manifest = node.read_manifest().await?;
-        let (cluster, term) = (&node.config.cluster_id, manifest.term);
+        let cluster = &node.config.cluster_id;
+        let term = manifest.term;
         if !confirm.starts_with(&format!("{cluster}/{term}/")) {
             return Err(format!(
                 "--confirm {confirm} does not match cluster {cluster} in term {term}: run the command without --confirm \
@@ -134,7 +135,8 @@ impl Node {
 
     /// Takes the lost nodes that are not running off the member list, until they start again.
     async fn unlist(&self, lost: &[NodeId]) -> Result<(), StartError> {
-        let (node, connected) = (&self.0, self.0.peers.connected());
+        let node = &self.0;
+        let connected = self.0.peers.connected();
         let is_running = |name: &NodeId| *name == node.config.node_id || connected.iter().any(|to| to.node_id == *name);
         let known = node.registry.registrations();
         for gone in known.iter().filter(|r| lost.contains(&r.node_id) && !is_running(&r.node_id)) {
@@ -232,7 +234,8 @@ async fn end_of(log: &ObjectLog) -> Result<(LogEnd, Option<Term>), ReadError> {
             end.index = LogIndex(chunk.meta.last_index.0);
         }
         if let Some(last) = chunk.entries.last() {
-            (end.revision, end.time) = (Some(last.revision), Some(last.time));
+            end.revision = Some(last.revision);
+            end.time = Some(last.time);
             term = Some(last.term);
             break;
         }
@@ -263,7 +266,10 @@ mod tests {
             node_id: NodeId::new(name).expect("a name"),
             incarnation: Incarnation(database),
         };
-        let (a, b, c, b_replaced) = (voter("a", 1), voter("b", 2), voter("c", 3), voter("b", 4));
+        let a = voter("a", 1);
+        let b = voter("b", 2);
+        let c = voter("c", 3);
+        let b_replaced = voter("b", 4);
         let token = |lost: &[&Voter]| confirmation_token("dev", Term(7), &lost.iter().copied().collect());
         let planned = token(&[&a, &b]);
         assert!(planned.starts_with("dev/7/") && planned.len() == "dev/7/".len() + 8, "{planned}");

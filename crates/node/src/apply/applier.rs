@@ -336,7 +336,8 @@ impl Queue {
         {
             return None;
         }
-        let (mut mutations, mut bytes) = (0, 0);
+        let mut mutations = 0;
+        let mut bytes = 0;
         for entry in self.pending.iter().take_while(|entry| entry.index <= self.target) {
             mutations += entry.mutations.len();
             bytes += entry_cost(entry);
@@ -382,7 +383,9 @@ mod tests {
     fn only_small_batches_are_taken_for_inline_apply() {
         let entry = |index: u64, mutations: usize| {
             let mutations = vec![Mutation::Delete { key: "k".into() }; mutations];
-            let (term, time, revision) = (Term(1), UnixMillis(0), Revision(index as i64));
+            let term = Term(1);
+            let time = UnixMillis(0);
+            let revision = Revision(index as i64);
             Arc::new(Entry { index: LogIndex(index), term, time, revision, mutations })
         };
         let state = |target| {

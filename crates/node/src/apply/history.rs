@@ -225,7 +225,8 @@ mod tests {
     /// Drains a stream with one watch. Returns the events' revisions, and the compact revision if that canceled the
     /// watch.
     fn received(hub: &WatchHub, stream: &crate::watch::WatchStream) -> (Vec<i64>, Option<i64>) {
-        let (mut revisions, mut compacted) = (vec![], None);
+        let mut revisions = vec![];
+        let mut compacted = None;
         for _ in 0..20 {
             hub.step(Instant::now());
             let mut items = VecDeque::new();
@@ -279,7 +280,8 @@ mod tests {
         db.finish_restore(built, &RestoreEnd { visible_index, uploaded: Uploaded::default() }).expect("installs");
 
         let from = |start_revision| {
-            let (key, range_end) = (Bytes::from_static(b"j"), Bytes::from_static(b"l"));
+            let key = Bytes::from_static(b"j");
+            let range_end = Bytes::from_static(b"l");
             NewWatch { key, range_end, start_revision, ..NewWatch::default() }
         };
         let stream = hub.open(false);

@@ -23,7 +23,8 @@ pub(crate) async fn load(
     config: &NodeConfig,
     quotas: &[PrefixQuota],
 ) -> Result<(localdb::Writer, Store), StartError> {
-    let (config, quotas) = (store_config(config), quotas.to_vec());
+    let config = store_config(config);
+    let quotas = quotas.to_vec();
     blocking(move || {
         let store = load_rows(applied_end(&db, &readers)?, &readers, config, &quotas)?;
         Ok((db, store))

@@ -46,7 +46,9 @@ impl AppliedState {
         config: &NodeConfig,
         host: Arc<Host>,
     ) -> std::io::Result<Self> {
-        let (index, revision, compacted) = (store.visible_index(), store.visible_revision(), store.compact_revision());
+        let index = store.visible_index();
+        let revision = store.visible_revision();
+        let compacted = store.compact_revision();
         let store = SharedStore::new(store);
         let usual =
             WatchOptions { progress_notify_interval: config.watch_progress_interval, ..WatchOptions::default() };
@@ -159,7 +161,9 @@ impl AppliedState {
 
     /// Replaces the state with one that was loaded from an installed snapshot.
     pub(crate) fn replace(&self, store: Store) {
-        let (index, revision, compacted) = (store.visible_index(), store.visible_revision(), store.compact_revision());
+        let index = store.visible_index();
+        let revision = store.visible_revision();
+        let compacted = store.compact_revision();
         let previous = {
             let mut locked = self.store.write();
             self.compactions.begin(index, compacted);

@@ -120,7 +120,8 @@ impl Loader {
             return Ok(StoreResult::Unknown);
         }
         let seq = ChunkSeq(remains.seq.max(self.local.uploaded().seq).0 + GAP_CHUNKS);
-        let (applied, readers) = (self.state.applied_index(), self.local.readers.clone());
+        let applied = self.state.applied_index();
+        let readers = self.local.readers.clone();
         // No chunk has this number, so its term only has to be one that does not depose this node.
         let end = move |index| Uploaded { seq, term: Term(term.0 - 1), index };
         let point = self.log_thread.with(move |db| point_at(db, &readers, end(applied.min(db.end().index)))).await??;

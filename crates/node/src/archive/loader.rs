@@ -142,7 +142,8 @@ impl LoadProgress {
 impl Loader {
     /// The newest point, from memory or the database, up to which the local log is known to equal the object log.
     pub(super) async fn newest_known_point(&self) -> Result<Option<LogPoint>, StartError> {
-        let (tail, readers) = (self.local.uploaded(), self.local.readers.clone());
+        let tail = self.local.uploaded();
+        let readers = self.local.readers.clone();
         self.log_thread
             .with(move |db| {
                 let recorded = known_point(db, &readers)?;

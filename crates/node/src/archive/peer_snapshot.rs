@@ -78,7 +78,8 @@ impl Loader {
     async fn begin_transfer(&self, next: SnapshotPageRequest) -> Result<(SnapshotPage, Transfer), TaskError> {
         // Rows are deleted only for entries up to the recorded point, so the database has all of that point's state.
         let _no_deletions = self.local.deletions.lock().await;
-        let (local, state) = (self.local.clone(), self.state.clone());
+        let local = self.local.clone();
+        let state = self.state.clone();
         let begun = self.log_thread.with(move |db| {
             let covers = known_point(db, &local.readers)?.filter(|point| point.last_index.0 > 0);
             let covers = covers
@@ -95,7 +96,8 @@ impl Loader {
 
     /// Empty after the last row.
     async fn read_part(&self, transfer: &Transfer) -> Result<Bytes, TaskError> {
-        let (scan, mut part) = (transfer.scan.clone(), PartBuilder::new(&self.registry.identity.cluster_name));
+        let scan = transfer.scan.clone();
+        let mut part = PartBuilder::new(&self.registry.identity.cluster_name);
         let encoded = blocking(move || {
             let rows = scan.next_rows(limit(PAGE_ROWS, 8), PAGE_BYTES)?;
             if rows.is_empty() {
@@ -112,7 +114,8 @@ impl Loader {
     }
 
     fn keep_until_idle(self: &Arc<Self>, peer: NodeId, transfer: Transfer) {
-        let (loader, next) = (self.clone(), transfer.next);
+        let loader = self.clone();
+        let next = transfer.next;
         self.transfers.0.lock().insert(peer.clone(), transfer);
         self.host.spawn_until_stop("an idle snapshot transfer", async move {
             tokio::time::sleep(IDLE_TIMEOUT).await;

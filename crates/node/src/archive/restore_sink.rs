@@ -165,7 +165,8 @@ impl<'a, 'c> EngineSink<'a, 'c> {
     ) -> Result<(), StartError> {
         // Drop any previous build first: it uses the same path on disk.
         self.building = None;
-        (self.rows, self.entries) = (0, 0);
+        self.rows = 0;
+        self.entries = 0;
         failpoint::hit("restore.begun");
         let Some(manifest) = snapshot else {
             let empty = |db: &mut localdb::Writer| db.end() == localdb::LogEnd::EMPTY;
@@ -178,7 +179,8 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             }
             return Ok(());
         };
-        let (index, term) = (manifest.last_index, manifest.runs.last().map(|run| run.term));
+        let index = manifest.last_index;
+        let term = manifest.runs.last().map(|run| run.term);
         let local_term = self.loader.log_thread.with(move |db| db.term_at(index)).await?;
         self.skips_rows = local_term.is_some() && local_term == term;
         if !self.skips_rows {
@@ -244,7 +246,8 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         self.entries += entries.len() as u64;
         self.log_progress();
         if let Some(mut building) = self.building.take() {
-            let (entries, end) = (entries.to_vec(), *end);
+            let entries = entries.to_vec();
+            let end = *end;
             self.building = Some(in_background(move || building.push(&entries, end).map(|()| building)).await??);
             return Ok(());
         }

@@ -69,7 +69,8 @@ async fn a_chunk_of_another_election_of_the_same_term_is_ahead_of_the_primary() 
     let ends = [0, 1].map(|at| (nodes[at].term(), nodes[at].0.state.applied_index()));
     assert_eq!(ends[0], ends[1], "only the times differ");
     let own = &nodes[0].0;
-    let (successor, term_at) = ((nodes[0].term().next(), own.registry.me.session), |index| own.driver.term_at(index));
+    let successor = (nodes[0].term().next(), own.registry.me.session);
+    let term_at = |index| own.driver.term_at(index);
     for (node, is_ahead) in nodes.iter().zip([false, true]) {
         let remains = Remains::read(&node.0.object_log, &own.local.readers, successor, &term_at).await.expect("read");
         assert_eq!(remains.ahead.is_some(), is_ahead);
@@ -84,7 +85,8 @@ async fn a_chunk_of_another_election_of_the_same_term_is_ahead_of_the_primary() 
 async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let (tail, term) = (node.0.local.uploaded(), node.term().next());
+    let tail = node.0.local.uploaded();
+    let term = node.term().next();
     let other = NewChunk::encode(ChunkWriter::new(&node.0.registry, term).meta_after(&tail), &[]).expect("a seal");
     assert!(matches!(node.0.object_log.create(&other).await, Ok(Created::Landed)));
     *node.0.driver.loader().progress.loaded.lock() = Some(tail);

@@ -176,7 +176,8 @@ impl Uploader {
         let _uploading = self.uploading.lock().await;
         let mut request = self.health.log.call();
         let uploads = self.traced(primary, &next, entry_count, size);
-        let (mut refusal_logged_at, mut refused_since) = (None::<Instant>, None::<Instant>);
+        let mut refusal_logged_at = None::<Instant>;
+        let mut refused_since = None::<Instant>;
         loop {
             failpoint::hit("upload.before-create");
             // Every attempt uses the same bytes, whatever the previous outcome (R3).
@@ -257,7 +258,8 @@ impl Uploader {
         }
         let upload = |write: Span| {
             let chunk = ("netsy.chunk", (chunk.seq.0 as i64).into());
-            let (entries, bytes) = ((entries as i64).into(), (bytes as i64).into());
+            let entries = (entries as i64).into();
+            let bytes = (bytes as i64).into();
             write.child_span("upload", [chunk, ("netsy.entries", entries), ("netsy.bytes", bytes)])
         };
         primary.publisher.traced(chunk.last_index).into_iter().map(upload).collect()

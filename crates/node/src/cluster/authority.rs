@@ -55,7 +55,9 @@ mod tests {
             (true, 3, 0, Authority::Suspended),
             (true, 2, -1, Authority::Disks),
         ] {
-            (manifest.voters, manifest.quorum, manifest.copies_min) = (vec![voter.clone(); voters], quorum, 2);
+            manifest.voters = vec![voter.clone(); voters];
+            manifest.quorum = quorum;
+            manifest.copies_min = 2;
             netsy_objects::elections::record(voters_elect, &mut manifest.extra);
             assert_eq!(Authority::of(Some(&manifest), false), expected, "{voters} voters, quorum {quorum}");
             assert_eq!(Authority::of(Some(&manifest), true), Authority::Disks);

@@ -135,7 +135,8 @@ impl CacheWriter {
         }
         let writer = self.clone();
         let write = move || {
-            let (mut saved, current) = (writer.saved.lock(), writer.current());
+            let mut saved = writer.saved.lock();
+            let current = writer.current();
             current.as_ref().map_or(Ok(()), |current| current.write(&writer.data_dir)).map(|()| *saved = current)
         };
         blocking(write).await.map_err(io::Error::other)?

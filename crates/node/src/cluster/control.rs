@@ -134,7 +134,9 @@ impl ControlCalls {
 
     /// R16: whether the bucket takes writes, and has what a Primary that the Elector chooses will need.
     pub(crate) async fn test_bucket(&self) -> Result<bool, StartError> {
-        let (store, me, tail) = (&self.registry.store, &self.registry.me, self.local.uploaded().seq);
+        let store = &self.registry.store;
+        let me = &self.registry.me;
+        let tail = self.local.uploaded().seq;
         let has_tail = async {
             let has_tail = self.object_log.list_chunks(listed_after(tail)).await?.end() >= tail;
             if !has_tail {
@@ -157,7 +159,8 @@ impl ControlCalls {
 
     /// R13: holds back an election that no voter takes part in.
     async fn may_elect(&self, wanted: &Manifest, driver: &dyn ControlEvents) -> bool {
-        let (Self { registry, peers, .. }, current) = (self, self.registry.store.newest());
+        let Self { registry, peers, .. } = self;
+        let current = self.registry.store.newest();
         if !founding::has_formed(current.as_ref()) {
             return self.founders.are_present(registry, peers, true).await;
         }
@@ -188,7 +191,8 @@ impl ControlCalls {
             )));
         }
         Ok(found.map(|(manifest, version)| {
-            let (known, elections) = (from_stored(&manifest), elections_of(&manifest));
+            let known = from_stored(&manifest);
+            let elections = elections_of(&manifest);
             self.registry.observe_manifest(&known);
             self.manifests.put(manifest.nonce, manifest, version);
             ClusterState { manifest: known, elections }
@@ -201,7 +205,10 @@ impl ControlCalls {
         wanted: Manifest,
         elections: Option<Elections>,
     ) -> Result<StoreResult, StartError> {
-        let (store, mut before, mut encryption, mut beginning) = (&self.registry.store, None, None, None);
+        let store = &self.registry.store;
+        let mut before = None;
+        let mut encryption = None;
+        let mut beginning = None;
         if let Some(nonce) = expected {
             before = match self.manifests.get(nonce) {
                 None => store.read_versioned().await?.filter(|(manifest, _)| manifest.nonce == nonce),
@@ -330,7 +337,8 @@ impl ControlCalls {
 
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
         let began = Instant::now();
-        let (registry, Registry { me, store, .. }) = (&self.registry, &*self.registry);
+        let registry = &self.registry;
+        let Registry { me, store, .. } = &*self.registry;
         let mut found = store.registrations().await?;
         if let Some(own) = registry.own_registration()
             && !found.iter().any(|r| registry.is_own(r))
@@ -338,8 +346,8 @@ impl ControlCalls {
             restore(store, &own, Claim::Vote).await?;
             found = store.registrations().await?;
         }
-        let (nodes, stored) =
-            (found.iter().map(registered).collect(), found.iter().find(|r| r.node_id == me.node_id).cloned());
+        let nodes = found.iter().map(registered).collect();
+        let stored = found.iter().find(|r| r.node_id == me.node_id).cloned();
         driver.registrations_read(began, found);
         let Some(stored) = stored else { return Ok(StoreResult::Nodes(nodes)) };
         // What a rollback has brought back does not become the known registration.

@@ -62,7 +62,8 @@ pub(crate) struct DiskState {
 
 impl Description {
     pub(crate) fn of(registry: &Registry, peers: &PeerLinks, disk: Option<DiskState>) -> Self {
-        let (registrations, unregistered) = (registry.registrations(), !registry.is_registered());
+        let registrations = registry.registrations();
+        let unregistered = !registry.is_registered();
         let newest = registry.store.newest();
         Self {
             cluster_uid: registry.store.cluster_uid(),

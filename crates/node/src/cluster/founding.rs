@@ -33,7 +33,8 @@ pub(crate) fn has_formed(manifest: Option<&ClusterManifest>) -> bool {
 
 /// The listed members, split into those that are connected or are this node, and the others.
 fn attendance(registry: &Registry, peers: &PeerLinks) -> (Vec<Registration>, Vec<Registration>) {
-    let (registrations, connected) = (registry.registrations(), peers.connected());
+    let registrations = registry.registrations();
+    let connected = peers.connected();
     let listed =
         registrations.iter().filter(|r| r.membership().is_some_and(|member| !member.removed && !member.learner));
     listed
@@ -88,14 +89,16 @@ impl Founders {
 ///
 /// A node that `may_have_agreed` to a start from the disks (R21) does not remember whether it did.
 pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_agreed: bool) -> Result<bool, String> {
-    let (registrations, connected) = (registry.registrations(), peers.connected());
+    let registrations = registry.registrations();
+    let connected = peers.connected();
     let nodes: Vec<_> = registrations.iter().filter(|r| !r.is_removed() && r.incarnation != UNSTARTED).collect();
     let is_here =
         |r: &Registration| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id);
     let voters_elect = registry.store.authority() != Authority::Bucket;
     let is_asked = |r: &&Registration| r.node_id != registry.me.node_id && (voters_elect || !is_here(r));
     let others = nodes.iter().copied().filter(is_asked).collect();
-    let (mut on_a_copy, mut leads_under) = (vec![], registry.leads_under());
+    let mut on_a_copy = vec![];
+    let mut leads_under = registry.leads_under();
     for response in survey(peers.tls(), others).await {
         let Some(other) = response.description else { continue };
         if other.cluster_uid != registry.store.cluster_uid() {
@@ -185,7 +188,8 @@ pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named:
             .iter()
             .map(|other| format!("{} uses {:?} ({})", other.node_id, other.store, identity(other.cluster_uid)))
             .collect();
-        let (elsewhere, listed) = (elsewhere.join(", "), named.len().max(present.len() + missing.len()));
+        let elsewhere = elsewhere.join(", ");
+        let listed = named.len().max(present.len() + missing.len());
         if !is_formed() && (foreign.iter().any(|other| other.formed) || foreign.len() * 2 > listed) {
             return Err(format!(
                 "this member uses {}, but {elsewhere}: set NETSY_STORAGE_URL to the same bucket and prefix on every \

@@ -342,7 +342,8 @@ impl ManifestStore {
         registration: &Registration,
     ) -> Result<Swapped, ManifestStoreError> {
         // Marking a registration as stopped keeps its nonce, so the nonce alone does not identify this write.
-        let (nonce, stopped) = (registration.nonce, registration.stopped);
+        let nonce = registration.nonce;
+        let stopped = registration.stopped;
         let key = keys::node(&registration.node_id);
         let registration =
             Registration { schema_version: self.feature_level().schema_version(), ..registration.clone() };

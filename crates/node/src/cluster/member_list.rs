@@ -83,7 +83,8 @@ impl MemberList {
     pub(crate) fn changes(&self, known: &[Registration], seen: &Witnessed<'_>) -> Changes {
         let is_first = !self.has_members();
         let change = |now: &Registration| {
-            let (record, is_member) = (self.get(&now.node_id), now.membership().is_some());
+            let record = self.get(&now.node_id);
+            let is_member = now.membership().is_some();
             let votes = seen.voters.iter().any(|voter| voter.node_id == now.node_id);
             if !is_member && (!seen.rests_on_disks || now.stopped && !votes) {
                 return record.map(|_| None);
@@ -220,7 +221,8 @@ mod tests {
             let node = Registration { stopped, ..registration(1, 1) };
             let voters =
                 Vec::from_iter(votes.then(|| VoterId { node_id: node.node_id.clone(), incarnation: node.incarnation }));
-            let (seen, known) = (Witnessed { voters: &voters, rests_on_disks, is_running: &|_| !stopped }, [node]);
+            let seen = Witnessed { voters: &voters, rests_on_disks, is_running: &|_| !stopped };
+            let known = [node];
             let is_wanted = rests_on_disks && (votes || !stopped);
             let added: Vec<_> = list(&[]).changes(&known, &seen).into_values().map(|r| r.is_some()).collect();
             let deleted: Vec<_> = list(&known).changes(&known, &seen).into_values().map(|r| r.is_none()).collect();

@@ -191,7 +191,8 @@ impl Registry {
         cached.known = Arc::new(found);
         self.changed.notify_one();
         if is_listing {
-            (cached.read_at, cached.failed_at) = (Some(Instant::now()), None);
+            cached.read_at = Some(Instant::now());
+            cached.failed_at = None;
         }
     }
 

@@ -186,7 +186,9 @@ mod tests {
 
     #[test]
     fn a_registration_carries_the_boot_counters_of_the_databases_that_it_replaced() {
-        let (first, mut second, mut third) = (registration(1, 7), registration(2, 1), registration(3, 2));
+        let first = registration(1, 7);
+        let mut second = registration(2, 1);
+        let mut third = registration(3, 2);
         second.set_replaced(&first, &[]);
         third.set_replaced(&second, &[]);
         let counters = |of: &Registration| [1, 2, 3, 4].map(|database| of.boot_of(Incarnation(database)));

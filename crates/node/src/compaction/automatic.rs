@@ -34,15 +34,18 @@ impl AutoCompactor {
     /// what live watches need. Replicas sample revisions and note compactions too. Otherwise nothing would be compacted
     /// if no Primary lasted as long as the retention or the interval.
     async fn request(&self) {
-        let (interval, retention) = (self.interval, self.retention);
+        let interval = self.interval;
+        let retention = self.retention;
         if interval.is_zero() {
             return;
         }
         // Sample often enough to keep the retention accurate to within a tenth.
         let pause = (interval.min(retention.max(Duration::from_secs(1))) / 10).max(Duration::from_millis(100));
         let mut samples: VecDeque<(Instant, Revision)> = VecDeque::new();
-        let (mut previous_term, mut next) = (None, Instant::now());
-        let (mut compacted, mut compacted_at) = (self.state.compact_revision(), Instant::now());
+        let mut previous_term = None;
+        let mut next = Instant::now();
+        let mut compacted = self.state.compact_revision();
+        let mut compacted_at = Instant::now();
         loop {
             tokio::time::sleep(pause.min(TICK_MAX)).await;
             self.state.store.writer_passed().await;
@@ -50,7 +53,8 @@ impl AutoCompactor {
                 samples.push_back((Instant::now(), self.state.revision()));
             }
             if self.state.compact_revision() != compacted {
-                (compacted, compacted_at) = (self.state.compact_revision(), Instant::now());
+                compacted = self.state.compact_revision();
+                compacted_at = Instant::now();
             }
             // Of the samples older than the retention, keep only the newest.
             while samples.get(1).is_some_and(|(at, _)| at.elapsed() >= retention) {
@@ -60,7 +64,8 @@ impl AutoCompactor {
             if primary_term != previous_term {
                 // Give the other nodes, whose watches count too, time to follow the new Primary.
                 let delay = if compacted_at.elapsed() >= interval { interval.min(OVERDUE_DELAY) } else { interval };
-                (previous_term, next) = (primary_term, Instant::now() + delay);
+                previous_term = primary_term;
+                next = Instant::now() + delay;
             }
             if primary_term.is_none() || Instant::now() < next || self.state.store.records().is_migrating() {
                 continue;
@@ -105,11 +110,13 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let retention = Duration::from_secs(1);
         let often = |config: &mut crate::NodeConfig| {
-            (config.copies_min, config.compaction_retention) = (1, retention);
+            config.copies_min = 1;
+            config.compaction_retention = retention;
             config.compaction_interval = Duration::from_millis(100);
         };
         let node = alone(directory.path(), often).await;
-        let (mut begun, started) = (Vec::new(), Instant::now());
+        let mut begun = Vec::new();
+        let started = Instant::now();
         let mut compactions = std::collections::BTreeSet::new();
         while compactions.len() < 3 {
             assert!(started.elapsed() < Duration::from_secs(60), "compacted to {compactions:?}");
@@ -130,7 +137,8 @@ mod tests {
     async fn old_history_is_compacted_despite_frequent_primary_changes() {
         let directory = tempfile::tempdir().expect("a directory");
         let often = |config: &mut crate::NodeConfig| {
-            (config.copies_min, config.compaction_retention) = (1, Duration::from_secs(3));
+            config.copies_min = 1;
+            config.compaction_retention = Duration::from_secs(3);
             // Longer than any term, like the retention.
             config.compaction_interval = Duration::from_secs(3);
         };

@@ -126,7 +126,8 @@ impl RowDeleter {
     /// Deletes the rows, and lowers their footprint as it goes. Returns false if a snapshot has replaced the local database;
     /// the new state then releases them again.
     async fn delete_rows(&self, released: &mut Released, batch_rows: &mut usize) -> Result<bool, TaskError> {
-        let (state, visible) = (released.state, released.logged);
+        let state = released.state;
+        let visible = released.logged;
         if let Some(index) = rules::upload_before_deletion(visible) {
             self.driver.wait_uploaded(index).await?;
         }
@@ -146,16 +147,19 @@ impl RowDeleter {
             let (rows, later) = rest.split_at(rest.len().min(*batch_rows));
             rest = later;
             if self.local.readers.has_stable_scans() {
-                let (readers, rows) = (self.local.readers.clone(), rows.to_vec());
+                let readers = self.local.readers.clone();
+                let rows = rows.to_vec();
                 let disk = self.metrics.disk();
                 let has_space = disk.available >= (disk.size / 20).min(FREE_BYTES_MIN);
                 blocking(move || readers.preserve(&rows, has_space)).await?;
             }
             failpoint::hit("compaction.before-delete");
             loop {
-                let (delete, store) = (rows.to_vec(), self.state.store.clone());
-                let (readers, metrics, footprint) =
-                    (self.local.readers.clone(), self.metrics.clone(), released.footprint);
+                let delete = rows.to_vec();
+                let store = self.state.store.clone();
+                let readers = self.local.readers.clone();
+                let metrics = self.metrics.clone();
+                let footprint = released.footprint;
                 let deleted = self.log_thread.with(move |db| {
                     // Check on the thread that installs snapshots.
                     if !rules::may_delete(&store, state) {
@@ -222,7 +226,8 @@ mod tests {
     fn delete_batches_stay_far_below_the_hung_disk_threshold() {
         // A disk that reads a hundred pages per second, and one without latency.
         for (per_row, most) in [(10, 100), (0, 500)] {
-            let (mut rows, mut largest) = (DELETE_ROWS.0, 0);
+            let mut rows = DELETE_ROWS.0;
+            let mut largest = 0;
             for _ in 0..20 {
                 let took = Duration::from_millis(per_row * rows as u64);
                 assert!(took <= Duration::from_secs(1), "{rows} rows took {took:?}");
@@ -243,7 +248,8 @@ mod tests {
         put().await.expect("a write");
         let stored = || node.0.local.readers.rows_after(Position(0), 100, usize::MAX).expect("rows");
         node.0.local.wait_durable(node.0.state.applied_index()).await.expect("durable");
-        let (before, state) = (stored(), node.0.state.store.read().generation());
+        let before = stored();
+        let state = node.0.state.store.read().generation();
         let snapshot = node.0.bucket_checker.snapshotter.rows_before(state, Position(u64::MAX));
         let revision = put().await.expect("a write").revision;
         node.write(WriteRequest::Compact { revision }).await.expect("compacted");

@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn free_pages_are_kept_for_reuse_until_they_go_unused_or_an_alert_is_near() {
-        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let start = Instant::now();
         let mut is_due_at = |minute: u64, size: u64, in_use: u64| {
             schedule.is_due(size << 20, in_use << 20, 1_000 << 20, start + Duration::from_secs(60 * minute))
         };

@@ -120,8 +120,11 @@ impl RowDeleter {
         revision: Revision,
         logged: LogIndex,
     ) -> Result<bool, NodeError> {
-        let (began, mut removed, mut total) = (Instant::now(), Removed::default(), 0);
-        let (mut versions, mut locked) = (0, Duration::ZERO);
+        let began = Instant::now();
+        let mut removed = Removed::default();
+        let mut total = 0;
+        let mut versions = 0;
+        let mut locked = Duration::ZERO;
         let (through, dead_by) = rules::release_bounds(revision, logged);
         if let Some(index) = rules::upload_before_release(logged) {
             self.driver.wait_uploaded(index).await.map_err(|_| Unavailable::Stopped)?;
@@ -135,13 +138,15 @@ impl RowDeleter {
                 if store.generation() != state {
                     return Ok(false);
                 }
-                let (step_began, before) = (Instant::now(), store.compacted_versions());
+                let step_began = Instant::now();
+                let before = store.compacted_versions();
                 let step = store.compact_index(limit(COMPACT_KEYS_PER_STEP, 2), through, dead_by);
                 locked += step_began.elapsed();
                 (step, store.compacted_versions() - before)
             };
             failpoint::hit("compaction.index-step");
-            (total, versions) = (total + step.removed.len(), versions + step_versions);
+            total = total + step.removed.len();
+            versions = versions + step_versions;
             removed.extend(&step.removed, step_versions as usize);
             if removed.rows.len() >= if step.done || step.waiting { 1 } else { limit(SORTED_ROWS_MAX, 16) } {
                 let removed = std::mem::take(&mut removed);
@@ -195,7 +200,8 @@ impl RowDeleter {
     ) -> Result<(), NodeError> {
         // Applied entries may not be in the local database yet.
         self.local.wait_durable(logged).await?;
-        let (readers, measured) = (self.local.readers.clone(), rows.clone());
+        let readers = self.local.readers.clone();
+        let measured = rows.clone();
         // The rows are out of the state, so they are queued even if they cannot be measured.
         let footprint = blocking(move || Ok(readers.footprint_of(measured)?)).await.flatten().unwrap_or_else(|error| {
             tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");

@@ -120,7 +120,8 @@ impl Driver {
     }
 
     fn set_write_path(&self, immediate: bool) {
-        let (path, by) = (WritePath::of(immediate), if immediate { "the object log" } else { "the quorum" });
+        let path = WritePath::of(immediate);
+        let by = if immediate { "the object log" } else { "the quorum" };
         tracing::info!(event = "write_path_set", path = path.name(), "writes are committed by {by}");
         let primary = self.role.acting();
         let term = primary.as_ref().map(|primary| primary.term);

@@ -36,7 +36,9 @@ impl Driver {
 
     /// Reports the `lost` entries and ends the node, so that its database is quarantined.
     pub(super) async fn quarantine(&self, lost: RangeInclusive<LogIndex>, why: String) {
-        let (first, last, incarnation) = (lost.start().0, lost.end().0, self.context.registry.me.incarnation);
+        let first = lost.start().0;
+        let last = lost.end().0;
+        let incarnation = self.context.registry.me.incarnation;
         let path = LOST_COMMIT_REPORTS.path(&self.context.config.data_dir, incarnation);
         tracing::error!(
             event = "committed_entries_lost",

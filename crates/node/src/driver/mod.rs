@@ -245,7 +245,9 @@ impl Driver {
 
     /// Moves the engine's outputs to the log thread's queue and the driver's own.
     fn queue_outputs(&self, engine: &mut Engine, payload: &mut Payload) -> Queued {
-        let (local, mut queued, mut outputs) = (&self.workers.log_thread.queue, Queued::default(), None);
+        let local = &self.workers.log_thread.queue;
+        let mut queued = Queued::default();
+        let mut outputs = None;
         let mut push = |output| outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(output);
         let has_panicked = self.context.host.has_panicked();
         while let Some(output) = engine.next_output() {

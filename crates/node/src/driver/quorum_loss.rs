@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn quorum_loss_is_reported_only_when_it_persists() {
-        let (mut loss, begin) = (QuorumLoss::default(), Instant::now());
+        let mut loss = QuorumLoss::default();
+        let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         let lost = |text: &str| Some((text.to_owned(), 1));
         // At startup, nodes are briefly missing, twice.

@@ -22,7 +22,9 @@ impl Driver {
             return;
         }
         *newest = Some(began);
-        let (registry, peers, mut found) = (&self.context.registry, &self.workers.peers, listed.clone());
+        let registry = &self.context.registry;
+        let peers = &self.workers.peers;
+        let mut found = listed.clone();
         keep(registry, peers, &mut found);
         self.adopt(found, true);
         if registry.registrations().iter().any(|known| !listed.contains(known)) {
@@ -38,7 +40,8 @@ impl Driver {
 
     /// Adopts the applied member list, and returns it.
     pub(crate) fn member_list(&self) -> Arc<MemberList> {
-        let (registry, _in_order) = (&self.context.registry, self.newest_listing.lock());
+        let registry = &self.context.registry;
+        let _in_order = self.newest_listing.lock();
         let records = self.context.state.store.records().all().members.clone();
         let before = registry.member_list();
         if !Arc::ptr_eq(&records, &before.records) {
@@ -46,7 +49,8 @@ impl Driver {
                 Ok(list) => registry.set_member_list(list),
                 Err(error) => self.halt(format!("the member list in the log cannot be decoded: {error}")),
             }
-            let (list, mut known) = (registry.member_list(), registry.registrations().to_vec());
+            let list = registry.member_list();
+            let mut known = registry.registrations().to_vec();
             let has_left = |r: &Registration| {
                 let runs = registry.is_own(r) || self.workers.peers.connected_for(&r.node_id).is_some();
                 before.get(&r.node_id).is_some() && list.get(&r.node_id).is_none() && !runs
@@ -69,7 +73,8 @@ impl Driver {
     }
 
     fn adopt(&self, found: Vec<Registration>, is_listing: bool) {
-        let (registry, before) = (&self.context.registry, self.context.registry.registrations());
+        let registry = &self.context.registry;
+        let before = self.context.registry.registrations();
         registry.set_registrations(found, is_listing);
         let known = registry.registrations();
         for (node_id, member) in known.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
@@ -89,7 +94,8 @@ impl Driver {
     pub(crate) async fn registrations(&self, age_max: Duration) -> Arc<Vec<Registration>> {
         let registry = &self.context.registry;
         if registry.should_read_registrations(age_max) {
-            let (began, (done, read)) = (Instant::now(), oneshot::channel());
+            let began = Instant::now();
+            let (done, read) = oneshot::channel();
             // A slow read continues, for the next listing.
             self.spawn("reading registrations", |driver| async move {
                 let _ = done.send(driver.refresh_registrations().await);

@@ -162,7 +162,8 @@ impl Driver {
 
     /// Waits until the object log covers `index`. The Primary uploads it at once.
     pub(crate) async fn wait_uploaded(&self, index: LogIndex) -> Result<(), Stopping> {
-        let (mut uploaded, mut leader) = (self.context.local.watch_uploaded(), self.role.watch_leader());
+        let mut uploaded = self.context.local.watch_uploaded();
+        let mut leader = self.role.watch_leader();
         while uploaded.borrow_and_update().last_index < index {
             leader.mark_unchanged();
             if let Some(primary) = self.role.primary() {

@@ -64,7 +64,8 @@ async fn committed_but_not_applied(node: &Arc<Components>) -> (PausedCommands, J
 async fn committed_entries_are_applied_at_step_down_despite_a_queued_apply_command() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
-    let (inner, before) = (node.0.clone(), node.0.state.applied_index());
+    let inner = node.0.clone();
+    let before = node.0.state.applied_index();
     let (guard, written) = committed_but_not_applied(&inner).await;
     assert_eq!(inner.state.applied_index(), before, "it waits");
     let term = node.term();

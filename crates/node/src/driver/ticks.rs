@@ -52,7 +52,8 @@ pub(super) struct WatchNeeds {
 
 impl Driver {
     pub(super) async fn run_ticks(&self) {
-        let (heartbeat, missed_max) = (self.context.config.heartbeat_interval, self.context.config.degradation_count);
+        let heartbeat = self.context.config.heartbeat_interval;
+        let missed_max = self.context.config.degradation_count;
         let interval = (heartbeat * missed_max.clamp(2, 10) / 20).min(INTERVAL_MAX);
         let interval = interval.max(heartbeat / 10).max(Duration::from_millis(1));
         let mut heartbeat_at = boot_millis();
@@ -81,7 +82,8 @@ impl Driver {
     }
 
     fn tick(&self) {
-        let (needs, task) = (self.watch_needs(), self.workers.log_thread.running_task());
+        let needs = self.watch_needs();
+        let task = self.workers.log_thread.running_task();
         let has_level_2 = self.context.registry.store.feature_level() > FeatureLevel::MIN;
         let (needs_entry, others_commit) = self.step(|engine, now| {
             if has_level_2 {

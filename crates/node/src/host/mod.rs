@@ -30,7 +30,8 @@ pub(crate) struct Host {
 impl Host {
     /// Uses the current Tokio runtime.
     pub(crate) fn new(contains_panics: bool) -> Self {
-        let (runtime, panicked) = (tokio::runtime::Handle::current(), AtomicBool::new(false));
+        let runtime = tokio::runtime::Handle::current();
+        let panicked = AtomicBool::new(false);
         Self { runtime, stopping: watch::Sender::default(), ended: watch::Sender::default(), contains_panics, panicked }
     }
 

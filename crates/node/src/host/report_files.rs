@@ -25,7 +25,8 @@ impl ReportFiles {
     /// Keeps the returned names current until none is left. A new report always restarts the node, and this task with it.
     pub(crate) fn watch(self, host: &Arc<Host>, directory: PathBuf) -> ReportNames {
         let names = ReportNames::default();
-        let (watched, published) = (host.clone(), names.clone());
+        let watched = host.clone();
+        let published = names.clone();
         host.spawn("report files", async move {
             while !watched.is_ended() {
                 let directory = directory.clone();

@@ -36,7 +36,8 @@ pub(super) enum Verdict {
 impl Integrity {
     /// Compares periodically. Calls `repair` on the Primary if the bucket may be the source that is wrong.
     pub(crate) async fn compare<F: Future<Output = ()>>(&self, repair: impl Fn() -> F) {
-        let (mut interval, mut scan_time) = (INTERVAL_MIN, Duration::ZERO);
+        let mut interval = INTERVAL_MIN;
+        let mut scan_time = Duration::ZERO;
         loop {
             tokio::time::sleep(interval.max(scan_time * INTERVAL_FACTOR)).await;
             if !self.driver.role().has_leader() {

@@ -48,7 +48,9 @@ impl Integrity {
             let DigestRequest { index, revision, compact_revision } = DigestRequest::decode(request.body).ok()?;
             // A node that follows no Primary may hold entries that a recovery has discarded.
             self.driver.role().leader()?;
-            let (index, revision, compact_revision) = (LogIndex(index), Revision(revision), Revision(compact_revision));
+            let index = LogIndex(index);
+            let revision = Revision(revision);
+            let compact_revision = Revision(compact_revision);
             self.local_digest(DigestPoint { index, revision, compact_revision }).await
         };
         match digest.await {

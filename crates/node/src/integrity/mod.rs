@@ -86,7 +86,8 @@ pub(crate) struct Findings {
 
 impl Integrity {
     pub(crate) fn status(&self) -> IntegrityStatus {
-        let (rebuilds, damage_reports) = (REBUILDS.load(Ordering::Relaxed), self.damage_reports.lock().clone());
+        let rebuilds = REBUILDS.load(Ordering::Relaxed);
+        let damage_reports = self.damage_reports.lock().clone();
         IntegrityStatus { rebuilds, damage_reports, ..self.findings.status.lock().clone() }
     }
 }

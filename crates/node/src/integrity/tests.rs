@@ -83,7 +83,9 @@ async fn a_lone_node_does_not_archive_a_value_that_the_bucket_contradicts() {
 async fn only_the_outvoted_node_rebuilds() {
     let directory = tempfile::tempdir().expect("a directory");
     let start = async |name| member(directory.path(), name, buckets(directory.path()).await, |_| ()).await;
-    let (a, b, c) = (start("a").await, start("b").await, start("c").await);
+    let a = start("a").await;
+    let b = start("b").await;
+    let c = start("c").await;
     put(&a, "account", "1000").await;
     assert_eq!(balance(&c).await, ValueRef::Here("1000".into()));
     stop(c).await;
@@ -136,7 +138,8 @@ async fn deleting_superseded_rows_changes_no_digest() {
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     put(&node, "key", "value").await;
     let point = || {
-        let (index, revision) = (node.0.state.applied_index(), node.0.state.revision());
+        let index = node.0.state.applied_index();
+        let revision = node.0.state.revision();
         netsy_localdb::DigestPoint { index, revision, compact_revision: node.compact_revision() }
     };
     let ids = || (1..=600).map(LeaseId);

@@ -56,8 +56,10 @@ fn round_trip(voters: &Voters, a: &NodeId, b: &NodeId) -> Option<Duration> {
     if a == b {
         return Some(Duration::ZERO);
     }
-    let (of_a, of_b) = (voters.get(a)?, voters.get(b)?);
-    let (there, back) = (of_a.round_trips.get(b)?, of_b.round_trips.get(a)?);
+    let of_a = voters.get(a)?;
+    let of_b = voters.get(b)?;
+    let there = of_a.round_trips.get(b)?;
+    let back = of_b.round_trips.get(a)?;
     Some(if of_a.is_busy || of_b.is_busy { there.least.max(back.least) } else { there.median.max(back.median) })
 }
 
@@ -66,13 +68,15 @@ fn commit_latency(voters: &Voters, primary: &NodeId, quorum: usize) -> Option<Du
     let copy = |(name, voter): (&NodeId, &Latencies)| Some(round_trip(voters, primary, name)? + voter.sync);
     let mut copies: Vec<Duration> = voters.iter().filter_map(copy).collect();
     copies.sort_unstable();
-    let (latency, own) = (*copies.get(quorum.checked_sub(1)?)?, voters.get(primary)?);
+    let latency = *copies.get(quorum.checked_sub(1)?)?;
+    let own = voters.get(primary)?;
     Some(if own.is_backlogged { latency.max(own.sync) } else { latency })
 }
 
 /// The voter under which commits would be clearly faster than under `primary`, if there is one.
 pub(super) fn better_primary(voters: &Voters, primary: &NodeId, quorum: usize) -> Option<Gain> {
-    let (before, is_busy) = (commit_latency(voters, primary, quorum)?, voters.get(primary)?.is_busy);
+    let before = commit_latency(voters, primary, quorum)?;
+    let is_busy = voters.get(primary)?.is_busy;
     let latencies =
         voters.iter().filter_map(|(name, voter)| Some((name, voter, commit_latency(voters, name, quorum)?)));
     let better = latencies.filter(|(.., after)| is_clearly_worse(before, *after, is_busy));
@@ -90,7 +94,8 @@ pub(super) fn slowness(voters: &Voters, node: &NodeId) -> Option<Slowness> {
     }
     let nearest =
         |from: &NodeId| others().filter(|(to, _)| *to != from).filter_map(|(to, _)| round_trip(voters, from, to)).min();
-    let (own_best, best) = (nearest(node)?, others().filter_map(|(name, _)| nearest(name)).min()?);
+    let own_best = nearest(node)?;
+    let best = others().filter_map(|(name, _)| nearest(name)).min()?;
     is_clearly_worse(own_best, best, own.is_busy).then_some(Slowness::Responses(own_best, best))
 }
 
@@ -185,7 +190,8 @@ mod tests {
             for draw in 0..grades.len().pow(count) {
                 let nodes: Vec<_> =
                     (0..count).map(|node| grades[draw / grades.len().pow(node) % grades.len()]).collect();
-                let (voters, quorum) = (cluster(&nodes), nodes.len() / 2 + 1);
+                let voters = cluster(&nodes);
+                let quorum = nodes.len() / 2 + 1;
                 if nodes.iter().all(|node| *node == nodes[0]) {
                     assert_eq!((successor(&voters), slow(&voters)), (None, vec![]), "{nodes:?}");
                 }

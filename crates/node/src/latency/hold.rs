@@ -48,7 +48,9 @@ mod tests {
 
     #[test]
     fn holds_grow_from_one_primary_to_the_next_and_start_short_after_a_calm_hour() {
-        let (mut now, mut hold, mut lengths) = (Instant::now(), Hold::default(), vec![]);
+        let mut now = Instant::now();
+        let mut hold = Hold::default();
+        let mut lengths = vec![];
         for calm in [0, 0, 0, 0, 0, 0, 3_600] {
             now += hold.remaining(now) + Duration::from_secs(calm);
             hold.after_automatic_transfer(now);

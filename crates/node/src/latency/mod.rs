@@ -98,9 +98,11 @@ impl LatencyMonitor {
 
     pub(crate) async fn run(self: Arc<Self>) {
         let mut measurements = Measurements::default();
-        let (mut applied, mut written_at) = (self.state.applied_index(), None);
+        let mut applied = self.state.applied_index();
+        let mut written_at = None;
         loop {
-            let (began, cpu_before) = (Instant::now(), netsy_runtime::process_cpu_time());
+            let began = Instant::now();
+            let cpu_before = netsy_runtime::process_cpu_time();
             tokio::time::sleep(INTERVAL.mul_f64(0.5 + netsy_runtime::jitter())).await;
             let cpu = netsy_runtime::process_cpu_time().saturating_sub(cpu_before);
             let is_busy = cpu >= began.elapsed().mul_f64(BUSY_CORES);
@@ -119,7 +121,8 @@ impl LatencyMonitor {
 
     /// The other voters and the commit quorum, if this node is one of enough voters.
     fn other_voters(&self) -> Option<(Vec<NodeId>, usize)> {
-        let (manifest, me) = (self.driver.status().manifest?, self.registry.me.voter());
+        let manifest = self.driver.status().manifest?;
+        let me = self.registry.me.voter();
         let quorum = manifest.rule().commit?;
         let others = manifest.voters.iter().filter(|voter| **voter != me).map(|voter| voter.node_id.clone());
         (manifest.is_voter(&me) && manifest.voters.len() >= VOTERS_MIN).then(|| (others.collect(), quorum))
@@ -127,7 +130,8 @@ impl LatencyMonitor {
 
     /// The latencies of this node and of the `others` that report theirs.
     async fn probe_all(&self, others: &[NodeId], is_busy: bool, measurements: &mut Measurements) -> Voters {
-        let (mut voters, mut before) = (Voters::new(), std::mem::take(&mut measurements.round_trips));
+        let mut voters = Voters::new();
+        let mut before = std::mem::take(&mut measurements.round_trips);
         for (name, took, latencies) in join_all(others.iter().map(|name| self.probe(name))).await.into_iter().flatten()
         {
             let mut samples = before.remove(name).unwrap_or_default();
@@ -157,12 +161,15 @@ impl LatencyMonitor {
     }
 
     fn publish(&self, voters: &Voters) {
-        let (me, mut findings) = (&self.registry.me.node_id, self.findings.lock());
-        (findings.own, findings.slowness) = (voters.get(me).cloned(), compare::slowness(voters, me));
+        let me = &self.registry.me.node_id;
+        let mut findings = self.findings.lock();
+        findings.own = voters.get(me).cloned();
+        findings.slowness = compare::slowness(voters, me);
     }
 
     async fn transfer_if_due(&self, gain: Option<Gain>, better_since: &mut Option<Instant>) {
-        let (now, role) = (Instant::now(), self.driver.role());
+        let now = Instant::now();
+        let role = self.driver.role();
         let Some(Gain { to, before, after }) = gain.filter(|_| role.is_primary()) else { return *better_since = None };
         if now < *better_since.get_or_insert(now) + BETTER_FOR || !self.findings.lock().hold.remaining(now).is_zero() {
             return;
@@ -175,7 +182,8 @@ impl LatencyMonitor {
             return;
         }
         self.findings.lock().hold.after_automatic_transfer(Instant::now());
-        let (commit_ms, expected_ms) = (before.as_millis() as u64, after.as_millis() as u64);
+        let commit_ms = before.as_millis() as u64;
+        let expected_ms = after.as_millis() as u64;
         match result {
             Ok(()) => tracing::warn!(
                 event = "slow_primary_replaced",

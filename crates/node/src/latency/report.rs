@@ -24,7 +24,8 @@ impl Samples {
     pub(super) fn summary(&self) -> Option<RoundTrip> {
         let mut sorted = Vec::from(self.0.clone());
         sorted.sort_unstable();
-        let (least, median) = (*sorted.first()?, *sorted.get((sorted.len() - 1) / 2)?);
+        let least = *sorted.first()?;
+        let median = *sorted.get((sorted.len() - 1) / 2)?;
         (sorted.len() >= SAMPLES_MIN).then_some(RoundTrip { median, least })
     }
 }
@@ -75,7 +76,8 @@ impl Report {
 
     pub(super) fn latencies(self) -> Option<Latencies> {
         let trip = |(name, ReportedTrip { median, least }): (String, ReportedTrip)| {
-            let (median, least) = (Duration::from_micros(median), Duration::from_micros(least));
+            let median = Duration::from_micros(median);
+            let least = Duration::from_micros(least);
             Some((NodeId::new(name).ok()?, RoundTrip { median, least }))
         };
         Some(Latencies {

@@ -40,7 +40,8 @@ async fn the_first_renewal_of_a_term_leaves_an_entry() {
 async fn a_lease_has_its_full_ttl_at_the_time_of_the_response() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let (lease, late) = (LeaseId(7), Duration::from_millis(2 * LATE_RESPONSE_MS));
+    let lease = LeaseId(7);
+    let late = Duration::from_millis(2 * LATE_RESPONSE_MS);
     let left_at = |then| node.0.state.store.read().lease(lease, then).map(|info| info.remaining_seconds);
     // While commands are paused, committed entries are not applied and leadership is not confirmed.
     let guard = node.0.driver.pause_commands().await;
@@ -84,7 +85,8 @@ async fn a_committed_lease_is_found_even_if_not_applied_yet() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
     // The grant is committed, so replicas may have applied it, but this node has not yet.
-    let (granting, before) = (node.clone(), node.0.state.applied_index());
+    let granting = node.clone();
+    let before = node.0.state.applied_index();
     let guard = node.0.driver.pause_commands().await;
     let granted = tokio::spawn(async move { granting.lease_grant(LeaseId(7), 60).await });
     eventually("the commit", || node.0.driver.committed() != before).await;
@@ -150,7 +152,8 @@ async fn one_check_revokes_every_expired_lease() {
 async fn a_renewal_waits_for_the_revocation_of_its_lease_and_for_no_other_write() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |config| config.copies_min = 1).await;
-    let (kept, revoked) = (LeaseId(7), LeaseId(8));
+    let kept = LeaseId(7);
+    let revoked = LeaseId(8);
     for id in [kept, revoked] {
         node.lease_grant(id, 600).await.expect("granted");
     }
@@ -158,7 +161,8 @@ async fn a_renewal_waits_for_the_revocation_of_its_lease_and_for_no_other_write(
     let disk = HungDisk::of(&node).await;
     let before = node.0.state.applied_index();
     let readers = crate::apply::history::StoredValues(&node.0.local.readers);
-    let (revoke, time) = (WriteRequest::LeaseRevoke { id: revoked }, netsy_api::ids::UnixMillis(0));
+    let revoke = WriteRequest::LeaseRevoke { id: revoked };
+    let time = netsy_api::ids::UnixMillis(0);
     node.0.state.store.write().evaluate(node.term(), time, &revoke, &readers).expect("evaluated");
     let primary = node.0.driver.role().primary().expect("it leads");
     {

@@ -58,7 +58,8 @@ impl LocalLog {
     /// Publishes the log's end after a change to the database.
     pub(crate) fn observe_database(&self, db: &localdb::Writer) {
         {
-            let (mut known, runs) = (self.runs.lock(), db.term_runs());
+            let mut known = self.runs.lock();
+            let runs = db.term_runs();
             if known.len() != runs.len() || known.last() != runs.last() {
                 *known = runs.to_vec();
             }
@@ -110,7 +111,8 @@ impl LocalLog {
     /// Updates the database's size in the metrics and the quota.
     pub(crate) async fn measure_size(&self) {
         let measuring = self.metrics.usage.begin();
-        let (readers, metrics) = (self.readers.clone(), self.metrics.clone());
+        let readers = self.readers.clone();
+        let metrics = self.metrics.clone();
         let sizes = blocking(move || {
             // A shrink takes effect only at a checkpoint, on whose thread a simulation must not depend. The open
             // database keeps working if its path is gone, and so must the quota.

@@ -101,8 +101,9 @@ mod tests {
     /// Entries from index 1, as (term, time).
     fn log(entries: &[(u64, i64)]) -> Vec<(Position, Arc<Entry>)> {
         let entry = |(index, &(term, time))| {
-            let (term, time, mutations) =
-                (Term(term), UnixMillis(time), vec![Mutation::Compact { revision: Revision(1) }]);
+            let term = Term(term);
+            let time = UnixMillis(time);
+            let mutations = vec![Mutation::Compact { revision: Revision(1) }];
             (Position(index), Arc::new(Entry { index: LogIndex(index), term, time, revision: Revision(1), mutations }))
         };
         (1..).zip(entries).map(entry).collect()
@@ -138,8 +139,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (mut db, readers, _) =
             localdb::LocalDb::open(directory.path(), &localdb::OpenOptions::new("c")).expect("open");
-        let (running, entries) =
-            (TermStarts::default(), log(&[1, 2, 2, 3, 4, 4, 5, 6].map(|term| (term, term as i64 * 10))));
+        let running = TermStarts::default();
+        let entries = log(&[1, 2, 2, 3, 4, 4, 5, 6].map(|term| (term, term as i64 * 10)));
         for batch in entries.chunks(2) {
             let before = db.end().term;
             db.commit(&localdb::Batch { entries: batch, ..localdb::Batch::default() }).expect("stored");

@@ -27,7 +27,8 @@ fn put(key: &str, value: &'static str) -> PutRequest {
 
 /// Reads all keys serializably, which a replica allows while it catches up.
 fn all() -> RangeRequest {
-    let (key, range_end) = ("\0".into(), "\0".into());
+    let key = "\0".into();
+    let range_end = "\0".into();
     RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() }
 }
 
@@ -128,8 +129,10 @@ async fn a_read_of_rows_that_a_snapshot_removed_waits_and_restarts() {
     let (node, _directory) = started(0).await;
     let before = node.revision();
     install(&node).await;
-    let (now, old) = (one("z", Revision(0)), one("z", before));
-    let (mut now, mut old) = (pin!(node.range(&now)), pin!(node.range(&old)));
+    let now = one("z", Revision(0));
+    let old = one("z", before);
+    let mut now = pin!(node.range(&now));
+    let mut old = pin!(node.range(&old));
     let compare = Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Value as i32,
@@ -260,7 +263,8 @@ async fn pages_of_a_range_never_mix_states_across_a_snapshot() {
         node.range_pages(RangeRequest { revision: node.revision().0, ..all() }, 1).await.expect("begins");
     install(&node).await;
     {
-        let (mut next, mut first) = (pin!(begun.next(1)), pin!(untold.next(10)));
+        let mut next = pin!(begun.next(1));
+        let mut first = pin!(untold.next(10));
         assert!(poll!(&mut next).is_pending() && poll!(&mut first).is_pending());
         apply_installed(&node).await;
         assert!(matches!(next.await, Err(COMPACTED)), "an earlier page came from the old state");

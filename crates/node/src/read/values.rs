@@ -95,7 +95,8 @@ impl Reader {
         let inline = at.len() <= INLINE_VALUES_MAX;
         let pool = if inline { Pool::Reserve } else { Pool::Shared };
         let before = reservation.bytes();
-        let (mut bytes, mut length) = (before, Length::Unknown);
+        let mut bytes = before;
+        let mut length = Length::Unknown;
         // Each lane is the range of `at` that it has yet to read, and its values so far.
         let lane_values = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, INLINE_VALUES_MAX));
         let lane = |start: usize| (start..at.len().min(start + lane_values), Vec::new());
@@ -118,7 +119,9 @@ impl Reader {
                 Length::Long => self.reserve(pool, reservation, wanted).await?,
             }
             let reads = open.iter().map(|(unread, _)| {
-                let (readers, at, unread) = (self.local.readers.clone(), at.clone(), unread.clone());
+                let readers = self.local.readers.clone();
+                let at = at.clone();
+                let unread = unread.clone();
                 move || readers.values(&at[unread], READ_BYTES)
             });
             let reads: Vec<_> = if inline {
@@ -149,7 +152,8 @@ impl Reader {
     async fn measure(&self, at: Arc<[Position]>, before: usize, short_max: usize) -> Result<Length, NodeError> {
         let readers = self.local.readers.clone();
         let measure = move || -> Result<Length, NodeError> {
-            let (mut bytes, mut next) = (before, 0);
+            let mut bytes = before;
+            let mut next = 0;
             while next < at.len() && bytes <= short_max {
                 let values =
                     readers.values(&at[next..], EXEMPT_BYTES_MAX).map_err(|e| NodeError::Storage(e.to_string()))?;

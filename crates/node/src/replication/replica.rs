@@ -67,7 +67,8 @@ impl Streams {
                 return;
             }
         };
-        let (sender, receiver) = (opened.sender, opened.receiver);
+        let sender = opened.sender;
+        let receiver = opened.receiver;
         if sender.send(&wire::follow(&hello)).await.is_err() {
             return;
         }

@@ -48,8 +48,10 @@ async fn a_new_node_loads_a_large_backlog_from_the_bucket() {
 async fn a_heartbeat_is_late_after_two_intervals() {
     let directory = tempfile::tempdir().expect("a directory");
     let node = alone(directory.path(), |_| ()).await;
-    let (streams, stream) = (&node.0.streams, netsy_protocol::event::StreamId(1));
-    let (now, interval) = (crate::host::clock::boot_millis(), streams.heartbeat_interval.as_millis() as u64);
+    let streams = &node.0.streams;
+    let stream = netsy_protocol::event::StreamId(1);
+    let now = crate::host::clock::boot_millis();
+    let interval = streams.heartbeat_interval.as_millis() as u64;
     for (beat_at, late) in [(None, 0), (Some(u64::MAX), 0), (Some(now - 3 * interval), 1)] {
         let handle =
             super::Handle { frames: mpsc::channel(1).0, stop: tokio::sync::watch::Sender::new(false), beat_at };
@@ -116,7 +118,8 @@ async fn bare_peer(node: &Node, address: String) -> (Peers, ProcessId, PrimarySt
         session: me.session,
     };
     let mut registration = node.0.registry.store.registrations().await.expect("listed").remove(0);
-    (registration.node_id, registration.incarnation) = (me.node_id.clone(), me.incarnation);
+    registration.node_id = me.node_id.clone();
+    registration.incarnation = me.incarnation;
     registration.stopped = true;
     registration.set_session(me.session);
     node.0.registry.store.swap_registration(None, &registration).await.expect("registered");
@@ -188,7 +191,8 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
         let hangs = Arc::new(Mutex::new(hangs));
         let (began, mut begins) = mpsc::channel(BLOCKING_THREADS);
         for _ in 0..BLOCKING_THREADS {
-            let (began, hangs) = (began.clone(), hangs.clone());
+            let began = began.clone();
+            let hangs = hangs.clone();
             spawn_blocking(move || {
                 let _ = began.blocking_send(());
                 // Returns when the sender is dropped.
@@ -199,7 +203,8 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
             begins.recv().await.expect("it hangs");
         }
         stream.sender.send(&wire::follow(&hello(me, term, node.0.registry.me.session))).await.expect("sent");
-        let (mut release, mut beats) = (Some(release), 0);
+        let mut release = Some(release);
+        let mut beats = 0;
         loop {
             let frame = stream.receiver.next().await.expect("not broken").expect("the stream goes on");
             match wire::to_replica(frame).expect("understood").0 {

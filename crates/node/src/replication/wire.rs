@@ -215,7 +215,8 @@ pub(crate) fn to_replica(frame: peer::PrimaryFrame) -> Result<FromPrimary, Malfo
         Some(Kind::Append(append)) => {
             let decoded = netsy_peer::decode_entries(&append).map_err(|e| Malformed(e.to_string()))?;
             let entries: Vec<Arc<Entry>> = decoded.into_iter().map(Arc::new).collect();
-            let (term, prev) = (term_from_wire(append.term)?, run_from_wire(append.prev)?);
+            let term = term_from_wire(append.term)?;
+            let prev = run_from_wire(append.prev)?;
             let log_end = from_point(append.log_end)?;
             let head =
                 Append { term, prev, runs: runs_of(term, prev, &entries)?, commit: index_from_wire(append.commit)? };
@@ -301,7 +302,9 @@ mod tests {
             commit: LogIndex(7),
             recovered: Some(Recovered { term: Term(2), index: LogIndex(1) }),
         });
-        let (term, commit, watch_floor) = (Term(5), LogIndex(2), Some(Revision(3)));
+        let term = Term(5);
+        let commit = LogIndex(2);
+        let watch_floor = Some(Revision(3));
         let beat = PrimaryHeartbeat { term, commit, store_age: Some(0), watch_floor, snapshots: true };
         let end = LogPoint { seq: ChunkSeq(4), ..LogPoint::START };
         for frame in [welcome, ToReplica::Beat(beat)] {
@@ -318,7 +321,8 @@ mod tests {
 
     #[test]
     fn an_index_without_a_successor_is_refused() {
-        let (term, incarnation) = (Term(5), Incarnation(7));
+        let term = Term(5);
+        let incarnation = Incarnation(7);
         let receipt = Receipt { term, incarnation, held: LogIndex(u64::MAX) };
         assert!(from_replica(to_primary(&ToPrimary::Receipt(receipt))).is_err());
         let beat = PrimaryHeartbeat { term, commit: LogIndex(2), store_age: None, watch_floor: None, snapshots: false };
@@ -334,7 +338,8 @@ mod tests {
     fn an_entry_of_a_later_term_than_its_primarys_is_refused() {
         let prev = Run { term: Term(4), last_index: LogIndex(9) };
         let entry = |index, term| {
-            let (time, revision) = (UnixMillis(0), Revision(1));
+            let time = UnixMillis(0);
+            let revision = Revision(1);
             Arc::new(Entry { index: LogIndex(index), term: Term(term), time, revision, mutations: vec![] })
         };
         let runs = [(4, 10), (5, 11)].map(|(term, last)| Run { term: Term(term), last_index: LogIndex(last) });

@@ -102,7 +102,8 @@ impl BucketChecker {
     pub(crate) async fn run(&self, primary: &Primary) {
         let checks = async {
             self.begin_term();
-            let (mut interval, mut checked) = (INTERVAL_MIN, None);
+            let mut interval = INTERVAL_MIN;
+            let mut checked = None;
             let mut checks_since_conditions_verified = 0;
             loop {
                 let damaged = self.snapshotter.registry.store.guard.damaged.notified();
@@ -143,8 +144,10 @@ impl BucketChecker {
     /// A pass in an earlier term may be days old.
     fn begin_term(&self) {
         let mut findings = self.audit.findings.lock();
-        (findings.elected_at, findings.objects_at) = (Some(Instant::now()), None);
-        (findings.status.history_start, findings.status.conditions_ignored) = (None, None);
+        findings.elected_at = Some(Instant::now());
+        findings.objects_at = None;
+        findings.status.history_start = None;
+        findings.status.conditions_ignored = None;
     }
 
     /// Returns whether the store was seen to enforce a create-only write. Enabling versioning ends that on Ceph.
@@ -234,7 +237,8 @@ impl BucketChecker {
         match verdict {
             Verdict::Intact { .. } => {
                 findings.status.checks_intact += 1;
-                (findings.status.damage, findings.objects_at) = (None, Some(began));
+                findings.status.damage = None;
+                findings.objects_at = Some(began);
             }
             Verdict::Damaged(error) => {
                 findings.status.checks_damaged += 1;
@@ -243,7 +247,8 @@ impl BucketChecker {
                     tracing::error!(event = "bucket_damaged", %damage, "an object that a restore reads is missing or damaged");
                 }
                 findings.awaited_repair = Some(damage.clone());
-                (findings.status.damage, findings.objects_at) = (Some(damage), Some(began));
+                findings.status.damage = Some(damage);
+                findings.objects_at = Some(began);
             }
             Verdict::Inconclusive(error) => {
                 findings.status.checks_failed += 1;

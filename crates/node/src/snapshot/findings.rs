@@ -31,13 +31,16 @@ pub(super) struct Findings {
 
 impl BucketChecker {
     pub(crate) fn status(&self) -> ArchiveStatus {
-        let (verdict, findings) = (self.verdict(), self.audit.findings.lock());
+        let verdict = self.verdict();
+        let findings = self.audit.findings.lock();
         let mut status = findings.status.clone();
         status.failing_wrapping_keys = findings.keys.failing.len();
         drop(findings);
         status.lost_commit_reports = self.lost_commit_reports.lock().clone();
         if !self.driver.role().is_primary() {
-            (status.damage, status.conditions_ignored, status.history_start) = (None, None, None);
+            status.damage = None;
+            status.conditions_ignored = None;
+            status.history_start = None;
         }
         if !matches!(verdict.state, RestoreState::Restorable | RestoreState::Behind) {
             status.history_start = None;
@@ -63,7 +66,8 @@ impl BucketChecker {
 
     /// What the checks found that would make a restore or a restart fail, whatever this node's role.
     pub(super) fn obstacles(&self) -> Vec<String> {
-        let (mismatch, findings) = (self.mismatch(), self.audit.findings.lock());
+        let mismatch = self.mismatch();
+        let findings = self.audit.findings.lock();
         self.evidence(&findings, mismatch.as_deref()).obstacles()
     }
 
@@ -92,7 +96,8 @@ impl BucketChecker {
     /// What an acknowledged write survives under this verdict; `None` if the manifest is not known yet.
     pub(crate) fn durability(&self, state: RestoreState) -> Option<String> {
         let manifest = self.snapshotter.registry.manifest()?;
-        let (bucket, is_primary) = (self.object_log.bucket().describe(), self.driver.role().is_primary());
+        let bucket = self.object_log.bucket().describe();
+        let is_primary = self.driver.role().is_primary();
         Some(verdict::durability(&manifest, &bucket, &self.config.data_dir, self.config.chunk_age, state, is_primary))
     }
 

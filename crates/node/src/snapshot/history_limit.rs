@@ -28,7 +28,8 @@ impl Snapshotter {
             return Ok(false);
         }
         // Only a checked snapshot lets history be deleted. Checking the existing one needs no free space.
-        let (bucket, index) = (self.object_log.bucket(), last.covers.last_index);
+        let bucket = self.object_log.bucket();
+        let index = last.covers.last_index;
         match check_snapshot(bucket, &self.config.cluster_id, index, last.checked.as_ref()).await {
             Ok(checked) => last.checked = Some(checked),
             Err(error) => {
@@ -43,7 +44,8 @@ impl Snapshotter {
     /// snapshot can be deleted.
     pub(super) fn history_needs_snapshot(&self, last: &Last, written: u64) -> bool {
         let Some(limit) = self.history_bytes_max else { return false };
-        let (bytes, step) = (written.saturating_add(last.earlier_log_bytes), limit / SNAPSHOTS_PER_LIMIT);
+        let bytes = written.saturating_add(last.earlier_log_bytes);
+        let step = limit / SNAPSHOTS_PER_LIMIT;
         // The log between the two newest snapshots stays, so beyond half of the limit there is no time to rest.
         let is_rested = Instant::now() >= last.next || bytes >= limit / 2;
         is_rested && super::schedule::is_enough(bytes, step, last.size.1)

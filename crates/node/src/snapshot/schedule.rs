@@ -38,7 +38,8 @@ impl Snapshotter {
         let policy = limit(usual, MergePolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
         let mut cleaner = GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max);
         self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
-        let (mut knows_history, mut history_warned) = (false, None);
+        let mut knows_history = false;
+        let mut history_warned = None;
         let mut last: Option<Last> = None;
         let mut merged_to = ChunkSeq(0);
         let mut last_gc = Instant::now();
@@ -53,7 +54,8 @@ impl Snapshotter {
             pause = TICK;
             if !self.driver.makes_snapshots() {
                 // Another node writes the snapshots. Look up its newest one before this node resumes.
-                (last, knows_history) = (None, false);
+                last = None;
+                knows_history = false;
                 *self.metrics.history_bytes.lock() = None;
                 *self.metrics.newest_snapshot.lock() = None;
                 continue;

@@ -44,7 +44,8 @@ impl BucketChecker {
     pub(crate) async fn check_keys_repeatedly(self: Arc<Self>) {
         let mut current = self.snapshotter.registry.store.keyring.watch_current();
         drop(current.wait_for(Option::is_some).await);
-        let (mut check, mut interval) = (UnwrapCheck::default(), INTERVAL_MIN);
+        let mut check = UnwrapCheck::default();
+        let mut interval = INTERVAL_MIN;
         loop {
             self.check_keys(&mut check, Tried::Each).await;
             // The verdict should not outlast an outage of the key service by a minute.
@@ -93,7 +94,8 @@ impl BucketChecker {
                 tracing::warn!(event = "wrapping_key_failed", %reason, any_works, "a stored data key was not unwrapped");
             }
         }
-        (findings.keys, findings.keys_at) = (found, Some(began));
+        findings.keys = found;
+        findings.keys_at = Some(began);
         is_final
     }
 }

@@ -97,7 +97,8 @@ async fn damage_is_not_repaired_until_a_member_could_start() {
     node.0.driver.wait_uploaded(node.0.state.applied_index()).await.expect("uploaded");
     eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
     let store = directory.path().join("store");
-    let (registration, aside) = (store.join("nodes/n.json"), directory.path().join("aside"));
+    let registration = store.join("nodes/n.json");
+    let aside = directory.path().join("aside");
     fs::rename(&registration, &aside).expect("moved");
     fs::remove_file(store.join(netsy_objects::keys::chunk(node.0.local.uploaded().seq))).expect("removed");
 

@@ -119,7 +119,8 @@ impl Snapshotter {
         let write = async {
             // An entry that was encrypted with a new key must not be written with an older one, or with none.
             self.registry.store.read().await?;
-            let (known, mut options) = (last.checked.as_ref(), SnapshotOptions::default());
+            let known = last.checked.as_ref();
+            let mut options = SnapshotOptions::default();
             options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
             let schema = self.registry.store.feature_level().schema_version();
             let written =
@@ -199,7 +200,8 @@ impl Snapshotter {
         if self.log_thread.with(move |db| contains(db, &covers)).await? {
             return Ok(());
         }
-        let (index, term) = (covers.last_index, covers.last_term);
+        let index = covers.last_index;
+        let term = covers.last_term;
         Err(TaskError::Missing(format!("entry {index} does not have term {term} on this node")))
     }
 
@@ -231,7 +233,9 @@ impl Snapshotter {
 fn snapshot_end(uploaded: LogPoint, store: &SharedStore) -> LogPoint {
     if is_mutant("SnapshotPastObjectLog") {
         let store = store.read();
-        let (last_index, last_term, revision) = (store.last_index(), store.last_term(), store.head_revision());
+        let last_index = store.last_index();
+        let last_term = store.last_term();
+        let revision = store.head_revision();
         return LogPoint { last_index, last_term, next_position: store.next_position(), revision, ..uploaded };
     }
     uploaded

@@ -23,14 +23,16 @@ pub(crate) struct AlarmCauses(Mutex<BTreeMap<Position, Cause>>);
 impl AlarmCauses {
     /// Records why the alarm of `member_id` is active.
     pub(crate) fn record(&self, store: &Store, member_id: u64, cause: Cause) {
-        let (active, mut causes) = (store.nospace_alarms(), self.0.lock());
+        let active = store.nospace_alarms();
+        let mut causes = self.0.lock();
         causes.retain(|row, _| active.contains_key(row));
         causes.extend(active.iter().filter(|(_, member)| **member == member_id).map(|(row, _)| (*row, cause)));
     }
 
     /// The members whose alarms are to be cleared now that `used` bytes are in use.
     pub(crate) fn clearable(&self, store: &Store, used: u64, quota: u64) -> Vec<u64> {
-        let (active, mut causes) = (store.nospace_alarms(), self.0.lock());
+        let active = store.nospace_alarms();
+        let mut causes = self.0.lock();
         causes.retain(|row, _| active.contains_key(row));
         let mut members = Vec::new();
         for (row, member_id) in active {

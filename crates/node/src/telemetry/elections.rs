@@ -89,9 +89,11 @@ mod tests {
 
     #[test]
     fn each_term_is_recorded_once_with_the_time_without_a_primary() {
-        let (mut elections, begun) = (Elections::default(), Instant::now());
+        let mut elections = Elections::default();
+        let begun = Instant::now();
         let name = |name| NodeId::new(name).expect("valid");
-        let (a, b) = (name("a"), name("b"));
+        let a = name("a");
+        let b = name("b");
         let record = |elections: &mut Elections, serving: Option<(Term, &NodeId)>, ms: u64| {
             elections.record(serving, begun + Duration::from_millis(ms), UnixMillis(ms as i64));
         };

@@ -16,7 +16,8 @@ pub struct Doubling<const FIRST: u64, const N: usize, const SHOWN: u64>;
 
 impl<const FIRST: u64, const N: usize, const SHOWN: u64> Unit for Doubling<FIRST, N, SHOWN> {
     const BOUNDS: &'static [u64] = &{
-        let (mut bounds, mut at) = ([0; N], 0);
+        let mut bounds = [0; N];
+        let mut at = 0;
         while at < N {
             bounds[at] = FIRST << at;
             at += 1;

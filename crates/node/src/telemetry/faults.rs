@@ -85,7 +85,8 @@ impl Faults {
             LogAction::Nothing => {}
             LogAction::Failing(duration) => {
                 let why = faults.get(&subject).map(|fault| fault.why.as_str()).unwrap_or_default();
-                let (key, seconds) = (subject.name, duration.as_secs());
+                let key = subject.name;
+                let seconds = duration.as_secs();
                 if local {
                     tracing::warn!(
                         event = "load_not_stored",
@@ -143,11 +144,14 @@ fn record(
         StoreResult::Refused(why) => {
             let new = || Fault { why: String::new(), since: now, logged_at: now, last: now, in_flight: false, local };
             let fault = faults.entry(subject).or_insert_with(new);
-            (fault.last, fault.in_flight, fault.local) = (now, false, local);
+            fault.last = now;
+            fault.in_flight = false;
+            fault.local = local;
             if cause(&fault.why) == cause(why) && now.saturating_duration_since(fault.logged_at) < LOG_INTERVAL {
                 return LogAction::Nothing;
             }
-            (fault.why, fault.logged_at) = (why.clone(), now);
+            fault.why = why.clone();
+            fault.logged_at = now;
             LogAction::Failing(now.saturating_duration_since(fault.since))
         }
         // Neither result shows whether the fault persists.
@@ -168,7 +172,8 @@ fn record(
 fn cause(why: &str) -> String {
     let mut text = why.to_owned();
     for name in ["RequestId", "HostId"] {
-        let (begin, end) = (format!("<{name}>"), format!("</{name}>"));
+        let begin = format!("<{name}>");
+        let end = format!("</{name}>");
         while let Some(from) = text.find(&begin)
             && let Some(length) = text[from..].find(&end)
         {
@@ -203,7 +208,8 @@ mod tests {
 
     #[test]
     fn a_persistent_fault_is_logged_once_and_then_once_a_minute() {
-        let (mut faults, begun) = (HashMap::new(), Instant::now());
+        let mut faults = HashMap::new();
+        let begun = Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);
         let of = Subject::of(&StoreCall::LoadLog);
         let refused = |why: &str| StoreResult::Refused(why.to_owned());
@@ -227,7 +233,8 @@ mod tests {
 
     #[test]
     fn errors_that_differ_only_in_request_id_and_duration_are_one_fault() {
-        let (mut faults, begun) = (HashMap::new(), Instant::now());
+        let mut faults = HashMap::new();
+        let begun = Instant::now();
         let of = Subject::of(&StoreCall::ReadLock);
         let mut record = |code: &str, took: &str, id: &str, seconds| {
             let why = format!(
@@ -248,9 +255,11 @@ mod tests {
 
     #[test]
     fn a_fault_persists_while_the_call_is_retried() {
-        let (mut faults, begun) = (HashMap::new(), Instant::now());
+        let mut faults = HashMap::new();
+        let begun = Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);
-        let (log, lock) = (Subject::of(&StoreCall::LoadLog), Subject::of(&StoreCall::ReadLock));
+        let log = Subject::of(&StoreCall::LoadLog);
+        let lock = Subject::of(&StoreCall::ReadLock);
         record(&mut faults, lock, &StoreResult::Refused("elector.json: no JSON".to_owned()), false, at(0));
         assert_eq!(current(&faults, false, at(1)), None, "whoever follows a Primary needs no Elector");
         assert_eq!(current(&faults, true, at(1)).unwrap(), "object storage: elector.json: no JSON");
@@ -265,8 +274,10 @@ mod tests {
 
     #[test]
     fn only_a_success_of_the_same_call_is_a_recovery() {
-        let (mut faults, now) = (HashMap::new(), Instant::now());
-        let (log, lock) = (Subject::of(&StoreCall::LoadLog), Subject::of(&StoreCall::ReadLock));
+        let mut faults = HashMap::new();
+        let now = Instant::now();
+        let log = Subject::of(&StoreCall::LoadLog);
+        let lock = Subject::of(&StoreCall::ReadLock);
         record(&mut faults, lock, &StoreResult::Refused("denied".to_owned()), false, now);
         for (subject, result) in
             [(lock, StoreResult::Unknown), (lock, StoreResult::Lost), (log, StoreResult::Loaded(None))]

@@ -364,7 +364,8 @@ mod tests {
             let of = |figure: &AtomicU64| figure.load(Ordering::Relaxed);
             (of(&metrics.proposals_pending), of(&metrics.proposals_failed))
         };
-        let (first, second) = (metrics.proposal(), metrics.proposal());
+        let first = metrics.proposal();
+        let second = metrics.proposal();
         assert_eq!(counts(), (2, 0));
         first.ended(None);
         second.ended(Some(&NodeError::Mvcc(netsy_mvcc::Error::Compacted)));

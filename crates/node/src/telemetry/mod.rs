@@ -25,7 +25,8 @@ pub(crate) struct BucketHealth {
 
 impl BucketHealth {
     pub(crate) fn new() -> Self {
-        let (control, log) = (Outage::of("the cluster's small objects"), Outage::of("the object log"));
+        let control = Outage::of("the cluster's small objects");
+        let log = Outage::of("the object log");
         Self { control, log, faults: Faults::default() }
     }
 

@@ -60,7 +60,8 @@ impl Operations {
     /// A replica has applied an entry. Adjacent deletes count as one DeleteRange, unless a lease caused them.
     pub(crate) fn applied(&self, entry: &Entry) {
         let is_revoke = matches!(entry.mutations.last(), Some(Mutation::LeaseRevoke { .. }));
-        let (mut group, mut in_range) = (Group::default(), false);
+        let mut group = Group::default();
+        let mut in_range = false;
         for mutation in entry.mutations.iter().filter(|mutation| mutation.is_key_change()) {
             let is_delete = matches!(mutation, Mutation::Delete { .. });
             if !is_delete {

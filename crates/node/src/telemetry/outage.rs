@@ -61,7 +61,8 @@ impl Outage {
 impl State {
     fn begin(&mut self, now: Instant) {
         if self.in_flight == 0 && !self.fails(now) {
-            (self.since, self.failed) = (None, None);
+            self.since = None;
+            self.failed = None;
         }
         self.in_flight += 1;
         self.since.get_or_insert(now);
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_hung_call_is_an_outage() {
-        let (mut state, begun) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let begun = Instant::now();
         state.begin(begun);
         state.begin(at(begun, 2));
         assert_eq!(state.current(at(begun, 4)), None);
@@ -173,7 +175,8 @@ mod tests {
 
     #[test]
     fn there_is_no_outage_while_other_calls_get_responses() {
-        let (mut state, begun) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let begun = Instant::now();
         state.begin(begun);
         for second in 0..20 {
             state.begin(at(begun, second));
@@ -187,7 +190,8 @@ mod tests {
 
     #[test]
     fn an_outage_is_logged_once_and_its_end_reports_the_duration() {
-        let (mut state, begun) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let begun = Instant::now();
         state.begin(begun);
         assert_eq!(state.unlogged_message(at(begun, 4)), None);
         assert_eq!(state.unlogged_message(at(begun, 5)).unwrap(), "object storage: no response for 5 s");
@@ -214,7 +218,8 @@ mod tests {
 
     #[test]
     fn successive_failures_are_an_outage() {
-        let (mut state, begun) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let begun = Instant::now();
         for second in [0, 3, 6] {
             state.begin(at(begun, second));
             state.failed = Some((at(begun, second + 2), format!("error {second}")));

@@ -241,7 +241,8 @@ mod tests {
         usage.commit(usage.accepted());
         usage.measured(began, 1250);
         assert_eq!(usage.bytes(), 1550);
-        let (early, late) = (usage.begin(), usage.begin());
+        let early = usage.begin();
+        let late = usage.begin();
         usage.accept(50);
         usage.measured(late, 1260);
         assert_eq!(usage.bytes(), 1310);
@@ -269,7 +270,9 @@ mod tests {
                     version: 1,
                     lease: LeaseId(0),
                 };
-                let (index, term, time) = (LogIndex(at), Term(1), UnixMillis(0));
+                let index = LogIndex(at);
+                let term = Term(1);
+                let time = UnixMillis(0);
                 let entry = Entry { index, term, time, revision, mutations: vec![put] };
                 counted += entry_bytes(&entry);
                 (Position(at), Arc::new(entry))

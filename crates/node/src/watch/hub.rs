@@ -73,7 +73,8 @@ impl WatchHub {
         options: WatchOptions,
     ) -> std::io::Result<Self> {
         let hub = Self::without_threads(history, published, options);
-        let (replay, values) = (hub.0.0.clone(), hub.0.0.clone());
+        let replay = hub.0.0.clone();
+        let values = hub.0.0.clone();
         netsy_runtime::spawn_thread("watch-replay", guarded(host.clone(), "replay of watches", replay.run_replay()))?;
         netsy_runtime::spawn_thread("watch-values", guarded(host, "values of watches", values.run_resolver()))?;
         Ok(hub)

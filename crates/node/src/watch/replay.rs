@@ -288,7 +288,10 @@ fn take_targets(state: &mut State, max: usize) -> Vec<Target> {
     for at in group {
         let Some(w) = &state.watchers[at as usize] else { continue };
         let Watcher { phase: Phase::Reading { next, turn }, .. } = *w else { continue };
-        let (uid, stream, wanted, prev_kv) = (w.uid, w.stream, w.wanted.clone(), w.prev_kv);
+        let uid = w.uid;
+        let stream = w.stream;
+        let wanted = w.wanted.clone();
+        let prev_kv = w.prev_kv;
         targets.push(Target { at, uid, stream, next, turn, wanted, prev_kv });
     }
     targets
@@ -335,7 +338,8 @@ fn find_matches(
                 if *of == revision {
                     hits[*hit].1.push(place as u32);
                 } else {
-                    (*of, *hit) = (revision, hits.len());
+                    *of = revision;
+                    *hit = hits.len();
                     hits.push((i, Selection::one(place as u32)));
                 }
             });

@@ -57,7 +57,8 @@ struct Queued {
 
 impl Queued {
     fn new(item: WatchItem, event_bytes: usize) -> Self {
-        let (bytes, events) = (item.overhead_bytes() + event_bytes, item.events());
+        let bytes = item.overhead_bytes() + event_bytes;
+        let events = item.events();
         Self { item, bytes, events, values_requested: false }
     }
 

@@ -71,7 +71,8 @@ impl Evaluator {
         self.handle.spacing.lock().record(Instant::now(), self.taken.len(), CpuTimes::read);
         let mut requests = std::mem::take(&mut self.taken);
         // Read before measuring, so that the measurement leaves out all released rows.
-        let (enforces_quota, accepted_before) = (self.metrics.usage.knows_released(), self.metrics.usage.accepted());
+        let enforces_quota = self.metrics.usage.knows_released();
+        let accepted_before = self.metrics.usage.accepted();
         let mut batch = Batch { enforces_quota, accepted_before, ..Batch::default() };
         // Never reject a write on an estimate alone.
         if self.is_full(requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum()) {
@@ -249,9 +250,12 @@ impl Evaluator {
         store: &mut LockedStore,
         steps: Vec<Step>,
     ) -> Result<Written, NodeError> {
-        let (term, before, outcome) = (primary.term, store.last_index(), || Outcome::Txn(TxnResult::default()));
+        let term = primary.term;
+        let before = store.last_index();
+        let outcome = || Outcome::Txn(TxnResult::default());
         let appended = &mut |entry: Arc<Entry>, Applied { first_position, events }| {
-            let (revision, entry) = (entry.revision, Some(entry));
+            let revision = entry.revision;
+            let entry = Some(entry);
             self.take(primary, batch, Evaluated { entry, first_position, outcome: outcome(), events, revision });
         };
         let mut mirror = Mirror { store, term, time: unix_millis(), now_ms: boot_millis(), appended };
@@ -259,7 +263,8 @@ impl Evaluator {
             .into_iter()
             .try_for_each(|step| mirror.step(step))
             .map_err(|error| NodeError::Storage(error.to_string()))?;
-        let (revision, created_entry) = (store.head_revision(), store.last_index() > before);
+        let revision = store.head_revision();
+        let created_entry = store.last_index() > before;
         Ok(Written { outcome: outcome(), revision, term, created_entry, refusal: None, conflicts: Box::default() })
     }
 
@@ -366,7 +371,8 @@ fn append_records(store: &mut LockedStore, term: Term, mutations: Vec<Mutation>)
     let revision = store.head_revision();
     let entry = Arc::new(Entry { index: store.last_index().next(), term, time: unix_millis(), revision, mutations });
     let applied = store.apply(entry.clone()).map_err(|error| NodeError::Storage(error.to_string()))?;
-    let (first_position, outcome) = (applied.first_position, Outcome::Txn(TxnResult::default()));
+    let first_position = applied.first_position;
+    let outcome = Outcome::Txn(TxnResult::default());
     Ok(Evaluated { entry: Some(entry), first_position, outcome, events: vec![], revision })
 }
 

@@ -27,7 +27,8 @@ impl DiskPace {
 
     /// Ends the work, and returns how long it took.
     pub(super) fn end(&self) -> Duration {
-        let (now, mut state) = (Instant::now(), self.0.lock());
+        let now = Instant::now();
+        let mut state = self.0.lock();
         let took = state.busy_since.take().map_or(Duration::ZERO, |since| now - since);
         if took >= SLOW {
             state.slow_at = Some(now);
@@ -39,7 +40,8 @@ impl DiskPace {
     pub(super) fn end_commit(&self) -> Duration {
         let took = self.end();
         let (count, total) = &mut self.0.lock().commits;
-        (*count, *total) = (count.saturating_add(1), total.saturating_add(took));
+        *count = count.saturating_add(1);
+        *total = total.saturating_add(took);
         took
     }
 

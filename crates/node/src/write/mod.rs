@@ -102,8 +102,8 @@ pub(crate) struct LogThread {
 impl LogThread {
     /// The receivers are for [`LogWorker::run`](worker::LogWorker::run) and the [`Evaluator`](evaluator::Evaluator).
     pub(crate) fn new(host: Arc<Host>) -> (Self, mpsc::Receiver<Command>, mpsc::Receiver<(Proposal, Responder)>) {
-        let ((commands, to_execute), (proposals, to_evaluate)) =
-            (mpsc::channel(QUEUE_COMMANDS_MAX), mpsc::channel(QUEUE_COMMANDS_MAX));
+        let (commands, to_execute) = mpsc::channel(QUEUE_COMMANDS_MAX);
+        let (proposals, to_evaluate) = mpsc::channel(QUEUE_COMMANDS_MAX);
         let handle = Self {
             queue: OpQueue::default(),
             disk: DiskPace::default(),

@@ -14,7 +14,8 @@ impl LogWorker {
     /// yet, so nothing can be evaluated.
     pub(super) async fn store_no_op(&mut self, no_op: NoOp, primary: &Primary) -> Result<(), NotStored> {
         let end = self.db.end();
-        let (NoOp { index, term, .. }, mutations) = (no_op, vec![Record::NO_OP.into()]);
+        let NoOp { index, term, .. } = no_op;
+        let mutations = vec![Record::NO_OP.into()];
         let entry = Arc::new(Entry { index, term, time: unix_millis(), revision: end.revision, mutations });
         let positioned = [(end.position.next(), entry.clone())];
         observe(|| Observation::Created(positioned.to_vec()));

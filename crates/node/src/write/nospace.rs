@@ -21,8 +21,9 @@ impl Evaluator {
         if !matches!(result, Err(Error::NoSpace)) {
             return result;
         }
-        let (overdraft, refused, compacted) =
-            (&self.handle.overdraft, store.take_refused_puts(), store.compact_revision());
+        let overdraft = &self.handle.overdraft;
+        let refused = store.take_refused_puts();
+        let compacted = store.compact_revision();
         let free_bytes = self.db_bytes_max.saturating_sub(self.metrics.usage.bytes());
         match refused.first() {
             Some(_) if overdraft.allows_updates(&refused, compacted, free_bytes) => {
@@ -45,12 +46,15 @@ impl Evaluator {
 
     /// The scan runs in the background, because the deletes and compactions that free space must not wait for it.
     pub(super) fn report_nospace(&self) {
-        let (used, limit) = (self.metrics.usage.bytes(), self.db_bytes_max);
+        let used = self.metrics.usage.bytes();
+        let limit = self.db_bytes_max;
         // The scan starts a thread, which the simulator cannot schedule.
         if netsy_runtime::simulation::is_active() {
             return log(used, limit, UNKNOWN);
         }
-        let (host, state, local) = (self.handle.host.clone(), self.state.clone(), self.local.clone());
+        let host = self.handle.host.clone();
+        let state = self.state.clone();
+        let local = self.local.clone();
         self.handle.host.spawn("largest prefixes", async move {
             let largest = tokio::select! {
                 biased;

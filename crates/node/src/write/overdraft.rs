@@ -139,11 +139,14 @@ mod tests {
     #[test]
     fn a_flood_takes_at_most_half_of_the_free_space_and_creates_nothing() {
         for (keys, size, growth) in [(1, 500, 0), (10, 500, 1_000), (1_000, 10_000, 0), (100_000, 100, 3)] {
-            let (overdraft, mut free, mut passed) = (Overdraft::default(), 1_u64 << 20, 0);
+            let overdraft = Overdraft::default();
+            let mut free = 1_u64 << 20;
+            let mut passed = 0;
             assert!(!overdraft.allows_updates(&put(0, 1, None), Revision(1), free));
             for n in 0..50_000 {
                 if overdraft.allows_updates(&put(n % keys, size + growth, Some(size)), Revision(1), free) {
-                    (free, passed) = (free - u64::from(size + growth), passed + 1);
+                    free = free - u64::from(size + growth);
+                    passed = passed + 1;
                 }
             }
             assert!(free >= (1 << 19) - u64::from(size + growth), "{keys} keys left {free} bytes");
@@ -155,11 +158,14 @@ mod tests {
 
     #[test]
     fn compactions_that_free_nothing_do_not_renew_it() {
-        let (overdraft, mut free, mut excess_bytes) = (Overdraft::default(), 1_u64 << 20, 5 << 20);
+        let overdraft = Overdraft::default();
+        let mut free = 1_u64 << 20;
+        let mut excess_bytes = 5 << 20;
         for round in 0..5_000 {
             let [update] = put(round, 1_000, Some(1_000));
             if overdraft.allows_updates(&[RefusedPut { excess_bytes, ..update }], Revision(round as i64), free) {
-                (free, excess_bytes) = (free - 1_000, excess_bytes + 1_000);
+                free = free - 1_000;
+                excess_bytes = excess_bytes + 1_000;
             }
         }
         assert!(free.abs_diff(1 << 19) <= 1_000, "{free} bytes are left");

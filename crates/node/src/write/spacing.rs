@@ -52,7 +52,8 @@ impl Spacing {
     /// Records a batch. `read_cpu` is called at most once a period, and only beside many writers.
     pub(super) fn record(&mut self, now: Instant, writes: usize, read_cpu: impl FnOnce() -> Option<CpuTimes>) {
         let period = &mut self.period;
-        (period.batches, period.writes) = (period.batches + 1, period.writes + writes as u32);
+        period.batches = period.batches + 1;
+        period.writes = period.writes + writes as u32;
         self.last_batch = Some(now);
         let elapsed = now - *period.began.get_or_insert(now);
         if elapsed < PERIOD {
@@ -68,9 +69,10 @@ impl Spacing {
             self.backoff_periods = BACKOFF_PERIODS;
         }
         self.spaced_periods = if self.gap.is_zero() { 0 } else { self.spaced_periods + 1 };
-        self.gap = match is_saturated && self.backoff_periods == 0 && self.spaced_periods < SPACED_PERIODS_MAX {
-            true => GAP_MAX.min(elapsed * BATCH_WRITES / period.writes),
-            false => Duration::ZERO,
+        self.gap = if is_saturated && self.backoff_periods == 0 && self.spaced_periods < SPACED_PERIODS_MAX {
+            GAP_MAX.min(elapsed * BATCH_WRITES / period.writes)
+        } else {
+            Duration::ZERO
         };
         *period = Period { began: Some(now), cpu, ..Period::default() };
     }
@@ -83,13 +85,17 @@ mod tests {
     /// Runs `clients` writers for ten seconds, on a machine that is idle for `idle_percent` of the time. Each batch takes a
     /// millisecond, and each write `cost_us`. Returns the share of the time that was spent in pauses.
     fn paused_share(clients: u32, cost_us: u32, idle_percent: u64) -> f64 {
-        let (mut spacing, began) = (Spacing::default(), Instant::now());
-        let (mut now, mut paused, mut writes) = (began, Duration::ZERO, 1);
+        let mut spacing = Spacing::default();
+        let began = Instant::now();
+        let mut now = began;
+        let mut paused = Duration::ZERO;
+        let mut writes = 1;
         while now - began < Duration::from_secs(10) {
             let pause = spacing.pause(now, writes as usize);
             // The CPU serves the clients during the pause too, so more of them join the batch.
             writes = clients.min((pause + Duration::from_millis(2)).as_micros() as u32 / cost_us).max(1);
-            (now, paused) = (now + pause, paused + pause);
+            now = now + pause;
+            paused = paused + pause;
             let total = (now - began).as_millis() as u64;
             spacing.record(now, writes as usize, || Some(CpuTimes { total, idle: total * idle_percent / 100 }));
             now += Duration::from_millis(2);
@@ -99,8 +105,10 @@ mod tests {
 
     #[test]
     fn the_gaps_end_after_a_burst_although_they_keep_the_batches_large() {
-        let (mut spacing, began) = (Spacing::default(), Instant::now());
-        let (mut now, mut had_gaps) = (began, false);
+        let mut spacing = Spacing::default();
+        let began = Instant::now();
+        let mut now = began;
+        let mut had_gaps = false;
         while now - began < Duration::from_secs(10) {
             let took = spacing.pause(now, 1).max(Duration::from_millis(1));
             // A thousand writes a second arrive on a schedule. The burst only comes in larger batches.

@@ -292,7 +292,8 @@ impl UploadBuffer {
 
 /// The number (at least one) and cost of the leading entries that fit into one chunk.
 fn chunk_prefix<'a>(entries: impl Iterator<Item = &'a Entry>) -> (usize, usize) {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for entry in entries {
         if count > 0 && bytes + entry_cost(entry) > CHUNK_BYTES_MAX {
             break;

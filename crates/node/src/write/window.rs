@@ -161,7 +161,8 @@ impl Window {
 
     /// Registers a stream until the cursor is dropped.
     pub(crate) fn cursor(&self) -> Cursor {
-        let (next, mut state) = (Arc::default(), self.state.lock());
+        let next = Arc::default();
+        let mut state = self.state.lock();
         state.cursors.retain(|cursor| cursor.strong_count() > 0);
         state.cursors.push(Arc::downgrade(&next));
         Cursor(next)
@@ -277,7 +278,8 @@ mod tests {
             pushed.for_each(|index| window.push(&[entry(index, 1 << 20)]));
             (1..).find(|next| indexes(&window, LogIndex(*next)) != [0])
         };
-        let (fast, slow) = (window.cursor(), window.cursor());
+        let fast = window.cursor();
+        let slow = window.cursor();
         assert_eq!(oldest_after(1..=30), Some(1));
         window.after(&fast, LogIndex(31));
         window.after(&slow, LogIndex(10));
@@ -311,7 +313,8 @@ mod tests {
         let mut state = State::default();
         for number in 1..=10_000_u64 {
             let mut batch = EntryBatch::new(vec![]);
-            (batch.bytes, batch.before) = (MARK_EVERY_BYTES as usize, (number - 1) * MARK_EVERY_BYTES);
+            batch.bytes = MARK_EVERY_BYTES as usize;
+            batch.before = (number - 1) * MARK_EVERY_BYTES;
             state.bytes += batch.bytes;
             state.batches.push_back(Arc::new(batch));
             state.evict_oldest();

@@ -343,7 +343,8 @@ impl LogWorker {
         let bump = self.due_revision_bump();
         primary.begin(end, bump.is_some());
         evaluator.measure();
-        (evaluator.leading, evaluator.revision_bump) = (Some(primary.clone()), bump);
+        evaluator.leading = Some(primary.clone());
+        evaluator.revision_bump = bump;
         drop(evaluator);
         self.driver.leading(primary);
     }
@@ -433,7 +434,8 @@ impl LogWorker {
 
     /// The object log's end, if it is newer than the recorded one and the database has the same entries.
     fn uploaded(&self) -> Option<localdb::Uploaded> {
-        let (tail, recorded) = (self.local.uploaded(), self.db.progress().uploaded);
+        let tail = self.local.uploaded();
+        let recorded = self.db.progress().uploaded;
         let is_newer = supersedes(&tail, recorded.seq, recorded.term);
         (is_newer && contains(&self.db, &tail)).then(|| to_uploaded(&tail))
     }
@@ -459,7 +461,8 @@ impl Unsynced {
             }
             (op, _) => return Some(QueueItem::Op { seq, op }),
         }
-        (self.bytes, self.seq) = (self.bytes + bytes, Some(seq));
+        self.bytes = self.bytes + bytes;
+        self.seq = Some(seq);
         None
     }
 }
@@ -504,7 +507,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         // Queue an entry that leaves a gap in the log, then a promise.
-        let (index, seq) = (LogIndex(1 << 40), LocalSeq(1 << 40));
+        let index = LogIndex(1 << 40);
+        let seq = LocalSeq(1 << 40);
         let entry = Entry { index, term: Term(1), time: UnixMillis(0), revision: Revision(1 << 40), mutations: vec![] };
         let mut payload = Payload { entries: vec![Arc::new(entry)], ..Payload::default() };
         let queue = &node.0.log_thread.queue;

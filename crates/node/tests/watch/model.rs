@@ -409,7 +409,8 @@ fn old_values_stay_in_memory_only_while_they_are_sent() {
             run.apply(Op::Step(0));
         }
     }
-    let (fast, slow) = (&run.observers[0], &run.observers[1]);
+    let fast = &run.observers[0];
+    let slow = &run.observers[1];
     assert!(fast.is_complete(run.hub.published()) && !slow.is_complete(run.hub.published()));
     assert_eq!(run.world.lock().held.load(Ordering::Relaxed), 0);
     let before = slow.queued_bytes();
@@ -431,7 +432,9 @@ fn history_that_cannot_be_read_ends_no_other_stream() {
     run.publish(usize::MAX);
     run.apply(Op::Store(100));
     run.observers[0].create(NewWatch { key: key(0), start_revision: 3, ..NewWatch::default() })();
-    let (closing, world, hub) = (run.observers.remove(0), run.world.clone(), run.hub.clone());
+    let closing = run.observers.remove(0);
+    let world = run.world.clone();
+    let hub = run.hub.clone();
     let (to, opened) = std::sync::mpsc::channel();
     let meanwhile = move || {
         drop(closing);

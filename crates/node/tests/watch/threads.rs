@@ -164,16 +164,21 @@ fn watch_guarantees_hold_with_real_threads() {
         progress_notify_interval: Duration::from_millis(3),
     };
     let hub = WatchHub::start(Arc::new(world.clone()), Revision(1), options).unwrap();
-    let (written, kept) = (AtomicBool::new(false), AtomicBool::new(false));
+    let written = AtomicBool::new(false);
+    let kept = AtomicBool::new(false);
     let last = AtomicI64::new(0);
     thread::scope(|scope| {
         let keeper = scope.spawn(|| keep(&world, &written));
         for seed in 1..=5 {
-            let (world, hub, kept) = (&world, &hub, &kept);
+            let world = &world;
+            let hub = &hub;
+            let kept = &kept;
             scope.spawn(move || watch(world, hub, kept, seed * 7919));
         }
         for bytes_max in [100, 5_000, 100_000] {
-            let (world, hub, last) = (&world, &hub, &last);
+            let world = &world;
+            let hub = &hub;
+            let last = &last;
             scope.spawn(move || wait(world, hub, last, bytes_max == 5_000, bytes_max));
         }
         write(&world, &hub, 6_000);

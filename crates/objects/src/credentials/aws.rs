@@ -31,9 +31,11 @@ pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire, trial: Tria
     check_variables()?;
     let files = Files::new(credential_files());
     let Found { provider, region } = from_chain(builder, wire).await?;
-    let (builder, wire) = (builder.clone(), wire.clone());
+    let builder = builder.clone();
+    let wire = wire.clone();
     let make = move || {
-        let (builder, wire) = (builder.clone(), wire.clone());
+        let builder = builder.clone();
+        let wire = wire.clone();
         async move { from_chain(&builder, &wire).await.map(|found| found.provider) }.boxed()
     };
     Ok(Found { provider: files.watch(provider, Box::new(make), trial), region })

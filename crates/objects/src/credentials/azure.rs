@@ -39,7 +39,8 @@ impl ConnectionString {
 
 pub(crate) fn provider(wire: &Wire) -> Result<AzureCredentialProvider> {
     let files = Files::new(env("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect());
-    let (first, wire) = (from_chain(wire)?, wire.clone());
+    let first = from_chain(wire)?;
+    let wire = wire.clone();
     let make = move || std::future::ready(from_chain(&wire)).boxed();
     Ok(files.watch(first, Box::new(make), Arc::default()))
 }

@@ -33,7 +33,8 @@ pub(crate) async fn provider(
     let keys = ["SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH"];
     let keys = keys.into_iter().filter_map(env).map(PathBuf::from);
     let files = Files::new(keys.chain(default_file().map(|(path, _)| path)).collect());
-    let (first, wire) = (from_chain(scope, wire)?, wire.clone());
+    let first = from_chain(scope, wire)?;
+    let wire = wire.clone();
     let make = move || std::future::ready(from_chain(scope, &wire)).boxed();
     Ok(files.watch(first, Box::new(make), trial))
 }

@@ -57,7 +57,8 @@ impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
         if failed.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return Ok(last);
         }
-        let (inner, cached) = (Arc::clone(&self.inner), Arc::clone(&self.last));
+        let inner = Arc::clone(&self.inner);
+        let cached = Arc::clone(&self.last);
         let mut refresh = async move {
             *failed = match fetch(&*inner, &cached).await {
                 Ok(_) => None,

@@ -16,7 +16,8 @@ enum Line<'a> {
 
 fn lines(text: &str) -> impl Iterator<Item = (usize, Line<'_>)> {
     (1..).zip(text.lines()).filter_map(|(number, line)| {
-        let (trimmed, is_indented) = (line.trim(), line.starts_with([' ', '\t']));
+        let trimmed = line.trim();
+        let is_indented = line.starts_with([' ', '\t']);
         let section = trimmed.strip_prefix('[').and_then(|rest| rest.split_once(']'));
         let line = match (section, trimmed.split_once('=')) {
             _ if trimmed.is_empty() || trimmed.starts_with(['#', ';']) => return None,
@@ -43,7 +44,9 @@ pub(super) fn unreadable_line(text: &str) -> Option<(usize, &'static str)> {
 
 /// The value of `wanted` in a section, at the top or nested under the property `under`.
 fn property<'a>(text: &'a str, section: &[&str], under: Option<&str>, wanted: &str) -> Option<&'a str> {
-    let (mut is_inside, mut parent, mut found) = (false, None, None);
+    let mut is_inside = false;
+    let mut parent = None;
+    let mut found = None;
     for (_, line) in lines(text) {
         match line {
             Line::Section(name) => (is_inside, parent) = (name.split_whitespace().eq(section.iter().copied()), None),

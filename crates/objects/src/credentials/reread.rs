@@ -190,7 +190,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("credentials");
         std::fs::write(&path, "1").unwrap();
-        let (files, source) = (Files::new(vec![path.clone()]), path.clone());
+        let files = Files::new(vec![path.clone()]);
+        let source = path.clone();
         let make: Make<u8> = Box::new(move || Box::pin(std::future::ready(read(&source))));
         // The store accepts only odd numbers and 22.
         let trial: Trial<u8> = Box::new(|provider| {

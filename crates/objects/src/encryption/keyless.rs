@@ -55,7 +55,9 @@ pub fn verify<'a>(
         };
         let read = |key: String| async move { (twice(|| read_object(&**bucket, &key, observe)).await, key) };
         let mut objects = stream::iter(names).map(read).buffered(READS_PARALLEL);
-        let (mut damage, mut headers, mut newest) = (vec![], HashMap::new(), None);
+        let mut damage = vec![];
+        let mut headers = HashMap::new();
+        let mut newest = None;
         while let Some((object, key)) = objects.next().await {
             match object {
                 Ok(Object::File(header)) => drop(headers.insert(key, header)),

@@ -115,7 +115,8 @@ impl KeySettings {
                     attempts.push(async move { (key.name(), wrapping::unwrap(&**key, object.id, wrapping).await) });
                 }
             }
-            let (mut kind, mut reasons) = (ErrorKind::Refused, vec![]);
+            let mut kind = ErrorKind::Refused;
+            let mut reasons = vec![];
             while let Some((name, unwrapped)) = attempts.next().await {
                 match unwrapped {
                     Ok(key) => return Ok(key),
@@ -127,7 +128,8 @@ impl KeySettings {
             }
             reasons.sort();
             reasons.dedup();
-            let (id, wrapped_by) = (object.id, object.wrapped_by().join(" or "));
+            let id = object.id;
+            let wrapped_by = object.wrapped_by().join(" or ");
             let problem = if reasons.is_empty() { format!("add it to {SETTING}") } else { reasons.join("; ") };
             let reason = format!("data key {id} needs the wrapping key {wrapped_by}: {problem}");
             Err(StoreError::new(kind, "unwrap", keys::data_key(id), reason))

@@ -66,7 +66,8 @@ pub async fn list_with_replaced(bucket: &dyn Bucket) -> Result<Vec<(String, KeyI
 /// Fails if a node that has not left the cluster started with none of the wrapping keys in `settings`. With
 /// [`Others::Drop`] it could not start again.
 pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings) -> Result<()> {
-    let (kept, mut locked_out) = (settings.stored_names().await, vec![]);
+    let kept = settings.stored_names().await;
+    let mut locked_out = vec![];
     for listed in list_all(bucket, keys::NODES, None).await? {
         let name = listed.key;
         if keys::parse_node(&name).is_none() {
@@ -99,7 +100,8 @@ pub async fn rewrap_below(
 ) -> Result<Rewrapped> {
     let (stored, version) = KeyObject::read_below(bucket, prefix, id).await?;
     let key = settings.unwrap(&stored).await?;
-    let (mut new, mut kept) = (Vec::<Wrapping>::new(), Vec::<Wrapping>::new());
+    let mut new = Vec::<Wrapping>::new();
+    let mut kept = Vec::<Wrapping>::new();
     let mut not_renewed: Vec<StoreError> = vec![];
     for alone in settings.each() {
         let refusal = match alone.wrap(&key).await {

@@ -43,7 +43,8 @@ impl JsonObject for EncryptedSnapshotManifest {
 impl EncryptedSnapshotManifest {
     fn encrypt(manifest: &SnapshotManifest, key: &DataKey) -> Result<Self, ManifestError> {
         let crcs: Vec<u8> = manifest.parts.iter().flat_map(|part| part.rows_crc.to_le_bytes()).collect();
-        let (snapshot, mut encrypted) = (with_crcs(manifest.clone(), std::iter::repeat(0)), vec![]);
+        let snapshot = with_crcs(manifest.clone(), std::iter::repeat(0));
+        let mut encrypted = vec![];
         stream::encrypt(key.content(), &associated(&snapshot)?, &crcs, &mut encrypted)
             .map_err(|error| ManifestError::Invalid(error.to_string()))?;
         let rows_crcs = BASE64_STANDARD.encode(encrypted);
@@ -52,7 +53,8 @@ impl EncryptedSnapshotManifest {
 
     /// The whole manifest.
     pub fn decrypt(self, key: &DataKey) -> Result<SnapshotManifest, ManifestError> {
-        let (stored, mut crcs) = (BASE64_STANDARD.decode(&self.rows_crcs).unwrap_or_default(), vec![]);
+        let stored = BASE64_STANDARD.decode(&self.rows_crcs).unwrap_or_default();
+        let mut crcs = vec![];
         stream::decrypt(key.content(), &associated(&self.snapshot)?, &stored, &mut crcs)
             .map_err(|_| ManifestError::Invalid(format!("{} fails authentication: it was changed", Self::WHAT)))?;
         Ok(with_crcs(self.snapshot, crcs.as_chunks().0.iter().copied().map(u64::from_le_bytes)))

@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn pieces_cannot_be_moved_dropped_or_taken_from_another_message() {
         let plaintext = vec![0; 3 * PIECE_BYTES + 9];
-        let (stored, other) = (encrypted(&plaintext), encrypted(&plaintext));
+        let stored = encrypted(&plaintext);
+        let other = encrypted(&plaintext);
         let [a, b, c, d] = stored.chunks(PIECE_BYTES).collect::<Vec<_>>()[..] else { panic!("four pieces") };
         let foreign = &other[PIECE_BYTES..2 * PIECE_BYTES];
         for pieces in

@@ -87,7 +87,8 @@ impl UnwrapCheck {
         let base = newest_snapshot_key(bucket).await?;
         if base != Some(current) {
             // A rotation that the nodes refused leaves a later key, which nothing uses.
-            let (mut since, until) = (None, needed[0].created_at);
+            let mut since = None;
+            let until = needed[0].created_at;
             if let Some(base) = base {
                 let (object, _) = KeyObject::read(bucket, base).await?;
                 since = Some(object.created_at);

@@ -31,7 +31,8 @@ pub fn mask(crc: u64) -> u64 {
 /// per part. Decision 0026 has the cost.
 pub fn combine(first: u64, second: u64, second_bytes: u64) -> u64 {
     // Appending n bytes multiplies the first CRC by x^(8n).
-    let (mut shifted, mut power) = (first, ONE >> 8);
+    let mut shifted = first;
+    let mut power = ONE >> 8;
     for bit in 0..u64::BITS - second_bytes.leading_zeros() {
         if second_bytes >> bit & 1 == 1 {
             shifted = multiply(shifted, power);
@@ -60,7 +61,8 @@ mod tests {
         assert_eq!(combine(checksum(b"1234"), checksum(b"56789"), 5), checksum(b"123456789"));
         assert_eq!(checksum(b""), 0);
         assert_eq!(combine(checksum(b""), checksum(b"x"), 1), checksum(b"x"));
-        let (one, more) = (vec![7; PIECE_BYTES], vec![7; 3 * PIECE_BYTES + 1]);
+        let one = vec![7; PIECE_BYTES];
+        let more = vec![7; 3 * PIECE_BYTES + 1];
         let added = combine(checksum(&one), checksum(&more), more.len() as u64);
         assert_eq!(checksum(&[one, more].concat()), added, "however many pieces it is");
     }

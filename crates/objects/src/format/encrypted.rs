@@ -88,7 +88,8 @@ pub(crate) fn decrypt(bytes: &Bytes, key: &DataKey) -> Result<Bytes, FormatError
 }
 
 fn header_frame(header: FileHeader, schema_version: u32) -> Vec<u8> {
-    let (header, mut buf) = (FileHeader { schema_version, ..header }, vec![]);
+    let header = FileHeader { schema_version, ..header };
+    let mut buf = vec![];
     put_frame(&mut buf, header.encoded_len(), |buf| header.encode_raw(buf));
     buf
 }

@@ -506,7 +506,8 @@ mod tests {
         let text = vec![b'a'; 32 << 20];
         let packed = zstd::bulk::compress(&text, 1).expect("packed");
         assert!(packed.len() < ZSTD_BLOCK_BYTES_MAX);
-        let (mut body, before) = (Vec::with_capacity(text.len()), rests());
+        let mut body = Vec::with_capacity(text.len());
+        let before = rests();
         throttled(|| decompress_to(&packed, &mut body)).expect("unpacked");
         // The work takes milliseconds, with a sleep every 250 µs.
         assert!(rests() - before >= 3, "{} sleeps", rests() - before);

@@ -56,7 +56,8 @@ fn read_message<M: Message + Default>(input: &mut dyn Read) -> io::Result<M> {
             _ => error,
         })
     };
-    let (mut length, mut byte) = (0, [0x80]);
+    let mut length = 0;
+    let mut byte = [0x80];
     for shift in [0, 7, 14, 21] {
         if byte[0] >= 0x80 {
             read(&mut byte)?;

@@ -279,7 +279,9 @@ mod tests {
                 create_revision: Revision(at as i64 + 1),
                 version: 1,
             };
-            let (position, index, revision) = (Position(at), LogIndex(at), Revision(at as i64 + 1));
+            let position = Position(at);
+            let index = LogIndex(at);
+            let revision = Revision(at as i64 + 1);
             let row = Row { position, index, term: Term(1), time: UnixMillis(0), revision, sub: 0, mutation: put };
             part.push(&row).expect("a row");
         }
@@ -293,7 +295,8 @@ mod tests {
         let pool = Arc::default();
         let first = decode_part_in(&part(1).file.bytes, None, &pool).expect("the first");
         let second = decode_part_in(&part(2).file.bytes, None, &pool).expect("the second");
-        let (buffer, rows) = (first.body.as_ptr(), first.rows.clone());
+        let buffer = first.body.as_ptr();
+        let rows = first.rows.clone();
         assert_ne!(buffer, second.body.as_ptr());
         drop(first);
         let third = decode_part_in(&part(3).file.bytes, None, &pool).expect("the third");

@@ -159,8 +159,10 @@ pub fn decode_segment_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<Segme
     let mut file = FileReader::open(bytes, Kind::Segment, key, None)?;
     let header = file.header.clone();
     netsy_api::ids::check_name("cluster id", &header.cluster_id).map_err(FormatError::invalid)?;
-    let (first_index, last_index) = (LogIndex(header.first_index), LogIndex(header.last_index));
-    let (first_position, last_position) = (Position(header.first_position), Position(header.last_position));
+    let first_index = LogIndex(header.first_index);
+    let last_index = LogIndex(header.last_index);
+    let first_position = Position(header.first_position);
+    let last_position = Position(header.last_position);
     check_span(first_index, last_index, first_position, last_position, file.records_count())?;
     let mut check = EntryCheck::new(first_index, first_position, Term(header.term));
     let mut entries = Vec::with_capacity(file.records_count() as usize);

@@ -80,7 +80,8 @@ mod tests {
         let text = "a\nresult\u{1b}\u{7f}\u{9b}\u{202e}\u{2067}";
         let value = json!({"type": "row", "key": text, "value": text});
         for format in [InspectFormat::Text, InspectFormat::JsonLines] {
-            let (mut line, mut document) = (Vec::<u8>::new(), Vec::<u8>::new());
+            let mut line = Vec::<u8>::new();
+            let mut document = Vec::<u8>::new();
             Lines::new(&mut line, format).line(value.clone()).unwrap();
             Lines::new(&mut document, format).document("kind", value.clone()).unwrap();
             assert!(line.trim_ascii_end().iter().all(|byte| (b' '..=b'~').contains(byte)));

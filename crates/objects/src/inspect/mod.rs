@@ -50,7 +50,8 @@ pub fn inspect_with(
     format: InspectFormat,
     out: &mut dyn Write,
 ) -> io::Result<Inspection> {
-    let (mut lines, key_id) = (Lines::new(out, format), key_id_of(bytes));
+    let mut lines = Lines::new(out, format);
+    let key_id = key_id_of(bytes);
     lines.line(json!({"type": "object", "name": name, "bytes": bytes.len()}))?;
     if let Some(id) = key_id {
         lines.line(json!({"type": "encryption", "key_id": id, "decrypted": key.is_some()}))?;

@@ -105,7 +105,8 @@ pub async fn check(bucket: &dyn Bucket, on_step: &mut dyn FnMut(Step)) {
 
 /// One request for each permission. Writes one object, so that little is left if deletes are denied.
 async fn permissions(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
-    let (bucket, key) = (probe.bucket, probe.key("first"));
+    let bucket = probe.bucket;
+    let key = probe.key("first");
     report.request("list objects", Permission::List, bucket.list(&probe.dir, None, 1).await.err())?;
     let can_list = !report.is_denied;
     let unwritten = settled_create(bucket, &key, "first").await.err();
@@ -146,7 +147,8 @@ async fn behaviour(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
 async fn median_write(probe: &Probe<'_>) -> Result<Duration, ProbeFailed> {
     let mut times = [Duration::ZERO; TIMED_WRITES];
     for (n, time) in times.iter_mut().enumerate() {
-        let (key, began) = (probe.key(format_args!("timed-{n}")), Instant::now());
+        let key = probe.key(format_args!("timed-{n}"));
+        let began = Instant::now();
         settled_create(probe.bucket, &key, "timed").await.map_err(|e| probe.error("write an object", &e))?;
         *time = began.elapsed();
     }
@@ -156,7 +158,8 @@ async fn median_write(probe: &Probe<'_>) -> Result<Duration, ProbeFailed> {
 
 /// Proxies limit the size of a request.
 async fn large_object(probe: &Probe<'_>) -> Result<(), ProbeFailed> {
-    let (check, key) = ("a snapshot's part", probe.key("large"));
+    let check = "a snapshot's part";
+    let key = probe.key("large");
     let body = Bytes::from(b"0123456789abcdef".repeat(PART_BYTES_TARGET / 16));
     let written = create_settled(probe.bucket, &key, body.clone(), &|found| found == &body[..]).await;
     let is_written = matches!(written.map_err(|e| probe.error(check, &e))?, Settled::Mine(_));

@@ -59,7 +59,9 @@ mod tests {
 
     /// Returns the first and last position of each part.
     fn cut(cutter: Cutter, rows: impl Iterator<Item = (u64, usize)>) -> Vec<(u64, u64)> {
-        let (mut parts, mut first, mut bytes) = (Vec::new(), None, 0);
+        let mut parts = Vec::new();
+        let mut first = None;
+        let mut bytes = 0;
         let mut last = 0;
         for (position, row_bytes) in rows {
             bytes += row_bytes;
@@ -67,7 +69,8 @@ mod tests {
             let begin = *first.get_or_insert(position);
             if cutter.ends(Position(position), row_bytes, bytes) {
                 parts.push((begin, position));
-                (first, bytes) = (None, 0);
+                first = None;
+                bytes = 0;
             }
         }
         parts.extend(first.map(|first| (first, last)));

@@ -42,7 +42,8 @@ impl History {
 
     /// Discards the result, so that the next check lists the whole log.
     pub(super) fn invalidate(&mut self) {
-        (self.start, self.checks_to_skip) = (None, 0);
+        self.start = None;
+        self.checks_to_skip = 0;
     }
 
     /// Whether this check is to list the whole log and call [`update`](Self::update). `snapshots` has the size of every

@@ -126,13 +126,15 @@ pub(super) fn read_parts(
     numbers: Vec<usize>,
     check: Check,
 ) -> BoxStream<'static, Result<PartFile, ReadError>> {
-    let (budget, pool) = (ReadBudget::new(LOAD_BYTES_MAX), Arc::new(BufferPool::default()));
+    let budget = ReadBudget::new(LOAD_BYTES_MAX);
+    let pool = Arc::new(BufferPool::default());
     let read = PartReader { bucket, manifest, check, pool };
     let fetcher = read.clone();
     // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
     #[allow(clippy::async_yields_async)]
     let fetches = stream::iter(numbers).then(move |number| {
-        let (read, budget) = (fetcher.clone(), budget.clone());
+        let read = fetcher.clone();
+        let budget = budget.clone();
         async move {
             let permit = match read.manifest.parts.get(number) {
                 Some(part) => budget.acquire(part.bytes.saturating_add(part.rows_bytes)).await,
@@ -195,7 +197,8 @@ impl PartReader {
     }
 
     async fn decode(&self, manifest_entry: &SnapshotPart, bytes: Bytes) -> Result<PartFile, ReadError> {
-        let (pool, key) = (self.pool.clone(), key_to_read(&*self.bucket, &manifest_entry.key, &bytes).await?);
+        let pool = self.pool.clone();
+        let key = key_to_read(&*self.bucket, &manifest_entry.key, &bytes).await?;
         let decoded = match self.check {
             Check::Rows => {
                 let decode = move |bytes: &Bytes| Ok((decode_part_in(bytes, key.as_deref(), &pool)?, None));

@@ -317,7 +317,10 @@ impl<'a> PartsWriter<'a> {
         while self.uploads.len() >= self.parallel {
             self.wait_for_upload().await?;
         }
-        let (bucket, index, key, base) = (self.bucket.clone(), self.index, self.key.clone(), self.base.clone());
+        let bucket = self.bucket.clone();
+        let index = self.index;
+        let key = self.key.clone();
+        let base = self.base.clone();
         let upload = async move {
             let (_, finished) =
                 spawn_throttled(part, PartBuilder::take_finished).await.map_err(|e| aborted(index, &e))?;
@@ -368,7 +371,8 @@ async fn upload(
     part: FinishedPart,
     data_key: Option<Arc<DataKey>>,
 ) -> Result<SnapshotPart, WriteError> {
-    let (rows, name) = (part.rows(), DataKey::part_name(data_key.as_deref(), part.sha256()));
+    let rows = part.rows();
+    let name = DataKey::part_name(data_key.as_deref(), part.sha256());
     let encode = move |part: &mut FinishedPart| encrypt(part.encode().file, data_key.as_deref());
     let (_, file) = spawn_throttled(part, encode).await.map_err(|e| aborted(index, &e))?;
     let file = file.map_err(|error| WriteError::Format { index, error })?.bytes;

@@ -234,7 +234,8 @@ async fn create_race(bucket: &Arc<dyn Bucket>, effort: Effort) {
     for round in 0..effort.race_rounds {
         let won = Arc::new(AtomicUsize::new(0));
         let tasks = (0..effort.race_width).map(|n| {
-            let (bucket, won) = (Arc::clone(bucket), Arc::clone(&won));
+            let bucket = Arc::clone(bucket);
+            let won = Arc::clone(&won);
             tokio::spawn(async move {
                 let mine = format!("{round}-{n}");
                 let is_mine = |found: &[u8]| found == mine.as_bytes();

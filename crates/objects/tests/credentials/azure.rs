@@ -56,7 +56,8 @@ async fn unusable_credentials_are_reported_without_their_values() {
 #[tokio::test]
 async fn azurite_verifies_keys_and_sas_tokens() {
     let server = RealServer::azurite();
-    let (endpoint, sas) = (server.endpoint(), sas_token());
+    let endpoint = server.endpoint();
+    let sas = sas_token();
     let run =
         async |variable, value: &str| case().await.env(CHILD_ENDPOINT, &endpoint).env(variable, value).run().await;
     run("AZURE_STORAGE_KEY", ACCOUNT_KEY).await.unwrap();

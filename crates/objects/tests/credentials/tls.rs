@@ -19,7 +19,8 @@ fn params() -> CertificateParams {
 
 /// For 127.0.0.1 and marked as a CA, unless `change` says otherwise.
 pub fn self_signed(change: fn(&mut CertificateParams)) -> Identity {
-    let (mut params, key) = (params(), KeyPair::generate().unwrap());
+    let mut params = params();
+    let key = KeyPair::generate().unwrap();
     change(&mut params);
     (params.self_signed(&key).unwrap(), key)
 }
@@ -58,7 +59,8 @@ async fn a_self_signed_certificate_in_the_bundle_is_accepted() {
 #[tokio::test]
 async fn an_issued_certificate_is_accepted_if_it_or_its_ca_is_in_the_bundle() {
     let (ca, ca_key) = self_signed(|_| {});
-    let (mut leaf, key) = (params(), KeyPair::generate().unwrap());
+    let mut leaf = params();
+    let key = KeyPair::generate().unwrap();
     leaf.is_ca = IsCa::NoCa;
     leaf.distinguished_name.push(DnType::CommonName, "store");
     let identity = (leaf.signed_by(&key, &Issuer::new(params(), ca_key)).unwrap(), key);

@@ -132,7 +132,8 @@ struct AuthorityHandler<'a> {
 
 impl AuthorityHandler<'_> {
     fn tick(&mut self) {
-        let (now, has_quorum) = (self.now, self.primary.has_connected_quorum(self.now, self.config));
+        let now = self.now;
+        let has_quorum = self.primary.has_connected_quorum(self.now, self.config);
         let delegating = &mut self.primary.delegating;
         delegating.no_quorum_since = if has_quorum { None } else { delegating.no_quorum_since.or(Some(now)) };
         let may_delegate = has_quorum && self.may_delegate();
@@ -192,7 +193,8 @@ impl AuthorityHandler<'_> {
 
     fn issue(&mut self, authority: Authority, delegation: Option<Delegation>) {
         let delegating = &mut self.primary.delegating;
-        (delegating.authority, delegating.wants_revocation) = (authority, false);
+        delegating.authority = authority;
+        delegating.wants_revocation = false;
         delegating.stored.clear();
         self.delegations.issue(self.primary.term, delegation, self.log, self.config, self.outbox);
         self.send_record();
@@ -219,7 +221,8 @@ impl AuthorityHandler<'_> {
 
     /// Whether the commit quorum is missing or late, and fewer voters suffice to revoke. The bucket then breaks the tie.
     fn needs_tie_break(&self) -> bool {
-        let (rule, timeout) = (self.primary.manifest.rule(), self.config.settings.quorum_timeout);
+        let rule = self.primary.manifest.rule();
+        let timeout = self.config.settings.quorum_timeout;
         let is_missing = self.primary.delegating.no_quorum_since.is_some_and(|since| self.now >= since + timeout);
         Some(revocations_needed(rule, None)) < rule.commit && (is_missing || self.primary.is_overdue(self.now, timeout))
     }

@@ -275,7 +275,8 @@ impl Delegations {
         let Some(primary) = self.requester.take_if(|_| self.saved_by <= log.done_seq()) else { return };
         let DelegationRecord { term, number, .. } = self.record;
         if rules::may_acknowledge(term, log.promised(), config.mutant) {
-            let (incarnation, reaches_bucket) = (config.me.incarnation, store.responds(now));
+            let incarnation = config.me.incarnation;
+            let reaches_bucket = store.responds(now);
             outbox.send(&primary, DelegationMessage::Stored { term, number, incarnation, reaches_bucket });
         }
     }

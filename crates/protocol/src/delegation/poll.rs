@@ -99,7 +99,9 @@ pub(crate) struct PollHandler<'a> {
 
 impl PollHandler<'_> {
     fn primary_state(&mut self) -> PrimaryState {
-        let (now, timeout, promised) = (self.now, self.config.heartbeat_timeout(), self.log.promised());
+        let now = self.now;
+        let timeout = self.config.heartbeat_timeout();
+        let promised = self.log.promised();
         if let Some(stream) = self.follower.stream.as_ref().filter(|stream| stream.welcomed) {
             self.poll.hear(stream.term, stream.last_heard, promised);
         }
@@ -131,8 +133,10 @@ impl PollHandler<'_> {
         if self.follower.target.as_ref().is_some_and(|(_, primary)| primary.node_id == from) {
             self.poll.heard = None;
         }
-        let (record, primary) = (self.delegations.record.clone(), self.primary_state());
-        let (incarnation, promised) = (self.config.me.incarnation, self.log.promised());
+        let record = self.delegations.record.clone();
+        let primary = self.primary_state();
+        let incarnation = self.config.me.incarnation;
+        let promised = self.log.promised();
         if primary == PrimaryState::Lost && self.delegations.is_voided_by_report(promised) {
             // This node would not promise, and its response could not show why. If too few count, the Elector acts.
             return self.outbox.send(&from, DelegationMessage::Store(record));
@@ -142,13 +146,15 @@ impl PollHandler<'_> {
 
     /// Returns whether this node should start an election now.
     fn check(&mut self) -> bool {
-        let (now, state) = (self.now, self.primary_state());
+        let now = self.now;
+        let state = self.primary_state();
         let Some(delegation) = self.delegation.filter(|_| state == PrimaryState::Lost) else {
             self.poll.round = None;
             self.poll.too_few = self.poll.too_few.filter(|_| state == PrimaryState::Electing);
             return false;
         };
-        let (me, turn) = (self.config.me.voter(), self.turn(delegation));
+        let me = self.config.me.voter();
+        let turn = self.turn(delegation);
         let others = || delegation.voters.iter().filter(|voter| voter.node_id != me.node_id);
         let round = self.poll.round.get_or_insert_with(|| Round {
             since: now,
@@ -189,7 +195,8 @@ impl PollHandler<'_> {
 
     /// How long this node leaves to the voters before it that may be running.
     fn turn(&self, delegation: &Delegation) -> Millis {
-        let (me, lost) = (self.config.me.voter(), self.follower.target.as_ref().map(|(_, primary)| &primary.node_id));
+        let me = self.config.me.voter();
+        let lost = self.follower.target.as_ref().map(|(_, primary)| &primary.node_id);
         let is_before = |voter: &Voter| voter.node_id < me.node_id || !delegation.voters.contains(&me);
         let may_run = |voter: &Voter| !self.peers.is_down(&voter.node_id) && Some(&voter.node_id) != lost;
         TURN * delegation.voters.iter().filter(|voter| is_before(voter) && may_run(voter)).count() as u64

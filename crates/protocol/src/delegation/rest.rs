@@ -48,7 +48,8 @@ impl Engine {
         if is_going || !is_settled || !primary.manifest.is_voter(voter) {
             return Decision::Deny;
         }
-        let (timeout, me) = (self.config.heartbeat_timeout(), self.config.me.voter());
+        let timeout = self.config.heartbeat_timeout();
+        let me = self.config.me.voter();
         let stream = |other: &Voter| primary.streams.values().find(|r| r.process.voter() == *other);
         let follows = |other: &Voter| {
             *other == me || stream(other).is_some_and(|r| !r.stopping && self.now <= r.last_heard + timeout)

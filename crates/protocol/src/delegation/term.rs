@@ -26,7 +26,8 @@ impl Engine {
         let followed = self.follower.target.as_ref().map_or(Term(0), |(term, _)| *term);
         let known = self.log.promised().max(self.delegations.highest_term).max(self.delegations.record.term);
         let term = voter_term(known.max(followed).max(self.manifest.logged_term));
-        let (manifest, record) = (delegation.manifest(term, &self.config), self.delegations.record.clone());
+        let manifest = delegation.manifest(term, &self.config);
+        let record = self.delegations.record.clone();
         self.election_handler().start_by_voters(why, prefer, avoid, manifest, record);
     }
 
@@ -55,8 +56,10 @@ impl Engine {
         record: DelegationRecord,
     ) {
         self.merge_record(record.clone());
-        let (promised, requester) = (self.log.promised(), Some((from.clone(), election)));
-        let (newest, mutant) = (self.delegations.record.term, self.config.mutant);
+        let promised = self.log.promised();
+        let requester = Some((from.clone(), election));
+        let newest = self.delegations.record.term;
+        let mutant = self.config.mutant;
         if !may_promise(term, promised, self.delegations.granted == requester, mutant)
             || !follows_record(term, newest, mutant)
         {
@@ -181,7 +184,8 @@ impl Engine {
 
     /// A node that promised a later term in an election that failed cannot follow. A new term brings it back.
     pub(crate) fn elect_again_if_refused(&mut self) {
-        let (now, interval) = (self.now, self.config.settings.heartbeat_interval);
+        let now = self.now;
+        let interval = self.config.settings.heartbeat_interval;
         let is_bound = self.promised_later_term();
         let Some(primary) = self.primary.as_mut().filter(|_| !is_bound) else { return };
         // The voters cannot pass a promise of a later epoch, and their election would bind this node. The Elector sees

@@ -79,7 +79,8 @@ fn valid_end(end: Run, recovery: Option<Recovered>) -> Run {
 
 /// R12: whether the log that ends at `end` contains the keeper's log, which ends at `keeper`.
 fn contains_kept_log(end: Run, keeper: Run, recovery: Option<Recovered>) -> bool {
-    let (valid, kept) = (valid_end(end, recovery), valid_end(keeper, recovery));
+    let valid = valid_end(end, recovery);
+    let kept = valid_end(keeper, recovery);
     // Every term between the kept log's last term and the recovery's term was discarded entirely.
     let discarded = recovery.is_some_and(|recovery| end.term < recovery.term) && end.term != kept.term;
     !discarded && (valid.term, valid.last_index) >= (kept.term, kept.last_index)
@@ -326,7 +327,8 @@ mod tests {
 
     #[test]
     fn another_incarnation_has_no_vote() {
-        let (manifest, voter) = (manifest(&["a"], -1), process("a").voter());
+        let manifest = manifest(&["a"], -1);
+        let voter = process("a").voter();
         assert!(has_vote(&manifest, &voter, None));
         assert!(!has_vote(&manifest, &Voter { incarnation: Incarnation(2), ..voter }, None));
     }

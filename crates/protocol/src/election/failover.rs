@@ -36,7 +36,8 @@ pub(crate) struct Failover {
 
 impl Failover {
     pub(crate) fn new(now: Millis) -> Self {
-        let (lock, peers) = (Lock::new(now), Peers::new(now));
+        let lock = Lock::new(now);
+        let peers = Peers::new(now);
         Self {
             lock,
             peers,

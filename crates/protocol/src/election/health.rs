@@ -173,7 +173,9 @@ impl HealthHandler<'_> {
         }
         self.deregister();
         if self.voters_elect {
-            (self.peers.suspicion, self.peers.ahead_since, *self.quorum_lost) = (None, None, None);
+            self.peers.suspicion = None;
+            self.peers.ahead_since = None;
+            *self.quorum_lost = None;
             return None;
         }
         // An Elector that is about to resign starts no election, because it could not finish it.
@@ -181,7 +183,8 @@ impl HealthHandler<'_> {
             return None;
         }
         let term = self.manifest.latest()?.term;
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
+        let now = self.now;
+        let silence = self.config.heartbeat_timeout();
         let ahead = self.peers.greatest_promise(now, silence).max(self.log.promised()) > term;
         self.peers.ahead_since = if ahead { self.peers.ahead_since.or(Some(now)) } else { None };
         let Some((why, certain, avoid)) = self.reason_to_depose() else {
@@ -201,7 +204,8 @@ impl HealthHandler<'_> {
     fn reason_to_depose(&self) -> Option<(&'static str, bool, bool)> {
         let manifest = self.manifest.latest()?;
         let primary = &manifest.primary;
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
+        let now = self.now;
+        let silence = self.config.heartbeat_timeout();
         let since = self.peers.elected_at.max(self.lock.since).max(self.peers.hears_since);
         let waited = now.saturating_sub(since);
         // The last Primary to shut down accepts no more writes, but may take long to drain its requests.
@@ -282,7 +286,8 @@ impl HealthHandler<'_> {
         for node in &queried {
             self.outbox.send(node, Message::HearsAsk { query, term });
         }
-        let (since, retry_at) = (self.now, self.now + HEARS_WAIT);
+        let since = self.now;
+        let retry_at = self.now + HEARS_WAIT;
         self.peers.suspicion =
             Some(Suspicion { term, since, retry_at, why, query, queried, responses: BTreeMap::new(), certain, avoid });
     }
@@ -323,7 +328,8 @@ impl HealthHandler<'_> {
         let spared = !suspicion.certain && hear >= rule.commit.unwrap_or(1) && reaches;
         // Everything is in the bucket and every remaining node is shutting down, so no Primary is needed.
         let over = manifest.voters.is_empty() && !self.any_node_stays();
-        let (why, avoid) = (suspicion.why, suspicion.avoid.then(|| manifest.primary.node_id.clone()));
+        let why = suspicion.why;
+        let avoid = suspicion.avoid.then(|| manifest.primary.node_id.clone());
         let responding = voters().count() + usize::from(mine);
         let answered: Vec<NodeId> = voters().map(|(n, _)| n.clone()).chain(mine.then(|| me.node_id.clone())).collect();
         if spared || over {
@@ -364,7 +370,8 @@ impl HealthHandler<'_> {
             return;
         }
         suspicion.retry_at = now + HEARS_WAIT;
-        let (query, term) = (suspicion.query, suspicion.term);
+        let query = suspicion.query;
+        let term = suspicion.term;
         for node in open {
             self.outbox.send(node, Message::HearsAsk { query, term });
         }

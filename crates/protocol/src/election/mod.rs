@@ -147,7 +147,8 @@ impl Election {
 
     /// Reports the outcome with its tally, and `why` if nobody was elected.
     pub(crate) fn report_end(&self, end: ElectionEnd, why: &'static str, outbox: &mut Outbox) {
-        let (promised, refused) = (self.promises.len(), self.refused.len());
+        let promised = self.promises.len();
+        let refused = self.refused.len();
         let responded = |n: &&NodeId| self.promises.contains_key(*n) || self.refused.contains(*n);
         let silent = self.requested.iter().filter(|n| !responded(n)).count();
         outbox.report(Report::ElectionOver { end, promised, refused, silent });
@@ -201,7 +202,8 @@ impl ElectionHandler<'_> {
         let Some(manifest) = self.manifest.latest().cloned() else { return };
         // R1: a term is never reused, even if the manifest was recreated beside an existing log.
         let mut least = manifest.term.next().max(self.log.promised()).max(self.manifest.logged_term.next());
-        let (elections, mutant) = (self.manifest.elections(), self.config.mutant);
+        let elections = self.manifest.elections();
+        let mutant = self.config.mutant;
         let greatest_promise = self.failover.peers.greatest_promise(self.now, self.config.heartbeat_timeout());
         least = rules::followable_term(least, greatest_promise, mutant);
         if recover.is_some() {
@@ -341,7 +343,8 @@ impl ElectionHandler<'_> {
                 }
                 if now >= election.retry_at {
                     election.retry_at = now + REQUEST_RETRY;
-                    let (id, term) = (election.id, election.term);
+                    let id = election.id;
+                    let term = election.term;
                     let open: Vec<NodeId> =
                         election.requested.iter().filter(|n| !election.promises.contains_key(*n)).cloned().collect();
                     for node in open {
@@ -541,7 +544,8 @@ impl Engine {
             }
             ManifestRead::Found(found) => {
                 // Another write won. Any retry starts from that manifest.
-                let (recover, term) = (election.recover.take(), election.manifest.term);
+                let recover = election.recover.take();
+                let term = election.manifest.term;
                 let went_on = found.manifest.term != term;
                 self.failover.end_election(ElectionEnd::Overtaken, "a concurrent manifest write won", &mut self.outbox);
                 self.observe_cluster(found);
@@ -568,7 +572,8 @@ impl Engine {
         if election.outcome_was_unknown {
             self.outbox.report(Report::LateSwap);
         }
-        let (term, primary) = (new.term, new.primary.clone());
+        let term = new.term;
+        let primary = new.primary.clone();
         self.outbox.report(Report::Elected { term, primary: primary.clone() });
         if let (Some(recovered), true) = (new.recovered, election.recover.is_some()) {
             self.outbox.report(Report::Recovered { term: recovered.term, index: recovered.index });
@@ -735,7 +740,8 @@ mod tests {
         engine.election_handler().start("a test", None, None);
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
         for (name, last, building) in promises {
-            let (process, end) = (process(name), Run { term: Term(1), last_index: LogIndex(last) });
+            let process = process(name);
+            let end = Run { term: Term(1), last_index: LogIndex(last) };
             let promised =
                 Message::Promised { election: id, term, process, end, stopping: false, store_age: Some(1), building };
             engine.election_handler().on_promise_message(NodeId::new(name).expect("valid"), promised, vec![]);

@@ -145,7 +145,8 @@ impl Engine {
         let trusts_disk = self.witness.unregistered && self.delegation().is_some();
         let Self { log, failover, follower, primary, outbox, lifecycle, witness, store, config, now, .. } = self;
         let Failover { promise_responses: responses, peers, poll, .. } = failover;
-        let (primary, now) = (primary.as_deref_mut(), *now);
+        let primary = primary.as_deref_mut();
+        let now = *now;
         PromiseHandler {
             log,
             responses,

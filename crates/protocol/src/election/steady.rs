@@ -45,7 +45,8 @@ impl Engine {
 
     fn is_all_well(&self) -> bool {
         let Some(manifest) = self.manifest.latest() else { return false };
-        let (peers, me) = (&self.failover.peers, &self.config.me.node_id);
+        let peers = &self.failover.peers;
+        let me = &self.config.me.node_id;
         let reports_well = |(report, at): &(NodeReport, Millis)| {
             let has_role = report.hears == Some(manifest.term) || report.leads == Some((manifest.term, true));
             let reaches_store = report.store_age.is_some_and(|age| age <= 2 * STORE_TIMEOUT);

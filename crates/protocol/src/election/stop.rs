@@ -129,9 +129,10 @@ impl Facts {
             (false, false) => Vote::Stranded,
         });
         let leads = self.primary.is_some() && !self.promised_later_term;
-        let (is_blocked, awaits_transfer) = match leads {
-            true => (self.uploads_failing, self.transferring || self.has_successor && !overdue),
-            false => (self.removal_blocked || overdue, false),
+        let (is_blocked, awaits_transfer) = if leads {
+            (self.uploads_failing, self.transferring || self.has_successor && !overdue)
+        } else {
+            (self.removal_blocked || overdue, false)
         };
         let cannot_leave = self.lacks_bucket || is_blocked;
         if may_keep_vote && !awaits_transfer && (cannot_leave || self.set_to_keep_vote && !self.is_learner) {
@@ -160,7 +161,8 @@ impl Engine {
             }
             return;
         }
-        let (phase, now) = (StopPhase::Leaving, self.now);
+        let phase = StopPhase::Leaving;
+        let now = self.now;
         let stop = Stop { phase, since: now, final_flush: None, repeat_at: now, next_try: now, bucket_check };
         self.lifecycle.stop = Some(stop);
         self.report_to_elector();
@@ -198,7 +200,8 @@ impl Engine {
 
     pub(crate) fn tick_stop(&mut self) {
         let Some(stop) = &mut self.lifecycle.stop else { return };
-        let (phase, waited) = (stop.phase, self.now.saturating_sub(stop.since));
+        let phase = stop.phase;
+        let waited = self.now.saturating_sub(stop.since);
         match phase {
             // Draining requests has its own time limit. Keep reading the manifest, as the whole cluster may stop
             // meanwhile.
@@ -230,7 +233,9 @@ impl Engine {
     }
 
     fn stop_facts(&self, waited: Millis) -> Facts {
-        let (now, primary, delegation) = (self.now, self.primary.as_deref(), self.delegation());
+        let now = self.now;
+        let primary = self.primary.as_deref();
+        let delegation = self.delegation();
         let too_few = self.failover.poll.too_few().zip(delegation).is_some_and(|(n, d)| n < d.rule().election);
         // Until a new Primary's first heartbeat, the age says nothing about it.
         let is_primary_out = self.serving_primary().is_some()
@@ -264,7 +269,8 @@ impl Engine {
         stop.repeat_at = self.now + REPEAT;
         // Use a manifest confirmed after the shutdown began, because a Primary that has since exited may have changed
         // it. R12: elections also need the log that a recovery kept, which may be on a non-voter.
-        let (is_confirmed, me) = (self.manifest.confirmed_after(stop.since), &self.config.me);
+        let is_confirmed = self.manifest.confirmed_after(stop.since);
+        let me = &self.config.me;
         let has_entries = self.log.end().last_index > LogIndex(0);
         let needed = match self.manifest.latest() {
             Some(manifest) => manifest.election_participants().any(|v| *v == me.voter()) || manifest.primary == *me,
@@ -298,7 +304,8 @@ impl Engine {
     fn empty_voters(&mut self) {
         let Some(stop) = &mut self.lifecycle.stop else { return };
         let Some(primary) = self.primary.as_mut().filter(|primary| primary.change.is_none()) else { return };
-        let (end, session) = (self.log.end().last_index, self.config.me.session);
+        let end = self.log.end().last_index;
+        let session = self.config.me.session;
         // The check comes before writes pause, because a repair appends to the log.
         if ![BucketCheck::Disabled, BucketCheck::Passed(primary.term)].contains(&stop.bucket_check) {
             let requested = BucketCheck::Requested(primary.term);
@@ -340,7 +347,9 @@ impl Engine {
     pub(crate) fn on_finish(&mut self) {
         let Some(stop) = &mut self.lifecycle.stop else { return };
         let StopPhase::Draining(vote) = stop.phase else { return };
-        (stop.phase, stop.since, stop.repeat_at) = (StopPhase::Finishing(vote), self.now, self.now);
+        stop.phase = StopPhase::Finishing(vote);
+        stop.since = self.now;
+        stop.repeat_at = self.now;
         if vote == Vote::GivenUp {
             self.mark_stopped();
         }
@@ -353,7 +362,8 @@ impl Engine {
         stop.phase = StopPhase::Marking;
         // Resign now: this node runs no more elections, and the write below may be slow.
         self.failover.resign(self.now, &self.config, &mut self.outbox);
-        let (node_id, incarnation) = (self.config.me.node_id.clone(), self.config.me.incarnation);
+        let node_id = self.config.me.node_id.clone();
+        let incarnation = self.config.me.incarnation;
         self.outbox.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });
     }
 
@@ -361,7 +371,8 @@ impl Engine {
         if result == StoreResult::Done {
             self.stopped(String::new());
         } else if let Some(stop) = &mut self.lifecycle.stop {
-            (stop.phase, stop.repeat_at) = (StopPhase::Finishing(Vote::GivenUp), self.now + REPEAT);
+            stop.phase = StopPhase::Finishing(Vote::GivenUp);
+            stop.repeat_at = self.now + REPEAT;
         }
     }
 

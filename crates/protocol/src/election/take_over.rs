@@ -65,7 +65,8 @@ impl SealHandler<'_> {
             return self.sealed();
         }
         // R2: a Primary that promised a later term creates no chunk. It waits to be replaced.
-        let (term, seq) = (self.primary.term, self.primary.seq.next());
+        let term = self.primary.term;
+        let seq = self.primary.seq.next();
         if self.primary.promised_later_term(self.log, self.config) {
             return self.retry_later(true);
         }
@@ -128,7 +129,9 @@ impl SealHandler<'_> {
     /// Starts uploading the log's tail once the seal is valid.
     fn sealed(&mut self) {
         let end = self.log.end().last_index;
-        let (term, after, last_index) = (self.primary.term, self.primary.seq, self.primary.uploaded);
+        let term = self.primary.term;
+        let after = self.primary.seq;
+        let last_index = self.primary.uploaded;
         self.primary.seal = Seal::Valid;
         match &mut self.primary.tracker {
             // R18: the voters commit this Primary's log, so the object log commits nothing new.
@@ -170,7 +173,8 @@ impl Engine {
     pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
         let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
         let rank = |end: Run| (end.term, end.last_index);
-        let (own, is_delegated) = (rank(self.log.end()), self.delegation().is_some());
+        let own = rank(self.log.end());
+        let is_delegated = self.delegation().is_some();
         let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && p.seal == Seal::Loading) else {
             return;
         };
@@ -245,7 +249,8 @@ impl Engine {
     /// Completes the takeover once the whole log is uploaded and earlier read leases have expired (R4, R9).
     pub(crate) fn advance_after_tail_upload(&mut self) {
         self.revoke_after_seal();
-        let (now, mutant) = (self.now, self.config.mutant);
+        let now = self.now;
+        let mutant = self.config.mutant;
         let Some(primary) = &mut self.primary else { return };
         let Phase::Tail { through } = primary.phase else { return };
         if !rules::is_tail_uploaded(primary.uploaded, through, mutant)
@@ -304,7 +309,8 @@ impl Engine {
     pub(crate) fn step_down(&mut self) {
         let Some(primary) = self.primary.take() else { return };
         self.outbox.abandon_take_over();
-        let (term, shown) = (primary.term, self.log.applied());
+        let term = primary.term;
+        let shown = self.log.applied();
         for stream in primary.streams.keys().chain(primary.waiting_hellos.keys()) {
             self.outbox.push(Command::CloseStream(*stream));
         }

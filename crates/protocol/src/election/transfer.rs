@@ -94,7 +94,8 @@ struct TransferHandler<'a> {
 impl TransferHandler<'_> {
     /// Returns true if the read lease was just given up, which a change must then record in the manifest.
     fn advance(&mut self) -> bool {
-        let (now, end) = (self.now, self.log.end().last_index);
+        let now = self.now;
+        let end = self.log.end().last_index;
         let promised_later_term = self.primary.promised_later_term(self.log, self.config);
         let transfer = &mut *self.transfer;
         let durable =
@@ -107,7 +108,8 @@ impl TransferHandler<'_> {
                 {
                     return false;
                 }
-                (transfer.paused, transfer.paused_at) = (true, now);
+                transfer.paused = true;
+                transfer.paused_at = now;
                 transfer.step = Step::Draining(now);
                 self.outbox.push(Command::Flush(end));
                 self.advance()
@@ -146,7 +148,9 @@ impl TransferHandler<'_> {
                 let asks_elector = !transfer.direct || is_repeat && !promised_later_term;
                 let elector = self.lock.elector().filter(|_| asks_elector).cloned();
                 for node in successor.into_iter().chain(elector) {
-                    let (term, to, reason) = (self.primary.term, Some(transfer.to.clone()), TransferReason::Planned);
+                    let term = self.primary.term;
+                    let to = Some(transfer.to.clone());
+                    let reason = TransferReason::Planned;
                     self.outbox.send(&node, Message::HandOver { term, to, reason });
                 }
                 false
@@ -186,7 +190,8 @@ impl Engine {
 
     pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, stopping: bool) {
         let Some(to) = self.primary.as_ref().and_then(|p| p.successor(to, self.now, &self.config)) else { return };
-        let (end, by_voters) = (self.log.end().last_index, self.has_delegated());
+        let end = self.log.end().last_index;
+        let by_voters = self.has_delegated();
         self.lifecycle.transfer = Some(Transfer {
             to,
             requested: false,
@@ -211,7 +216,8 @@ impl Engine {
             return self.advance_transfer();
         }
         // Timed out, so writes resume. If this node has promised a later term meanwhile, it is replaced anyway.
-        let (stopping, requested) = (transfer.stopping, transfer.requested);
+        let stopping = transfer.stopping;
+        let requested = transfer.requested;
         self.lifecycle.transfer = None;
         if let Some(primary) = &mut self.primary {
             primary.lease = ReadLease::new(self.config.settings.read_lease);
@@ -232,7 +238,8 @@ impl Engine {
         let has_log = primary.streams.values().any(|r| r.process.node_id == transfer.to && r.durable >= end);
         if transfer.by_voters && transfer.step != Step::Requested && primary.committed() >= end && has_log {
             transfer.step = Step::Requested;
-            let (to, me) = (transfer.to.clone(), self.config.me.node_id.clone());
+            let to = transfer.to.clone();
+            let me = self.config.me.node_id.clone();
             self.start_voter_election("the Primary is transferring leadership", Some(to), Some(me));
         }
     }
@@ -243,7 +250,9 @@ impl Engine {
         }
         let Self { lifecycle, primary, outbox, log, store, failover, steadiness, config, now, .. } = self;
         let (Some(transfer), Some(primary)) = (&mut lifecycle.transfer, primary) else { return };
-        let (lock, now, session) = (&failover.lock, *now, config.me.session);
+        let lock = &failover.lock;
+        let now = *now;
+        let session = config.me.session;
         let mut handler = TransferHandler { transfer, primary, outbox, log, store, lock, steadiness, config, now };
         if handler.advance()
             && let Some(mut handler) = self.change_handler()

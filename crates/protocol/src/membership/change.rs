@@ -159,7 +159,9 @@ impl ChangeHandler<'_> {
     /// Like [`begin`](Self::begin), and sets who elects.
     pub(super) fn begin_with(&mut self, elections: Elections, apply: impl FnOnce(&mut Manifest)) {
         let bound = self.primary.promised_later_term(self.log, self.config);
-        let (fresh, now, mutant) = (self.random.nonce(), self.now, self.config.mutant);
+        let fresh = self.random.nonce();
+        let now = self.now;
+        let mutant = self.config.mutant;
         // One at a time, and never after promising a later term (R2).
         if self.primary.change.is_some() || bound || !rules::may_change(self.primary, mutant) {
             return;
@@ -217,7 +219,9 @@ impl ChangeHandler<'_> {
 impl Engine {
     pub(crate) fn change_handler(&mut self) -> Option<ChangeHandler<'_>> {
         let Self { primary, manifest, random, outbox, log, witness, nodes, lifecycle, store, config, now, .. } = self;
-        let (primary, stamps, now) = (primary.as_mut()?, &witness.stamps, *now);
+        let primary = primary.as_mut()?;
+        let stamps = &witness.stamps;
+        let now = *now;
         Some(ChangeHandler { primary, manifest, random, outbox, log, stamps, nodes, lifecycle, store, config, now })
     }
 
@@ -248,7 +252,8 @@ impl Engine {
                 let found = state.manifest.clone();
                 // Another write won, so this swap can no longer succeed.
                 self.outbox.report(Report::ChangeLost);
-                let (term, same) = (found.term, self.primary.as_ref().is_some_and(|p| p.term == found.term));
+                let term = found.term;
+                let same = self.primary.as_ref().is_some_and(|p| p.term == found.term);
                 self.observe_cluster(state);
                 if let Some(primary) = self.primary.as_mut().filter(|p| p.term == term && same) {
                     primary.manifest = found.clone();

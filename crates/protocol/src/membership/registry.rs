@@ -36,7 +36,8 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(now: Millis, me: &ProcessId, address: &str, registered: Vec<RegisteredNode>) -> Self {
-        let (node_id, incarnation) = (me.node_id.clone(), me.incarnation);
+        let node_id = me.node_id.clone();
+        let incarnation = me.incarnation;
         let own = RegisteredNode { node_id, incarnation, stopped: false, address: address.to_string() };
         let mut nodes: BTreeMap<_, _> = registered.into_iter().map(|n| (n.node_id.clone(), n)).collect();
         nodes.insert(me.node_id.clone(), own);
@@ -145,7 +146,8 @@ impl Registry {
 
     /// Makes the next tick list the registrations.
     pub(crate) fn refresh_soon(&mut self, now: Millis) {
-        (self.next_refresh, self.urgent) = (now, true);
+        self.next_refresh = now;
+        self.urgent = true;
     }
 
     pub(crate) fn tick(&mut self, now: Millis, is_elector: bool, is_steady: bool, outbox: &mut Outbox) {
@@ -156,7 +158,8 @@ impl Registry {
         };
         let due = self.next_refresh + if is_steady && !self.urgent { delay } else { 0 };
         if now >= due && !outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
-            (self.next_refresh, self.urgent) = (now + interval, false);
+            self.next_refresh = now + interval;
+            self.urgent = false;
             outbox.store(Purpose::Nodes, StoreCall::ListNodes);
         }
     }
@@ -200,7 +203,8 @@ mod tests {
     fn a_steady_node_retries_a_failed_listing_soon() {
         let node_id = NodeId::new("a").expect("a name");
         let me = ProcessId { node_id: node_id.clone(), incarnation: Incarnation(1), session: Session(1) };
-        let (mut registry, mut outbox) = (Registry::new(0, &me, "a:2380", Vec::new()), Outbox::new(node_id));
+        let mut registry = Registry::new(0, &me, "a:2380", Vec::new());
+        let mut outbox = Outbox::new(node_id);
         let mut lists = |now, result| {
             registry.tick(now, false, true, &mut outbox);
             let Some(crate::step::Output::Command(Command::Store { call, what: StoreCall::ListNodes })) =

@@ -145,7 +145,9 @@ impl ChangeHandler<'_> {
         let spare: Vec<u64> = plan.iter().flat_map(|p| &p.members).map(|_| self.random.next() >> 1).collect();
         let cluster_id = self.config.cluster_id.clone();
         self.begin_with(elections, |m| {
-            (m.quorum, m.copies_min, m.read_lease) = (quorum, copies, read_lease);
+            m.quorum = quorum;
+            m.copies_min = copies;
+            m.read_lease = read_lease;
             m.released = m.released.filter(|_| !released);
             m.recovered = recovered.or(m.recovered);
             let Some(plan) = plan else { return };
@@ -181,7 +183,8 @@ impl ChangeHandler<'_> {
     fn plan(&self) -> Option<Plan> {
         let primary = &*self.primary;
         let manifest = &primary.manifest;
-        let (now, silence) = (self.now, self.config.heartbeat_timeout());
+        let now = self.now;
+        let silence = self.config.heartbeat_timeout();
         let quorum = primary.wanted.quorum.unwrap_or(manifest.quorum);
         let copies_min = primary.wanted.copies_min.unwrap_or(manifest.copies_min);
         let limit = self.voters_limit(quorum);
@@ -257,7 +260,8 @@ impl ChangeHandler<'_> {
         let streams = primary.streams.values().map(|r| &r.process.node_id);
         let members: Vec<NodeId> =
             streams.chain([&me.node_id]).filter(|node| !manifest.members.contains_key(*node)).cloned().collect();
-        let (mut old, mut new) = (manifest.voters.clone(), voters.clone());
+        let mut old = manifest.voters.clone();
+        let mut new = voters.clone();
         old.sort();
         new.sort();
         (old != new || !members.is_empty()).then_some(Plan { voters, members })
@@ -325,7 +329,8 @@ impl Engine {
             return self.outbox.report(Report::Declined(why.into()));
         };
         let wanted = &mut handler.primary.wanted;
-        (wanted.quorum, wanted.copies_min) = (quorum.or(wanted.quorum), copies_min.or(wanted.copies_min));
+        wanted.quorum = quorum.or(wanted.quorum);
+        wanted.copies_min = copies_min.or(wanted.copies_min);
         handler.plan_now();
     }
 

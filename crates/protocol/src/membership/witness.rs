@@ -140,7 +140,8 @@ impl Witness {
         if is_mutant!(mutant, UnregisteredCounts) {
             return;
         }
-        (self.unregistered, self.boot) = (true, boot);
+        self.unregistered = true;
+        self.boot = boot;
     }
 
     /// Whether this process may send receipts and read confirmations for `term`.
@@ -153,7 +154,8 @@ impl Witness {
     /// The Primary's welcome has shown that this database still holds everything that it acknowledged in this term.
     pub(crate) fn request_stamp(&self, follower: &Follower, config: &Config, outbox: &mut Outbox) {
         if let Some(stream) = follower.stream.as_ref().filter(|s| s.welcomed && !self.counts_in(s.term)) {
-            let (process, boot) = (config.me.clone(), self.boot);
+            let process = config.me.clone();
+            let boot = self.boot;
             outbox.send(&stream.primary.node_id, WitnessMessage::Request { process, boot });
         }
     }
@@ -194,7 +196,8 @@ impl Witness {
     }
 
     fn send_stored(&self, primary: &NodeId, stamp: Stamp, config: &Config, outbox: &mut Outbox) {
-        let (witness, registered) = (config.me.clone(), !self.unregistered);
+        let witness = config.me.clone();
+        let registered = !self.unregistered;
         outbox.send(primary, WitnessMessage::Stored { stamp, witness, registered });
     }
 }
@@ -271,7 +274,8 @@ impl Primary {
             None if follows && self.rules_of(&voter).next().is_some() => {
                 self.stamped.last_number += 1;
                 let stamp = Stamp { voter, term: self.term, number: self.stamped.last_number };
-                let (session, witnesses) = (process.session, BTreeSet::new());
+                let session = process.session;
+                let witnesses = BTreeSet::new();
                 let stamped = StampedProcess { stamp, session, stored: false, witnesses, counted: false };
                 self.stamped.processes.insert(process.node_id.clone(), stamped);
                 self.request_witnesses(stamps, config, outbox);
@@ -290,7 +294,9 @@ impl Primary {
             let missing = voters.filter(|voter| stamped.stored && !stamped.witnesses.contains(voter));
             let nodes: BTreeSet<_> = missing.chain([&stamped.stamp.voter]).map(|voter| &voter.node_id).collect();
             for node in nodes {
-                let (stamp, session, known) = (stamped.stamp.clone(), stamped.session, stamps.to_vec());
+                let stamp = stamped.stamp.clone();
+                let session = stamped.session;
+                let known = stamps.to_vec();
                 outbox.send(node, WitnessMessage::Store { stamp, session, known });
             }
         }

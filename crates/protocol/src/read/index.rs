@@ -183,7 +183,8 @@ impl ReplicaReads {
             }
         };
         self.pending = Some(pending);
-        let (id, session) = (pending.id, config.me.session);
+        let id = pending.id;
+        let session = config.me.session;
         match confirms {
             Some(term) => outbox.send(&primary.node_id, PeerMessage::ConfirmingRead { id, session, term }),
             None => outbox.send(&primary.node_id, Message::ReadIndexAsk { id, session }),
@@ -234,7 +235,8 @@ pub(crate) struct ReadHandler<'a> {
 impl ReadHandler<'_> {
     fn begin(&mut self) -> ReadStart {
         let ready = rules::serves_own_reads(self.primary.phase, self.config.mutant);
-        let (confirmation, bound) = (self.confirmation_needed(), self.promised_later_term());
+        let confirmation = self.confirmation_needed();
+        let bound = self.promised_later_term();
         if ready && rules::confirms_alone(confirmation, self.primary.change.is_some(), bound, self.config.mutant) {
             return ReadStart::Now(ReadTicket::Own(self.primary.term));
         }
@@ -280,7 +282,8 @@ impl ReadHandler<'_> {
 
     fn send_round(&mut self) {
         self.primary.last_round += 1;
-        let (term, number) = (self.primary.term, self.primary.last_round);
+        let term = self.primary.term;
+        let number = self.primary.last_round;
         // The Primary confirms itself: it would send no round if it had promised a later term.
         let confirmed = BTreeSet::from([self.config.me.voter()]);
         self.primary.round = Some(Round { number, covers: self.reads.last, sent: self.now, confirmed });
@@ -293,7 +296,8 @@ impl ReadHandler<'_> {
     /// Resends the round, as messages may be lost. It keeps its number while reads wait for it, or voters slower than
     /// the retry interval could never confirm one.
     fn repeat_round(&mut self) {
-        let (term, confirmed) = (self.primary.term, self.primary.confirmed);
+        let term = self.primary.term;
+        let confirmed = self.primary.confirmed;
         let Some(round) = self.primary.round.as_mut().filter(|round| round.covers > confirmed) else {
             return self.send_round();
         };
@@ -354,7 +358,9 @@ impl ReadHandler<'_> {
 
     /// Confirms leadership by a manifest read that starts after the waiting reads arrived (R9 ii).
     fn confirm_by_manifest(&mut self) {
-        let (now, covers, term) = (self.now, self.reads.last, self.primary.term);
+        let now = self.now;
+        let covers = self.reads.last;
+        let term = self.primary.term;
         if !self.manifest_can_confirm() {
             return;
         }
@@ -372,7 +378,8 @@ impl ReadHandler<'_> {
         sent: Millis,
         found: Option<&Manifest>,
     ) {
-        let (me, mutant) = (self.config.me.session, self.config.mutant);
+        let me = self.config.me.session;
+        let mutant = self.config.mutant;
         if self.primary.term != term {
             return;
         }
@@ -429,7 +436,8 @@ impl ReadHandler<'_> {
         let is_quorum = confirms.is_some_and(|term| self.primary.is_confirmed_with(&me, session, term, self.config));
         if ready && (own || leased || is_quorum) {
             self.primary.lease_renewed_for_use |= leased;
-            let (term, index) = (self.primary.term, self.primary.committed());
+            let term = self.primary.term;
+            let index = self.primary.committed();
             return self.outbox.send(&from, Message::ReadIndex { id, term, index });
         }
         // A retried request keeps its place.

@@ -159,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_round_during_a_joint_change_needs_both_quorums() {
-        let (old, new) = (manifest(&["a", "b", "c"], -1), manifest(&["a", "d"], -1));
+        let old = manifest(&["a", "b", "c"], -1);
+        let new = manifest(&["a", "d"], -1);
         let confirms = |tracker: &CommitTracker, names: &[&str]| {
             round_confirms(tracker, &names.iter().map(|name| process(name).voter()).collect(), None)
         };

@@ -181,7 +181,9 @@ impl CommitTracker {
             // Fast path for the usual cluster, as this runs for every receipt: the median of three.
             let at =
                 |i: usize| voter_config.voters.get(i).and_then(|v| self.durable.get(v)).copied().unwrap_or_default();
-            let (a, b, c) = (at(0), at(1), at(2));
+            let a = at(0);
+            let b = at(1);
+            let c = at(2);
             return Some(a.max(b).min(a.min(b).max(c)));
         }
         let mut indexes: Vec<LogIndex> =
@@ -286,7 +288,9 @@ mod tests {
 
     #[test]
     fn majority_counts_each_named_incarnation_once() {
-        let (a, b, c) = (voter("a", 1), voter("b", 1), voter("c", 1));
+        let a = voter("a", 1);
+        let b = voter("b", 1);
+        let c = voter("c", 1);
         let voters = vec![a.clone(), b.clone(), c.clone()];
         let mut t = CommitTracker::new(Term(2), QuorumRule::new(3, -1, 2), voters, LogIndex(10));
         assert_eq!(t.record_durable(&a, LogIndex(12)), None);
@@ -300,7 +304,10 @@ mod tests {
 
     #[test]
     fn a_joint_change_needs_both_rules() {
-        let (a, b, c, d) = (voter("a", 1), voter("b", 1), voter("c", 1), voter("d", 1));
+        let a = voter("a", 1);
+        let b = voter("b", 1);
+        let c = voter("c", 1);
+        let d = voter("d", 1);
         let old = vec![a.clone(), b.clone(), c.clone()];
         let mut t = CommitTracker::new(Term(2), QuorumRule::new(3, -1, 2), old, LogIndex(10));
         let new = VoterConfig { rule: QuorumRule::new(2, -1, 2), voters: vec![a.clone(), d.clone()] };
@@ -335,7 +342,8 @@ mod tests {
 
     #[test]
     fn counting_copies_does_not_commit_entries_of_earlier_terms() {
-        let (a, b) = (voter("a", 1), voter("b", 1));
+        let a = voter("a", 1);
+        let b = voter("b", 1);
         let mut t = CommitTracker::new(Term(2), QuorumRule::new(2, -1, 2), vec![a.clone(), b.clone()], LogIndex(10));
         assert_eq!(t.record_durable(&a, LogIndex(9)), None);
         assert_eq!(t.record_durable(&b, LogIndex(9)), None);

@@ -212,7 +212,8 @@ impl FollowerHandler<'_> {
 impl Engine {
     pub(crate) fn follower_handler(&mut self) -> FollowerHandler<'_> {
         let Self { follower, outbox, log, lifecycle, store, watches, primary, config, now, .. } = self;
-        let (is_primary, now) = (primary.is_some(), *now);
+        let is_primary = primary.is_some();
+        let now = *now;
         FollowerHandler { follower, outbox, log, lifecycle, store, watches, is_primary, config, now }
     }
 
@@ -279,7 +280,8 @@ impl Engine {
         if !ours || !self.promise_handler().accepts(welcome.term) {
             return self.follower.close_stream(self.now + RETRY, &mut self.outbox);
         }
-        (self.follower.backoff, self.follower.loaded) = (0, false);
+        self.follower.backoff = 0;
+        self.follower.loaded = false;
         self.witness.trusted_in = Term(0);
         match self.log_handler().reconcile(&welcome) {
             Ok(()) => {}

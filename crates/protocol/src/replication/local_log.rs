@@ -292,7 +292,8 @@ mod tests {
             &[&[], &[(1, 3)], &[(1, 5)], &[(1, 2), (2, 4)], &[(1, 2), (3, 6)], &[(2, 3)], &[(1, 1), (2, 3), (3, 6)]];
         for own in lists {
             for theirs in lists {
-                let (a, b) = (expand(own), expand(theirs));
+                let a = expand(own);
+                let b = expand(theirs);
                 let same = a.iter().zip(&b).take_while(|(x, y)| x == y).count() as u64;
                 let runs: Vec<Run> = theirs.iter().map(|&(t, i)| run(t, i)).collect();
                 let merged = log(own).merge(run(0, 0), &runs).expect("from the start");

@@ -212,7 +212,8 @@ impl LogHandler<'_> {
         if held > self.follower.receipted && kept && self.witness.counts_in(stream.term) {
             let receipt = Receipt { term: stream.term, incarnation: self.config.me.incarnation, held };
             self.follower.receipted = held;
-            let (stream, frame) = (stream.id, ToPrimary::Receipt(receipt));
+            let stream = stream.id;
+            let frame = ToPrimary::Receipt(receipt);
             self.outbox.push(Command::ToPrimary { stream, frame });
         }
     }
@@ -221,7 +222,8 @@ impl LogHandler<'_> {
 impl Engine {
     pub(crate) fn log_handler(&mut self) -> LogHandler<'_> {
         let Self { log, follower, reads, manifest, outbox, primary, witness, watches, config, now, .. } = self;
-        let (primary, now) = (primary.as_deref(), *now);
+        let primary = primary.as_deref();
+        let now = *now;
         LogHandler { log, follower, reads, manifest, outbox, primary, witness, watches, config, now }
     }
 }

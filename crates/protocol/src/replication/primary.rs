@@ -213,16 +213,19 @@ impl Primary {
     fn begin_commits(&mut self, end: LogIndex, config: &Config) {
         let voters = VoterConfig::of(&self.manifest, config);
         self.tracker = Some(CommitTracker::after_takeover(self.term, voters, end, self.uploaded, config.mutant));
-        (self.caught_up_index, self.next_caught_up_index) = (end, end);
+        self.caught_up_index = end;
+        self.next_caught_up_index = end;
     }
 
     /// R17: starts with a log that ends at `inherited`, of which only `applied` is known to be committed.
     pub(crate) fn begin_with_no_op(&mut self, inherited: LogIndex, applied: LogIndex, config: &Config) {
-        (self.phase, self.seal) = (Phase::Committing, Seal::Announcing { failed_at: None });
+        self.phase = Phase::Committing;
+        self.seal = Seal::Announcing { failed_at: None };
         let first_of_term = first_counted(inherited, config.mutant);
         let voters = VoterConfig::of(&self.manifest, config);
         self.tracker = Some(CommitTracker::inheriting(self.term, voters, first_of_term, applied));
-        (self.caught_up_index, self.next_caught_up_index) = (inherited, inherited);
+        self.caught_up_index = inherited;
+        self.next_caught_up_index = inherited;
     }
 
     /// Whether a write has waited for its commit for `timeout`.
@@ -416,7 +419,8 @@ impl CommitHandler<'_> {
         if self.primary.phase == Phase::Committing {
             return self.lead_after_no_op();
         }
-        let (now, end) = (self.now, self.log.end().last_index);
+        let now = self.now;
+        let end = self.log.end().last_index;
         if self.primary.oldest_uncommitted.is_some_and(|(_, index)| index <= committed) {
             self.primary.oldest_uncommitted = (end > committed).then_some((now, end));
         }

@@ -216,7 +216,8 @@ mod tests {
         let mut compared = 0;
         for a in &lists {
             for b in &lists {
-                let (own, object) = (expand(a), expand(b));
+                let own = expand(a);
+                let object = expand(b);
                 let same = own.iter().zip(&object).take_while(|(x, y)| x == y).count();
                 if own.iter().zip(&object).skip(same).any(|(x, y)| x == y) {
                     continue;

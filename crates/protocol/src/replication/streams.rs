@@ -92,8 +92,10 @@ impl Primary {
         let Some(replica) = self.streams.get_mut(&stream) else { return };
         replica.last_heard = now;
         replica.stopping |= alive.stopping;
-        (replica.watch_lowest, replica.watch_floor) = (alive.watch_lowest, alive.watch_floor);
-        (replica.no_snapshots, replica.building) = (alive.no_snapshots, alive.building);
+        replica.watch_lowest = alive.watch_lowest;
+        replica.watch_floor = alive.watch_floor;
+        replica.no_snapshots = alive.no_snapshots;
+        replica.building = alive.building;
         self.voter_heard.insert(replica.process.voter(), now);
         self.advance_floor(now, config, outbox);
     }
@@ -235,7 +237,9 @@ impl HandshakeHandler<'_> {
 impl Engine {
     pub(crate) fn handshake_handler(&mut self) -> Option<HandshakeHandler<'_>> {
         let Self { primary, outbox, log, store, witness, config, now, .. } = self;
-        let (primary, stamps, now) = (primary.as_mut()?, &witness.stamps, *now);
+        let primary = primary.as_mut()?;
+        let stamps = &witness.stamps;
+        let now = *now;
         Some(HandshakeHandler { primary, outbox, log, store, stamps, config, now })
     }
 
@@ -262,7 +266,8 @@ impl Engine {
     }
 
     pub(crate) fn on_receipt(&mut self, stream: StreamId, receipt: Receipt) {
-        let (end, now) = (self.log.end().last_index, self.now);
+        let end = self.log.end().last_index;
+        let now = self.now;
         if self.primary.as_mut().is_some_and(|primary| primary.record_receipt(stream, receipt, end, now)) {
             self.count_receipts(stream);
         }

@@ -45,7 +45,8 @@ impl WatchFloor {
     fn on_floor_set(&mut self, floor: Revision, lowest: Option<Revision>) {
         // Responses can be reordered, and one for an earlier floor misses watches that started before the later floor.
         if self.floor <= Some(floor) {
-            (self.floor, self.lowest) = (Some(floor), lowest);
+            self.floor = Some(floor);
+            self.lowest = lowest;
         }
     }
 }

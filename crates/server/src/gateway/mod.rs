@@ -62,7 +62,8 @@ pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Conte
         }
     };
     let mut response = Response::new(content);
-    (*response.status_mut(), *response.headers_mut()) = (code, cors);
+    *response.status_mut() = code;
+    *response.headers_mut() = cors;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
@@ -104,7 +105,8 @@ fn call(
     transcoder: Transcoder,
 ) -> BoxStream<'static, Result<Bytes, Status>> {
     let Exchange { head, body, mut disconnected, shared } = exchange;
-    let (headers, started) = (grpc_headers(head.headers), Instant::now());
+    let headers = grpc_headers(head.headers);
+    let started = Instant::now();
     let budget = site.service.node().response_budget().clone();
     let ended = Arc::new(AtomicBool::new(false));
     let values_max = site.service.node().config().txn_ops_max.saturating_mul(VALUES_PER_TXN_OP);
@@ -153,7 +155,8 @@ fn call(
     };
     let messages = sent.map_ok(|framed| stream::iter(unframe(framed).map(Ok))).try_flatten();
     let json = messages.and_then(move |encoded| {
-        let (transcoder, budget) = (transcoder.clone(), budget.clone());
+        let transcoder = transcoder.clone();
+        let budget = budget.clone();
         async move { transcoder.response(encoded, rpc.flow() != Flow::Unary, &budget).await }
     });
     let driver = run.into_stream().filter_map(|()| std::future::ready(None));

@@ -6,8 +6,10 @@ use std::borrow::Cow;
 
 /// Writes whole numbers like `1.0` and `1e18` as integers, before a parser rounds them to 53 bits.
 pub(super) fn exact_numbers(json: &[u8]) -> Cow<'_, [u8]> {
-    let (mut rewritten, mut copied) = (vec![], 0);
-    let (mut at, mut in_string) = (0, false);
+    let mut rewritten = vec![];
+    let mut copied = 0;
+    let mut at = 0;
+    let mut in_string = false;
     while let Some(&byte) = json.get(at) {
         let mut length = 1;
         match byte {
@@ -46,11 +48,13 @@ pub(super) fn plain_strings(message: &MessageDescriptor, json: &mut Value) -> bo
             match (field.kind(), item) {
                 (Kind::Message(inner), item) => changed |= plain_strings(&inner, item),
                 (Kind::Bytes, Value::String(text)) if text.contains(['\n', '\r']) => {
-                    (*text, changed) = (text.replace(['\n', '\r'], ""), true);
+                    *text = text.replace(['\n', '\r'], "");
+                    changed = true;
                 }
                 (Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64, Value::String(text)) => {
                     if let Some(integer) = integer(text).filter(|_| text.contains(['.', 'e', 'E'])) {
-                        (*text, changed) = (integer.to_string(), true);
+                        *text = integer.to_string();
+                        changed = true;
                     }
                 }
                 _ => {}

@@ -92,7 +92,8 @@ mod tests {
     use super::*;
 
     fn split(input: &[u8], piece: usize) -> Result<Vec<Bytes>, Status> {
-        let (mut splitter, mut objects) = (Splitter::new(1_000, 200), vec![]);
+        let mut splitter = Splitter::new(1_000, 200);
+        let mut objects = vec![];
         for data in input.chunks(piece) {
             splitter.push(data);
             while let Some(object) = splitter.next()? {

@@ -71,9 +71,10 @@ impl JsonRequests {
                 return Poll::Ready(self.transcoder.request(&json).map(Some));
             }
             if self.ended.load(Ordering::Relaxed) {
-                return Poll::Ready(match self.splitter.is_inside() {
-                    true => Err(Status::new(Code::InvalidArgument, "netsy: the request ends inside a JSON object")),
-                    false => Ok(std::mem::take(&mut self.needs_request).then(Bytes::new)),
+                return Poll::Ready(if self.splitter.is_inside() {
+                    Err(Status::new(Code::InvalidArgument, "netsy: the request ends inside a JSON object"))
+                } else {
+                    Ok(std::mem::take(&mut self.needs_request).then(Bytes::new))
                 });
             }
             let Poll::Ready(next) = self.body.poll_next_unpin(cx) else { return self.held.poll_evicted(cx).map(Err) };

@@ -77,7 +77,8 @@ impl Gunzip {
                 return Ok(Some(std::mem::take(&mut self.out).into_boxed_slice().into()));
             }
             self.read_header()?;
-            (self.in_member, self.any_member) = (true, true);
+            self.in_member = true;
+            self.any_member = true;
             return Ok(None);
         }
         let from = self.out.len();
@@ -191,7 +192,8 @@ mod tests {
     fn unzip_to(bytes: impl Into<Bytes>, max: usize) -> Result<Bytes, Status> {
         let mut gunzip = Gunzip::new(bytes.into(), max);
         loop {
-            let (left, out) = (gunzip.input.len(), gunzip.out.len());
+            let left = gunzip.input.len();
+            let out = gunzip.out.len();
             let was_in_member = gunzip.in_member;
             let step = gunzip.step();
             if was_in_member {

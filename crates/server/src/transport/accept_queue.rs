@@ -86,7 +86,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let _clients = [(); 3].map(|()| std::net::TcpStream::connect(addr).unwrap());
-        let (listener, mut seen) = (Listener::from(listener), 0);
+        let listener = Listener::from(listener);
+        let mut seen = 0;
         let waited = take_queued(|| {
             let connection = listener.accept_queued()?;
             seen += 1;

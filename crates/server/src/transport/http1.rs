@@ -43,7 +43,8 @@ where
     let got_request = Arc::new(AtomicBool::new(false));
     let got_request_flag = got_request.clone();
     let shared = ConnShared::new(client, drain.clone(), routes.request_budget(), routes.response_budget());
-    let (peeked, connection_shared) = (wire.clone(), shared.clone());
+    let peeked = wire.clone();
+    let connection_shared = shared.clone();
     let blocked = Arc::new(AtomicBool::new(false));
     let wire = Watched { wire, blocked: blocked.clone() };
     let service = service_fn(move |request: Request<Incoming>| {

@@ -97,12 +97,14 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         mut drain: watch::Receiver<bool>,
         drain_timeout: Duration,
     ) {
-        let (this, listeners): (_, Listeners) = (Arc::new(self), listeners.into());
+        let this = Arc::new(self);
+        let listeners: Listeners = listeners.into();
         // Close the listening socket before notifying the connections, so that a client that reconnects immediately
         // after a GOAWAY is refused immediately.
         let (leave, leaving) = watch::channel(false);
         let mut tasks = JoinSet::new();
-        let (newcomers, full) = (PendingHandshakes::default(), LogRateLimit::default());
+        let newcomers = PendingHandshakes::default();
+        let full = LogRateLimit::default();
         let admission = Admission { newcomers, full, leaving };
         {
             let accept_failures = LogRateLimit::default();
@@ -204,7 +206,8 @@ impl<R: Routes, A: Handshake> Listening<R, A> {
         newcomer: PendingHandshake,
         drain: watch::Receiver<bool>,
     ) {
-        let (_open, peer) = (self.connections.open(), connection.remote);
+        let _open = self.connections.open();
+        let peer = connection.remote;
         if let Err(error) = self.serve(connection, &newcomer, drain).await {
             debug!(addr = %peer, %error, "connection ended");
         }

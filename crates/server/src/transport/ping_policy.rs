@@ -47,7 +47,8 @@ mod tests {
     #[test]
     fn infrequent_pings_are_allowed() {
         for interval in [WITH_CALLS, Duration::from_millis(500)] {
-            let (mut policy, mut now) = (PingPolicy::new(interval), Instant::now());
+            let mut policy = PingPolicy::new(interval);
+            let mut now = Instant::now();
             for _ in 0..100 {
                 now += interval;
                 assert!(!policy.observe(1, now, true, false));

@@ -186,8 +186,11 @@ mod tests {
     #[test]
     fn a_connection_may_fill_the_budget_until_another_needs_it() {
         let budget = RequestBudget::new(BYTES_MAX);
-        let (greedy, other) = (budget.connect(), budget.connect());
-        let (mut old, mut new, mut small) = (Claim::default(), Claim::default(), Claim::default());
+        let greedy = budget.connect();
+        let other = budget.connect();
+        let mut old = Claim::default();
+        let mut new = Claim::default();
+        let mut small = Claim::default();
         assert!(budget.add(greedy, &mut old, 30) && budget.add(greedy, &mut new, 70));
         assert!(!budget.add(greedy, &mut new, 1));
         assert!(budget.add(other, &mut small, 20));

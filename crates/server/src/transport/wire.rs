@@ -91,7 +91,8 @@ impl<S> Wire<S> {
     /// Resets the write allowance, at the start of each poll of the connection's task.
     pub(crate) fn begin_turn(&self) {
         let mut inner = self.0.lock();
-        (inner.turn, inner.is_drained) = (TURN_BYTES, false);
+        inner.turn = TURN_BYTES;
+        inner.is_drained = false;
     }
 
     /// Must be called if the task is polled again within a turn, because the socket may have woken it.

@@ -12,7 +12,8 @@ pub(super) fn add(node: &Node, page: &mut Page) {
 }
 
 fn server(node: &Node, page: &mut Page) {
-    let (etcd, expired) = (&node.metrics().etcd, &node.metrics().leases_expired);
+    let etcd = &node.metrics().etcd;
+    let expired = &node.metrics().leases_expired;
     page.head(MetricType::GAUGE, "etcd_server_id", "This node's member ID.");
     page.sample(&[("server_id", &format!("{:x}", node.identity().member_id()))], 1);
     for (name, help, count) in [

@@ -34,7 +34,8 @@ impl Page {
         for family in &self.0 {
             if family.get_metric().is_empty() {
                 // The encoder refuses these, but every node lists every metric, whatever its role.
-                let (name, kind) = (family.name(), format!("{:?}", family.get_field_type()).to_lowercase());
+                let name = family.name();
+                let kind = format!("{:?}", family.get_field_type()).to_lowercase();
                 writeln!(out, "# HELP {name} {}\n# TYPE {name} {kind}", family.help())?;
             } else {
                 TextEncoder::new().encode(std::slice::from_ref(family), &mut out)?;
@@ -54,7 +55,9 @@ impl Page {
 
     /// Adds a series to a counter or a gauge. The encoder reads the value that matches the family's type.
     pub(super) fn sample(&mut self, labels: Labels<'_>, value: impl Number) {
-        let (value, mut counter, mut gauge) = (value.value(), Counter::default(), Gauge::default());
+        let value = value.value();
+        let mut counter = Counter::default();
+        let mut gauge = Gauge::default();
         counter.set_value(value);
         gauge.set_value(value);
         let mut metric = Metric::from_gauge(gauge);

@@ -50,9 +50,10 @@ mod tests {
             let response = if_accepted(&request, Response::new(text.clone().into()));
             assert_eq!(response.headers().contains_key(CONTENT_ENCODING), compressed, "{accepted:?}");
             let mut body = String::new();
-            match compressed {
-                true => flate2::read::GzDecoder::new(&response.body()[..]).read_to_string(&mut body).unwrap(),
-                false => (&response.body()[..]).read_to_string(&mut body).unwrap(),
+            if compressed {
+                flate2::read::GzDecoder::new(&response.body()[..]).read_to_string(&mut body).unwrap()
+            } else {
+                (&response.body()[..]).read_to_string(&mut body).unwrap()
             };
             assert_eq!(body, text);
         }

@@ -22,7 +22,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     let mut page = Page(service.metrics().registry().gather());
-    let (metrics, stats) = (service.node().metrics(), service.node().stats());
+    let metrics = service.node().metrics();
+    let stats = service.node().stats();
     node(service, &mut page);
     states(service, &stats, &mut page);
     storage(metrics, &mut page);
@@ -187,7 +188,8 @@ fn storage(metrics: &Metrics, page: &mut Page) {
     page.count("netsy_rows_compacted_total", "Rows deleted by compaction.", &metrics.rows_compacted);
     let backlog = metrics.compaction_backlog_bytes.load(Ordering::Relaxed);
     page.gauge("netsy_compaction_backlog_bytes", "Bytes of compacted rows that are not deleted yet.", backlog);
-    let (snapshots, compactions) = (&metrics.snapshot_times, &metrics.compactions);
+    let snapshots = &metrics.snapshot_times;
+    let compactions = &metrics.compactions;
     for (name, help, work) in [
         ("netsy_snapshot_creation_duration_seconds", "Time to write a snapshot and read it back.", snapshots),
         ("netsy_compaction_duration_seconds", "Time to delete compacted rows.", compactions),
@@ -399,7 +401,8 @@ const ELECTION_ENDS: [(ElectionEnd, &str); 4] = [
 ];
 
 fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
-    let (elections, elector) = (&metrics.elections, stats.elector);
+    let elections = &metrics.elections;
+    let elector = stats.elector;
     // A successor runs the election of a leadership transfer without being the Elector.
     let elects = elector.is_some() || ELECTION_ENDS.iter().any(|(end, _)| elections.ended(*end).count() > 0);
     let ends = || ELECTION_ENDS.into_iter().filter(move |_| elects);
@@ -439,7 +442,9 @@ fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
 fn object_storage(store: &StoreMetrics, page: &mut Page) {
     type Of = fn(&KindCounts) -> &CallCounts;
     let kinds = || ObjectKind::ALL.into_iter().map(move |kind| (kind.label(), store.of(kind)));
-    let (writes, reads, deletes): (Of, Of, Of) = (|of| &of.writes, |of| &of.reads, |of| &of.deletes);
+    let writes: Of = |of| &of.writes;
+    let reads: Of = |of| &of.reads;
+    let deletes: Of = |of| &of.deletes;
     for (name, help, calls, ends) in [
         ("netsy_object_storage_writes_total", "Object writes.", writes, CallOutcome::OF_WRITES),
         ("netsy_object_storage_reads_total", "Object reads and lists.", reads, CallOutcome::OF_READS),

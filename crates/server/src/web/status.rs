@@ -53,7 +53,8 @@ fn to_json(service: &Service, overview: &Overview, verdict: Restorability, healt
     let mut archive = service.node().archive_status();
     archive.verdict = verdict;
     let nodes = cluster.nodes.iter().zip(&overview.progress);
-    let (migration, electorate) = (service.migration_view(), service.node().electorate());
+    let migration = service.migration_view();
+    let electorate = service.node().electorate();
     let cannot_follow = Vec::from_iter(text(&migration.problem).map(|why| format!("cannot follow etcd: {why}")));
     let tolerance = service.node().tolerance(overview, health);
     let own =
@@ -120,7 +121,8 @@ fn trouble(status: &NodeStatus, overview: &Overview) -> Vec<String> {
     }
     found.extend(status.alarms.iter().map(|(member, kind)| {
         let node = cluster.nodes.iter().find(|node| node.member_id == *member);
-        let (alarm, node) = (alarm_name(*kind), node.map_or("a removed node", |node| node.node_id.as_str()));
+        let alarm = alarm_name(*kind);
+        let node = node.map_or("a removed node", |node| node.node_id.as_str());
         let then = match kind {
             AlarmKind::NoSpace => "writes that add data are rejected: free space or raise the quota, then disarm it",
             AlarmKind::Corrupt => "writes are rejected until it is disarmed",

@@ -104,8 +104,8 @@ mod tests {
     fn cluster_changes_need_an_operator_or_node_certificate() {
         let who = |text: &str| Some(text.parse::<Certificate>().expect("an identity"));
         let may = |rpc, who: &Option<Certificate>| permit(rpc, who.as_ref(), false).is_ok();
-        let (client, others) =
-            (who("netsy://c/client/app"), [None, who("netsy://c/operator/alice"), who("netsy://c/peer/n1")]);
+        let client = who("netsy://c/client/app");
+        let others = [None, who("netsy://c/operator/alice"), who("netsy://c/peer/n1")];
         for &rpc in Rpc::ALL {
             assert!(others.iter().all(|who| may(rpc, who)), "{rpc:?}");
             let reads = matches!(

@@ -89,8 +89,10 @@ mod tests {
         assert_eq!(verify(&token(u32::MAX.into()), &public), None);
         assert_eq!(verify(&token(0), &key(2).1), None);
 
-        let (valid, other) = (token(0), token(1));
-        let (valid, other): (Vec<_>, Vec<_>) = (valid.split('.').collect(), other.split('.').collect());
+        let valid = token(0);
+        let other = token(1);
+        let valid: Vec<_> = valid.split('.').collect();
+        let other: Vec<_> = other.split('.').collect();
         assert_eq!(verify(&[valid[0], other[1], valid[2]].join("."), &public), None);
         let message = format!("{}.{}", BASE64.encode(r#"{"alg":"ES256"}"#), valid[1]);
         let signature: Signature = private.sign(message.as_bytes());

@@ -58,7 +58,10 @@ impl Jwt {
 
     /// Parses `pub-key=FILE,priv-key=FILE,sign-method=NAME,ttl=DURATION` and reads the files.
     pub(super) fn load(options: &str) -> Result<Self, String> {
-        let (mut public, mut private, mut method, mut ttl) = (None, None, "", Duration::from_secs(300));
+        let mut public = None;
+        let mut private = None;
+        let mut method = "";
+        let mut ttl = Duration::from_secs(300);
         for option in options.split(',').filter(|option| !option.is_empty()) {
             let read = |path| std::fs::read(path).map(Some).map_err(|error| format!("{option}: {error}"));
             match option.split_once('=') {
@@ -123,7 +126,9 @@ impl Jwt {
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
         validation.leeway = 0;
-        (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, true);
+        validation.validate_exp = false;
+        validation.validate_aud = false;
+        validation.validate_nbf = true;
         jsonwebtoken::decode(token, public, &validation).ok().map(|data| data.claims)
     }
 }
@@ -138,7 +143,8 @@ fn choose<Private, Public>(
     let pair = pair.map(|pair| {
         pair.ok_or_else(|| format!("priv-key= holds no unencrypted key for {method} in PEM (RSA: 2048 to 4096 bits)"))
     });
-    let (public, (private, derived)) = (public.transpose()?, pair.transpose()?.unzip());
+    let public = public.transpose()?;
+    let (private, derived) = pair.transpose()?.unzip();
     Ok((private, public.or(derived).ok_or("pub-key= and priv-key= are missing: name at least one key, in PEM")?))
 }
 
@@ -151,12 +157,14 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let pair = |name: &str, algorithm| {
             let key = rcgen::KeyPair::generate_for(algorithm).expect("a key");
-            let (public, private) = (directory.path().join(format!("{name}.pub")), directory.path().join(name));
+            let public = directory.path().join(format!("{name}.pub"));
+            let private = directory.path().join(name);
             std::fs::write(&public, key.public_key_pem()).expect("written");
             std::fs::write(&private, key.serialize_pem()).expect("written");
             (format!("pub-key={}", public.display()), format!("priv-key={}", private.display()))
         };
-        let (ec, other) = (pair("ec", &rcgen::PKCS_ECDSA_P256_SHA256), pair("other", &rcgen::PKCS_ECDSA_P256_SHA256));
+        let ec = pair("ec", &rcgen::PKCS_ECDSA_P256_SHA256);
+        let other = pair("other", &rcgen::PKCS_ECDSA_P256_SHA256);
         let ed = pair("ed", &rcgen::PKCS_ED25519);
         let claims = Claims { username: "alice".into(), revision: 7, exp: Some(9), jti: None };
         let load = |options: &[&str]| Jwt::load(&options.join(","));

@@ -174,11 +174,14 @@ mod tests {
 
     #[test]
     fn use_extends_a_simple_token_but_not_a_jwt() {
-        let (auth, key) = (enabled("key"), SigningKey::generate(u64::MAX).expect("a key"));
+        let auth = enabled("key");
+        let key = SigningKey::generate(u64::MAX).expect("a key");
         let jwt = Arc::new(Jwt::with_secret(Algorithm::HS512, b"secret", TTL));
-        let (simple, signed) = (key.sign(&root(&auth)).expect("signed"), jwt.sign(&root(&auth)).expect("signed"));
+        let simple = key.sign(&root(&auth)).expect("signed");
+        let signed = jwt.sign(&root(&auth)).expect("signed");
         for (keys, token, extended) in [(None, simple, true), (Some(jwt), signed, false)] {
-            let (tokens, other_node) = (Tokens::new(keys.clone(), TTL), Tokens::new(keys, TTL));
+            let tokens = Tokens::new(keys.clone(), TTL);
+            let other_node = Tokens::new(keys, TTL);
             let valid = |tokens: &Tokens, after| {
                 tokens.verify_at(token.as_bytes(), &auth, &(Some(key.public), false), now() + after).is_some()
             };
@@ -190,7 +193,8 @@ mod tests {
 
     #[test]
     fn using_a_token_does_not_extend_another_of_the_same_second() {
-        let (auth, tokens) = (enabled("key"), Tokens::new(None, TTL));
+        let auth = enabled("key");
+        let tokens = Tokens::new(None, TTL);
         let key = SigningKey::generate(u64::MAX).expect("a key");
         let [used, unused] = [(); 2].map(|()| key.sign(&tokens.claims("root".into(), &auth, TTL)).expect("signed"));
         let valid = |token: &str, after: u64| {
@@ -202,7 +206,8 @@ mod tests {
 
     #[test]
     fn the_stored_key_counts_only_while_it_is_in_use() {
-        let (auth, tokens) = (enabled("key"), Tokens::new(None, TTL));
+        let auth = enabled("key");
+        let tokens = Tokens::new(None, TTL);
         let token = tokens.stored_key(&auth).sign(&root(&auth)).expect("signed").into_bytes();
         assert!(tokens.verify(&token, &enabled("other key"), &(None, true)).is_err());
         // The last attempt finds the token remembered.
@@ -212,16 +217,19 @@ mod tests {
 
     #[test]
     fn a_key_counts_only_if_a_node_has_published_it() {
-        let (auth, tokens) = (enabled("key"), Tokens::new(None, TTL));
+        let auth = enabled("key");
+        let tokens = Tokens::new(None, TTL);
         let [own, foreign] = [(); 2].map(|()| SigningKey::generate(u64::MAX).expect("a key"));
-        let (trust, token) = ((Some(own.public), true), foreign.sign(&root(&auth)).expect("signed"));
+        let trust = (Some(own.public), true);
+        let token = foreign.sign(&root(&auth)).expect("signed");
         assert_eq!(tokens.verify(token.as_bytes(), &auth, &trust), Err(AuthError::InvalidToken));
         assert_eq!(tokens.unknown_key(token.as_bytes(), &trust), Some(foreign.public));
     }
 
     #[test]
     fn fuzz_tokens() {
-        let (auth, tokens) = (enabled("key"), Tokens::new(None, TTL));
+        let auth = enabled("key");
+        let tokens = Tokens::new(None, TTL);
         let key = SigningKey::generate(u64::MAX).expect("a key");
         let stored = tokens.stored_key(&auth).sign(&root(&auth)).expect("signed");
         let valid = [key.sign(&root(&auth)).expect("signed").into_bytes(), stored.into_bytes()];

@@ -125,7 +125,8 @@ impl Client {
     }
 
     fn metadata(&self) -> Metadata {
-        let (token, connection) = (self.token.clone(), self.connection.clone());
+        let token = self.token.clone();
+        let connection = self.connection.clone();
         Metadata { started: Instant::now(), timeout: None, require_leader: false, token, connection }
     }
 }

@@ -34,7 +34,8 @@ impl Watch {
         metadata: Metadata,
         create: WatchCreateRequest,
     ) -> Result<Self, Status> {
-        let ((requests, incoming), (outgoing, responses)) = (mpsc::channel(1), mpsc::channel(0));
+        let (requests, incoming) = mpsc::channel(1);
+        let (outgoing, responses) = mpsc::channel(0);
         let call = async move {
             let mut outgoing = Outgoing { responses: outgoing, service: &service };
             super::serve(

@@ -44,7 +44,8 @@ pub(super) async fn acquire(
     lease: i64,
     value: Option<Bytes>,
 ) -> Result<(Ticket, ResponseHeader), Status> {
-    let (service, cx) = (service.this.upgrade().ok_or_else(server_stopped)?, cx.clone());
+    let service = service.this.upgrade().ok_or_else(server_stopped)?;
+    let cx = cx.clone();
     let (mut result, waited) = oneshot::channel();
     netsy_runtime::spawn(async move {
         let ticket = match enqueue(&service, &cx, &name, lease, value).await {

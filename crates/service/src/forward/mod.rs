@@ -66,7 +66,9 @@ fn unavailable(why: Unavailable) -> Status {
 pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope: Envelope) -> Result<Body, Status> {
     let Envelope { request, encoded: body } = envelope;
     let rpc = request.rpc();
-    let (mut decoded, mut result_bytes, mut permit) = (Some(request), 0, None);
+    let mut decoded = Some(request);
+    let mut result_bytes = 0;
+    let mut permit = None;
     if !service.node.is_primary() {
         let entered = decoded.as_ref().map(|request| enter(&service.forwarding, || cx.writer(), request, body.len()));
         let admission = entered.transpose()?.flatten();
@@ -224,7 +226,8 @@ mod tests {
 
     #[test]
     fn writes_that_wait_for_another_node_are_bounded_in_bytes() {
-        let (gate, put) = (Gate::new(10_000), Request::Put(Default::default()));
+        let gate = Gate::new(10_000);
+        let put = Request::Put(Default::default());
         let refusal = |request: &Request| enter(&gate, || Writer::Unknown, request, 6_000).err();
         let first = charge(&gate, Rpc::Put, 6_000).expect("space");
         assert_eq!(refusal(&put).expect("refused").message, "etcdserver: too many requests");

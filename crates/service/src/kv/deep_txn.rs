@@ -48,7 +48,8 @@ fn txn(mut bytes: Bytes, level: usize) -> Result<TxnRequest, Status> {
 
 fn operation(bytes: Bytes, level: usize) -> Result<RequestOp, Status> {
     // Protobuf's rules: the last field of a oneof wins, and repeated occurrences of a message field are merged.
-    let (mut rest, mut parts) = (bytes.clone(), Vec::new());
+    let mut rest = bytes.clone();
+    let mut parts = Vec::new();
     while rest.has_remaining() {
         match field(&mut rest)? {
             (NESTED, Some(part)) => parts.push(part),

@@ -81,7 +81,8 @@ pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequ
     if netsy_mvcc::is_read_only(&request) {
         let timing = service.metrics.read(RequestType::ReadonlyTxn, cx.started, &service.node);
         let node = service.node.clone();
-        let (serializable, compares) = (netsy_mvcc::all_serializable(&request), request.compare.len());
+        let serializable = netsy_mvcc::all_serializable(&request);
+        let compares = request.compare.len();
         let (((result, revision), reservation), slot) = if has_long_range(&request) {
             long_read(service, cx, serializable, async move { node.read_txn_reserved(&request, true).await })
                 .boxed()
@@ -112,7 +113,8 @@ pub(crate) async fn compact(
     let revision = Revision(request.revision);
     let timing = timing(service, cx, RequestType::Compaction);
     service.check_writable()?;
-    let (compaction, mut reservation) = (WriteRequest::Compact { revision }, Reservation::default());
+    let compaction = WriteRequest::Compact { revision };
+    let mut reservation = Reservation::default();
     let result =
         until(cx.deadline, timed_out, service.node.write_for(cx.caller.clone(), compaction, &mut reservation)).await?;
     // An earlier compaction's rows may still exist, and etcd also waits for them before it rejects a physical one.

@@ -21,7 +21,8 @@ fn invalid(why: String) -> Status {
 
 /// Counts the writes first, because an empty one takes forty times its encoded size in memory.
 pub(crate) fn decode_plan(encoded: Bytes) -> Result<WritePlanRequest, Status> {
-    let (mut rest, mut writes) = (&encoded[..], 0);
+    let mut rest = &encoded[..];
+    let mut writes = 0;
     // The decoder reports a malformed field.
     while let Ok((field, wire_type)) = decode_key(&mut rest)
         && skip_field(wire_type, field, &mut rest, DecodeContext::default()).is_ok()

@@ -94,7 +94,8 @@ async fn send_slices(
         keys = next_keys(keys, &slice, service.request_bytes_max);
         let header = if !pages.is_finished() {
             // Only the last message carries the header, `more` and `count`.
-            (slice.more, slice.count) = (false, 0);
+            slice.more = false;
+            slice.count = 0;
             None
         } else {
             Some(service.header_at(slice.header_revision, service.node.term()))

@@ -106,7 +106,8 @@ impl Member {
         let parsed: Url = url.parse().map_err(Failure::NotRun)?;
         let login = credentials::login(&parsed)?;
         let (socket, origin) = dial(&parsed).await?;
-        let (requests, retired) = (handshake(socket).await?, watch::Sender::new(false));
+        let requests = handshake(socket).await?;
+        let retired = watch::Sender::new(false);
         let trusted = watch::Sender::new(false);
         let mut member = Self { url: url.to_owned(), origin, requests, token: None, traffic, retired, trusted };
         if let Some(login) = login {
@@ -202,7 +203,8 @@ impl Member {
         request: Q,
     ) -> BoxFuture<'_, Result<Streaming<M>, Failure>> {
         *self.traffic.sent.lock().entry(rpc.method().to_owned()).or_default() += 1;
-        let (mut requests, token) = (self.requests.clone(), self.token.clone());
+        let mut requests = self.requests.clone();
+        let token = self.token.clone();
         let send = tower::service_fn(move |mut request: Request<Body>| {
             // A member that has lost its leader then refuses requests and ends the watch.
             request.headers_mut().insert("hasleader", HeaderValue::from_static("true"));
@@ -213,7 +215,8 @@ impl Member {
         });
         let mut grpc =
             tonic::client::Grpc::with_origin(send, self.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let (path, codec) = (PathAndQuery::from_static(rpc.path()), tonic_prost::ProstCodec::<Q, M>::default());
+        let path = PathAndQuery::from_static(rpc.path());
+        let codec = tonic_prost::ProstCodec::<Q, M>::default();
         Box::pin(async move {
             let started = grpc.server_streaming(tonic::Request::new(request), path, codec).await;
             started.map(tonic::Response::into_inner).map_err(|status| self.failed(Failure::of(status)))

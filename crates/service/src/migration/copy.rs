@@ -55,14 +55,16 @@ impl Follower<'_> {
         let (mut image, file) = self.download().await?;
         self.shared.report("copy", Ok(()));
         self.commit(vec![Step::Grant(take(&mut image.leases))]).await?;
-        let (own, (batches, mut ready)) = (self.node.export_state().await?, mpsc::channel(1));
+        let own = self.node.export_state().await?;
+        let (batches, mut ready) = mpsc::channel(1);
         let is_first = own.revision.0 == 1;
         let reading = blocking(move || read_batches(&image, own, &batches).map(|()| image));
         while let Some(batch) = ready.recv().await {
             self.commit(batch).await?;
         }
         let mut image = reading.await?;
-        let (compaction, auth) = (Step::Compact(image.compact_revision), Step::Auth(take(&mut image.records)));
+        let compaction = Step::Compact(image.compact_revision);
+        let auth = Step::Auth(take(&mut image.records));
         // etcd may have been restored since the earlier part was copied.
         if is_first {
             drop(image);
@@ -98,7 +100,8 @@ impl Follower<'_> {
         // Taken first, so that no compaction deletes the snapshot's revision.
         let mut own = self.node.export_state().await?;
         let (mut image, file) = self.download().await?;
-        let (leases, records) = (take(&mut image.leases), take(&mut image.records));
+        let leases = take(&mut image.leases);
+        let records = take(&mut image.records);
         let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.node.wait_revision(image.revision));
         let Ok(caught_up) = caught_up.await else {
             return refuse(format!(
@@ -122,14 +125,16 @@ impl Follower<'_> {
 
     /// The image reads from the file.
     async fn download(&self) -> Result<(EtcdImage, ScratchFile), MigrationError> {
-        let (progress, directory) = (self.shared.progress.clone(), &self.node.config().data_dir);
+        let progress = self.shared.progress.clone();
+        let directory = &self.node.config().data_dir;
         // A connection of its own, so that forwarded requests do not queue behind the snapshot.
         let member = self.etcd.connect(&self.etcd.member().await?.url).await?;
         progress.begin("downloading etcd's snapshot");
         let failed = |error: io::Error| {
             io::Error::other(format!("cannot store etcd's snapshot in {}: {error}", directory.display()))
         };
-        let (file, mut buffer) = (ScratchFile::create(directory)?, vec![]);
+        let file = ScratchFile::create(directory)?;
+        let mut buffer = vec![];
         let mut blobs = member.within(BLOB_TIMEOUT, member.stream(Rpc::Snapshot, SnapshotRequest {})).await?;
         while let Some(SnapshotResponse { blob, .. }) = member.within(BLOB_TIMEOUT, member.next(&mut blobs)).await? {
             progress.add(blob.len());
@@ -145,7 +150,8 @@ impl Follower<'_> {
 
 fn read_batches(image: &EtcdImage, own: StateExport, batches: &mpsc::Sender<Vec<Step>>) -> io::Result<()> {
     let send = |batch| batches.blocking_send(batch).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
-    let (mut batch, mut bytes) = (vec![], 0);
+    let mut batch = vec![];
+    let mut bytes = 0;
     image.revisions_after(own, |revision, changes| {
         bytes += changes.iter().map(|change| change.payload_bytes()).sum::<usize>();
         batch.push(Step::Revision(revision, changes));

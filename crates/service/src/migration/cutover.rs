@@ -43,7 +43,9 @@ impl Follower<'_> {
         let _polling = self.polling.lock().await;
         // Leaves few TTLs to fetch while writes wait.
         self.poll().await?;
-        let (member, record, began) = (self.etcd.trusted_member().await?, self.record()?, Instant::now());
+        let member = self.etcd.trusted_member().await?;
+        let record = self.record()?;
+        let began = Instant::now();
         let fencing = Arc::new(record.entering(State::Fencing));
         self.commit(vec![transition(&record, Migration::clone(&fencing))]).await?;
         let Ok(steps) = timeout_at(began + pause_max, self.fence(&member, &fencing)).await else {
@@ -62,7 +64,8 @@ impl Follower<'_> {
     /// Freezes etcd, and returns the steps that complete the copy and end the migration.
     async fn fence(&self, member: &Member, fencing: &Arc<Migration>) -> Result<Vec<Step>, MigrationError> {
         member.set_fence(fencing.fence(), AlarmAction::Activate).await?;
-        let (revision, auth) = (self.etcd.revision(member, 0).await?, self.node.auth());
+        let revision = self.etcd.revision(member, 0).await?;
+        let auth = self.node.auth();
         let ((), (), auth_differs, compacted) = tokio::try_join!(
             self.node.wait_revision(revision).err_into::<MigrationError>(),
             // Of two clusters that fence one etcd, at least the second sees the other's alarm.

@@ -32,7 +32,8 @@ pub(super) struct Etcd {
 impl Etcd {
     pub(super) fn new(node: Node, migration: &Migration) -> Self {
         let (traffic, last_revision, behind, current) = Default::default();
-        let (endpoints, cluster_id) = (migration.endpoints.clone(), migration.etcd_cluster_id);
+        let endpoints = migration.endpoints.clone();
+        let cluster_id = migration.etcd_cluster_id;
         Self { endpoints, traffic, last_revision, behind, cluster_id, node, current }
     }
 
@@ -89,7 +90,8 @@ impl Etcd {
             // A member that was paused can serve one stale read, which must not end the migration.
             header = member.probe(at, false).await?;
         }
-        let (found, wanted) = (header.cluster_id, self.cluster_id);
+        let found = header.cluster_id;
+        let wanted = self.cluster_id;
         if found != wanted {
             return Err(Failure::NotRun(format!(
                 "it belongs to cluster {found:x}, not {wanted:x}: name the members of one etcd"
@@ -113,7 +115,8 @@ impl Etcd {
 impl Member {
     /// etcd's compaction revision, clamped to `known..=limit`. HashKV reports it too, but reads the whole database.
     pub(super) async fn compact_revision(&self, known: Revision, limit: Revision) -> Result<Revision, Failure> {
-        let (mut compacted, mut readable) = (known.0.max(1), limit.0);
+        let mut compacted = known.0.max(1);
+        let mut readable = limit.0;
         if compacted >= readable || !self.is_compacted(compacted).await? {
             return Ok(known);
         }

@@ -54,7 +54,8 @@ impl FenceChecker {
         {
             return fence;
         }
-        let (began, mut reads) = (Instant::now(), vec![]);
+        let began = Instant::now();
+        let mut reads = vec![];
         for url in &record.endpoints {
             reads.push(timeout(CHECK_TIMEOUT, read(url, record.etcd_cluster_id)));
         }

@@ -36,7 +36,8 @@ pub(super) struct Follower<'a> {
 
 /// Sleeps until a migration starts, and ends with the node.
 pub(crate) async fn run(service: Arc<Service>) {
-    let (node, shared) = (&service.node, &service.migrator);
+    let node = &service.node;
+    let shared = &service.migrator;
     let lead = async {
         loop {
             until_record(node, Migration::is_pending).await;
@@ -68,7 +69,8 @@ async fn log_states(node: &Node) {
     let mut records = node.watch_migration();
     while records.changed().await.is_ok() {
         if let Some(migration) = node.migration() {
-            let (state, reason) = (migration.state_name(), &migration.reason);
+            let state = migration.state_name();
+            let reason = &migration.reason;
             tracing::info!(event = "migration_state", state, %reason, "the migration from etcd has changed");
         }
     }
@@ -162,7 +164,8 @@ impl Follower<'_> {
     }
 
     pub(super) async fn poll(&self) -> Result<(), MigrationError> {
-        let (member, own) = (self.etcd.trusted_member().await?, self.node.revision());
+        let member = self.etcd.trusted_member().await?;
+        let own = self.node.revision();
         self.etcd.revision(&member, 0).await?;
         let compacted = member.compact_revision(self.node.compact_revision(), own).await?;
         let leases = self.lease_changes(&member).await?;

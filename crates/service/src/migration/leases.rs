@@ -42,7 +42,9 @@ pub(super) struct LeaseChanges {
 impl Follower<'_> {
     /// The list is local to `member`, so make a linearizable read there first.
     pub(super) async fn lease_changes(&self, member: &Member) -> Result<LeaseChanges, Failure> {
-        let (began, mut own, recent) = (Instant::now(), self.node.granted_ttls(), &self.shared.grants);
+        let began = Instant::now();
+        let mut own = self.node.granted_ttls();
+        let recent = &self.shared.grants;
         let listed: LeaseLeasesResponse = member.call(Rpc::LeaseLeases, LeaseLeasesRequest {}).await?;
         let mut unknown: Vec<_> = listed.leases.iter().map(|lease| LeaseId(lease.id)).collect();
         unknown

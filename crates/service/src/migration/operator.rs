@@ -28,11 +28,13 @@ impl Service {
     /// The migration as this node sees it. Only the Primary knows etcd's revision, the step and the problem.
     #[doc(hidden)]
     pub fn migration_view(&self) -> MigrationView {
-        let (node, shared) = (&self.node, &self.migrator);
+        let node = &self.node;
+        let shared = &self.migrator;
         // Read first: once it is false, the record and the failure show the outcome.
         let cutover_running = shared.cutover.borrow().as_ref().is_some_and(|running| !running.is_dry_run);
         let Some(migration) = node.migration() else { return MigrationView::default() };
-        let (status, (step, step_bytes)) = (node.status(), shared.progress.current());
+        let status = node.status();
+        let (step, step_bytes) = shared.progress.current();
         MigrationView {
             migration: Some(Migration::clone(&migration)),
             revision: node.revision().0,
@@ -68,7 +70,8 @@ pub(crate) async fn check_cutover(
     cx: &RequestContext,
     request: CheckCutoverRequest,
 ) -> Result<Body, Status> {
-    let (node, shared) = (&service.node, &service.migrator);
+    let node = &service.node;
+    let shared = &service.migrator;
     if node.leadership().is_none() {
         return Err(status(Unavailable::NotPrimary.into()));
     }
@@ -131,8 +134,8 @@ async fn follow(
             let mut random = [0; 4];
             netsy_runtime::fill_random(&mut random)
                 .or_else(|error| refuse(format!("cannot generate random bytes: {error}")))?;
-            let (etcd_cluster_id, fence_prefix) =
-                (preflight::cluster_id(node, &endpoints[0]).await?, u32::from_le_bytes(random));
+            let etcd_cluster_id = preflight::cluster_id(node, &endpoints[0]).await?;
+            let fence_prefix = u32::from_le_bytes(random);
             Migration { etcd_cluster_id, fence_prefix, ..Migration::default() }.entering(State::Copying)
         }
     };

@@ -140,7 +140,8 @@ struct Proxy<'a> {
 
 impl Proxy<'_> {
     async fn serve(&self, request: &Request) -> Result<Option<Body>, Status> {
-        let (service, cx) = (self.service, self.cx);
+        let service = self.service;
+        let cx = self.cx;
         match request {
             Request::Range(range) => before_read(service, cx, range.serializable, range.revision).await.map(|()| None),
             Request::Txn(txn) if netsy_mvcc::is_read_only(txn) => {
@@ -152,7 +153,8 @@ impl Proxy<'_> {
             }
             Request::Txn(txn) => self.write::<pb::TxnResponse>(txn, WriteRequest::Txn(txn.clone())).await,
             Request::LeaseGrant(grant) => {
-                let (id, ttl_seconds) = (LeaseId(grant.id), grant.ttl);
+                let id = LeaseId(grant.id);
+                let ttl_seconds = grant.ttl;
                 let write = WriteRequest::LeaseGrant { id, ttl_seconds, candidates: vec![], now_ms: 0 };
                 self.write::<pb::LeaseGrantResponse>(grant, write).await
             }
@@ -166,7 +168,8 @@ impl Proxy<'_> {
             }
             Request::LeaseLeases(list) => self.respond(self.query::<pb::LeaseLeasesResponse>(list).await?).await,
             Request::LeaseTimeToLive(ttl) => {
-                let (response, auth) = (self.query::<pb::LeaseTimeToLiveResponse>(ttl).await?, service.node.auth());
+                let response = self.query::<pb::LeaseTimeToLiveResponse>(ttl).await?;
+                let auth = service.node.auth();
                 let may_read = |lease: &pb::LeaseTimeToLiveResponse| {
                     lease.keys.iter().try_for_each(|key| auth.require_read(&cx.caller, key, &[]))
                 };

@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_change_that_differs_in_any_field_is_another_history() {
-        let (same, own) = (theirs("a", 5), ours("a", 5));
+        let same = theirs("a", 5);
+        let own = ours("a", 5);
         assert!(agrees(EventType::Put, &same, Some(&own)) && agrees(EventType::Delete, &same, None));
         assert!(!agrees(EventType::Put, &same, None) && !agrees(EventType::Delete, &same, Some(&own)));
         let others = [
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn only_the_last_change_of_a_key_in_a_known_revision_is_compared() {
-        let (put, delete) = (EventType::Put, EventType::Delete);
+        let put = EventType::Put;
+        let delete = EventType::Delete;
         let events = [(put, "a", 4), (put, "a", 5), (delete, "a", 5), (put, "b", 6)]
             .map(|(kind, key, revision)| Event { r#type: kind.into(), kv: Some(theirs(key, revision)), prev_kv: None });
         assert_eq!(samples(&events, Revision(5)), [(put, theirs("a", 4)), (delete, theirs("a", 5))]);

@@ -33,7 +33,8 @@ impl ScratchFile {
     }
 
     pub(super) async fn append(&self, bytes: Vec<u8>) -> io::Result<()> {
-        let (file, start) = (self.file.clone(), self.len());
+        let file = self.file.clone();
+        let start = self.len();
         let end = start + bytes.len() as u64;
         blocking(move || {
             file.write_all_at(&bytes, start)?;
@@ -61,7 +62,8 @@ impl ScratchFile {
     /// Closing the file frees whatever an error leaves.
     #[allow(clippy::disallowed_methods, reason = "not simulated")]
     fn start_freeing(&self) -> impl Future<Output = io::Result<()>> {
-        let (file, steps) = (self.file.clone(), self.len.swap(0, Ordering::AcqRel) / STEP_BYTES);
+        let file = self.file.clone();
+        let steps = self.len.swap(0, Ordering::AcqRel) / STEP_BYTES;
         blocking(move || {
             (0..steps).rev().try_for_each(|step| {
                 std::thread::sleep(FREE_PAUSE);

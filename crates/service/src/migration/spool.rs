@@ -40,7 +40,9 @@ impl Spool {
     ) -> Result<Infallible, MigrationError> {
         let mut responses = pin!(responses);
         while self.file.len() < self.bytes_max {
-            let (mut frame, mut bytes, due) = (WatchResponse::default(), 0, Instant::now() + FRAME_TIME);
+            let mut frame = WatchResponse::default();
+            let mut bytes = 0;
+            let due = Instant::now() + FRAME_TIME;
             while bytes < BATCH_BYTES
                 && frame.events.len() < BATCH_REVISIONS
                 && let Ok(response) = timeout_at(due, responses.try_next()).await
@@ -66,7 +68,9 @@ impl Spool {
         progress: &Progress,
         mut commit: impl FnMut(Vec<Step>) -> F,
     ) -> Result<(), MigrationError> {
-        let (mut batch, mut offset, mut is_behind) = (Batch::default(), 0, true);
+        let mut batch = Batch::default();
+        let mut offset = 0;
+        let mut is_behind = true;
         while is_behind {
             while !batch.is_full() && offset < self.file.len() {
                 let (frame, next) = self.frame_at(offset).await?;
@@ -94,7 +98,8 @@ impl Spool {
         let read = self.file.read(move |file| {
             let mut len = [0; size_of::<u64>()];
             file.read_exact_at(&mut len, offset)?;
-            let (start, len) = (offset + len.len() as u64, u64::from_le_bytes(len));
+            let start = offset + len.len() as u64;
+            let len = u64::from_le_bytes(len);
             let mut frame = vec![0; len as usize];
             file.read_exact_at(&mut frame, start)?;
             Ok((WatchResponse::decode(Bytes::from(frame))?, start + len))

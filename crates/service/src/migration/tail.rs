@@ -58,7 +58,8 @@ impl Follower<'_> {
         let mut responses = member.watch_all(first).await?;
         let mut batch = Batch::default();
         loop {
-            let (was_behind, limit) = (self.is_behind() || !member.is_trusted(), *stall_timeout);
+            let was_behind = self.is_behind() || !member.is_trusted();
+            let limit = *stall_timeout;
             let mut next = tokio::select! {
                 biased;
                 () = member.retired() => return Err(has_failed(&member)),
@@ -126,7 +127,9 @@ fn watch_error(failure: Failure) -> MigrationError {
 
 /// Ends each proposal at the revision with which it reaches [`BATCH_BYTES`].
 fn proposals(steps: Vec<Step>) -> Vec<Vec<Step>> {
-    let (mut proposals, mut current, mut bytes) = (vec![], vec![], 0);
+    let mut proposals = vec![];
+    let mut current = vec![];
+    let mut bytes = 0;
     for step in steps {
         if bytes >= BATCH_BYTES {
             proposals.push(std::mem::take(&mut current));
@@ -144,7 +147,8 @@ fn proposals(steps: Vec<Step>) -> Vec<Vec<Step>> {
 impl Member {
     /// Without `fragment`: etcd takes quadratic time to split a response, which is minutes for one large delete.
     pub(super) async fn watch_all(&self, start: Revision) -> Result<Streaming<WatchResponse>, Failure> {
-        let (all, start_revision) = (Bytes::from_static(&[0]), start.0);
+        let all = Bytes::from_static(&[0]);
+        let start_revision = start.0;
         let create = WatchCreateRequest { key: all.clone(), range_end: all, start_revision, ..Default::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.within(RESPONSE_TIMEOUT, self.stream(Rpc::Watch, request)).await
@@ -164,7 +168,8 @@ impl Batch {
             let kind = event.r#type();
             let KeyValue { key, value, create_revision, mod_revision, version, lease } = event.kv.unwrap_or_default();
             self.bytes += key.len() + value.len();
-            let (create_revision, lease) = (Revision(create_revision), LeaseId(lease));
+            let create_revision = Revision(create_revision);
+            let lease = LeaseId(lease);
             let change = match kind {
                 EventType::Put => Mutation::Put { key, value, create_revision, version, lease },
                 EventType::Delete => Mutation::Delete { key },

@@ -38,7 +38,8 @@ struct Sample {
 impl Sample {
     /// It counts as canceled until it has another outcome.
     fn new(rpc: Rpc, addr: Option<SocketAddr>, started: Instant) -> Self {
-        let (key, range_end) = (Bytes::new(), Bytes::new());
+        let key = Bytes::new();
+        let range_end = Bytes::new();
         let code = Code::Cancelled;
         Self { rpc, addr, user: None, started, key, range_end, request_bytes: 0, response_bytes: 0, code }
     }
@@ -98,8 +99,10 @@ impl Traffic {
 #[cold]
 fn log_slow(sample: &Sample, took: Duration, not_logged: u64) {
     let text = |key: &[u8]| key[..key.len().min(LOGGED_KEY_BYTES_MAX)].escape_ascii().to_string();
-    let (key, range_end) = (text(&sample.key[..]), text(&sample.range_end[..]));
-    let (caller, addr) = (sample.caller(), sample.addr.map(|addr| addr.to_string()).unwrap_or_default());
+    let key = text(&sample.key[..]);
+    let range_end = text(&sample.range_end[..]);
+    let caller = sample.caller();
+    let addr = sample.addr.map(|addr| addr.to_string()).unwrap_or_default();
     tracing::warn!(
         event = "request_slow",
         method = sample.rpc.method(),
@@ -122,7 +125,8 @@ mod tests {
 
     #[test]
     fn slow_writes_do_not_use_up_the_log_of_slow_lists() {
-        let (threshold, slow) = (Duration::from_millis(300), Duration::from_millis(301));
+        let threshold = Duration::from_millis(300);
+        let slow = Duration::from_millis(301);
         let traffic = Traffic::new(threshold);
         assert_eq!(traffic.admit_to_log(Rpc::Range, threshold), None);
         let logged = (0..1_000).filter_map(|_| traffic.admit_to_log(Rpc::Txn, slow)).count();

@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn rows_are_merged_across_threads_and_expire_after_a_minute() {
         let started = Instant::now();
-        let (table, took) = (Table::new(started), Duration::from_micros(7));
+        let table = Table::new(started);
+        let took = Duration::from_micros(7);
         let at = |seconds: u64| started + Duration::from_secs(seconds);
         table.add(&sample("/r/pods/a/1", 1), took, at(1));
         std::thread::scope(|scope| {

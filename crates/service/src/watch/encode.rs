@@ -97,7 +97,8 @@ impl Encoder {
         out: &mut BytesMut,
     ) -> Result<u64, Status> {
         let events: Vec<&[u8]> = slices.flat_map(each_event).collect();
-        let (mut first, mut count) = (0, 0);
+        let mut first = 0;
+        let mut count = 0;
         while first < events.len() {
             let mut end = first + 1;
             let mut length = events[first].len();

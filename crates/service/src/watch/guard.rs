@@ -55,7 +55,8 @@ impl<'a> Guard<'a> {
         let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
         if service.node.is_auth_enabled() || self.checking.is_some() {
             let checking = self.checking.get_or_insert_with(|| {
-                let (mut request, token) = (self.cx.nested(service.request_timeout), self.token.clone());
+                let mut request = self.cx.nested(service.request_timeout);
+                let token = self.token.clone();
                 let identify = async move {
                     if let Some(token) = token {
                         request.caller = service.authenticate(&request, &token).await?;

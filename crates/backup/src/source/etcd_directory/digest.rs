@@ -14,7 +14,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 /// Has no hashes of keys yet, because their spans depend on the other members.
 pub(super) fn outline<S: Storage>(bolt: &BoltFile<S>, progress: &Progress) -> io::Result<Digests> {
     progress.begin("reading etcd's database");
-    let (mut compacted, mut revision) = (0, 1);
+    let mut compacted = 0;
+    let mut revision = 1;
     bolt.for_each("meta", &mut |key, value| {
         if matches!(&key[..], b"scheduledCompactRev" | b"finishedCompactRev") {
             compacted = revision_of(&value)?.0.max(compacted);
@@ -32,14 +33,16 @@ pub(super) fn outline<S: Storage>(bolt: &BoltFile<S>, progress: &Progress) -> io
 
 /// Leaves out what healthy members store differently: TTLs, password hashes and the auth revision.
 fn leases_and_auth<S: Storage>(bolt: &BoltFile<S>) -> io::Result<String> {
-    let (auth, mut hash) = (Auth::read(bolt)?, Xxh3::new());
+    let auth = Auth::read(bolt)?;
+    let mut hash = Xxh3::new();
     bolt.for_each("lease", &mut |_, value| {
         hash.update(&StoredLease::decode(value).map_err(damaged)?.id.to_le_bytes());
         Ok(())
     })?;
     hash.update(&[u8::from(auth.is_enabled)]);
     for mut user in auth.users.into_values() {
-        (user.password_hash, user.options) = (String::new(), None);
+        user.password_hash = String::new();
+        user.options = None;
         user.roles.sort();
         hash.update(&user.encode_length_delimited_to_vec());
     }
@@ -130,7 +133,8 @@ mod tests {
         assert_eq!(hash(&rows[2..6]), hash(&rows));
         assert_eq!(hash(&[rows[2], rows[4], rows[5]]), hash(&rows));
         for at in 2..6 {
-            let (mut changed, mut lacking) = (rows, rows.to_vec());
+            let mut changed = rows;
+            let mut lacking = rows.to_vec();
             changed[at].2 = "wrong";
             lacking.remove(at);
             assert_ne!(hash(&changed), hash(&rows));

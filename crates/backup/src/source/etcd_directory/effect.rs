@@ -110,7 +110,8 @@ pub(super) fn compare(
     let committed = &tail[..tail.partition_point(|(index, _)| *index <= commit)];
     let deleted = |(_, effect): &(u64, Effect)| if let Effect::Deletes(item) = effect { Some(*item) } else { None };
     let deleted: BTreeSet<_> = committed.iter().filter_map(deleted).collect();
-    let (mut applied, mut existing) = (recorded, present.clone());
+    let mut applied = recorded;
+    let mut existing = present.clone();
     for &(index, effect) in committed {
         if index != applied + 1 {
             break;

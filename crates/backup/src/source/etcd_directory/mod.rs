@@ -184,9 +184,10 @@ fn describe(
         cluster_id: MemberId(wal.metadata.cluster_id),
         member_id: MemberId(wal.metadata.member_id),
         restored,
-        contents: match restored {
-            true => hash_data(bolt, progress)?,
-            false => format!("term {}, entry {}", wal.state.term, wal.last_index),
+        contents: if restored {
+            hash_data(bolt, progress)?
+        } else {
+            format!("term {}, entry {}", wal.state.term, wal.last_index)
         },
         written_at: paths.written_at()?,
         applied,

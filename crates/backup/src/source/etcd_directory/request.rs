@@ -341,7 +341,9 @@ mod tests {
             ("j", CompareTarget::Value, CompareResult::NotEqual, TargetUnion::Value("v".into()), false),
         ];
         for (key, target, result, operand, holds) in cases {
-            let (target, result, target_union) = (target as i32, result as i32, Some(operand));
+            let target = target as i32;
+            let result = result as i32;
+            let target_union = Some(operand);
             let compare = vec![Compare { key: key.into(), target, result, target_union, ..Default::default() }];
             let write = vec![RequestOp { request: Some(Operation::RequestPut(put(0))) }];
             let on_success = TxnRequest { compare: compare.clone(), success: write.clone(), failure: vec![] };

@@ -107,7 +107,8 @@ impl Wal {
             let mut header = [0; LENGTH_BYTES as usize];
             file.read_exact(&mut header)?;
             let [.., padding] = header;
-            let (length, padding) = (u64::from_le_bytes(header) << 8 >> 8, u64::from(padding & 7));
+            let length = u64::from_le_bytes(header) << 8 >> 8;
+            let padding = u64::from(padding & 7);
             offset += LENGTH_BYTES;
             if header == [0; LENGTH_BYTES as usize] {
                 break;
@@ -212,7 +213,8 @@ mod tests {
 
     /// A file with these entries: each is an index and the size of a put's value.
     fn file(entries: &[(u64, usize)]) -> Vec<u8> {
-        let (mut file, mut digest) = (vec![], Digest::new(CrcAlgorithm::Crc32Iscsi));
+        let mut file = vec![];
+        let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
         for &(index, bytes) in entries {
             let mut put = vec![];
             prost::encoding::bytes::encode(4, &vec![7u8; bytes], &mut put);
@@ -241,7 +243,8 @@ mod tests {
     #[test]
     fn only_a_torn_write_may_end_the_log_early() {
         let whole = file(&[(2, 10), (3, 2000)]);
-        let (mut torn, mut flipped) = (whole.clone(), whole);
+        let mut torn = whole.clone();
+        let mut flipped = whole;
         torn[1024..1536].fill(0);
         flipped[1024] ^= 1;
         assert_eq!(indexes(&torn, true).unwrap(), [2]);
@@ -252,7 +255,8 @@ mod tests {
 
     #[test]
     fn the_last_file_may_end_anywhere_in_a_record() {
-        let (first, whole) = (file(&[(2, 10)]).len(), file(&[(2, 10), (3, 200)]));
+        let first = file(&[(2, 10)]).len();
+        let whole = file(&[(2, 10), (3, 200)]);
         for end in first..whole.len() {
             assert_eq!(indexes(&whole[..end], true).unwrap(), [2], "{end}");
         }

@@ -47,7 +47,8 @@ impl Trust {
         usage: Use,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let (parsed, now) = (parse(leaf)?, now.as_secs() as i64);
+        let parsed = parse(leaf)?;
+        let now = now.as_secs() as i64;
         let intermediates = intermediates.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         check_certificate(&parsed, now).map_err(refused)?;
         if self.certificates.iter().any(|trusted| trusted.as_ref() == leaf.as_ref()) {
@@ -139,7 +140,8 @@ pub(super) fn describe(certificate: &X509Certificate<'_>) -> String {
 
 /// What must hold for every certificate of a chain, including the trusted one.
 fn check_certificate(certificate: &X509Certificate<'_>, now: i64) -> Result<(), String> {
-    let (name, validity) = (|| describe(certificate), certificate.validity());
+    let name = || describe(certificate);
+    let validity = certificate.validity();
     if now > validity.not_after.timestamp() {
         return Err(format!("{} expired on {}: replace it", name(), validity.not_after));
     }

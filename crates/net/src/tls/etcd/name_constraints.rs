@@ -15,7 +15,8 @@ pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
         let excluded = constraints.value.excluded_subtrees.as_deref().unwrap_or_default();
         for holder in &chain[..depth] {
             if let Some(name) = alternative_names(holder).iter().find(|name| !is_allowed(name, permitted, excluded)) {
-                let (holder, ca) = (describe(holder), describe(ca));
+                let holder = describe(holder);
+                let ca = describe(ca);
                 return Err(format!("{holder} names {name}, which {ca} does not allow: issue it without that name"));
             }
         }
@@ -72,7 +73,8 @@ fn can_stand_for(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
 
 /// A leading dot means subdomains only, and an empty domain holds every name.
 fn is_in_domain(name: &str, domain: &str) -> bool {
-    let (name, domain) = (name.to_ascii_lowercase(), domain.to_ascii_lowercase());
+    let name = name.to_ascii_lowercase();
+    let domain = domain.to_ascii_lowercase();
     let is_boundary = |head: &str| head.is_empty() || head.ends_with('.') || domain.starts_with('.');
     domain.is_empty() || name.strip_suffix(&domain).is_some_and(is_boundary)
 }
@@ -95,7 +97,8 @@ mod tests {
         for (host, allowed) in
             [("a.other.test", true), ("a.prod.test", false), ("a.PROD.test.", false), ("a.prod..test", false)]
         {
-            let (uri, mailbox) = (format!("spiffe://{host}/x"), format!("user@{host}"));
+            let uri = format!("spiffe://{host}/x");
+            let mailbox = format!("user@{host}");
             for name in [GeneralName::DNSName(host), GeneralName::URI(&uri), GeneralName::RFC822Name(&mailbox)] {
                 assert_eq!(is_allowed(&name, &[], &excluded), allowed, "{name}");
             }

@@ -49,7 +49,9 @@ impl<'a> Stated<'a> {
 pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
     // Only the deepest level of the RFC's tree matters: the policies that the next certificate may state.
     let mut valid = BTreeSet::from([ANY_POLICY]);
-    let (mut until_explicit, mut until_no_mapping, mut until_no_any) = (u32::MAX, u32::MAX, u32::MAX);
+    let mut until_explicit = u32::MAX;
+    let mut until_no_mapping = u32::MAX;
+    let mut until_no_any = u32::MAX;
     for (depth, certificate) in chain.iter().enumerate().rev().skip(1) {
         let stated = Stated::of(certificate);
         let is_rollover = depth > 0 && certificate.subject().as_raw() == certificate.issuer().as_raw();

@@ -34,7 +34,8 @@ pub(super) async fn check(certificate: &CertificateDer<'_>, remote: IpAddr) -> i
 fn subject_names(certificate: &CertificateDer<'_>) -> io::Result<(Vec<String>, bool)> {
     let parsed = parse(certificate).map_err(io::Error::other)?;
     let extension = parsed.subject_alternative_name().map_err(io::Error::other)?;
-    let (mut names, mut has_addresses) = (vec![], false);
+    let mut names = vec![];
+    let mut has_addresses = false;
     for name in extension.iter().flat_map(|extension| &extension.value.general_names) {
         match name {
             GeneralName::DNSName(name) => names.push(name.to_ascii_lowercase()),

@@ -87,7 +87,8 @@ impl Protocols {
         if min > max {
             return Err("the minimum TLS version is above the maximum: lower it, or raise the maximum".to_owned());
         }
-        let (mut listed, mut omitted) = (vec![], vec![]);
+        let mut listed = vec![];
+        let mut omitted = vec![];
         for name in suites {
             match IMPLEMENTED.iter().find(|(known, _)| known == name) {
                 Some((_, suite)) => listed.push(*suite),
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn a_list_of_suites_is_an_upper_bound() {
-        let (gcm, weak) = ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "TLS_RSA_WITH_AES_128_CBC_SHA");
+        let gcm = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+        let weak = "TLS_RSA_WITH_AES_128_CBC_SHA";
         assert_eq!(count(V1_2, V1_3, &[]), Ok((2, 9)));
         assert_eq!(count(V1_3, V1_3, &[]), Ok((1, 3)));
         assert_eq!(count(V1_2, V1_3, &[gcm, weak]), Ok((2, 4)));

@@ -59,7 +59,8 @@ fn parse_retention(text: &str) -> Result<Retention, RetentionError> {
 }
 
 pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
-    let (source, target) = (args.source.location()?, location::parse(&args.to)?);
+    let source = args.source.location()?;
+    let target = location::parse(&args.to)?;
     if args.follow {
         return follow::run(&source, &target, args.retention, args.listen_metrics);
     }
@@ -88,8 +89,9 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
 pub(super) fn report(done: &BackedUp, target: &str) -> anyhow::Result<()> {
     warn(&done.copied);
     warn_of_damage(done);
-    let (objects, bytes, revision) =
-        (count(done.copied.objects, "object"), size(done.copied.bytes), done.copied.revision);
+    let objects = count(done.copied.objects, "object");
+    let bytes = size(done.copied.bytes);
+    let revision = done.copied.revision;
     let mut lines = format!("Copied {objects} ({bytes}). The backup in {target} reaches revision {revision}.\n");
     if done.end.time.0 > 0 {
         lines += &format!("That revision is from {}.\n", utc(done.end.time));

@@ -49,7 +49,8 @@ pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
             timeline.allow_stale();
         }
         let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
-        let (points, outer) = ([args.first, args.second], subject.outer_scopes());
+        let points = [args.first, args.second];
+        let outer = subject.outer_scopes();
         let Comparison { diff, values, has_keys } =
             undo::compare(&timeline, points, outer.common_prefix(), &|key| subject.contains(key)).await?;
         if diff.changes.is_empty() && !has_keys && !outer.common_prefix().is_empty() {

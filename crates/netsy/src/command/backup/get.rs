@@ -54,7 +54,8 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
         let key = scopes.first().context("no key is named")?.bytes();
         let state = timeline.state(args.at, key).await?;
         let Some(version) = state.keys.get(key).copied() else {
-            let (point, scope) = (Point::Revision(state.at.revision), Scope::Key(key.to_vec()));
+            let point = Point::Revision(state.at.revision);
+            let scope = Scope::Key(key.to_vec());
             bail!("{}", source::unmatched(&timeline, point, &[scope]).await?.concat());
         };
         let value = Values::fetch(&timeline, state.at, std::iter::once(&version)).await?.get(&version)?;
@@ -66,7 +67,8 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
     })?;
     let (key, name) = (&key[..], output::text(&key));
     ensure!(!args.view.hides(key, &value), "{name} is a Kubernetes Secret: pass --show-secrets to print it");
-    let (mut value, mut out) = (args.view.decoded(key, &value)?, std::io::stdout().lock());
+    let mut value = args.view.decoded(key, &value)?;
+    let mut out = std::io::stdout().lock();
     if let Some(format) = args.output {
         ensure!(
             !undo::is_encrypted(&value),

@@ -50,9 +50,10 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
     output::unless_closed(progress::run(async |progress| {
         let timeline = source.open(progress).await?;
         let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
-        let (listed, ranges) = match args.deleted {
-            true => list_deletions(args, &timeline, &subject).await?,
-            false => list_changes(args, &timeline, &subject).await?,
+        let (listed, ranges) = if args.deleted {
+            list_deletions(args, &timeline, &subject).await?
+        } else {
+            list_changes(args, &timeline, &subject).await?
         };
         if listed == 0 {
             source::warn_of_unmatched(&timeline, Point::Latest, &subject.named_scopes()).await?;
@@ -63,7 +64,8 @@ pub fn run(args: &HistoryArgs) -> anyhow::Result<()> {
         }
         let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
         let listed = output::count(listed, if args.deleted { "deletion" } else { "change" });
-        let (name, ranges) = (subject::name(&subject), ranges.join(", and from "));
+        let name = subject::name(&subject);
+        let ranges = ranges.join(", and from ");
         let since = args.since.map(|since| format!(" after {since}")).unwrap_or_default();
         logs::on_stderr(&format!("{listed} of {name}{since}; the history is complete from {ranges}"));
         Ok(())
@@ -93,7 +95,8 @@ async fn list_deletions(
     subject: &Subject,
 ) -> anyhow::Result<(usize, Vec<Range>)> {
     let index = Index::read(timeline, args.since, &|key| subject.depends_on(key)).await?;
-    let (deletions, flags) = (deleted::after(&index, subject, args.since)?, shell::source_flags(&args.source));
+    let deletions = deleted::after(&index, subject, args.since)?;
+    let flags = shell::source_flags(&args.source);
     progress::clear();
     for deletion in &deletions {
         writeln!(io::stdout(), "{}", deleted::entry(deletion, subject, &args.subject.etcd_prefix, &flags, args.json))?;
@@ -102,7 +105,9 @@ async fn list_deletions(
 }
 
 fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::Result<String> {
-    let (key, revision, time) = (change.key, change.row.revision.0, utc(change.row.time));
+    let key = change.key;
+    let revision = change.row.revision.0;
+    let time = utc(change.row.time);
     let mut kv = KeyValue { key: key.to_vec().into(), mod_revision: revision, ..KeyValue::default() };
     if let Mutation::Put { value, create_revision, version, lease, .. } = &change.row.mutation {
         kv = KeyValue {
@@ -113,7 +118,8 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::
             ..kv
         };
     }
-    let (is_put, ended_lease) = (kv.version > 0, change.ended_lease.map(|lease| lease.0));
+    let is_put = kv.version > 0;
+    let ended_lease = change.ended_lease.map(|lease| lease.0);
     if args.json {
         let kind = if is_put { "PUT" } else { "DELETE" };
         let mut object = json!({ "revision": revision, "time": time, "type": kind, "kv": output::json(&kv) });

@@ -19,10 +19,12 @@ pub const FOLLOWING: &str = "following";
 pub fn run<T>(work: impl AsyncFnOnce(&Progress) -> anyhow::Result<T>) -> anyhow::Result<T> {
     netsy_runtime::low_priority::never_throttle();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
-    let (progress, (running, finished)) = (&Progress::default(), channel::<()>());
+    let progress = &Progress::default();
+    let (running, finished) = channel::<()>();
     let result = std::thread::scope(|scope| {
         scope.spawn(move || {
-            let (started, is_terminal) = (Instant::now(), std::io::stderr().is_terminal());
+            let started = Instant::now();
+            let is_terminal = std::io::stderr().is_terminal();
             let interval = if is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL };
             while finished.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 let (step, bytes) = progress.current();

@@ -72,7 +72,9 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         Some(to) => args.cluster.with_target(to)?.load()?,
         None => args.cluster.load_as_node()?,
     };
-    let (keys, config, mut origin) = (loaded.config.encryption.clone(), location::prepared(loaded)?, origin(&args)?);
+    let keys = loaded.config.encryption.clone();
+    let config = location::prepared(loaded)?;
+    let mut origin = origin(&args)?;
     if let Origin::Bucket(source) = &mut origin {
         source.keys.add(&keys);
     }
@@ -98,8 +100,10 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
             args.decrypt || !target.keys.is_empty() || !is_encrypted(&origin).await?,
             "the source is encrypted, and the target has no wrapping key: set storage.encryption_keys, or pass --decrypt"
         );
-        let (bucket, target_keys) = (target.open_existing().await?, &target.keys);
-        let (name, target) = (bucket.describe(), Target::open(bucket, settings).await?);
+        let bucket = target.open_existing().await?;
+        let target_keys = &target.keys;
+        let name = bucket.describe();
+        let target = Target::open(bucket, settings).await?;
         let source = open(origin, &args, progress).await?;
         source.check_point(args.at)?;
         let restored = target.restore(&source, options, progress).await?;
@@ -123,11 +127,13 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     for warning in warnings(&restored, config.db_bytes_max) {
         logs::on_stderr(&format!("warning: {warning}"));
     }
-    let (keys, leases) = (count(restored.keys, "key"), count(restored.leases, "lease"));
+    let keys = count(restored.keys, "key");
+    let leases = count(restored.leases, "lease");
     let Restored { source, revision, .. } = restored;
-    let outcome = match revision == source.revision {
-        true => "Revisions and history are unchanged".to_owned(),
-        false => format!("The new revision is {revision} and the history is compacted, so watchers will relist"),
+    let outcome = if revision == source.revision {
+        "Revisions and history are unchanged".to_owned()
+    } else {
+        format!("The new revision is {revision} and the history is compacted, so watchers will relist")
     };
     say(&format!(
         "Restored {keys} and {leases}, as of revision {}, into {target}.\n{when}{outcome}.\n\
@@ -166,7 +172,8 @@ pub fn warnings(restored: &Restored, db_bytes_max: u64) -> Vec<String> {
         )
     });
     let too_large = (restored.bytes >= db_bytes_max).then(|| {
-        let (bytes, quota) = (size(restored.bytes), size(db_bytes_max));
+        let bytes = size(restored.bytes);
+        let quota = size(db_bytes_max);
         format!("the data has {bytes} and limits.db_bytes_max is {quota}: raise it, or the cluster will refuse writes")
     });
     detached.into_iter().chain(too_large).collect()
@@ -219,17 +226,19 @@ async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow
         Origin::EtcdFile(file) => file,
         Origin::RunningEtcd(etcd) => download(&etcd, progress).await?,
     };
-    Ok(Source::Etcd(match args.skip_hash_check {
-        true => EtcdFile::open(file, &args.from, true, progress)?,
-        false => EtcdFile::open_for_restore(file, &args.from, progress)?,
+    Ok(Source::Etcd(if args.skip_hash_check {
+        EtcdFile::open(file, &args.from, true, progress)?
+    } else {
+        EtcdFile::open_for_restore(file, &args.from, progress)?
     }))
 }
 
 async fn open_bucket(location: &Location, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
     let bucket = location.open_read_only().await?;
-    let mut source = match args.allow_incomplete {
-        true => Source::in_incomplete_bucket(bucket, progress).await?,
-        false => Source::in_bucket(bucket, progress).await?,
+    let mut source = if args.allow_incomplete {
+        Source::in_incomplete_bucket(bucket, progress).await?
+    } else {
+        Source::in_bucket(bucket, progress).await?
     };
     if let Source::Bucket(timeline) = &mut source {
         if !args.allow_incomplete && args.at == Point::Latest {
@@ -246,7 +255,8 @@ async fn open_bucket(location: &Location, args: &RestoreArgs, progress: &Progres
 async fn download(etcd: &NodeArgs, progress: &Progress) -> anyhow::Result<File> {
     let no_space =
         || format!("{}: set TMPDIR to a directory with free space for the snapshot", std::env::temp_dir().display());
-    let (member, mut file) = (etcd.connect().await?, tempfile::tempfile().with_context(no_space)?);
+    let member = etcd.connect().await?;
+    let mut file = tempfile::tempfile().with_context(no_space)?;
     progress.begin("downloading the snapshot");
     let save = |response: SnapshotResponse| {
         progress.add(response.blob.len());

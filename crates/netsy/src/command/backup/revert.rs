@@ -29,7 +29,8 @@ pub struct RevertArgs {
 }
 
 pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
-    let (selection, source) = (args.undo.selection(&args.names, &args.prefix)?, args.undo.source.find()?);
+    let selection = args.undo.selection(&args.names, &args.prefix)?;
+    let source = args.undo.source.find()?;
     let (subject, (prepared, hazards)) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
         // The cluster's revision shows whether the bucket is stale.
@@ -48,9 +49,11 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
         progress::warn_of_damage(&timeline);
         Ok((subject, prepared))
     })?;
-    let (plan, scopes) = (&prepared.plan, subject.named_scopes());
+    let plan = &prepared.plan;
+    let scopes = subject.named_scopes();
     let names: Vec<String> = scopes.iter().map(|scope| text(scope.bytes())).collect();
-    let (keys, lines) = (count(plan.steps.len(), "key"), undo_report::describe(plan));
+    let keys = count(plan.steps.len(), "key");
+    let lines = undo_report::describe(plan);
     say(&format!("Reverting {} to {}:\n{lines}{keys} to revert.\n", names.join(", "), plan.at))?;
     undo_report::warn(&prepared, &Review { hazards, ..Review::default() });
     // A key that is written all the time would outdate every plan.

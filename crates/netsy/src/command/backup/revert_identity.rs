@@ -15,7 +15,8 @@ const REMEDY: &str = "correct --endpoints or the bucket. To take keys from anoth
 const STATUS_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub async fn check_identity(source: &Timeline, node: &Connected) -> anyhow::Result<()> {
-    let (name, endpoint) = (source.name(), &node.endpoint);
+    let name = source.name();
+    let endpoint = &node.endpoint;
     match IdentityMatch::of(source, running_identity(node).await?) {
         IdentityMatch::Same => {}
         IdentityMatch::Different { stored, running } => bail!(
@@ -45,7 +46,10 @@ pub async fn running_identity(node: &Connected) -> anyhow::Result<Option<Cluster
 }
 
 pub fn check_history(source: &Timeline, node: &Connected, plan: &Plan) -> anyhow::Result<()> {
-    let (name, endpoint, cluster, at) = (source.name(), &node.endpoint, source.cluster_id(), plan.at);
+    let name = source.name();
+    let endpoint = &node.endpoint;
+    let cluster = source.cluster_id();
+    let at = plan.at;
     match plan.check_history(cluster) {
         Ok(()) => Ok(()),
         Err(OtherHistory::OtherCluster) => {

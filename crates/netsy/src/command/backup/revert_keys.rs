@@ -26,7 +26,8 @@ pub async fn write_each(
     indexes: &[usize],
     progress: &Progress,
 ) -> anyhow::Result<Vec<Written>> {
-    let (values, in_flight) = (&prepared.values, Semaphore::new(IN_FLIGHT_BYTES_MAX));
+    let values = &prepared.values;
+    let in_flight = Semaphore::new(IN_FLIGHT_BYTES_MAX);
     let write_one = async |index: &usize| {
         let step = &prepared.plan.steps[*index];
         let bytes = 2 * step.key.len() + step.wanted.map_or(0, |wanted| values.size(&wanted));
@@ -64,7 +65,8 @@ fn is_too_large(error: &anyhow::Error) -> bool {
 /// A value near the request limit leaves no space for a guard. The key is read before the write instead, and again as of
 /// just before it, so that a write in between is at least reported.
 async fn write_unguarded(node: &Connected, step: &Step, put: Option<PutRequest>) -> anyhow::Result<Written> {
-    let (key, planned) = (Bytes::copy_from_slice(&step.key), step.mod_revision.0);
+    let key = Bytes::copy_from_slice(&step.key);
+    let planned = step.mod_revision.0;
     if mod_revision(node, &key, 0).await? != planned {
         return Ok(Written::Changed);
     }

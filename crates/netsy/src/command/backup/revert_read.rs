@@ -19,7 +19,8 @@ pub async fn plan(
     mut observe: impl FnMut(&KeyValue) -> bool,
     progress: &Progress,
 ) -> anyhow::Result<Plan> {
-    let (mut planner, mut ended) = (Planner::new(earlier), BTreeSet::new());
+    let mut planner = Planner::new(earlier);
+    let mut ended = BTreeSet::new();
     let compare = |kv: &KeyValue| {
         if observe(kv) {
             planner.compare(kv);

@@ -68,7 +68,8 @@ pub async fn write_plan(
         if commit.needs_pause {
             tokio::time::sleep(PAUSE).await;
         }
-        let (indexes, mut written) = (commit.groups.concat(), vec![]);
+        let indexes = commit.groups.concat();
+        let mut written = vec![];
         if prepared.is_atomic {
             let if_outdated = if number == 0 { if_outdated } else { IfOutdated::WriteOthers };
             let result = write_at_once(node, prepared, &indexes, if_outdated, progress).await;
@@ -96,7 +97,8 @@ pub async fn write_plan(
 
 /// What to do after the commit with this index has failed.
 fn remedy(Prepared { plan, commits, .. }: &Prepared, number: usize) -> String {
-    let (count, at) = (commits.commits.len(), plan.at.revision);
+    let count = commits.commits.len();
+    let at = plan.at.revision;
     let which = if count == 1 { "the plan".to_owned() } else { format!("part {} of {count}", number + 1) };
     let mut remedy = format!(
         "{which} is written either whole or not at all; run the command again with --to {at} for what is missing"

@@ -61,7 +61,8 @@ impl SourceArgs {
 
 /// A node of an older release recorded nothing, but may keep its store in the directory.
 fn recorded_in(directory: &Path) -> anyhow::Result<String> {
-    let (file, store) = (directory.join(BUCKET_URL_FILE), directory.join("store"));
+    let file = directory.join(BUCKET_URL_FILE);
+    let store = directory.join("store");
     let has_store = store.join(keys::CLUSTER).exists();
     match std::fs::read_to_string(&file) {
         // The directory may have been moved or mounted elsewhere, together with its store.

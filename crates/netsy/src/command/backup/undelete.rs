@@ -58,7 +58,8 @@ pub fn run(args: &UndeleteArgs) -> anyhow::Result<()> {
 
 /// Returns a key that has outdated the plan, if one has. `claims` are the PersistentVolumeClaims of the earlier plans.
 fn plan_and_write(args: &UndeleteArgs, claims: &mut BTreeSet<Box<[u8]>>) -> anyhow::Result<Option<Box<[u8]>>> {
-    let (selection, source) = (args.undo.selection(&args.names, &args.prefix)?, args.undo.source.find()?);
+    let selection = args.undo.selection(&args.names, &args.prefix)?;
+    let source = args.undo.source.find()?;
     let (prepared, review, named) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
         // The cluster's revision shows whether the bucket is stale.
@@ -162,7 +163,9 @@ impl<'a> Planning<'a> {
     }
 
     async fn at_point(&self, point: Point) -> anyhow::Result<(Plan, Values, Review)> {
-        let (timeline, subject, reader) = (self.timeline, self.subject, self.reader(OPTIONAL_UPLOAD_WAIT_MAX));
+        let timeline = self.timeline;
+        let subject = self.subject;
+        let reader = self.reader(OPTIONAL_UPLOAD_WAIT_MAX);
         let is_current = reader.await_upload().await?;
         let earlier = timeline.state(point, &subject.state_prefix()).await?;
         self.check_scopes(&earlier, subject.named_scopes()).await?;
@@ -188,7 +191,8 @@ impl<'a> Planning<'a> {
     }
 
     async fn before_latest_deletion(&self, since: Option<Point>) -> anyhow::Result<(Plan, Values, Review)> {
-        let (name, reader) = (self.timeline.name(), self.reader(UPLOAD_WAIT_MAX));
+        let name = self.timeline.name();
+        let reader = self.reader(UPLOAD_WAIT_MAX);
         let history = reader.read(since, reader.await_upload().await?).await?;
         let range = history.index.range;
         if !history.is_current {

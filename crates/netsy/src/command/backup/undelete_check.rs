@@ -32,12 +32,14 @@ pub async fn problems<'a>(
     review: &'a Review,
     progress: &Progress,
 ) -> anyhow::Result<Vec<Problem<'a>>> {
-    let (Prepared { plan, commits, .. }, mut problems) = (prepared, vec![]);
+    let Prepared { plan, commits, .. } = prepared;
+    let mut problems = vec![];
     // Each with a revision by which it was created, and whether it is derived.
     let mut watched: Vec<(&[u8], Revision, bool)> =
         review.survivors.iter().map(|key| (&key[..], plan.cluster_revision, false)).collect();
     for (index, (step, written)) in plan.steps.iter().zip(written).enumerate() {
-        let (key, is_derived) = (&step.key[..], commits.derived.binary_search(&index).is_ok());
+        let key = &step.key[..];
+        let is_derived = commits.derived.binary_search(&index).is_ok();
         match written {
             Written::At(revision) if commits.objects.binary_search(&index).is_ok() => {
                 watched.push((key, *revision, is_derived));

@@ -75,9 +75,11 @@ impl Reader<'_> {
 
     /// `is_current` is the result of [`await_upload`](Self::await_upload).
     pub async fn read(&self, since: Option<Point>, mut is_current: bool) -> anyhow::Result<History> {
-        let (started, mut seen): (Instant, Option<(Revision, Instant)>) = (Instant::now(), None);
+        let started: Instant = Instant::now();
+        let mut seen: Option<(Revision, Instant)> = None;
         loop {
-            let (read_at, read_instant) = (now(), Instant::now());
+            let read_at = now();
+            let read_instant = Instant::now();
             let index = Index::read(self.timeline, since, &|key| self.subject.depends_on(key)).await?;
             let Some((last, quiet)) = self.last_activity(&index)? else { return Ok(History { index, is_current }) };
             let age = Duration::from_millis(read_at.0.saturating_sub(last.time.0).max(0).unsigned_abs());

@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn a_decoder_does_not_reveal_a_secret() {
         let secret = |data: &str| format!(r#"{{"apiVersion":"v1","kind":"Secret","metadata":{{}},"data":"{data}"}}"#);
-        let (before, after) = (secret("first"), secret("second"));
+        let before = secret("first");
+        let after = secret("second");
         let details = |decoder: &str, show_secrets: bool| {
             let view = ViewArgs { decoder: Some(decoder.to_owned()), show_secrets };
             ChangeViewArgs { view, all_fields: false }.details(b"k", Some(before.as_bytes()), Some(after.as_bytes()))

@@ -29,7 +29,8 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
         Err(error) if location.keys.is_empty() && is_refusal(&error) => return verify_without_keys(&location, error),
         replayed => replayed?,
     };
-    let (name, cluster) = (timeline.name(), timeline.cluster_id());
+    let name = timeline.name();
+    let cluster = timeline.cluster_id();
     for range in &verified.ranges {
         say(&format!("Restorable: {range}\n"))?;
     }

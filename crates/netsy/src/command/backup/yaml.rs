@@ -14,7 +14,8 @@ fn lines(value: &Value) -> Vec<String> {
     match value {
         Value::Object(fields) if !fields.is_empty() => {
             for (name, value) in fields {
-                let (name, own) = (string(name), lines(value));
+                let name = string(name);
+                let own = lines(value);
                 match value {
                     Value::Object(fields) if !fields.is_empty() => {
                         all.push(format!("{name}:"));

@@ -71,9 +71,11 @@ impl MemberFlags {
     }
 
     fn apply(&self, config: &mut NodeConfig, joined: Joined, manifest: Option<&ClusterManifest>) {
-        (config.node_id, config.advertise_peer) = (joined.node_id, joined.peer_urls);
+        config.node_id = joined.node_id;
+        config.advertise_peer = joined.peer_urls;
         if let (Some(manifest), false) = (manifest, self.sets_replication) {
-            (config.quorum, config.copies_min) = (manifest.quorum as i32, manifest.copies_min as usize);
+            config.quorum = manifest.quorum as i32;
+            config.copies_min = manifest.copies_min as usize;
         }
     }
 

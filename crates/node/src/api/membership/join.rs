@@ -124,7 +124,8 @@ impl Join {
         all: &[Registration],
         urls_are_set: bool,
     ) -> Result<Joined, StartFailure> {
-        let (members, is_founder) = (members_among(all), !self.existing && !has_formed(manifest));
+        let members = members_among(all);
+        let is_founder = !self.existing && !has_formed(manifest);
         let store = ManifestStore::new(buckets.control.clone());
         // Registrations are written at the manifest's feature level.
         manifest.into_iter().for_each(|manifest| store.observe(manifest));
@@ -136,7 +137,8 @@ impl Join {
             let names: Vec<_> = members.iter().filter_map(Registration::membership).map(|member| member.name).collect();
             let has_members = !names.is_empty() || members.iter().any(|r| !r.stopped);
             if self.existing || !is_founder && has_members {
-                let (name, urls) = (self.cluster_id.clone(), self.peer_urls.join(","));
+                let name = self.cluster_id.clone();
+                let urls = self.peer_urls.join(",");
                 return Err(Refusal::NotAdded { name, urls, members: names }.into());
             }
             self.reserve_initial_cluster(buckets, &store, &members).await?;
@@ -169,9 +171,10 @@ impl Join {
     /// The settings of a process that no member matches.
     fn unless_removed(&self, all: &[Registration]) -> Result<Joined, StartFailure> {
         let own = self.by_flags()?;
-        match all.iter().any(|r| r.is_removed() && (self.has_name(r) || r.node_id == own.node_id)) {
-            true => Err(Refusal::Removed(self.name.clone()).into()),
-            false => Ok(own),
+        if all.iter().any(|r| r.is_removed() && (self.has_name(r) || r.node_id == own.node_id)) {
+            Err(Refusal::Removed(self.name.clone()).into())
+        } else {
+            Ok(own)
         }
     }
 

@@ -42,7 +42,8 @@ impl Node {
             let began = tokio::time::Instant::now();
             node.driver.observe_registrations(began, node.registry.store.registrations().await?);
         }
-        let (list, mut members) = (node.driver.member_list(), node.registry.registrations().to_vec());
+        let list = node.driver.member_list();
+        let mut members = node.registry.registrations().to_vec();
         let starts = self.unrecorded_starts(&list, &members);
         members.retain(|r| !list.omits(r) || r.is_removed() || starts.contains_key(&r.node_id));
         // A change must not commit the registration of a process that has not connected.
@@ -55,7 +56,8 @@ impl Node {
     }
 
     fn unrecorded_starts(&self, list: &MemberList, known: &[Registration]) -> Changes {
-        let (registry, connected) = (&self.0.registry, self.0.peers.connected());
+        let registry = &self.0.registry;
+        let connected = self.0.peers.connected();
         let manifest = registry.store.newest();
         let is_running = |r: &Registration| {
             registry.is_own(r) || connected.iter().any(|to| r.names_process(to.incarnation, to.session))
@@ -97,7 +99,8 @@ impl Node {
     /// Makes this node and all connected ones read the registrations again. The others do at their next periodic read.
     pub(in crate::api) async fn announce_membership(&self) {
         self.0.driver.refresh_registrations().await;
-        let (peers, connected) = (&self.0.peers, self.0.peers.connected());
+        let peers = &self.0.peers;
+        let connected = self.0.peers.connected();
         let requests =
             connected.iter().map(|to| peers.call(&to.node_id, PeerCall::RefreshMembership, Bytes::new(), COPY_TIMEOUT));
         futures::future::join_all(requests).await;
@@ -115,7 +118,8 @@ impl Node {
 impl Draft<'_> {
     /// Commits the `changed` records, and copies them to the bucket. Below feature level 5, the copy is the commit.
     pub(super) async fn commit(mut self, changed: Vec<Registration>) -> Result<(), StartError> {
-        let (node, forgotten) = (&self.node.0, self.oldest_tombstones(&changed));
+        let node = &self.node.0;
+        let forgotten = self.oldest_tombstones(&changed);
         let store = &node.registry.store;
         let copy = async {
             for record in &changed {

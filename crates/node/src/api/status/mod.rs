@@ -128,8 +128,10 @@ impl Node {
     /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object
     /// is reported by every node that needs it.
     fn storage_missed(&self) -> Option<String> {
-        let (role, health) = (self.0.driver.role(), &self.0.health);
-        let (primary, leaderless) = (role.primary(), !role.has_leader());
+        let role = self.0.driver.role();
+        let health = &self.0.health;
+        let primary = role.primary();
+        let leaderless = !role.has_leader();
         if primary.is_some() && self.0.driver.is_delegated() {
             return None;
         }

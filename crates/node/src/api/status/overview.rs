@@ -128,7 +128,8 @@ impl Node {
         for seen in elections.iter_mut().filter(|seen| seen.why.is_none()) {
             seen.why = primary.and_then(|view| view.election_cause(seen.term));
         }
-        let (logged, health) = (node.local.uploaded(), &node.health);
+        let logged = node.local.uploaded();
+        let health = &node.health;
         let keys = node.state.store.read().live_key_count() as u64;
         Overview {
             progress,
@@ -186,10 +187,7 @@ pub(super) async fn progress_of(
 ) -> Vec<Option<Progress>> {
     let logged = node.local.uploaded();
     let own_end = node.local.durable_index();
-    let oldest = match own_end > logged.last_index {
-        true => end_at(node, logged.last_index.next()).await.time,
-        false => None,
-    };
+    let oldest = if own_end > logged.last_index { end_at(node, logged.last_index.next()).await.time } else { None };
     let age = oldest.map(|made| Duration::from_millis(unix_millis().0.saturating_sub(made.0).max(0) as u64));
     let progress = names.iter().map(|name| {
         let (held, known_by) = durable_index(node, status, primary, name)?;

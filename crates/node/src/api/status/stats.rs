@@ -189,7 +189,8 @@ impl Node {
     /// Includes the stopped members of a cluster in etcd mode.
     #[doc(hidden)]
     pub fn links(&self) -> Vec<LinkStats> {
-        let (peers, registry) = (&self.0.peers, &self.0.registry);
+        let peers = &self.0.peers;
+        let registry = &self.0.registry;
         let link = |node_id: &NodeId| {
             let failures = peers.failures(node_id);
             LinkStats {

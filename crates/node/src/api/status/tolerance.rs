@@ -89,8 +89,10 @@ impl Node {
     #[doc(hidden)]
     pub fn tolerance(&self, overview: &Overview, health: &BTreeMap<NodeId, NodeHealth>) -> Tolerance {
         let cluster = &overview.cluster;
-        let (elections, is_delegated) = (self.elections(), self.elects_without_bucket());
-        let (mut healthy, mut unreported) = (BTreeSet::new(), BTreeSet::new());
+        let elections = self.elections();
+        let is_delegated = self.elects_without_bucket();
+        let mut healthy = BTreeSet::new();
+        let mut unreported = BTreeSet::new();
         for (node, progress) in cluster.nodes.iter().zip(&overview.progress) {
             let votes = node.votes_with.is_some() && node.votes_with == node.database;
             // Without a quorum of disks, the Primary does not track the replicas.

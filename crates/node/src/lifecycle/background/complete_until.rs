@@ -26,7 +26,8 @@ pub(crate) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local
         if !matches!(tokio::time::timeout(INTERVAL, driver.read_index()).await, Ok(Ok(()))) {
             continue;
         }
-        let (index, mut uploaded) = (state.applied_index(), local.watch_uploaded());
+        let index = state.applied_index();
+        let mut uploaded = local.watch_uploaded();
         let reach = uploaded.wait_for(|point| point.last_index >= index).await.map(|point| LogReach::from(&*point));
         let Ok(reach) = reach else { return };
         *registry.complete_until.lock() = Some(CompleteUntil { time, reach });

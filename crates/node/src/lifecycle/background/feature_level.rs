@@ -30,7 +30,8 @@ pub(crate) fn admit(
     current: Option<&ClusterManifest>,
     registrations: &[Registration],
 ) -> Result<(), StartError> {
-    let (level, max) = (store.feature_level(), store.feature_level_max);
+    let level = store.feature_level();
+    let max = store.feature_level_max;
     if level > max {
         tracing::warn!(
             event = "feature_level_not_held",
@@ -72,7 +73,8 @@ pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
             driver.request_manifest_rewrite();
         }
         if registry.store.feature_level() > level {
-            (level, registration_current) = (registry.store.feature_level(), false);
+            level = registry.store.feature_level();
+            registration_current = false;
             tracing::info!(event = "feature_level", current = level.0, "the cluster uses a higher feature level");
         }
         registration_current = registration_current || rewrite_registration(&registry).await.is_ok();
@@ -85,7 +87,8 @@ async fn accepted_level(
     driver: &Driver,
     running_members_ready: &mut Option<Instant>,
 ) -> Result<FeatureLevel, StartError> {
-    let (store, level) = (&registry.store, registry.store.feature_level());
+    let store = &registry.store;
+    let level = registry.store.feature_level();
     let Some(manifest) = registry.manifest() else { return Ok(level) };
     let is_active = |member: &Registration| {
         !member.stopped || manifest.election_participants().any(|v| v.node_id == member.node_id)
@@ -177,7 +180,9 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         drop(open(directory.path(), "b", 1).await.expect("b registers"));
         let node = start(directory.path(), 2).await;
-        let (registry, driver, old) = (&node.0.registry, &node.0.driver, NodeId::new("b").expect("name"));
+        let registry = &node.0.registry;
+        let driver = &node.0.driver;
+        let old = NodeId::new("b").expect("name");
         let mut manifest = (*registry.manifest().expect("a manifest")).clone();
         manifest.voters.push(Voter { node_id: old.clone(), incarnation: Incarnation(1) });
         manifest.config_version += 100;

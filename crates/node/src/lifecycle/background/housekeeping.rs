@@ -72,7 +72,8 @@ pub(crate) async fn save_idle_progress(
         if std::mem::replace(&mut previous, durable) != durable {
             continue;
         }
-        let (point, applied) = (local.uploaded(), state.applied_index());
+        let point = local.uploaded();
+        let applied = state.applied_index();
         match log_thread.with(move |db| save_progress(db, &point, applied)).await {
             Ok(Err(error)) if !error.is_transient() => return driver.halt(format!("local database: {error}")),
             // A transient error is retried.
@@ -147,7 +148,8 @@ mod tests {
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         node.write(WriteRequest::Put(put)).await.expect("a write");
-        let (applied, began) = (node.0.state.applied_index(), Instant::now());
+        let applied = node.0.state.applied_index();
+        let began = Instant::now();
         while node.0.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread") < applied {
             assert!(began.elapsed() < Duration::from_secs(30), "killed now, the node would go back");
             tokio::time::sleep(Duration::from_millis(20)).await;

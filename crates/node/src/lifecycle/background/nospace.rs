@@ -47,7 +47,9 @@ mod tests {
 
     async fn start(directory: &Path) -> Node {
         let mut settings = NodeSettings::new(crate::config::tests::config(&directory.join("node")));
-        (settings.config.copies_min, settings.config.db_bytes_max, settings.clears_nospace) = (1, QUOTA, true);
+        settings.config.copies_min = 1;
+        settings.config.db_bytes_max = QUOTA;
+        settings.clears_nospace = true;
         settings.prefix_quotas = vec![PrefixQuota { pattern: "/*/".to_owned(), bytes_max: 10_000 }];
         let opened = Opened::with_settings(&settings, buckets(directory).await).await.expect("opens");
         let node = Node::start_on(opened, None).expect("starts");
@@ -79,7 +81,8 @@ mod tests {
         }
         let alarms = || node.0.state.store.read().alarms();
         assert_eq!(alarms().len(), 1);
-        let (witness, latecomer) = (AlarmCauses::default(), AlarmCauses::default());
+        let witness = AlarmCauses::default();
+        let latecomer = AlarmCauses::default();
         let cleared = |causes: &AlarmCauses, used| causes.clearable(&node.0.state.store.read(), used, QUOTA).len();
         assert_eq!([QUOTA, QUOTA / 100 * 81, QUOTA / 100 * 79].map(|used| cleared(&witness, used)), [0, 0, 1]);
         assert_eq!([QUOTA / 2, 0].map(|used| cleared(&latecomer, used)), [0, 0]);

@@ -59,8 +59,10 @@ impl Refiller {
     /// `reported` is the mismatch that was logged last, until it ends.
     async fn attempt(&self, reported: &mut Option<Mismatch>) -> Result<(), TaskError> {
         let node = &*self.node.0;
-        let (own, bucket) = (&node.registry.store, ManifestStore::new(self.buckets.control.clone()));
-        let (known, found) = (own.known(), bucket.read_versioned().await?);
+        let own = &node.registry.store;
+        let bucket = ManifestStore::new(self.buckets.control.clone());
+        let known = own.known();
+        let found = bucket.read_versioned().await?;
         let mut mismatch = known.and_then(|known| known.compare(found.as_ref().map(|(manifest, _)| manifest)));
         if mismatch == Some(Mismatch::Emptied) {
             // A new cluster has its identity before its manifest.
@@ -108,7 +110,8 @@ impl Refiller {
     /// `replaced` is the version of the manifest in `bucket`. Returns false if this node may not refill it, or lost a race.
     async fn refill(&self, bucket: &ManifestStore, replaced: Option<Version>) -> Result<bool, TaskError> {
         let node = &*self.node.0;
-        let (own, driver) = (&node.registry.store, &node.driver);
+        let own = &node.registry.store;
+        let driver = &node.driver;
         let Some(term) = driver.role().primary().map(|primary| primary.term) else { return Ok(false) };
         let (Some(_), Some(uid)) = (driver.manifest_for_refill(term), own.cluster_uid()) else { return Ok(false) };
         let log = ObjectLog::new(own.keyring.attach(self.buckets.data.clone()), &node.config.cluster_id);

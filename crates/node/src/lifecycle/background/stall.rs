@@ -95,7 +95,8 @@ pub(crate) async fn run(
     let mut detector = Detector::default();
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let (is_primary, knows_primary) = (driver.role().is_primary(), driver.role().has_leader());
+        let is_primary = driver.role().is_primary();
+        let knows_primary = driver.role().has_leader();
         let reason = detector.observe(Sample {
             is_last_resort: is_primary || (!knows_primary && registry.registrations().len() <= 1),
             knows_primary,
@@ -164,7 +165,8 @@ mod tests {
     #[test]
     fn a_primary_refuses_writes_only_after_the_time_for_a_transfer_and_until_its_disk_works() {
         let primary = Sample { is_last_resort: true, ..replica(5, 5) };
-        let (full, hung) = (Sample { disk_is_full: true, ..primary }, Sample { disk_hangs: true, ..primary });
+        let full = Sample { disk_is_full: true, ..primary };
+        let hung = Sample { disk_hangs: true, ..primary };
         for (sample, expected) in [(full, Some(11)), (hung, Some(2)), (primary, None)] {
             let mut detector = Detector::default();
             let refuses_after = (0..240).find(|_| detector.observe(sample).is_none() && detector.blocks_writes());

@@ -35,8 +35,8 @@ impl Admission {
             return Ok(());
         }
         let voter = Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation };
-        let (known, is_delegated) =
-            (node.registry.registration(&voter.node_id), node.driver.is_delegated_voter(&voter));
+        let known = node.registry.registration(&voter.node_id);
+        let is_delegated = node.driver.is_delegated_voter(&voter);
         if (Applicant { node, remote, known, is_delegated }).check().await? {
             self.0.lock().insert(voter.node_id, remote.session);
         }
@@ -57,8 +57,11 @@ struct Applicant<'a> {
 impl Applicant<'_> {
     /// Fails unless it is admitted. Returns whether a registration names this very process.
     async fn check(&self) -> Result<bool, String> {
-        let (Components { registry, driver, .. }, known) = (self.node, self.known.as_ref());
-        let (name, database, me) = (&self.remote.node_id, self.remote.incarnation, &registry.me.node_id);
+        let Components { registry, driver, .. } = self.node;
+        let known = self.known.as_ref();
+        let name = &self.remote.node_id;
+        let database = self.remote.incarnation;
+        let me = &registry.me.node_id;
         let names_it = |registration: &Registration| registration.names_process(database, self.remote.session);
         if known.is_some_and(names_it) {
             return Ok(true);
@@ -144,7 +147,8 @@ impl Applicant<'_> {
 
     /// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.
     fn check_known(&self, known: Option<&Registration>) -> Result<(), String> {
-        let (Components { registry, peers, .. }, remote) = (self.node, self.remote);
+        let Components { registry, peers, .. } = self.node;
+        let remote = self.remote;
         let has_namesake =
             peers.connected().iter().any(|to| to.node_id == remote.node_id && to.session != remote.session);
         let in_manifest = registry.manifest().is_some_and(|manifest| {

@@ -86,7 +86,8 @@ impl Handler for PeerHandler {
     fn admit(&self, remote: &Remote) -> BoxFuture<'static, Result<(), String>> {
         // Without a node, nothing that arrives has an effect.
         let Some(node) = self.node.upgrade() else { return ready(Ok(())).boxed() };
-        let (admission, remote) = (self.admission.clone(), remote.clone());
+        let admission = self.admission.clone();
+        let remote = remote.clone();
         async move { admission.check(&node, &remote).await }.boxed()
     }
 

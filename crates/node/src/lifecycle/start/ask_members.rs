@@ -78,7 +78,8 @@ impl Newcomer<'_> {
     }
 
     async fn check_store(&self, buckets: &Buckets) -> Result<(), StartFailure> {
-        let (began, own_urls) = (Instant::now(), &self.settings.config.advertise_peer);
+        let began = Instant::now();
+        let own_urls = &self.settings.config.advertise_peer;
         loop {
             let store = ManifestStore::new(buckets.control.clone());
             // The founders of a new cluster are all still starting.
@@ -126,7 +127,8 @@ impl Newcomer<'_> {
     /// that identity for another cluster's (R19), so it is deleted if no log was written under it. A restore that has only
     /// claimed its identity has no registrations.
     async fn withdraw(&self, store: &ManifestStore) -> Result<(), StartFailure> {
-        let (config, founders) = (&self.settings.config, store.registrations().await?);
+        let config = &self.settings.config;
+        let founders = store.registrations().await?;
         let is_own =
             |r: &Registration| r.node_id == config.node_id || share_a_url(&r.peer_urls, &config.advertise_peer);
         if founders.iter().any(is_own) && store.bucket.list(keys::LOG, None, 1).await?.is_empty() {

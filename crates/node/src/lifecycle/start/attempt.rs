@@ -169,10 +169,12 @@ impl Attempt {
 
     /// Its requests fail until its guard admits them, and once the bucket lacks what is `known` (R19).
     fn access(&self, known: Option<KnownBucket>) -> Result<Access, StartError> {
-        let (guard, Buckets { control, data, .. }) = (Arc::new(BucketGuard::default()), &self.buckets);
+        let guard = Arc::new(BucketGuard::default());
+        let Buckets { control, data, .. } = &self.buckets;
         let keyring = Keyring::new(self.settings.keys.clone(), control.clone());
         let data = keyring.attach(guard.attach(data.clone()));
-        let (session, level) = (Session(random_128()?), self.settings.feature_level_max);
+        let session = Session(random_128()?);
+        let level = self.settings.feature_level_max;
         let store = ManifestStore::for_process(guard.attach(control.clone()), session, level);
         Ok(Access { store: store.with_keyring(keyring).guarded(guard, known), data })
     }
@@ -188,7 +190,8 @@ impl Attempt {
     fn unless_damaged<T>(&mut self, result: Result<T, StartError>) -> Result<Option<T>, StartError> {
         match result {
             Err(StartError::Database(localdb::Error::Damaged { detail, .. })) => {
-                (self.damage, self.deadline) = (Some(detail), None);
+                self.damage = Some(detail);
+                self.deadline = None;
                 Ok(None)
             }
             other => other.map(Some),
@@ -217,13 +220,15 @@ impl Attempt {
     }
 
     async fn gather(&mut self, access: &Access) -> Result<(Option<BucketView>, Findings), StartFailure> {
-        let (store, limit) = (&access.store, self.limit());
+        let store = &access.store;
+        let limit = self.limit();
         // A slow store, or one whose listings fail, still gets its say on whether the disk is a backup.
         let unguarded = ManifestStore::new(self.buckets.control.clone());
-        let (node, log) = (self.settings.config.node_id.clone(), self.object_log(access));
+        let node = self.settings.config.node_id.clone();
+        let log = self.object_log(access);
         let binding = self.binding();
-        let (may_skip_bucket, may_lead) =
-            (self.deadline.is_some(), self.deadline.is_some() || binding.holds_delegation);
+        let may_skip_bucket = self.deadline.is_some();
+        let may_lead = self.deadline.is_some() || binding.holds_delegation;
         let is_own_cluster = || store.newest().is_some_and(|manifest| manifest.cluster_uid() == binding.uid);
         // The log's end counts only beside this cluster's manifest, and requests for the log have a longer timeout.
         let (log_end, reading_log) = abortable(limit.reads(may_lead, read_log_end(&log, binding.uploaded)));
@@ -267,7 +272,8 @@ impl Attempt {
         findings: &mut Findings,
     ) -> Result<(), StartFailure> {
         if let Some(flags) = self.settings.member.clone().filter(|_| !self.is_rebuilt) {
-            let (config, cache) = (&mut self.settings.config, self.cache.as_ref());
+            let config = &mut self.settings.config;
+            let cache = self.cache.as_ref();
             flags.resolve(config, cache, view.manifest.as_ref(), &view.registrations, &self.buckets).await?;
         }
         let own = &self.settings.config.cluster_id;
@@ -292,7 +298,8 @@ impl Attempt {
         if let Some(flags) = self.settings.member.clone() {
             flags.resolve_from_disk(&mut self.settings.config, cache).await?;
         }
-        let (inquiry, store) = (self.inquiry(access), &access.store);
+        let inquiry = self.inquiry(access);
+        let store = &access.store;
         let manifest = store.newest();
         inquiry.check_uid(manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
         // A bucket that has changed can still show that this very database has run since.
@@ -308,7 +315,8 @@ impl Attempt {
 
     async fn rebuild(&mut self, access: &Access) -> Result<(), StartFailure> {
         self.had_data = self.binding().has_entries;
-        let (config, log) = (&self.settings.config, self.object_log(access));
+        let config = &self.settings.config;
+        let log = self.object_log(access);
         match self.damage.take() {
             Some(detail) if self.is_rebuilt => {
                 return Err(localdb::Error::Damaged { path: config.data_dir.clone(), detail }.into());
@@ -316,22 +324,27 @@ impl Attempt {
             Some(detail) => damaged::quarantine(config, &access.store, &log, &detail).await?,
             None => self.database.take().ok_or_else(not_open)?.discard(config).await?,
         }
-        (self.is_rebuilt, self.cache, self.deadline) = (true, None, None);
+        self.is_rebuilt = true;
+        self.cache = None;
+        self.deadline = None;
         Ok(())
     }
 
     /// Returns all registrations, which are read before the slow load.
     async fn register(&mut self, access: &mut Access, view: &BucketView) -> Result<Vec<Registration>, StartFailure> {
-        let (settings, current) = (&self.settings, view.manifest.as_ref());
+        let settings = &self.settings;
+        let current = view.manifest.as_ref();
         feature_level::admit(&mut access.store, &settings.config, current, &view.registrations)?;
-        let (store, limit) = (&access.store, self.limit());
+        let store = &access.store;
+        let limit = self.limit();
         encryption::check_level(store, current.is_none())?;
         self.recalled.iter().for_each(|recalled| encryption::recall(store, recalled));
         if self.binding().is_unused && !self.had_data {
             empty_disks::check_cas(settings, store, view).await?;
         }
         let mut database = self.database.take().ok_or_else(not_open)?;
-        let (identity, binding) = (Some(database.identity.clone()), database.binding);
+        let identity = Some(database.identity.clone());
+        let binding = database.binding;
         let inquiry = Inquiry { identity, binding, ..self.inquiry(access) };
         let registering = async {
             encryption::admit(&store.keyring, current).await?;

@@ -77,7 +77,8 @@ pub(super) struct Local {
 impl Database {
     /// Creates the database if there is none.
     pub(super) async fn open(config: &NodeConfig) -> Result<Self, StartError> {
-        let (data_dir, mut options) = (config.data_dir.clone(), localdb::OpenOptions::new(config.cluster_id.clone()));
+        let data_dir = config.data_dir.clone();
+        let mut options = localdb::OpenOptions::new(config.cluster_id.clone());
         options.vfs.clone_from(&config.sqlite_vfs);
         let (mut db, readers, identity) = blocking(move || localdb::LocalDb::open(&data_dir, &options)).await??;
         if identity.created {
@@ -89,7 +90,8 @@ impl Database {
     }
 
     pub(super) async fn load(self, settings: &NodeSettings) -> Result<Local, StartError> {
-        let (config, quotas) = (&settings.config, &settings.prefix_quotas);
+        let config = &settings.config;
+        let quotas = &settings.prefix_quotas;
         let point = known_point(&self.db, &self.readers)?.unwrap_or(LogPoint::START);
         let migrated = self.db.is_migration_unconfirmed();
         let loaded = load::load(self.db, self.readers.clone(), config, quotas).await;

@@ -31,7 +31,8 @@ pub(super) async fn check_cas(
     {
         return Ok(());
     }
-    let (data_dir, name) = (settings.config.data_dir.clone(), settings.config.cluster_id.clone());
+    let data_dir = settings.config.data_dir.clone();
+    let name = settings.config.cluster_id.clone();
     Err(Refusal::OtherCas { data_dir, store: store.describe(), name, uid, recorded, own: settings.trusted_cas.clone() }
         .into())
 }
@@ -51,7 +52,8 @@ pub(super) async fn announce(node: Node, was_alone: bool) {
     let store = &node.0.registry.store;
     let last_write = end_at(&node.0, node.0.driver.log_before(node.term())).await.time;
     let age_seconds = last_write.map(|time| unix_millis().0.saturating_sub(time.0).max(0) / 1_000);
-    let (keys, age) = (node.status().keys, age_seconds.map_or_else(|| "unknown".to_owned(), ago));
+    let keys = node.status().keys;
+    let age = age_seconds.map_or_else(|| "unknown".to_owned(), ago);
     tracing::warn!(
         event = "cluster_resumed",
         cluster_uid = store.cluster_uid().map(tracing::field::display),

@@ -94,7 +94,8 @@ mod tests {
         let (mut manifest, version) = store.read_versioned().await.expect("read").expect("a manifest");
         let voter =
             |n| VoterId { node_id: NodeId::new(format!("lost{n}")).expect("a name"), incarnation: Incarnation(n) };
-        (manifest.voters, manifest.nonce) = (vec![voter(1), voter(2)], Nonce(1));
+        manifest.voters = vec![voter(1), voter(2)];
+        manifest.nonce = Nonce(1);
         store.swap(Some(&version), &manifest).await.expect("swapped");
         store.amend(&name, |registration| registration.stopped = true).await.expect("amended");
         let name = name.to_string();

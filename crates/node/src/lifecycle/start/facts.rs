@@ -118,9 +118,10 @@ impl Inquiry<'_> {
             }
         }
         let data = &**self.log.bucket();
-        match self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket)) {
-            true => probe::probe_conditions(data).await?,
-            false => drop(probe::probe(data).await?),
+        if self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket)) {
+            probe::probe_conditions(data).await?
+        } else {
+            drop(probe::probe(data).await?)
         }
         if facts.owner == Owner::Unknown {
             facts.owner = OwnerCheck::of(self, view).ask(&view.registrations).await?;
@@ -171,7 +172,8 @@ impl Inquiry<'_> {
         let config = &self.settings.config;
         match self.binding.uid.zip(found) {
             Some((own, found)) if own != found && !rules::fits_any_cluster(self.binding.is_unused) => {
-                let (data_dir, name) = (config.data_dir.clone(), config.cluster_id.clone());
+                let data_dir = config.data_dir.clone();
+                let name = config.cluster_id.clone();
                 Err(Refusal::OtherCluster { data_dir, store: self.store.location(), name, own, found }.into())
             }
             _ => Ok(()),
@@ -195,7 +197,8 @@ impl Inquiry<'_> {
             return Ok(());
         }
         let config = &self.settings.config;
-        let (data_dir, name) = (config.data_dir.clone(), config.cluster_id.clone());
+        let data_dir = config.data_dir.clone();
+        let name = config.cluster_id.clone();
         Err(Refusal::UnknownDatabase { data_dir, store: self.store.location(), name }.into())
     }
 
@@ -221,10 +224,12 @@ impl Inquiry<'_> {
 
     /// An old copy of the bucket has old registrations too, and must not make a current database look like a backup.
     async fn check_not_older(&self) -> Result<(), StartFailure> {
-        let (data_dir, uploaded) = (self.settings.config.data_dir.clone(), self.binding.uploaded);
-        match self.has_chunk(uploaded).await? {
-            true => Ok(()),
-            false => Err(Refusal::OldCopy { data_dir, store: self.store.location(), uploaded }.into()),
+        let data_dir = self.settings.config.data_dir.clone();
+        let uploaded = self.binding.uploaded;
+        if self.has_chunk(uploaded).await? {
+            Ok(())
+        } else {
+            Err(Refusal::OldCopy { data_dir, store: self.store.location(), uploaded }.into())
         }
     }
 
@@ -245,7 +250,8 @@ impl Inquiry<'_> {
                 || entry.index == committed && entry.term < term
                 || self.term_starts.iter().any(begins_otherwise)
         };
-        let (data_dir, store) = (self.settings.config.data_dir.clone(), self.store.location());
+        let data_dir = self.settings.config.data_dir.clone();
+        let store = self.store.location();
         let mut pieces = self.log.read(sources);
         while let Some(piece) = pieces.next().await {
             let piece = match piece {

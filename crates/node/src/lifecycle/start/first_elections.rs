@@ -12,7 +12,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether this node must run [`let_voters_elect`]. Warns if its user chose a setting that cannot apply.
 pub(super) fn check(opened: &Opened) -> bool {
-    let (wanted, current) = (opened.settings.initial_elections(), opened.current.as_ref());
+    let wanted = opened.settings.initial_elections();
+    let current = opened.current.as_ref();
     let is_new = !has_formed(current);
     let actual = match current {
         Some(manifest) if !is_new => elections_of(manifest),

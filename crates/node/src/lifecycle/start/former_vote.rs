@@ -79,7 +79,8 @@ pub(super) async fn check_renamed(
             OwnerCheck::for_name(settings, store, &former.node_id, store.cluster_uid()).challenge().await?;
         }
         if !removal.get_or_insert_with(|| Removal::new(config, store)).request(&former.node_id).await? {
-            let (data_dir, node) = (config.data_dir.clone(), config.node_id.clone());
+            let data_dir = config.data_dir.clone();
+            let node = config.node_id.clone();
             return Err(Refusal::RenamedVoter { data_dir, former: former.node_id.clone(), node }.into());
         }
         store.read().await?;
@@ -89,7 +90,8 @@ pub(super) async fn check_renamed(
 
 /// On the Primary, removes disconnected voters whose registration is marked as stopped or removed.
 pub(crate) async fn remove_stopped_voters(registry: Arc<Registry>, peers: Arc<PeerLinks>, driver: Arc<Driver>) {
-    let (mut interval, mut known) = (POLL_INTERVAL, Vec::new());
+    let mut interval = POLL_INTERVAL;
+    let mut known = Vec::new();
     loop {
         tokio::time::sleep(interval).await;
         let absent = disconnected_voters(&registry, &peers, &driver);

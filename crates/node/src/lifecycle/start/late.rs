@@ -46,12 +46,14 @@ impl LateRegistration {
 
     /// Succeeds once the node has registered or ended.
     async fn attempt(&self) -> Result<(), StartFailure> {
-        let (Components { registry, log_thread, driver, cache, .. }, config) = (&*self.node.0, &self.settings.config);
+        let Components { registry, log_thread, driver, cache, .. } = &*self.node.0;
+        let config = &self.settings.config;
         let cache = cache.current().map(|file| file.cache);
         // R28: at a new location, nothing is refilled, and a bucket that lacks anything is refused.
         let has_stayed = cache.as_ref().is_some_and(|cache| cache.is_from(&*self.buckets.control));
         let known = if has_stayed { registry.store.known() } else { None };
-        let (session, level) = (registry.me.session, self.settings.feature_level_max);
+        let session = registry.me.session;
+        let level = self.settings.feature_level_max;
         let store = ManifestStore::for_process(self.buckets.control.clone(), session, level)
             .guarded(registry.store.guard.clone(), known);
         let log = ObjectLog::new(registry.store.keyring.attach(self.buckets.data.clone()), &config.cluster_id);
@@ -59,7 +61,8 @@ impl LateRegistration {
         let binding = ClusterBinding { is_unused: false, ..log_thread.with(|db| ClusterBinding::of(db)).await?? };
         // An earlier attempt may have raised the counter, and its write may have taken effect.
         let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
-        let (settings, cache) = (&self.settings, cache.as_ref());
+        let settings = &self.settings;
+        let cache = cache.as_ref();
         let term_starts = self.node.0.local.term_starts.all();
         let inquiry = Inquiry { settings, store: &store, log, cache, identity: Some(identity), binding, term_starts };
 

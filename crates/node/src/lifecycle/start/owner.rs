@@ -110,7 +110,8 @@ impl<'a> OwnerCheck<'a> {
 
     /// Asks the nodes, and challenges the Elector, until the outcome is certain. Fails if there is an owner.
     pub(super) async fn challenge(&self) -> Result<(), StartFailure> {
-        let (mut challenge, mut first_evidence) = (None, None);
+        let mut challenge = None;
+        let mut first_evidence = None;
         loop {
             let registrations = self.store.registrations().await?;
             let evidence = match (self.survey(&registrations).await?, challenge) {
@@ -118,7 +119,8 @@ impl<'a> OwnerCheck<'a> {
                 (Survey::Connected(refusal), _) => Some(refusal),
                 (Survey::Silent(lock, version), None) => {
                     tracing::info!(event = "takeover_check", "checking that this node's earlier process is gone");
-                    let (counter, timeout) = (lock.counter, self.settings.config.leader_timeout);
+                    let counter = lock.counter;
+                    let timeout = self.settings.config.leader_timeout;
                     let deadline = challenge_lock(self.store, &(lock, version), &registrations, timeout).await?;
                     challenge = Some((counter, deadline));
                     None

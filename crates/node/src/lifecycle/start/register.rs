@@ -45,7 +45,8 @@ impl Inquiry<'_> {
         view: &BucketView,
         database: &mut dyn LocalWrites,
     ) -> Result<Registration, StartFailure> {
-        let (store, config) = (self.store, &self.settings.config);
+        let store = self.store;
+        let config = &self.settings.config;
         let identity = self.identity.clone().ok_or(StartError::Behind)?;
         let uid = self.settle_uid(view.uid).await?;
         if self.binding.uid != Some(uid) {
@@ -100,7 +101,9 @@ impl Inquiry<'_> {
         boot: u64,
         found: Option<&Registration>,
     ) -> Result<Registration, StartError> {
-        let (settings, config, store) = (self.settings, &self.settings.config, self.store);
+        let settings = self.settings;
+        let config = &self.settings.config;
+        let store = self.store;
         let cached = self.cache.and_then(ClusterCache::own).filter(|own| own.node_id == config.node_id);
         // The bucket may have lost it, but a database with entries is still the same member.
         let earlier = match (found, cached) {

@@ -29,11 +29,13 @@ pub(super) async fn run(Node(node): Node) {
     let was_last = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
     let mut resumes = node.keeps_vote && was_last && manifest.kept.is_none();
     *node.registry.resumes_from.lock() = resumes.then_some(manifest.config_version);
-    let (mut polls, mut reported) = (0, String::new());
+    let mut polls = 0;
+    let mut reported = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let is_registered = node.registry.is_registered();
-        let (is_delegated, leads) = (node.driver.is_delegated(), node.driver.leads_from_disks().is_some());
+        let is_delegated = node.driver.is_delegated();
+        let leads = node.driver.leads_from_disks().is_some();
         if is_registered && (is_delegated || !leads) {
             *node.registry.resumes_from.lock() = None;
             return;
@@ -52,7 +54,8 @@ pub(super) async fn run(Node(node): Node) {
                 }
                 // That member resumes the cluster through the bucket, once this node no longer holds it back.
                 Err(Obstacle::Registered(_)) if node.driver.disk_state().promised <= manifest.term => {
-                    (resumes, *node.registry.resumes_from.lock()) = (false, None);
+                    resumes = false;
+                    *node.registry.resumes_from.lock() = None;
                     continue;
                 }
                 Err(obstacle) => obstacle.to_string(),
@@ -88,7 +91,9 @@ enum Obstacle {
 
 /// The voters to resume with and their greatest promise, once every member agrees.
 async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), Obstacle> {
-    let (me, own, registrations) = (&node.registry.me, node.driver.disk_state(), node.registry.registrations());
+    let me = &node.registry.me;
+    let own = node.driver.disk_state();
+    let registrations = node.registry.registrations();
     let has_run = |r: &&Registration| r.incarnation != UNSTARTED && !r.is_removed() && !r.is_lost();
     let others: Vec<_> = registrations.iter().filter(has_run).filter(|r| r.node_id != me.node_id).collect();
     let responses = describe_nodes(&node.peers, &others).await;
@@ -101,7 +106,8 @@ async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, T
     if let Some(found) = responses.iter().find(is_registered) {
         return Err(Obstacle::Registered(found.node_id.to_string()));
     }
-    let (mut voters, mut promised) = (vec![me.voter()], own.promised);
+    let mut voters = vec![me.voter()];
+    let mut promised = own.promised;
     for other in others {
         let found = responses.iter().find(|found| found.incarnation == other.incarnation);
         let disk = found.and_then(|found| found.disk).ok_or_else(|| Obstacle::Missing(name_of(other)))?;

@@ -143,7 +143,8 @@ async fn a_superseded_disk_stays_until_the_bucket_has_its_writes() {
 #[tokio::test]
 async fn a_voter_that_an_older_release_has_replaced_counts_as_a_backup() {
     let machine = Machine::new().await;
-    let (voter, store) = (machine.run().await, machine.store());
+    let voter = machine.run().await;
+    let store = machine.store();
     let (own, version) = store.registration(&machine.settings.config.node_id).await.expect("read").expect("registered");
     let other = Registration { incarnation: Incarnation(voter.0 ^ 1), stopped: true, ..own };
     store.swap_registration(Some(&version), &other).await.expect("written");
@@ -156,7 +157,8 @@ async fn a_running_voter_takes_its_name_back_unless_a_copy_of_it_has_run() {
         let machine = Machine::new().await;
         let node = alone(machine.directory.path(), |config| config.copies_min = 1).await;
         eventually("a voter", || node.0.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())).await;
-        let (store, me) = (machine.store(), &node.0.registry.me);
+        let store = machine.store();
+        let me = &node.0.registry.me;
         let (own, version) = store.registration(&me.node_id).await.expect("read").expect("registered");
         let mut other = Registration { incarnation: Incarnation(me.incarnation.0 ^ 1), ..own.clone() };
         other.set_replaced(&Registration { boot: own.boot + u64::from(copy_has_run), ..own }, &[]);
@@ -222,7 +224,8 @@ async fn a_database_from_a_start_that_never_registered_is_replaced() {
 
 #[tokio::test]
 async fn a_database_with_entries_needs_a_bucket_that_knows_it() {
-    let (mut machine, other) = (Machine::new().await, Machine::new().await);
+    let mut machine = Machine::new().await;
+    let other = Machine::new().await;
     let voter = machine.run().await;
     let own = std::mem::replace(&mut machine.buckets, other.buckets.clone());
     let refused = machine.register().await.expect_err("refused");
@@ -242,7 +245,8 @@ async fn a_database_with_entries_needs_a_bucket_that_knows_it() {
 #[tokio::test]
 async fn a_start_recognizes_its_own_registration_after_it_was_marked_as_stopped() {
     let mut machine = Machine::new().await;
-    let (elector, faulty) = (machine.store(), Arc::new(FaultBucket::new(machine.buckets.control.clone())));
+    let elector = machine.store();
+    let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
     machine.buckets.control = faulty.clone();
     let (first, _) = machine.register().await.expect("the first start");
     // The response is lost and the read-back is delayed, for long enough to fit two syncs on a busy disk.
@@ -273,7 +277,8 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
     let mut slow = netsy_objects::StorageConfig::file(machine.path("store"));
     slow.extra_latency = Duration::from_millis(30);
     let slow = netsy_objects::open(&slow).await.expect("a bucket");
-    let (store, me) = (machine.store(), &machine.settings.config.node_id);
+    let store = machine.store();
+    let me = &machine.settings.config.node_id;
     let lose = async {
         while store.registration(me).await.expect("read").is_some_and(|(own, _)| own.boot == 1) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -290,7 +295,8 @@ async fn a_voter_that_cannot_read_the_manifest_does_not_wait_for_the_log() {
     machine.settings.default_elections = crate::Elections::Voters;
     machine.run().await;
     let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
-    (machine.buckets.control, machine.buckets.data) = (faulty.clone(), faulty.clone());
+    machine.buckets.control = faulty.clone();
+    machine.buckets.data = faulty.clone();
     faulty.inject(BucketOp::Get, keys::CLUSTER, 0, u64::MAX, BucketFault::Unavailable);
     faulty.inject(BucketOp::List, "log/", 0, u64::MAX, BucketFault::Hang(Duration::from_secs(3_600)));
     machine.settings.bucket_wait = Duration::from_secs(3_600);

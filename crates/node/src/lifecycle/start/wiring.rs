@@ -75,7 +75,8 @@ impl Node {
     /// Starts a node, which creates or joins its cluster in the background; see [`serving`](Self::serving). Without
     /// `peers` it runs alone. Must be called in a Tokio runtime.
     pub fn start_on(opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
-        let (settings, buckets) = (opened.settings.clone(), opened.unguarded.clone());
+        let settings = opened.settings.clone();
+        let buckets = opened.unguarded.clone();
         let unregistered = (!opened.is_registered()).then(|| opened.local.database.identity.clone());
         let resumes = opened.current.is_some() && opened.local.database.binding.is_unused;
         let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == settings.config.node_id);
@@ -154,9 +155,10 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let mut nodes = registrations.clone();
     MemberList::decode(store.records().members.clone()).unwrap_or_default().correct(&mut nodes);
     let boot = Boot {
-        initial_elections: match manifest.initial_feature_level >= elections::LEVEL {
-            true => settings.initial_elections(),
-            false => Elections::Bucket,
+        initial_elections: if manifest.initial_feature_level >= elections::LEVEL {
+            settings.initial_elections()
+        } else {
+            Elections::Bucket
         },
         keeps_vote: settings.keep_vote_on_stop,
         may_rest: registrations.iter().any(|r| r.node_id == me.node_id && r.membership().is_some()),
@@ -168,9 +170,11 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     };
     let engine = Engine::boot(boot_millis(), boot);
 
-    let (config, host, health) =
-        (Arc::new(config), Arc::new(Host::new(settings.contains_panics)), Arc::new(BucketHealth::new()));
-    let (metrics, peers) = (Arc::new(Metrics::with(unguarded.metrics)), Arc::new(PeerLinks::default()));
+    let config = Arc::new(config);
+    let host = Arc::new(Host::new(settings.contains_panics));
+    let health = Arc::new(BucketHealth::new());
+    let metrics = Arc::new(Metrics::with(unguarded.metrics));
+    let peers = Arc::new(PeerLinks::default());
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
     let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
     let state = Arc::new(AppliedState::new(store, readers.clone(), &config, host.clone())?);
@@ -248,7 +252,8 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     let Components {
         config, host, metrics, health, local, registry, peers, state, log_thread, driver, proposer, ..
     } = node;
-    let (integrity, checker) = (node.integrity.clone(), node.bucket_checker.clone());
+    let integrity = node.integrity.clone();
+    let checker = node.bucket_checker.clone();
     let compactor = wire!(AutoCompactor { state, driver, proposer;
         interval: config.compaction_interval, retention: config.compaction_retention });
     host.spawn_until_stop("automatic compaction", compactor.run());
@@ -280,7 +285,8 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     host.spawn_until_stop("cluster cache", node.cache.clone().save_changes());
     let missing = housekeeping::ask_missing_voters(registry.clone(), peers.clone(), driver.clone());
     host.spawn_until_stop("missing voters", missing);
-    let (founding, halted) = (founding::watch(registry.clone(), peers.clone(), settings.peers.clone()), driver.clone());
+    let founding = founding::watch(registry.clone(), peers.clone(), settings.peers.clone());
+    let halted = driver.clone();
     host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("latencies", node.latency.clone().run());

@@ -68,9 +68,10 @@ impl Node {
 
     async fn stop_gracefully(&self, stop_serving: impl Future<Output = ()>) -> Exit {
         let has_peers = self.has_connected_peers();
-        let how = match has_peers {
-            true => "other nodes take over, then in-flight requests finish",
-            false => "in-flight requests finish, then everything is uploaded to object storage",
+        let how = if has_peers {
+            "other nodes take over, then in-flight requests finish"
+        } else {
+            "in-flight requests finish, then everything is uploaded to object storage"
         };
         tracing::info!(event = "drain_begun", "stopping: {how}");
         let drained = if has_peers {
@@ -129,7 +130,8 @@ impl Node {
     /// runtime, and never happens while the disk is stalled. The returned future completes when it has.
     pub fn abandon(&self) -> impl Future<Output = ()> + use<> {
         self.0.driver.end(Unavailable::Stopped, Ended::Stopped);
-        let (node, (done, released)) = (self.clone(), tokio::sync::oneshot::channel::<()>());
+        let node = self.clone();
+        let (done, released) = tokio::sync::oneshot::channel::<()>();
         // Without a thread the directory stays locked, which is safe.
         let _ = netsy_runtime::spawn_thread("netsy-release", async move {
             drop(node.0.log_thread.stop().await);

@@ -19,7 +19,8 @@ impl Node {
     /// uploads everything to object storage. The node keeps following and serves requests during and after the drain.
     /// Returns once the cluster no longer needs it. The error describes what is unfinished.
     pub async fn drain(&self) -> Result<(), String> {
-        let (node, alone) = (&self.0, !self.has_connected_peers());
+        let node = &self.0;
+        let alone = !self.has_connected_peers();
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
         self.leave().await?;
         if !alone || node.driver.role().is_primary() || node.driver.stops_as_voter() || node.driver.lacks_bucket() {
@@ -63,7 +64,8 @@ impl Node {
         }
         let Some(mut db) = node.log_thread.stop().await else { return };
         // The next start continues from here.
-        let (point, applied) = (node.local.uploaded(), node.state.applied_index());
+        let point = node.local.uploaded();
+        let applied = node.state.applied_index();
         if let Err(error) = blocking(move || Ok(save_progress(&mut db, &point, applied)?)).await.flatten() {
             tracing::warn!(
                 event = "database_end_not_noted",
@@ -220,7 +222,8 @@ mod tests {
 
         let directory = tempfile::tempdir().expect("a directory");
         let node = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
-        let (handle, state) = (Arc::downgrade(&node.0), Arc::downgrade(&node.0.state));
+        let handle = Arc::downgrade(&node.0);
+        let state = Arc::downgrade(&node.0.state);
         drop(node);
         let node = Node(handle.upgrade().expect("it runs without a handle"));
         node.set_forwarded(Arc::new(Server(node.clone())));

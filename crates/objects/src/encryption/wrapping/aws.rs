@@ -48,7 +48,8 @@ impl AwsKms {
         let is_fips = credentials::env("AWS_USE_FIPS_ENDPOINT").is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let host = if is_fips { "kms-fips" } else { "kms" };
         let default = format!("https://{host}.{}.{}", self.region, dns_suffix(&self.region));
-        let (url, wire) = (self.endpoint(default, &credentials::env)? + "/", service::client(&["AWS_CA_BUNDLE"])?);
+        let url = self.endpoint(default, &credentials::env)? + "/";
+        let wire = service::client(&["AWS_CA_BUNDLE"])?;
         let build = async {
             // Only the credentials of this client are used.
             let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);

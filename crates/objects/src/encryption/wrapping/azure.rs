@@ -72,8 +72,8 @@ impl KeyVault {
             let unreadable = |error| Failure::refused(format_args!("AZURE_FEDERATED_TOKEN_FILE {path:?}: {error}"));
             std::fs::read_to_string(&path).map_err(unreadable)
         };
-        let (assertion, secret) =
-            (env("AZURE_FEDERATED_TOKEN_FILE").map(read).transpose()?, env("AZURE_CLIENT_SECRET"));
+        let assertion = env("AZURE_FEDERATED_TOKEN_FILE").map(read).transpose()?;
+        let secret = env("AZURE_CLIENT_SECRET");
         let proof = match (&assertion, &secret) {
             (Some(assertion), _) => vec![
                 ("client_assertion_type", "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"),
@@ -100,7 +100,8 @@ impl KeyVault {
         let host = if host.contains("://") { host } else { format!("https://{host}") };
         let authority = service::secure_url("AZURE_AUTHORITY_HOST", &host).map_err(Failure::refused)?;
         let authority = authority.as_str().trim_end_matches('/');
-        let (url, scope) = (format!("{authority}/{tenant}/oauth2/v2.0/token"), format!("{}/.default", self.resource));
+        let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
+        let scope = format!("{}/.default", self.resource);
         let fields = [("grant_type", "client_credentials"), ("client_id", &client), ("scope", &scope)];
         let form = with_query(&url, fields.into_iter().chain(proof))?.query().unwrap_or_default().to_owned();
         let headers = [("content-type", "application/x-www-form-urlencoded")];
@@ -109,7 +110,8 @@ impl KeyVault {
 
     async fn request_managed_token(&self, wire: &Wire) -> Result<Value, Failure> {
         let endpoint = env("IDENTITY_ENDPOINT").or_else(|| env("AZURE_MSI_ENDPOINT"));
-        let (client, header) = (env("AZURE_CLIENT_ID"), env("IDENTITY_HEADER"));
+        let client = env("AZURE_CLIENT_ID");
+        let header = env("IDENTITY_HEADER");
         let fields = [("api-version", "2019-08-01"), ("resource", &self.resource)];
         let fields = fields.into_iter().chain(client.as_deref().map(|client| ("client_id", client)));
         let url = with_query(endpoint.as_deref().unwrap_or(METADATA_ENDPOINT), fields)?;

@@ -63,8 +63,8 @@ impl WrappingKey for LocalKey {
         if wrapping.key != self.name {
             return Err(Failure::refused(format_args!("it holds another key, {}", self.name)));
         }
-        let (wrapped, mut secret) =
-            (BASE64_STANDARD.decode(&wrapping.wrapped).unwrap_or_default(), Zeroizing::default());
+        let wrapped = BASE64_STANDARD.decode(&wrapping.wrapped).unwrap_or_default();
+        let mut secret = Zeroizing::default();
         match stream::decrypt(self.key.content(), context(id).as_bytes(), &wrapped, &mut secret) {
             Ok(()) => Ok(secret),
             Err(_) => Err(Failure::refused("the wrapping fails authentication: it was changed")),
@@ -124,7 +124,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_all_zero_key_unwraps_but_does_not_wrap() {
-        let (zero, data) = (LocalKey::new([0; 32]), DataKey::new([1; 32]));
+        let zero = LocalKey::new([0; 32]);
+        let data = DataKey::new([1; 32]);
         let refusal = zero.wrap(data.id(), data.secret()).await.expect_err("refused");
         assert!(refusal.reason.contains("netsy keys rewrap"), "{}", refusal.reason);
         let mut wrapped = vec![];

@@ -93,7 +93,8 @@ mod tests {
 
     #[tokio::test]
     async fn credentials_that_outlast_one_attempt_serve_the_next() {
-        let (identity, slow) = (Identity::<u8>::new(), Arc::new(Slow::default()));
+        let identity = Identity::<u8>::new();
+        let slow = Arc::new(Slow::default());
         assert!(tokio::time::timeout(Duration::from_millis(20), identity.get(build(&slow))).await.is_err());
         slow.ready.notify_one();
         assert_eq!(*identity.get(build(&slow)).await.expect("credentials"), 7);

@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn an_error_that_echoes_the_request_loses_its_secrets() {
-        let (key, token) = ("BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=", "hvs.0123456789abcdefghijklmn");
+        let key = "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=";
+        let token = "hvs.0123456789abcdefghijklmn";
         let sent = format!("{key} {token}").into_bytes();
         let text = quoted(&format!("bad plaintext {key}\n\u{1b}[2J"), &sent);
         assert!(text.contains("bad plaintext") && !text.contains("BwcH") && !text.contains('\u{1b}'), "{text}");

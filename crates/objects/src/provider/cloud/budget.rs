@@ -195,7 +195,8 @@ mod tests {
         let all = [target(Method::PUT, "/b/log/1"), target(Method::GET, "/b/a"), target(Method::GET, "/b?list-type=2")];
         for status in [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS] {
             for targets in [&all[..], &all[..1]] {
-                let (mut state, mut now) = (State::default(), Instant::now());
+                let mut state = State::default();
+                let mut now = Instant::now();
                 assert_eq!(storm(&mut state, &mut now, targets, status, 6), 6 * targets.len() as u32, "a hiccup");
                 storm(&mut state, &mut now, targets, status, 500);
                 assert_eq!(storm(&mut state, &mut now, targets, status, 1_000), 10);
@@ -209,7 +210,8 @@ mod tests {
 
     #[test]
     fn other_operations_and_prefixes_are_not_delayed() {
-        let (mut state, mut now) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let mut now = Instant::now();
         let chunk = [target(Method::PUT, "/b/log%2F1")];
         storm(&mut state, &mut now, &chunk, StatusCode::SERVICE_UNAVAILABLE, 500);
         for other in [target(Method::PUT, "/b/elector.json"), target(Method::GET, "/b/log%2F1")] {
@@ -221,7 +223,8 @@ mod tests {
 
     #[test]
     fn a_limit_of_one_write_a_second_per_object_does_not_spend_the_budget() {
-        let (mut state, mut now) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let mut now = Instant::now();
         let manifest = [target(Method::PUT, "/b/cluster.json")];
         for _ in 0..10 {
             assert_eq!(storm(&mut state, &mut now, &manifest, StatusCode::TOO_MANY_REQUESTS, 100), 100);

@@ -27,9 +27,10 @@ pub(super) async fn cluster_is_at_variable(of_file: &CloudBucket, of_variable: R
             return Err(StoreError { reason, ..error });
         }
     };
-    let consequence = match at_variable {
-        true => "is used, because this cluster's data is there: set storage.endpoint to its value",
-        false => "is ignored: unset it",
+    let consequence = if at_variable {
+        "is used, because this cluster's data is there: set storage.endpoint to its value"
+    } else {
+        "is ignored: unset it"
     };
     let warning = format!("{VARIABLE} differs from storage.endpoint and {consequence}");
     tracing::warn!(event = "config_warning", "{warning}");

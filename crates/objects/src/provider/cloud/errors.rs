@@ -152,7 +152,8 @@ impl Failure {
 
     /// Prefixes the remedy, for errors that have a common one.
     fn explain(&self) -> String {
-        let (text, has) = (&self.text, |symptom| self.symptoms.has(symptom));
+        let text = &self.text;
+        let has = |symptom| self.symptoms.has(symptom);
         if has(Symptom::Foreign404) {
             let received = text.replacen(&format!("{}: ", StatusCode::BAD_GATEWAY), "", 1);
             return format!("the store is down behind a proxy, or storage.endpoint is wrong ({received})");
@@ -232,12 +233,10 @@ pub(crate) fn redacted(body: &str) -> String {
     // For this code, Azure's detail names the token's tenant. For others, it echoes the signature.
     let detail = (element(body, "Code") == Some("InvalidAuthenticationInfo")).then_some("AuthenticationErrorDetail");
     let quote = |name: &str| Some(format!("<{name}>{}</{name}>", element(body, name)?));
-    let mut quoted = match body.contains("<Error") {
-        true => format!(
-            "<Error>{}</Error>",
-            QUOTED_ELEMENTS.into_iter().chain(detail).filter_map(quote).collect::<String>()
-        ),
-        false => body.to_owned(),
+    let mut quoted = if body.contains("<Error") {
+        format!("<Error>{}</Error>", QUOTED_ELEMENTS.into_iter().chain(detail).filter_map(quote).collect::<String>())
+    } else {
+        body.to_owned()
     };
     quoted.truncate(quoted.floor_char_boundary(QUOTED_BYTES_MAX));
     // Azure's messages span several lines.

@@ -28,7 +28,8 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let prefix = prefix_of(config)?;
     let wire = Wire::new(credentials::TIMEOUT, None)?;
     let slot = credentials::TrialSlot::default();
-    let (template, once) = (builder(config, endpoint.as_deref(), &wire), Limits::control(config).once());
+    let template = builder(config, endpoint.as_deref(), &wire);
+    let once = Limits::control(config).once();
     let build = move |provider| template.clone().with_retry(once.clone()).with_credentials(provider).build();
     slot.get_or_init(|| trial(&prefix, build));
     let credentials =

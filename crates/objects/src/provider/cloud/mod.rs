@@ -383,7 +383,8 @@ fn trial<T: Send + Sync + 'static, S: ObjectStore>(
 ) -> credentials::Trial<T> {
     let key = format!("{prefix}{}", keys::CLUSTER);
     Box::new(move |provider| {
-        let (store, key) = (build(provider), key.clone());
+        let store = build(provider);
+        let key = key.clone();
         Box::pin(async move {
             match async { store?.get(&Path::parse(&key)?).await }.await {
                 Ok(_) | Err(Error::NotFound { .. }) => Ok(()),

@@ -18,7 +18,8 @@ pub(super) struct Proxy {
 /// Omits the password.
 impl std::fmt::Display for Proxy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (host, port) = (self.url.host_str().unwrap_or_default(), self.url.port_or_known_default().unwrap_or(0));
+        let host = self.url.host_str().unwrap_or_default();
+        let port = self.url.port_or_known_default().unwrap_or(0);
         write!(f, "the proxy {host}:{port} in {}", self.variable)
     }
 }
@@ -53,7 +54,8 @@ impl Proxies {
     /// A request to this machine is always direct, so that keys without TLS never leave it.
     pub(super) fn for_url(&self, url: &Url) -> Option<&Proxy> {
         let proxy = if url.scheme() == "https" { &self.https } else { &self.http }.as_ref()?;
-        let (host, port) = (url.host_str()?.trim_matches(['[', ']']), url.port_or_known_default()?);
+        let host = url.host_str()?.trim_matches(['[', ']']);
+        let port = url.port_or_known_default()?;
         let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback());
         (!is_local && !self.exempt.split(',').any(|entry| exempts(entry.trim(), host, port))).then_some(proxy)
     }

@@ -31,7 +31,8 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     if let Some(warning) = endpoint_note(config) {
         tracing::warn!(event = "config_warning", "{warning}");
     }
-    let (wire, slot) = (setup.wire_for(credentials::TIMEOUT)?, credentials::TrialSlot::default());
+    let wire = setup.wire_for(credentials::TIMEOUT)?;
+    let slot = credentials::TrialSlot::default();
     let found = credentials::aws::provider(&setup.plain_builder(), &wire, slot.clone()).await?;
     setup.region = setup.region.or(found.region);
     setup.check_partition()?;

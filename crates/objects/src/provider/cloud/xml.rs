@@ -14,7 +14,9 @@ pub(super) fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let xml = xml.trim_start_matches(BYTE_ORDER_MARK);
     let mut reader = Reader::from_str(xml);
     let config = reader.config_mut();
-    (config.allow_dangling_amp, config.allow_unmatched_ends, config.check_end_names) = (true, true, false);
+    config.allow_dangling_amp = true;
+    config.allow_unmatched_ends = true;
+    config.check_end_names = false;
     loop {
         match reader.read_event().ok()? {
             Event::Start(tag) if tag.local_name().as_ref() == name.as_bytes() => {
@@ -36,9 +38,11 @@ pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
     let page = String::from_utf8_lossy(page);
     let page = page.trim_start_matches(BYTE_ORDER_MARK);
     let has_path = |key: &str| unescape(key).is_ok_and(|key| !key.ends_with('/') && Path::parse(key).is_ok());
-    let (mut reader, mut is_listing) = (Reader::from_str(page), false);
+    let mut reader = Reader::from_str(page);
+    let mut is_listing = false;
     reader.config_mut().allow_dangling_amp = true;
-    let (mut kept, mut copied) = (String::with_capacity(page.len()), 0);
+    let mut kept = String::with_capacity(page.len());
+    let mut copied = 0;
     loop {
         let start = reader.buffer_position() as usize;
         let tag = match reader.read_event().ok()? {

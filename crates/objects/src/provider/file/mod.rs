@@ -53,7 +53,8 @@ pub(crate) struct FileBucket {
 
 impl FileBucket {
     pub async fn open_over(config: &StorageConfig, fs: Arc<dyn FsOps>) -> Result<FileBucket> {
-        let (path, prefix) = (config.path.clone(), config.key_prefix.clone());
+        let path = config.path.clone();
+        let prefix = config.key_prefix.clone();
         let root = tokio::task::spawn_blocking(move || Root::open(&path, &prefix, fs))
             .await
             .map_err(|e| StoreError::unavailable("open", config.path.display().to_string(), e))??;
@@ -204,14 +205,16 @@ impl Bucket for FileBucket {
             });
         };
         // Wait for the lock for at most half the timeout, leaving the rest for the write.
-        let (name, lock_timeout) = (key.to_string(), self.timeout / 2);
+        let name = key.to_string();
+        let lock_timeout = self.timeout / 2;
         self.run("swap", key, ErrorKind::Unclear, move |root| ops::swap(root, &name, &expected, &bytes, lock_timeout))
             .await
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         check_prefix("list", prefix)?;
-        let (name, after) = (prefix.to_string(), after.map(str::to_string));
+        let name = prefix.to_string();
+        let after = after.map(str::to_string);
         self.run("list", prefix, ErrorKind::Unavailable, move |root| ops::list(root, &name, after.as_deref(), limit))
             .await
     }
@@ -226,7 +229,8 @@ impl Bucket for FileBucket {
         }
         // Delete in batches, so that each finishes within the timeout.
         for some in keys.chunks(256) {
-            let (names, lock_timeout) = (some.to_vec(), self.timeout / 2);
+            let names = some.to_vec();
+            let lock_timeout = self.timeout / 2;
             self.run("delete", &some[0], ErrorKind::Unclear, move |root| ops::delete(root, &names, lock_timeout))
                 .await?;
         }

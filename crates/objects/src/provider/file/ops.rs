@@ -148,7 +148,8 @@ pub(crate) fn read(key: &str, file: &dyn ReadFile, stat: &Stat) -> Result<Object
 
 pub(crate) fn get_range(root: &Root, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
     let Some((file, stat)) = open_durable(root, "get", key)? else { return Ok(None) };
-    let (start, end) = (range.start.min(stat.size), range.end.min(stat.size));
+    let start = range.start.min(stat.size);
+    let end = range.end.min(stat.size);
     let bytes = read_exactly(&*file, start, end.saturating_sub(start)).map_err(|e| unchanged_error("get", key, &e))?;
     Ok(Some(bytes))
 }
@@ -410,7 +411,9 @@ impl Upload for FileUpload {
 
     async fn finish(mut self: Box<Self>) -> Result<()> {
         let mut file = self.take()?;
-        let (root, key, lock_timeout) = (Arc::clone(&self.root), self.key.clone(), self.timeout / 2);
+        let root = Arc::clone(&self.root);
+        let key = self.key.clone();
+        let lock_timeout = self.timeout / 2;
         run_blocking(&self.ops, self.timeout, "upload", &self.key, ErrorKind::Unclear, move || {
             let path = root.path_of(&key);
             let plain = |e: io::Error| unchanged_error("upload", &key, &e);
@@ -461,8 +464,10 @@ impl FileDownload {
     pub fn into_stream(self) -> impl Stream<Item = Result<Bytes>> + Send {
         futures::stream::unfold(Some(self), |state| async move {
             let mut this = state.filter(|s| s.offset < s.size)?;
-            let (offset, len) = (this.offset, PIECE_BYTES.min(this.size - this.offset));
-            let (file, key) = (Arc::clone(&this.file), this.key.clone());
+            let offset = this.offset;
+            let len = PIECE_BYTES.min(this.size - this.offset);
+            let file = Arc::clone(&this.file);
+            let key = this.key.clone();
             let piece =
                 run_blocking(&this.ops, this.timeout, "download", &this.key, ErrorKind::Unavailable, move || {
                     read_exactly(&*file, offset, len).map_err(|e| unchanged_error("download", &key, &e))

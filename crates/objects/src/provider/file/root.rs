@@ -79,7 +79,8 @@ impl Root {
         }
 
         let own = path.join(".netsy");
-        let (locks, all_temporary) = (own.join("locks"), own.join("tmp"));
+        let locks = own.join("locks");
+        let all_temporary = own.join("tmp");
         for dir in [&locks, &all_temporary] {
             std::fs::create_dir_all(dir).map_err(|e| fail("cannot hold files", e))?;
         }
@@ -333,7 +334,8 @@ fn open_lock(path: &Path) -> io::Result<File> {
 /// works.
 fn check_locking(path: &Path) -> Result<(), LockingError> {
     let open = || open_lock(path).map_err(LockingError::Open);
-    let (first, second) = (open()?, open()?);
+    let first = open()?;
+    let second = open()?;
     match first.try_lock().and_then(|()| second.try_lock()) {
         Err(TryLockError::WouldBlock) => Ok(()),
         Err(TryLockError::Error(e)) => Err(LockingError::Unsupported(e)),

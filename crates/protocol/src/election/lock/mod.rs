@@ -178,7 +178,8 @@ impl LockHandler<'_> {
             return;
         }
         // A takeover swaps from the known lock, so a renewal that a heartbeat reports is read even in a steady cluster.
-        let (known, heard) = (&self.failover.lock.known, &self.failover.lock.heard);
+        let known = &self.failover.lock.known;
+        let heard = &self.failover.lock.heard;
         let is_current =
             known.as_ref().zip(heard.as_ref()).is_some_and(|(known, (_, counter, _))| known.counter == *counter);
         if now >= self.failover.lock.next_read + if is_current { delay } else { 0 } && !reading {

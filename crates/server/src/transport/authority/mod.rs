@@ -176,7 +176,8 @@ fn locate_frames<'a>(bytes: &[u8], frames: &'a mut [BlockFrame]) -> Result<&'a [
         let payload_start = start + HEADER_BYTES;
         let end = payload_start + header.payload_bytes;
         let payload = bytes.get(payload_start..end).ok_or(BlockError::Incomplete)?;
-        let (mut prefix, mut padding) = (0, 0);
+        let mut prefix = 0;
+        let mut padding = 0;
         if index == 0 && header.flags & FLAG_PADDED != 0 {
             prefix += 1;
             padding = usize::from(*payload.first().ok_or(BlockError::Malformed)?);

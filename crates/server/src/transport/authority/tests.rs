@@ -64,7 +64,8 @@ fn decode(input: &[u8]) -> Result<Vec<http::request::Parts>, h2::Error> {
         .handshake::<_, bytes::Bytes>(socket)
         .now_or_never()
         .expect("the input starts with the preface")?;
-    let (mut requests, mut open_streams) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut open_streams = Vec::new();
     while let Some(Some(accepted)) = server.accept().now_or_never() {
         let (request, response) = accepted?;
         requests.push(request.into_parts().0);
@@ -201,7 +202,8 @@ impl Encoder {
 fn dynamic_tables_stay_consistent_through_evictions_and_resizes() {
     for seed in 0..30 {
         let mut encoder = Encoder { random: Random::new(seed), table: VecDeque::new(), capacity: 4096 };
-        let (mut frames, mut expected) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut expected = Vec::new();
         for stream in (1..600).step_by(2) {
             let mut block = Vec::new();
             if encoder.below(100) == 0 {

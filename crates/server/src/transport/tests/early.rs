@@ -16,7 +16,8 @@ async fn requests_may_end_after_their_response() {
     // Open the window for all responses.
     socket.write_all(b"\0\0\x04\x08\0\0\0\0\0\0\x10\0\0").await.unwrap();
     for round in 0..ROUNDS {
-        let (mut requests, mut ends): (Vec<u8>, Vec<u8>) = (Vec::new(), Vec::new());
+        let mut requests: Vec<u8> = Vec::new();
+        let mut ends: Vec<u8> = Vec::new();
         for call in round * CALLS..(round + 1) * CALLS {
             let stream = (2 * call + 1).to_be_bytes();
             requests.extend_from_slice(&[0, 0, 3, 1, 4]);

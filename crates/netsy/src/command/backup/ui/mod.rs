@@ -42,7 +42,8 @@ pub fn run(args: &UiArgs) -> anyhow::Result<()> {
         "--listen {} is not a loopback address: use 127.0.0.1, and forward the port with `ssh -L` if you need to",
         args.listen
     );
-    let (source, token) = (args.source.find()?, new_token()?);
+    let source = args.source.find()?;
+    let token = new_token()?;
     progress::run(async |progress| {
         let mut opened: anyhow::Result<Timeline> = Ok(source.open(progress).await?);
         let listener = TcpListener::bind(args.listen)

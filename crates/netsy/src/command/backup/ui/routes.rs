@@ -61,7 +61,8 @@ impl History {
 
     /// Newest first. `namespace` selects those within one, and the response names all that have any.
     pub fn deletions(&self, query: &Query) -> anyhow::Result<Value> {
-        let (layout, wanted) = (Layout::new(&self.etcd_prefix), query.bytes("namespace"));
+        let layout = Layout::new(&self.etcd_prefix);
+        let wanted = query.bytes("namespace");
         let namespaces: BTreeSet<&str> =
             self.deletions.iter().filter_map(|deletion| layout.namespace(deletion.scope.bytes())).collect();
         let is_wanted = |deletion: &&Deletion| {
@@ -89,7 +90,8 @@ impl History {
     /// The first page of the keys that have every word of `text`.
     pub fn search(&self, query: &Query) -> anyhow::Result<Value> {
         let words: Vec<&[u8]> = query.bytes("text").split(|byte| b" /".contains(byte)).collect();
-        let (mut found, mut rows) = (self.index.search(&words), vec![]);
+        let mut found = self.index.search(&words);
+        let mut rows = vec![];
         for key in found.by_ref().take(ROWS_PER_PAGE) {
             let (key, exists) = key?;
             rows.push(json!({ "id": query::encode(key), "text": shown(key), "exists": exists }));
@@ -98,7 +100,8 @@ impl History {
     }
 
     pub fn tree(&self, query: &Query) -> anyhow::Result<Value> {
-        let (prefix, offset) = (query.bytes("prefix"), query.offset()?);
+        let prefix = query.bytes("prefix");
+        let offset = query.offset()?;
         let at = self.index.moment(query.point()?)?;
         let branches = self.index.branches(prefix, at.revision)?;
         let parent_length = prefix.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
@@ -157,7 +160,9 @@ impl History {
 
     /// The first page of the changes in one of the timeline's columns.
     pub fn changes(&self, query: &Query) -> anyhow::Result<Value> {
-        let (after, mut rows, mut total) = (Revision(query.number("after")?.unwrap_or_default()), vec![], 0_usize);
+        let after = Revision(query.number("after")?.unwrap_or_default());
+        let mut rows = vec![];
+        let mut total = 0_usize;
         self.index.each_change(&query.scope(), after, until(query)?, |key, record| {
             total += 1;
             if rows.len() < ROWS_PER_PAGE {
@@ -237,7 +242,8 @@ impl History {
         if !is_revert && verb != "undelete" {
             bail!("command is {verb:?}: pass undelete or revert");
         }
-        let (scope, offset) = (query.scope(), query.offset()?);
+        let scope = query.scope();
+        let offset = query.offset()?;
         let at = self.index.moment(query.point()?)?;
         let layout = Layout::new(&self.etcd_prefix);
         let undelete = (!is_revert).then(|| Subject::of_scope(&scope, layout.clone()));
@@ -314,6 +320,7 @@ fn difference(found: &Difference) -> Value {
         Part::Literal(literal) => shown(literal.as_bytes()),
         Part::Hidden => "(hidden)".to_owned(),
     };
-    let (before, after) = (found.before.as_ref().map(text), found.after.as_ref().map(text));
+    let before = found.before.as_ref().map(text);
+    let after = found.after.as_ref().map(text);
     json!({ "place": shown(found.place.as_bytes()), "before": before, "after": after, "is_minor": found.is_minor })
 }

@@ -120,7 +120,8 @@ async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
     if !is_loopback(host) {
         return Ok(refusal(StatusCode::FORBIDDEN, "the Host is not loopback: open the address that netsy ui printed"));
     }
-    let (method, path) = (request.method.as_str(), request.uri.path());
+    let method = request.method.as_str();
+    let path = request.uri.path();
     let file = match path {
         "/" => Some(("text/html; charset=utf-8", include_str!("page/index.html"))),
         "/style.css" => Some(("text/css; charset=utf-8", include_str!("page/style.css"))),
