@@ -99,6 +99,9 @@ pub enum Build {
     /// Version 0.3.0, at feature level 4.
     #[serde(rename = "9b1246b1")]
     Commit9b1246b1,
+    /// Version 0.4.0, at feature level 5.
+    #[serde(rename = "48ab0181")]
+    Commit48ab0181,
 }
 
 /// Clients and what they do.
