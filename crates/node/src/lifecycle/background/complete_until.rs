@@ -12,24 +12,37 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// A read index covers every write that was acknowledged before it was requested. Once the object log has that index, it
-/// is complete until the time of the request.
+/// On the Elector, keeps finding a recent time until which the bucket has every acknowledged write.
+///
+/// A read index covers every write that was acknowledged before the index was requested. So once that index is uploaded,
+/// the object log is complete until the time of the request.
 pub(crate) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local: Arc<LocalLog>, driver: Arc<Driver>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
+
         // Where only the bucket commits, the manifest has the same information, and a read index would cost a request.
         let disks_commit = registry.manifest().is_some_and(|manifest| !manifest.rule().only_object_log());
-        if !disks_commit || registry.store.feature_level() < CompleteUntil::LEVEL || !driver.status().is_elector {
+        if !disks_commit {
             continue;
         }
-        let time = unix_millis();
-        if !matches!(tokio::time::timeout(INTERVAL, driver.read_index()).await, Ok(Ok(()))) {
+
+        let lock_can_record_time = registry.store.feature_level() >= CompleteUntil::LEVEL;
+        if !lock_can_record_time || !driver.status().is_elector {
             continue;
         }
-        let index = state.applied_index();
+
+        let requested_at = unix_millis();
+        let has_applied_read_index = matches!(tokio::time::timeout(INTERVAL, driver.read_index()).await, Ok(Ok(())));
+        if !has_applied_read_index {
+            continue;
+        }
+
+        let applied = state.applied_index();
         let mut uploaded = local.watch_uploaded();
-        let reach = uploaded.wait_for(|point| point.last_index >= index).await.map(|point| LogReach::from(&*point));
-        let Ok(reach) = reach else { return };
-        *registry.complete_until.lock() = Some(CompleteUntil { time, reach });
+        let reach = match uploaded.wait_for(|point| point.last_index >= applied).await {
+            Ok(point) => LogReach::from(&*point),
+            Err(_closed) => return,
+        };
+        *registry.complete_until.lock() = Some(CompleteUntil { time: requested_at, reach });
     }
 }

@@ -15,17 +15,25 @@ pub(crate) async fn run(urls: Vec<String>, registry: Arc<Registry>, peers: Arc<P
     let is_reached = |node: &_| *node == registry.me.node_id || peers.can_request(node);
     loop {
         tokio::time::sleep(INTERVAL).await;
+
         if peers.expected(&registry).iter().all(is_reached) {
             continue;
         }
-        let open: Vec<_> =
-            urls.iter().filter(|url| !peers.found_at(url).is_some_and(|node| is_reached(&node))).collect();
-        let responses = join_all(open.iter().map(|url| describe_all(peers.tls(), std::slice::from_ref(*url)))).await;
-        for (url, mut found) in open.into_iter().zip(responses) {
-            // The handshake still decides whether that process is admitted.
-            if let Some(found) = found.pop().filter(|found| found.cluster_uid == registry.store.cluster_uid())
-                && peers.set_found(url, found.node_id)
-            {
+
+        let leads_to_reached_node = |url: &str| peers.found_at(url).is_some_and(|node| is_reached(&node));
+        let urls_to_probe: Vec<_> = urls.iter().filter(|url| !leads_to_reached_node(url)).collect();
+        let requests = urls_to_probe.iter().map(|url| describe_all(peers.tls(), std::slice::from_ref(*url)));
+        let responses = join_all(requests).await;
+
+        for (url, mut descriptions) in urls_to_probe.into_iter().zip(responses) {
+            let Some(responder) = descriptions.pop() else { continue };
+            if responder.cluster_uid != registry.store.cluster_uid() {
+                continue;
+            }
+
+            // The handshake still decides whether the responder is admitted.
+            let is_new_at_url = peers.set_found(url, responder.node_id);
+            if is_new_at_url {
                 driver.dial_peers();
             }
         }

@@ -7,7 +7,7 @@ use crate::cluster::manifest_store::ManifestStore;
 use crate::config::NodeConfig;
 use crate::driver::Driver;
 use crate::error::StartError;
-use netsy_api::ids::check_name;
+use netsy_api::ids::{NodeId, check_name};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use std::sync::Arc;
@@ -23,11 +23,12 @@ fn common_level<'a>(store: &ManifestStore, members: impl Iterator<Item = &'a Reg
     members.map(Registration::feature_level_max).fold(store.feature_level_max, Ord::min)
 }
 
-/// Applies the level's rules to a starting node, before it registers.
+/// Before a starting node registers, checks that the feature level allows its node ID, and chooses the level of a cluster
+/// that it may create. `manifest` is `None` if the cluster does not exist yet.
 pub(crate) fn admit(
     store: &mut ManifestStore,
     config: &NodeConfig,
-    current: Option<&ClusterManifest>,
+    manifest: Option<&ClusterManifest>,
     registrations: &[Registration],
 ) -> Result<(), StartError> {
     let level = store.feature_level();
@@ -40,10 +41,18 @@ pub(crate) fn admit(
             "NETSY_FEATURE_LEVEL_MAX has no effect: the cluster is already at a higher level, which cannot be lowered"
         );
     }
-    let needs_level_2 = check_name("node id", config.node_id.as_str()).is_err();
-    if level > FeatureLevel::MIN || (current.is_some() && !needs_level_2) {
+
+    // A level above the minimum comes from an existing cluster, and allows every node ID.
+    if level > FeatureLevel::MIN {
         return Ok(());
     }
+
+    // Level 1 allows only short lower-case names.
+    let needs_level_2 = check_name("node id", config.node_id.as_str()).is_err();
+    if manifest.is_some() && !needs_level_2 {
+        return Ok(());
+    }
+
     let others = registrations.iter().filter(|other| other.node_id != config.node_id && !other.stopped);
     let common = common_level(store, others);
     if needs_level_2 && common == FeatureLevel::MIN {
@@ -53,73 +62,101 @@ pub(crate) fn admit(
             config.node_id.as_str()
         )));
     }
+
     store.initial_feature_level = common;
     Ok(())
 }
 
-/// Runs until the cluster is at this node's maximum.
+/// Raises the cluster's feature level when the members allow it, and rewrites this node's registration in each new level's
+/// format. Returns once the cluster and the registration are at this node's maximum.
 pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
     let mut level = registry.store.feature_level();
-    let mut running_members_ready: Option<Instant> = None;
-    let mut registration_current = false;
-    while level < registry.store.feature_level_max || !registration_current {
+    let mut active_ready_since: Option<Instant> = None;
+    let mut registration_is_current = false;
+
+    while level < registry.store.feature_level_max || !registration_is_current {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let accepted = accepted_level(&registry, &driver, &mut running_members_ready).await.unwrap_or_else(|error| {
+
+        let accepted = accepted_level(&registry, &driver, &mut active_ready_since).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "could not check the feature level; retrying");
             FeatureLevel::MIN
         });
+
+        // The next write of the manifest raises the cluster to the approved level.
         registry.store.approve_feature_level(accepted);
         if accepted > registry.store.feature_level() {
             driver.request_manifest_rewrite();
         }
-        if registry.store.feature_level() > level {
+
+        let level_has_risen = registry.store.feature_level() > level;
+        if level_has_risen {
             level = registry.store.feature_level();
-            registration_current = false;
+            registration_is_current = false;
             tracing::info!(event = "feature_level", current = level.0, "the cluster uses a higher feature level");
         }
-        registration_current = registration_current || rewrite_registration(&registry).await.is_ok();
+
+        if !registration_is_current {
+            registration_is_current = rewrite_registration(&registry).await.is_ok();
+        }
     }
 }
 
-/// The level that this node may raise the cluster to now.
+/// The level that this node may raise the cluster to now, or else the current level. Only the Primary raises the level.
+///
+/// A member is *active* if it runs or an election may need it. `active_ready_since` records, between calls, since when all
+/// active members have accepted a higher level.
 async fn accepted_level(
     registry: &Registry,
     driver: &Driver,
-    running_members_ready: &mut Option<Instant>,
+    active_ready_since: &mut Option<Instant>,
 ) -> Result<FeatureLevel, StartError> {
     let store = &registry.store;
-    let level = registry.store.feature_level();
+    let level = store.feature_level();
     let Some(manifest) = registry.manifest() else { return Ok(level) };
+
     let is_active = |member: &Registration| {
-        !member.stopped || manifest.election_participants().any(|v| v.node_id == member.node_id)
+        !member.stopped || manifest.election_participants().any(|voter| voter.node_id == member.node_id)
     };
-    let known = registry.registrations();
-    let ready = common_level(store, known.iter().filter(|member| is_active(member))) > level;
-    *running_members_ready = ready.then(|| running_members_ready.unwrap_or_else(Instant::now));
-    let ignore_stopped = running_members_ready.is_some_and(|since| since.elapsed() >= STOPPED_MEMBER_TIMEOUT);
-    let common =
-        |members: &[Registration]| common_level(store, members.iter().filter(|m| is_active(m) || !ignore_stopped));
-    if common(&known) <= level {
+    let cached = registry.registrations();
+    let active_are_ready = common_level(store, cached.iter().filter(|member| is_active(member))) > level;
+    if active_are_ready {
+        active_ready_since.get_or_insert_with(Instant::now);
+    } else {
+        *active_ready_since = None;
+    }
+
+    // An inactive member may only be restarting, so it holds the level back until the timeout.
+    let waits_for_inactive = active_ready_since.is_none_or(|since| since.elapsed() < STOPPED_MEMBER_TIMEOUT);
+    let must_accept = |member: &&Registration| is_active(member) || waits_for_inactive;
+    if common_level(store, cached.iter().filter(must_accept)) <= level {
         return Ok(level);
     }
+
     if !driver.role().is_primary() {
-        // Learns whether the Primary has raised it.
-        return Ok(store.read().await.map(|_| level)?);
+        // By reading the manifest, the store learns whether the Primary has raised the level.
+        store.read().await?;
+        return Ok(level);
     }
+
     let began = Instant::now();
     let fresh = store.registrations().await?;
+
     // The bucket may have lost the registration of a voter that runs an older release.
-    let is_complete = manifest.election_participants().all(|voter| fresh.iter().any(|r| r.node_id == voter.node_id));
-    let accepted = if is_complete { common(&fresh) } else { level };
+    let is_listed = |node: &NodeId| fresh.iter().any(|member| member.node_id == *node);
+    let lists_every_voter = manifest.election_participants().all(|voter| is_listed(&voter.node_id));
+    let accepted = if lists_every_voter { common_level(store, fresh.iter().filter(must_accept)) } else { level };
+
     driver.observe_registrations(began, fresh);
     Ok(accepted)
 }
 
-/// Writes this node's registration in the current format.
+/// Writes this node's registration in the current level's format, unless the stored registration is another process's or is
+/// already marked as stopped.
 async fn rewrite_registration(registry: &Registry) -> Result<(), StartError> {
-    let rewrite = |own: &mut Registration| {
-        if registry.is_this_start(own) && !own.stopped {
-            own.schema_version = own.schema_version.max(registry.store.feature_level().schema_version());
+    let rewrite = |stored: &mut Registration| {
+        if registry.is_this_start(stored) && !stored.stopped {
+            let current_version = registry.store.feature_level().schema_version();
+            stored.schema_version = stored.schema_version.max(current_version);
         }
     };
     registry.store.amend(&registry.me.node_id, rewrite).await

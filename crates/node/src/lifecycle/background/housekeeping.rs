@@ -38,6 +38,7 @@ pub(crate) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, d
     let mut warned = false;
     loop {
         local.measure_size().await;
+
         match Disk::of(&data_dir).await {
             Ok(disk) => {
                 metrics.disk_bytes_available.store(disk.available, Ordering::Relaxed);
@@ -53,30 +54,37 @@ pub(crate) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, d
             }
             Err(_) => {}
         }
+
         tokio::time::sleep(SIZE_INTERVAL).await;
     }
 }
 
-/// Saves the applied index when no later entry does. Otherwise a replica that is killed after loading a snapshot or much of
-/// the log would restart behind all of it (R8).
+/// Saves the applied index while the log is idle. Normally the index is saved together with the next entry.
+///
+/// A replica applies only what it knows to be committed (R8). Without this task, a replica that is killed after loading a
+/// snapshot or much of the log would restart behind everything that it loaded.
 pub(crate) async fn save_idle_progress(
     state: Arc<AppliedState>,
     local: Arc<LocalLog>,
     log_thread: Arc<LogThread>,
     driver: Arc<Driver>,
 ) {
-    let mut previous = LogIndex(0);
+    let mut previous_durable = LogIndex(0);
     loop {
         tokio::time::sleep(IDLE_INTERVAL).await;
+
         let durable = local.durable_index();
-        if std::mem::replace(&mut previous, durable) != durable {
+        let is_idle = durable == previous_durable;
+        previous_durable = durable;
+        if !is_idle {
             continue;
         }
-        let point = local.uploaded();
+
+        let uploaded = local.uploaded();
         let applied = state.applied_index();
-        match log_thread.with(move |db| save_progress(db, &point, applied)).await {
+        match log_thread.with(move |db| save_progress(db, &uploaded, applied)).await {
             Ok(Err(error)) if !error.is_transient() => return driver.halt(format!("local database: {error}")),
-            // A transient error is retried.
+            // The next round retries after a transient error.
             Ok(_) => {}
             Err(LogStopped) => return,
         }
@@ -87,9 +95,11 @@ pub(crate) async fn save_idle_progress(
 pub(crate) async fn update_index_cache(local: Arc<LocalLog>) {
     loop {
         tokio::time::sleep(INDEX_CACHE_INTERVAL).await;
+
         while local.readers.is_index_cache_due() {
             let readers = local.readers.clone();
-            match blocking(move || Ok(throttled(|| readers.update_index_cache())?)).await.flatten() {
+            let has_more_steps = blocking(move || Ok(throttled(|| readers.update_index_cache())?)).await.flatten();
+            match has_more_steps {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
@@ -116,22 +126,27 @@ pub(crate) async fn end_leaderless_watches(state: Arc<AppliedState>, driver: Arc
     loop {
         driver.role().leader_lost().await;
         state.hub.leader_lost();
+
         driver.role().wait_leader(Option::is_some).await;
         state.hub.leader_found();
     }
 }
 
-/// While the quorum is lost, finds the missing voters that are running, so that nobody is advised to declare them lost (R20).
+/// While the quorum is lost, finds the missing voters that are still running, so that nobody is advised to declare them
+/// lost. R20 refuses a recovery while such a voter responds.
 pub(crate) async fn ask_missing_voters(registry: Arc<Registry>, peers: Arc<PeerLinks>, driver: Arc<Driver>) {
     loop {
         tokio::time::sleep(MISSING_VOTERS_INTERVAL).await;
+
         let Status { quorum_lost, manifest, .. } = driver.status();
         let is_missing =
             |voter: &&Voter| quorum_lost.as_ref().is_some_and(|lost| lost.missing.contains(&voter.node_id));
-        let missing: Vec<_> =
-            manifest.iter().flat_map(|manifest| manifest.election_participants()).filter(is_missing).collect();
+        let participants = manifest.iter().flat_map(|manifest| manifest.election_participants());
+        let missing: Vec<_> = participants.filter(is_missing).collect();
+
         let responding = responding_voters(&registry, &peers, &missing).await;
-        driver.set_responding_voters(responding.into_iter().map(|voter| (voter.node_id, voter.store)).collect());
+        let buckets_by_voter = responding.into_iter().map(|voter| (voter.node_id, voter.store)).collect();
+        driver.set_responding_voters(buckets_by_voter);
     }
 }
 

@@ -7,11 +7,15 @@ use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs in every role, because a replica must have seen the full database to clear the alarm as Primary.
+/// Proposes to clear each NOSPACE alarm whose cause has gone.
+///
+/// Replicas run this too, although their proposals fail: a node that becomes Primary clears only an alarm that it has seen
+/// together with a full database.
 pub(crate) async fn clear_repeatedly(node: Node) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         node.0.state.store.writer_passed().await;
+
         for member_id in clearable(&node) {
             let request = WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: false };
             if let Err(error) = node.0.proposer.submit(request).await {
@@ -21,11 +25,14 @@ pub(crate) async fn clear_repeatedly(node: Node) {
     }
 }
 
+/// The IDs of the members whose NOSPACE alarm was raised by the quota, and for which enough space has been freed since.
 fn clearable(node: &Node) -> Vec<u64> {
     let metrics = &node.0.metrics;
+    // The usage can be compared with the quota only once the space that compaction has released is known.
     if !metrics.usage.knows_released() {
         return Vec::new();
     }
+
     let store = node.0.state.store.read();
     metrics.alarm_causes.clearable(&store, metrics.usage.bytes(), node.0.config.db_bytes_max)
 }

@@ -8,6 +8,7 @@ use crate::archive::gap::Remains;
 use crate::cluster::convert::{from_stored, to_stored};
 use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
+use crate::cluster::member_list::MemberList;
 use crate::cluster::registrations::{self, Claim};
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
@@ -27,11 +28,12 @@ const VERSION_GAP: u64 = 1_000;
 
 pub(crate) struct Refiller {
     pub(crate) node: Node,
-    /// Unlike the node's own, these are not behind the gate.
+    /// Unlike the node's own handles, these bypass the gate that blocks requests during a mismatch.
     pub(crate) buckets: Buckets,
 }
 
 impl Refiller {
+    /// Compares and repairs the bucket whenever a loss is suspected, and repeatedly for as long as a mismatch lasts.
     pub(crate) async fn run(self) {
         let guard = &self.node.0.registry.store.guard;
         let mut reported = None;
@@ -39,6 +41,7 @@ impl Refiller {
             if guard.mismatch().is_none() {
                 guard.suspected.notified().await;
             }
+
             if let Err(error) = self.attempt(&mut reported).await {
                 self.retry(&error);
             }
@@ -46,105 +49,182 @@ impl Refiller {
         }
     }
 
-    /// An added member waits for the copy of its record, so the Primary does not leave that to its next listing.
+    /// Logs a failed attempt. The Primary also schedules another attempt if an added member has not started yet: that member
+    /// waits for the bucket's copy of its record, and the Primary's next listing may be minutes away.
     fn retry(&self, error: &dyn std::fmt::Display) {
         tracing::debug!(%error, "could not compare or repair the bucket");
+
         let registry = &self.node.0.registry;
-        let awaits_copy = |r: &Registration| r.incarnation == UNSTARTED && !r.is_removed();
+        let awaits_copy = |member: &Registration| member.incarnation == UNSTARTED && !member.is_removed();
         if self.node.is_primary() && registry.registrations().iter().any(awaits_copy) {
             registry.store.guard.suspected.notify_one();
         }
     }
 
-    /// `reported` is the mismatch that was logged last, until it ends.
+    /// Compares the bucket's manifest with what this node knows, and repairs what it may. During a mismatch, the guard blocks
+    /// the node's other requests to the bucket (R19).
+    ///
+    /// `reported` holds the mismatch that was logged last, until that mismatch ends.
     async fn attempt(&self, reported: &mut Option<Mismatch>) -> Result<(), TaskError> {
         let node = &*self.node.0;
-        let own = &node.registry.store;
+        let store = &node.registry.store;
         let bucket = ManifestStore::new(self.buckets.control.clone());
-        let known = own.known();
-        let found = bucket.read_versioned().await?;
-        let mut mismatch = known.and_then(|known| known.compare(found.as_ref().map(|(manifest, _)| manifest)));
-        if mismatch == Some(Mismatch::Emptied) {
-            // A new cluster has its identity before its manifest.
-            let other = bucket.read_identity().await?.filter(|uid| Some(*uid) != own.cluster_uid());
-            mismatch = other.map(Mismatch::Unrelated).or(mismatch);
+
+        // Nothing is expected where the bucket is the authority, instead of the voters' disks.
+        let expected = store.known();
+        let (manifest, version) = bucket.read_versioned().await?.unzip();
+        let mut mismatch = expected.and_then(|expected| expected.compare(manifest.as_ref()));
+
+        // A bucket without a manifest may belong to a new cluster, which writes its identity first.
+        if mismatch == Some(Mismatch::Emptied)
+            && let Some(bucket_uid) = bucket.read_identity().await?
+            && Some(bucket_uid) != store.cluster_uid()
+        {
+            mismatch = Some(Mismatch::Unrelated(bucket_uid));
         }
-        let before = std::mem::replace(reported, mismatch);
+
+        let previous_mismatch = std::mem::replace(reported, mismatch);
         if let Some(mismatch) = mismatch {
-            own.guard.set_mismatch(Some(mismatch), &own.describe());
-            node.bucket_checker.forget_checks();
-            let problem = mismatch.explain(&own.describe());
-            if before != Some(mismatch) {
-                tracing::error!(event = "bucket_mismatch", %problem, "the bucket is not as this node left it");
-            }
-            if mismatch == Mismatch::Replaced {
-                node.driver.halt(problem);
-            }
-            let has_lost = matches!(mismatch, Mismatch::Emptied | Mismatch::RolledBack);
-            if !has_lost || !self.refill(&bucket, found.map(|(_, version)| version)).await? {
+            self.stop_using_bucket(mismatch, previous_mismatch);
+
+            let has_lost_objects = matches!(mismatch, Mismatch::Emptied | Mismatch::RolledBack);
+            let is_refilled = has_lost_objects && self.refill(&bucket, version).await?;
+            if !is_refilled {
                 return Ok(());
             }
-        } else if let Some((found, _)) = found.filter(|_| node.registry.is_registered()) {
+        } else if let Some(manifest) = manifest
+            && node.registry.is_registered()
+        {
             let list = node.driver.member_list();
-            // Where the bucket is the authority, nothing was compared, and an operator may have filled it again.
-            let is_current = found.cluster_uid() == own.cluster_uid()
-                && own.newest().is_some_and(|newest| position(&found) >= position(&newest));
-            if known.is_some() || list.has_members() && is_current {
-                own.observe(&found);
-                // Before the gate opens: a registration from the past would seem to displace this node.
-                let leads = self.node.is_primary() && before.is_none();
-                let select = |r: &Registration| match list.get(&r.node_id) {
-                    Some(_) if leads => Some(Claim::Record),
-                    _ => (leads || node.registry.is_own(r)).then_some(Claim::Start),
-                };
-                registrations::repair(&node.registry, &bucket, select).await.unwrap_or_else(|error| self.retry(&error));
+
+            // Without an expectation nothing was compared, and an operator may have put other objects into the bucket.
+            // Registrations are then repaired only from a member list, and only under this cluster's current manifest.
+            let is_current = manifest.cluster_uid() == store.cluster_uid()
+                && store.newest().is_some_and(|newest| position(&manifest) >= position(&newest));
+            let can_repair_from_list = list.has_members() && is_current;
+            if expected.is_some() || can_repair_from_list {
+                store.observe(&manifest);
+                // This precedes unblocking the bucket, or an outdated registration would seem to displace this node.
+                self.repair_registrations(&bucket, &list, previous_mismatch.is_some()).await;
             }
         }
-        own.guard.set_mismatch(None, &own.describe());
-        if reported.take().or(before).is_some() {
-            own.guard.damaged.notify_one();
+
+        store.guard.set_mismatch(None, &store.describe());
+        *reported = None;
+
+        // The object log may have lost chunks too, so the Primary must check it.
+        let mismatch_has_ended = mismatch.is_some() || previous_mismatch.is_some();
+        if mismatch_has_ended {
+            store.guard.damaged.notify_one();
         }
         Ok(())
     }
 
-    /// `replaced` is the version of the manifest in `bucket`. Returns false if this node may not refill it, or lost a race.
+    /// Blocks the node's requests to the bucket, and logs `mismatch` once. Halts the node if an operator has replaced its
+    /// cluster with a restored cluster (R19).
+    fn stop_using_bucket(&self, mismatch: Mismatch, already_logged: Option<Mismatch>) {
+        let node = &*self.node.0;
+        let store = &node.registry.store;
+        store.guard.set_mismatch(Some(mismatch), &store.describe());
+        node.bucket_checker.forget_checks();
+
+        let problem = mismatch.explain(&store.describe());
+        if already_logged != Some(mismatch) {
+            tracing::error!(event = "bucket_mismatch", %problem, "the bucket is not as this node left it");
+        }
+
+        if mismatch == Mismatch::Replaced {
+            node.driver.halt(problem);
+        }
+    }
+
+    /// R27: each node writes its own registration again if the bucket has lost it. The Primary does so for all nodes, except in
+    /// the attempt that directly follows a mismatch.
+    async fn repair_registrations(&self, bucket: &ManifestStore, list: &MemberList, follows_mismatch: bool) {
+        let registry = &self.node.0.registry;
+        let repairs_all = self.node.is_primary() && !follows_mismatch;
+        let claim_for = |registration: &Registration| {
+            let is_in_member_list = list.get(&registration.node_id).is_some();
+            if repairs_all && is_in_member_list {
+                // This claim also corrects a stored role or URL that differs from the list.
+                Some(Claim::Record)
+            } else if repairs_all || registry.is_own(registration) {
+                Some(Claim::Start)
+            } else {
+                None
+            }
+        };
+
+        if let Err(error) = registrations::repair(registry, bucket, claim_for).await {
+            self.retry(&error);
+        }
+    }
+
+    /// Writes the identity, the data key, the registrations and then the manifest to a bucket that has lost them. Only a
+    /// Primary whose term the voters confirm may do so, and only if the bucket has no entry that it lacks (R28).
+    ///
+    /// `replaced` is the version of the outdated manifest in `bucket`, if there is any. Returns false if this node may not
+    /// refill the bucket, or lost a race.
     async fn refill(&self, bucket: &ManifestStore, replaced: Option<Version>) -> Result<bool, TaskError> {
         let node = &*self.node.0;
-        let own = &node.registry.store;
+        let store = &node.registry.store;
         let driver = &node.driver;
+
         let Some(term) = driver.role().primary().map(|primary| primary.term) else { return Ok(false) };
-        let (Some(_), Some(uid)) = (driver.manifest_for_refill(term), own.cluster_uid()) else { return Ok(false) };
-        let log = ObjectLog::new(own.keyring.attach(self.buckets.data.clone()), &node.config.cluster_id);
+        let may_refill_in_term = driver.manifest_for_refill(term).is_some();
+        if !may_refill_in_term {
+            return Ok(false);
+        }
+        let Some(uid) = store.cluster_uid() else { return Ok(false) };
+
+        let log = ObjectLog::new(store.keyring.attach(self.buckets.data.clone()), &node.config.cluster_id);
         let term_at = |index| driver.term_at(index);
         let remains = Remains::read(&log, &node.local.readers, (term, node.registry.me.session), &term_at).await?;
-        // The gate is closed, so only the voters can confirm. No successor can then have written what the bucket has lost.
+
+        // The mismatch blocks reads of the manifest, so only the voters can confirm leadership. No successor can then
+        // have written what the bucket has lost.
         if rules::must_confirm_refill() {
             let confirmed = tokio::time::timeout(REQUEST_TIMEOUT, driver.begin_read()).await;
             confirmed.map_err(|_| TaskError::TimedOut(REQUEST_TIMEOUT))??;
         }
+
+        // This node may have been deposed while it waited.
         let Some(leading) = driver.manifest_for_refill(term) else { return Ok(false) };
-        if let Some(found) = remains.ahead {
-            driver.bucket_is_ahead(term, &found);
+        if let Some(object_ahead) = remains.ahead {
+            driver.bucket_is_ahead(term, &object_ahead);
             return Ok(false);
         }
-        if matches!(bucket.propose_identity(uid).await?, Swapped::Lost) && replaced.is_none() {
+
+        // Without a manifest, another identity means that a new cluster has claimed the bucket.
+        let has_other_identity = matches!(bucket.propose_identity(uid).await?, Swapped::Lost);
+        if has_other_identity && replaced.is_none() {
             return Ok(false);
         }
-        own.newest().iter().for_each(|newest| bucket.observe(newest));
+
+        // The new manifest follows the newer of this node's manifest and the bucket's.
+        if let Some(newest) = store.newest() {
+            bucket.observe(&newest);
+        }
         bucket.bind(uid);
-        let Some(mut manifest) = bucket.newest().map(|newest| successor(newest, leading)).transpose()?.flatten() else {
-            return Ok(false);
-        };
+        let Some(newest) = bucket.newest() else { return Ok(false) };
+        let Some(mut manifest) = successor(newest, leading)? else { return Ok(false) };
+
+        // R14: the manifest's record of how far the object log has reached never falls.
         let uploaded = node.local.uploaded();
-        own.reach().into_iter().chain([LogReach::from(&uploaded)]).for_each(|reach| reach.record(&mut manifest.extra));
-        if let Some(key) = own.keyring.current_object() {
-            // Create-only, because the bucket may have a newer wrapping.
-            key.write(&*self.buckets.control, None).await?;
+        if let Some(reach) = store.reach() {
+            reach.record(&mut manifest.extra);
+        }
+        LogReach::from(&uploaded).record(&mut manifest.extra);
+
+        if let Some(data_key) = store.keyring.current_object() {
+            // The write is create-only, because the bucket may have a newer wrapping of the key.
+            data_key.write(&*self.buckets.control, None).await?;
         }
         registrations::repair(&node.registry, bucket, |_| Some(Claim::Record)).await?;
         if matches!(bucket.swap(replaced.as_ref(), &manifest).await?, Swapped::Lost) {
             return Ok(false);
         }
+
         tracing::warn!(
             event = "bucket_refilled",
             revision = uploaded.revision.0,
@@ -155,14 +235,17 @@ impl Refiller {
     }
 }
 
-/// The manifest to write, given the `newest` one that is left and the one with which the Primary is `leading`. `None` if it
-/// has been deposed.
+/// The manifest that a refill writes, given the `newest` manifest that the bucket is known to have held, and the manifest with
+/// which this Primary is `leading`. `None` if the Primary has been deposed.
 fn successor(newest: ClusterManifest, leading: Manifest) -> Result<Option<ClusterManifest>, StartError> {
     let known = from_stored(&newest);
     if known.term >= leading.term {
-        // Unchanged, so that a swap that is in flight can be repeated (R10).
-        return Ok(((known.term, known.primary) == (leading.term, leading.primary)).then_some(newest));
+        // The manifest stays unchanged, so that a compare-and-swap that is in flight can be repeated (R10).
+        let names_this_primary = known.term == leading.term && known.primary == leading.primary;
+        return Ok(names_this_primary.then_some(newest));
     }
+
+    // The voters elected this Primary, and no stored manifest has announced its term yet.
     let announced = Manifest {
         config_version: known.config_version.max(leading.config_version) + VERSION_GAP,
         nonce: nonce()?,
@@ -171,6 +254,7 @@ fn successor(newest: ClusterManifest, leading: Manifest) -> Result<Option<Cluste
         read_lease: known.read_lease,
         ..leading
     };
+
     let mut manifest = to_stored(&announced, newest.extra);
     manifest.raise_feature_level(elections::LEVEL);
     elections::record(true, &mut manifest.extra);

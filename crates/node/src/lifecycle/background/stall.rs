@@ -52,18 +52,32 @@ struct Detector {
 }
 
 impl Detector {
-    /// Returns why the node is stalled, if it is.
+    /// Records a sample, and returns why the node is stalled, if it is. A stalled node sends its clients to other nodes.
     fn observe(&mut self, now: Sample) -> Option<&'static str> {
         let previous = std::mem::replace(&mut self.previous, now);
-        // Without a Primary, missing entries are no fault of this node.
+
+        // Only entries that have been committed for a whole interval count. Without a Primary, missing entries are no
+        // fault of this node.
         let is_behind = now.knows_primary && now.applied < previous.committed.min(now.committed);
-        let count = |samples: u32, holds: bool| if holds { samples.saturating_add(1) } else { 0 };
-        self.full_samples = count(self.full_samples, now.disk_is_full);
-        self.hung_samples = count(self.hung_samples, now.disk_hangs);
-        self.has_caught_up = now.knows_primary && (self.has_caught_up || previous.knows_primary && !is_behind);
-        self.backlog_samples = count(self.backlog_samples, now.is_backlogged && self.has_caught_up);
-        self.stuck_samples = count(self.stuck_samples, is_behind && now.applied == previous.applied);
+        let is_stuck = is_behind && now.applied == previous.applied;
+
+        // A backlog is expected until the node has caught up with a Primary that it has just found.
+        if !now.knows_primary {
+            self.has_caught_up = false;
+        } else if previous.knows_primary && !is_behind {
+            self.has_caught_up = true;
+        }
+
+        let consecutive = |samples: u32, holds: bool| if holds { samples.saturating_add(1) } else { 0 };
+        self.full_samples = consecutive(self.full_samples, now.disk_is_full);
+        self.hung_samples = consecutive(self.hung_samples, now.disk_hangs);
+        self.backlog_samples = consecutive(self.backlog_samples, now.is_backlogged && self.has_caught_up);
+        self.stuck_samples = consecutive(self.stuck_samples, is_stuck);
+
+        // After a stall, clients return only once the node has caught up.
+        let is_behind_after_stall = self.reason.is_some() && is_behind;
         self.reason = if now.is_last_resort {
+            // No other node could serve the clients of a Primary or a lone node better.
             None
         } else if self.full_samples >= FULL_SAMPLES {
             Some(DISK_FULL)
@@ -71,9 +85,10 @@ impl Detector {
             Some(DISK_HANGS)
         } else if self.backlog_samples >= BACKLOG_SAMPLES {
             Some(BACKLOG)
+        } else if self.stuck_samples >= STUCK_SAMPLES || is_behind_after_stall {
+            Some(BEHIND)
         } else {
-            // After a stall, clients return only once the node has caught up.
-            (self.stuck_samples >= STUCK_SAMPLES || (self.reason.is_some() && is_behind)).then_some(BEHIND)
+            None
         };
         self.reason
     }
@@ -85,6 +100,7 @@ impl Detector {
     }
 }
 
+/// Samples this node's disk and progress, and publishes whether the node is stalled and must send its clients away.
 pub(crate) async fn run(
     state: Arc<AppliedState>,
     log_thread: Arc<LogThread>,
@@ -95,10 +111,12 @@ pub(crate) async fn run(
     let mut detector = Detector::default();
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
+
         let is_primary = driver.role().is_primary();
         let knows_primary = driver.role().has_leader();
+        let is_alone = || !knows_primary && registry.registrations().len() <= 1;
         let reason = detector.observe(Sample {
-            is_last_resort: is_primary || (!knows_primary && registry.registrations().len() <= 1),
+            is_last_resort: is_primary || is_alone(),
             knows_primary,
             disk_is_full: metrics.local_fault().is_some(),
             disk_hangs: state.stall.disk_hangs.load(Ordering::Relaxed),
@@ -107,9 +125,11 @@ pub(crate) async fn run(
             committed: driver.committed(),
         });
         state.stall.blocks_writes.store(detector.blocks_writes(), Ordering::Relaxed);
+
         if reason == state.stall.reason() {
             continue;
         }
+
         state.set_stall(reason);
         match reason {
             Some(reason) => {
