@@ -49,41 +49,45 @@ async fn compressible(chunks: usize) -> Writer {
 }
 
 #[tokio::test]
-async fn an_entry_of_more_than_a_gibibyte_is_stored_and_read() {
-    let _alone = ALONE.lock().await;
-    let mut w = Writer::new(&MemBucket::new());
-    let key = Bytes::from(vec![b'k'; MIB]);
-    append(&mut w, vec![Mutation::Delete { key }; 1_030]).await;
-    let read = w.log.read_chunk(ChunkSeq(1)).await.unwrap().unwrap();
-    assert!(read.entries == w.entries);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
-async fn what_is_read_ahead_is_bounded_by_decoded_size() {
-    let _alone = ALONE.lock().await;
-    let w = compressible(40).await;
-    let plan = w.log.list(ChunkSeq(0)).await.unwrap().plan(ChunkSeq(0), &Default::default()).unwrap();
-    let before = resident_bytes();
-    let mut pieces = w.log.read(plan);
-    let mut entries = 0;
-    while let Some(piece) = pieces.next().await {
-        entries += piece.unwrap().entries.len();
-        if entries == 1 {
-            // Let the read-ahead continue while the consumer holds the first piece.
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            let more = resident_bytes().saturating_sub(before) / MIB;
-            assert!(more < 400, "{more} MiB");
-        }
-    }
-    assert_eq!(entries, 40);
-}
-
-#[tokio::test]
 async fn a_segment_is_bounded_by_decoded_size() {
     let _alone = ALONE.lock().await;
     let w = compressible(12).await;
     let merged = merge_all(&w.log, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }).await.unwrap();
     let chunks: Vec<usize> = merged.iter().map(|segment| segment.chunks().len()).collect();
     assert_eq!(chunks, [3, 3, 3, 2], "of 32 MiB each, but for the newest");
+}
+
+mod suite_large {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_entry_of_more_than_a_gibibyte_is_stored_and_read() {
+        let _alone = ALONE.lock().await;
+        let mut w = Writer::new(&MemBucket::new());
+        let key = Bytes::from(vec![b'k'; MIB]);
+        append(&mut w, vec![Mutation::Delete { key }; 1_030]).await;
+        let read = w.log.read_chunk(ChunkSeq(1)).await.unwrap().unwrap();
+        assert!(read.entries == w.entries);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
+    async fn what_is_read_ahead_is_bounded_by_decoded_size() {
+        let _alone = ALONE.lock().await;
+        let w = compressible(40).await;
+        let plan = w.log.list(ChunkSeq(0)).await.unwrap().plan(ChunkSeq(0), &Default::default()).unwrap();
+        let before = resident_bytes();
+        let mut pieces = w.log.read(plan);
+        let mut entries = 0;
+        while let Some(piece) = pieces.next().await {
+            entries += piece.unwrap().entries.len();
+            if entries == 1 {
+                // Let the read-ahead continue while the consumer holds the first piece.
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                let more = resident_bytes().saturating_sub(before) / MIB;
+                assert!(more < 400, "{more} MiB");
+            }
+        }
+        assert_eq!(entries, 40);
+    }
 }

@@ -87,18 +87,6 @@ async fn rclones_server_is_refused_as_it_ignores_conditions() {
     assert!(failed.check.contains("create-only write") && !failed.unavailable, "{failed}");
 }
 
-/// `tests/probe.rs` covers the same defect with the fakes' racy mode.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "s3s-fs is built from source: scripts/tools.sh s3s"]
-async fn s3s_fs_is_refused_as_its_conditions_lose_races() {
-    let server = Server::s3s_fs();
-    // Races are probabilistic, so check that the probe catches this one repeatedly.
-    for _ in 0..3 {
-        let failed = probed(&server).await.unwrap_err();
-        assert!(failed.check.contains("race") && !failed.unavailable, "{failed}");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn azurite_conforms_and_passes_the_probe() {
     let server = Server::azurite();
@@ -111,5 +99,21 @@ async fn azurite_conforms_and_passes_the_probe() {
     let missing = open(&StorageConfig { bucket: "missing".into(), ..config }).await.unwrap().data;
     for error in [missing.get("key").await.unwrap_err(), missing.delete("key").await.unwrap_err()] {
         assert!(!error.is_retryable() && error.reason.contains("correct storage.bucket_name"), "{error}");
+    }
+}
+
+mod suite_s3s {
+    use super::*;
+
+    /// `tests/probe.rs` covers the same defect with the fakes' racy mode.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "s3s-fs is built from source: scripts/tools.sh s3s"]
+    async fn s3s_fs_is_refused_as_its_conditions_lose_races() {
+        let server = Server::s3s_fs();
+        // Races are probabilistic, so check that the probe catches this one repeatedly.
+        for _ in 0..3 {
+            let failed = probed(&server).await.unwrap_err();
+            assert!(failed.check.contains("race") && !failed.unavailable, "{failed}");
+        }
     }
 }

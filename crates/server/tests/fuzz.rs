@@ -184,20 +184,6 @@ fn fuzz(name: &str, corpus: &[Vec<u8>], usual: u64, bytes: impl Fn(&[u8]) -> Vec
     runtime.block_on(goes_on(&running));
 }
 
-/// The first byte selects the RPC. The rest is its message, which is framed correctly.
-#[test]
-fn fuzz_messages_of_requests() {
-    let calls = calls();
-    let corpus: Vec<Vec<u8>> =
-        (0u8..).zip(&calls).map(|(number, (_, message))| [&[number][..], message].concat()).collect();
-    let begin = [PREFACE.to_vec(), frame(4, 0, 0, &[])].concat();
-    fuzz("messages of requests", &corpus, 1_000, |input| {
-        let (number, message) = input.split_first().map_or((0, &[][..]), |(number, rest)| (*number, rest));
-        let (path, _) = calls[usize::from(number) % calls.len()];
-        [begin.clone(), call_frames(1, path, message)].concat()
-    });
-}
-
 /// The same, but the message is compressed before it is mutated.
 #[test]
 fn fuzz_compressed_messages() {
@@ -232,4 +218,22 @@ fn fuzz_connections() {
         corpus.push(format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").into_bytes());
     }
     fuzz("connections", &corpus, 300, <[u8]>::to_vec);
+}
+
+mod suite_large {
+    use super::*;
+
+    /// The first byte selects the RPC. The rest is its message, which is framed correctly.
+    #[test]
+    fn fuzz_messages_of_requests() {
+        let calls = calls();
+        let corpus: Vec<Vec<u8>> =
+            (0u8..).zip(&calls).map(|(number, (_, message))| [&[number][..], message].concat()).collect();
+        let begin = [PREFACE.to_vec(), frame(4, 0, 0, &[])].concat();
+        fuzz("messages of requests", &corpus, 1_000, |input| {
+            let (number, message) = input.split_first().map_or((0, &[][..]), |(number, rest)| (*number, rest));
+            let (path, _) = calls[usize::from(number) % calls.len()];
+            [begin.clone(), call_frames(1, path, message)].concat()
+        });
+    }
 }

@@ -46,14 +46,6 @@ async fn kill_and_lose_the_local_database() {
     }
 }
 
-/// Crashes at every failpoint from accepting a write to garbage collection, and in startup, restore and shutdown.
-#[tokio::test]
-async fn end_at_every_failpoint() {
-    if is_netsy() {
-        every_failpoint(plan()).await;
-    }
-}
-
 async fn every_failpoint(plan: Plan) {
     let plan = Plan { kills: 5, copies_min: 2, wipe_percent: 20, ..plan };
     // A snapshot makes segments obsolete, so the segment failpoints run without snapshots.
@@ -96,4 +88,16 @@ fn crashfs() -> PathBuf {
 async fn a_rolled_back_data_directory_is_detected() {
     let wrong = run(Plan { kills: 10, roll_back_after: Some(6), ..plan() }).await.expect_err("the loss went unnoticed");
     assert!(wrong.contains("LostWrite") || wrong.contains("before the first"), "{wrong}");
+}
+
+mod suite_crash {
+    use super::*;
+
+    /// Crashes at every failpoint from accepting a write to garbage collection, and in startup, restore and shutdown.
+    #[tokio::test]
+    async fn end_at_every_failpoint() {
+        if is_netsy() {
+            every_failpoint(plan()).await;
+        }
+    }
 }

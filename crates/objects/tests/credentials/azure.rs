@@ -53,22 +53,30 @@ async fn unusable_credentials_are_reported_without_their_values() {
     }
 }
 
-#[tokio::test]
-async fn azurite_verifies_keys_and_sas_tokens() {
-    let server = RealServer::azurite();
-    let endpoint = server.endpoint();
-    let sas = sas_token();
-    let run =
-        async |variable, value: &str| case().await.env(CHILD_ENDPOINT, &endpoint).env(variable, value).run().await;
-    run("AZURE_STORAGE_KEY", ACCOUNT_KEY).await.unwrap();
-    run("AZURE_STORAGE_SAS_TOKEN", &format!("?{sas}")).await.unwrap();
-    for (variable, wrong) in [("AZURE_STORAGE_KEY", "hunter22"), ("AZURE_STORAGE_SAS_TOKEN", &format!("{sas}hunter22"))]
-    {
-        let error = run(variable, wrong).await.unwrap_err();
-        assert!(error.contains("403") && !error.contains("hunter22"), "{error}");
-    }
-    for secret in [format!("AccountKey={ACCOUNT_KEY}"), format!("SharedAccessSignature={sas}")] {
-        let case = Case::new().await.env(CHILD_AZURE, "1").env(CHILD_ENDPOINT, "");
-        case.env("AZURE_STORAGE_CONNECTION_STRING", format!("BlobEndpoint={endpoint};{secret};")).run().await.unwrap();
+mod suite_stores {
+    use super::*;
+
+    #[tokio::test]
+    async fn azurite_verifies_keys_and_sas_tokens() {
+        let server = RealServer::azurite();
+        let endpoint = server.endpoint();
+        let sas = sas_token();
+        let run =
+            async |variable, value: &str| case().await.env(CHILD_ENDPOINT, &endpoint).env(variable, value).run().await;
+        run("AZURE_STORAGE_KEY", ACCOUNT_KEY).await.unwrap();
+        run("AZURE_STORAGE_SAS_TOKEN", &format!("?{sas}")).await.unwrap();
+        for (variable, wrong) in
+            [("AZURE_STORAGE_KEY", "hunter22"), ("AZURE_STORAGE_SAS_TOKEN", &format!("{sas}hunter22"))]
+        {
+            let error = run(variable, wrong).await.unwrap_err();
+            assert!(error.contains("403") && !error.contains("hunter22"), "{error}");
+        }
+        for secret in [format!("AccountKey={ACCOUNT_KEY}"), format!("SharedAccessSignature={sas}")] {
+            let case = Case::new().await.env(CHILD_AZURE, "1").env(CHILD_ENDPOINT, "");
+            case.env("AZURE_STORAGE_CONNECTION_STRING", format!("BlobEndpoint={endpoint};{secret};"))
+                .run()
+                .await
+                .unwrap();
+        }
     }
 }

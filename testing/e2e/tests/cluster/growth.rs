@@ -268,69 +268,6 @@ async fn assert_has_grants(server: &Server, count: usize) {
 }
 
 #[tokio::test]
-async fn grants_take_little_space_without_a_compaction_and_survive_etcdctl_snapshots() {
-    netsy_only!();
-    let mut nodes = Nodes::new(3, r#""compaction_interval": "0s", "snapshot": { "threshold_records": 500 },"#);
-    let set_level = |nodes: &mut Nodes, level: &str| {
-        for number in 1..=3 {
-            nodes.node(number).options_mut().env = vec![("NETSY_FEATURE_LEVEL_MAX".into(), level.into())];
-        }
-    };
-    set_level(&mut nodes, "2");
-    nodes.start().await;
-    nodes.await_voters(1, 3).await;
-    let client = nodes.node(1).client().await;
-    AuthClient::new(client.channel()).role_add(pb::AuthRoleAddRequest { name: "app".into() }).await.unwrap();
-    // At level 2 each grant stores the whole role.
-    grant_all(&client, 0..400).await;
-    until(nodes.node(1), "a role for each grant", |found| found[IN_USE] > 2.5 * MIB).await;
-
-    set_level(&mut nodes, "3");
-    for number in 1..=3 {
-        nodes.node(number).stop().await;
-        nodes.node(number).start_again().await;
-        nodes.await_voters(number, 3).await;
-    }
-    for number in 1..=3 {
-        until(nodes.node(number), "level 3", |found| found["netsy_feature_level"] >= 3.0 && found[IN_USE] < MIB).await;
-    }
-    let client = nodes.node(1).client().await;
-    for _ in 0..5 {
-        grant_all(&client, 400..1_000).await;
-    }
-    let matched = r#"netsy_state_digest_checks_total{result="match"}"#;
-    let mut matches_before = vec![];
-    for number in 1..=3 {
-        let found = until(nodes.node(number), "few rows", |found| {
-            found[IN_USE] < 0.5 * MIB && found["netsy_rows_compacted_total"] > 6_000.0
-        })
-        .await;
-        matches_before.push((number, found[matched]));
-    }
-    for (number, before) in matches_before {
-        let node: &Server = nodes.node(number);
-        // Checks are up to a minute apart, or a hundred times as long as the last scan took.
-        let found = retry(240, async || match scrape(node).await {
-            found if found[matched] > before => Ok(found),
-            found => Err(format!("no further equal digests: {found:#?}")),
-        })
-        .await;
-        assert_eq!(found[r#"netsy_state_digest_checks_total{result="mismatch"}"#], 0.0);
-        assert!(found["etcd_debugging_mvcc_compact_revision"] <= 0.0);
-    }
-
-    nodes.node(3).stop().await;
-    nodes.node(3).wipe_local_database();
-    nodes.node(3).start_again().await;
-    assert_has_grants(nodes.node(3), 1_000).await;
-    let export = nodes.directory().join("snapshot.db");
-    netsy_e2e::etcdctl::Etcdctl::new(nodes.node(3)).run(&["snapshot", "save", export.to_str().unwrap()]);
-    for source in [nodes.store(), export] {
-        assert_has_grants(restored(&source).await.node(1), 1_000).await;
-    }
-}
-
-#[tokio::test]
 async fn deleted_keys_are_not_counted() {
     netsy_only!();
     let mut server = Server::start().await;
@@ -344,4 +281,72 @@ async fn deleted_keys_are_not_counted() {
     server.start_again().await;
     let built = log(&server).lines().rfind(|line| line.contains("index_built")).expect("a load").to_owned();
     assert!(built.contains("keys=1 ") || built.contains(r#""keys":1,"#), "{built}");
+}
+
+mod suite_etcdctl {
+    use super::*;
+
+    #[tokio::test]
+    async fn grants_take_little_space_without_a_compaction_and_survive_etcdctl_snapshots() {
+        netsy_only!();
+        let mut nodes = Nodes::new(3, r#""compaction_interval": "0s", "snapshot": { "threshold_records": 500 },"#);
+        let set_level = |nodes: &mut Nodes, level: &str| {
+            for number in 1..=3 {
+                nodes.node(number).options_mut().env = vec![("NETSY_FEATURE_LEVEL_MAX".into(), level.into())];
+            }
+        };
+        set_level(&mut nodes, "2");
+        nodes.start().await;
+        nodes.await_voters(1, 3).await;
+        let client = nodes.node(1).client().await;
+        AuthClient::new(client.channel()).role_add(pb::AuthRoleAddRequest { name: "app".into() }).await.unwrap();
+        // At level 2 each grant stores the whole role.
+        grant_all(&client, 0..400).await;
+        until(nodes.node(1), "a role for each grant", |found| found[IN_USE] > 2.5 * MIB).await;
+
+        set_level(&mut nodes, "3");
+        for number in 1..=3 {
+            nodes.node(number).stop().await;
+            nodes.node(number).start_again().await;
+            nodes.await_voters(number, 3).await;
+        }
+        for number in 1..=3 {
+            until(nodes.node(number), "level 3", |found| found["netsy_feature_level"] >= 3.0 && found[IN_USE] < MIB)
+                .await;
+        }
+        let client = nodes.node(1).client().await;
+        for _ in 0..5 {
+            grant_all(&client, 400..1_000).await;
+        }
+        let matched = r#"netsy_state_digest_checks_total{result="match"}"#;
+        let mut matches_before = vec![];
+        for number in 1..=3 {
+            let found = until(nodes.node(number), "few rows", |found| {
+                found[IN_USE] < 0.5 * MIB && found["netsy_rows_compacted_total"] > 6_000.0
+            })
+            .await;
+            matches_before.push((number, found[matched]));
+        }
+        for (number, before) in matches_before {
+            let node: &Server = nodes.node(number);
+            // Checks are up to a minute apart, or a hundred times as long as the last scan took.
+            let found = retry(240, async || match scrape(node).await {
+                found if found[matched] > before => Ok(found),
+                found => Err(format!("no further equal digests: {found:#?}")),
+            })
+            .await;
+            assert_eq!(found[r#"netsy_state_digest_checks_total{result="mismatch"}"#], 0.0);
+            assert!(found["etcd_debugging_mvcc_compact_revision"] <= 0.0);
+        }
+
+        nodes.node(3).stop().await;
+        nodes.node(3).wipe_local_database();
+        nodes.node(3).start_again().await;
+        assert_has_grants(nodes.node(3), 1_000).await;
+        let export = nodes.directory().join("snapshot.db");
+        netsy_e2e::etcdctl::Etcdctl::new(nodes.node(3)).run(&["snapshot", "save", export.to_str().unwrap()]);
+        for source in [nodes.store(), export] {
+            assert_has_grants(restored(&source).await.node(1), 1_000).await;
+        }
+    }
 }

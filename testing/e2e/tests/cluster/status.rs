@@ -59,153 +59,6 @@ async fn await_true_roles(browser: &mut Browser, store: &Path, seen_by: usize, g
     browser.wait_for(ROWS, |rows| *rows == expected()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
-    netsy_only!();
-    let Some(mut browser) = Browser::start() else {
-        eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
-        return;
-    };
-    let picture = std::env::var_os(SCREENSHOT).map(PathBuf::from);
-    let mut nodes = Nodes::new(3, "\"snapshot\": { \"threshold_records\": 100 },");
-    nodes.start().await;
-    nodes.await_voters(1, 3).await;
-    let store = nodes.store();
-    let page = |nodes: &mut Nodes, number| format!("http://{}/", nodes.node(number).health_address());
-    let mut allowed = vec![];
-    browser.emulate_screen(1120, 900, "light");
-    // Any node shows the whole cluster.
-    for number in 1..=3 {
-        let url = page(&mut nodes, number);
-        browser.open(&url);
-        allowed.push(url);
-        await_true_roles(&mut browser, &store, number, None).await;
-    }
-
-    // Kills the Primary under load.
-    let old = nodes.primary().await;
-    let watched = old % 3 + 1;
-    browser.open(&page(&mut nodes, watched));
-    await_true_roles(&mut browser, &store, watched, None).await;
-    let client = nodes.node(watched).client().await;
-    let load = tokio::spawn(async move {
-        for number in 0_u64.. {
-            // A put in flight during the failover may fail.
-            let _ = client.try_put(netsy_e2e::ops::put(format!("key-{}", number % 700), "secret")).await;
-            // Varies the rate, so that the charts are not flat.
-            tokio::time::sleep(Duration::from_millis(4 + (number / 400) % 7 * 2)).await;
-        }
-    });
-    nodes.node(old).kill();
-    let new = nodes.primary().await;
-    assert_ne!(new, old);
-    await_true_roles(&mut browser, &store, watched, Some(old)).await;
-    let verdict = "document.getElementById('verdict').textContent";
-    let missing = format!("voter n{old} is not connected to this node");
-    browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains(&missing))).await;
-    let minority = "1 of 3 voters is down or unreachable. A majority and a Primary remain.";
-    browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.starts_with(minority))).await;
-    let links = "[...document.querySelectorAll('#nodes tbody a')].map(link => link.host)";
-    let others: Value =
-        (1..=3).filter(|number| *number != watched).map(|number| nodes.node(number).address().to_string()).collect();
-    assert_eq!(browser.evaluate(links), others);
-    let elected = "document.querySelector('#elections tbody tr').textContent";
-    browser.wait_for(elected, |row| row.as_str().is_some_and(|row| row.contains(&format!("n{new}")))).await;
-    nodes.node(old).start_again().await;
-    await_true_roles(&mut browser, &store, watched, None).await;
-    browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains("No problems"))).await;
-
-    // The charts and the statistics beside them.
-    let writes = "Number(document.querySelector('#rate tbody td').textContent)";
-    browser.wait_for(writes, |rate| rate.as_f64().is_some_and(|rate| rate > 1.0)).await;
-    let latency = "document.querySelector('#latency tbody td').textContent";
-    browser.wait_for(latency, |took| took.as_str().is_some_and(|took| took.ends_with(" ms"))).await;
-    let lines = "document.querySelectorAll('.chart svg path.first').length";
-    browser.wait_for(lines, |lines| lines.as_u64().is_some_and(|lines| lines >= 2)).await;
-    let told = browser.evaluate("document.querySelector('#rate-chart svg').getAttribute('aria-label')");
-    assert!(told.as_str().is_some_and(|told| told.starts_with("Writes per second over the last two minutes: from ")));
-
-    // The charts of a new page reach back to before it was opened.
-    browser.open(&page(&mut nodes, watched));
-    let filled = "typeof samples !== 'undefined' && samples.at(-1)?.at - samples[0]?.at > performance.now() + 1000";
-    browser.wait_for(filled, |filled| *filled == true).await;
-
-    // Every node's lag is known on a replica too, and so is the restorable range.
-    let text_of = |id: &str| format!("document.getElementById('{id}').textContent");
-    browser.wait_for(&text_of("nodes"), |text| text.as_str().is_some_and(|text| !text.contains("unknown"))).await;
-    let restorable = "Restorablefrom the start of the log to revision ";
-    browser.wait_for(&text_of("bucket"), |text| text.as_str().is_some_and(|text| text.contains(restorable))).await;
-    let database = browser.evaluate(&text_of("database"));
-    let database = database.as_str().expect("text");
-    assert!(
-        database.contains(" of 8 GiB") && database.contains("Leases0") && !database.contains("Keys0"),
-        "{database}"
-    );
-
-    // This node's progress, and the uploaded index.
-    let own = "[...[...document.querySelectorAll('#nodes tbody tr')]\
-        .find(row => row.cells[2].textContent === 'this node').cells].slice(3, 5).map(cell => cell.textContent)";
-    let is_figure = |text: &str| text.starts_with(|first: char| first.is_ascii_digit());
-    browser
-        .wait_for(own, |own| {
-            own[0].as_str().is_some_and(is_figure)
-                && own[1].as_str().is_some_and(|oldest| oldest == "none" || is_figure(oldest))
-        })
-        .await;
-    let bucket = "document.getElementById('bucket').textContent";
-    let has_entries = |text: &str| text.split_once("Uploaded throughindex ").is_some_and(|(_, entry)| is_figure(entry));
-    browser.wait_for(bucket, |text| text.as_str().is_some_and(has_entries)).await;
-    // Snapshots are listed from the bucket every 30 seconds.
-    let written_by = "document.querySelector('#snapshots tbody tr').lastChild.textContent";
-    browser.wait_for(written_by, |name| name.as_str().is_some_and(|name| ["n1", "n2", "n3"].contains(&name))).await;
-
-    // A phone screen in dark mode.
-    let ground = "getComputedStyle(document.body).backgroundColor";
-    let light = browser.evaluate(ground);
-    browser.emulate_screen(360, 740, "dark");
-    assert_ne!(browser.evaluate(ground), light);
-    let width = browser.evaluate("document.documentElement.scrollWidth");
-    assert_eq!(width, 360, "the page is wider than the phone");
-    if let Some(path) = &picture {
-        std::fs::write(path.with_extension("phone.png"), browser.screenshot()).expect("write the picture");
-    }
-    browser.emulate_screen(1120, 900, "light");
-
-    if let Some(path) = &picture {
-        // Until the load fills the charts.
-        for _ in 0..CHARTS_FULL {
-            tokio::time::sleep(Duration::from_secs(2)).await;
-        }
-        await_true_roles(&mut browser, &store, watched, None).await;
-        let shot = browser.screenshot();
-        std::fs::write(path, &shot).expect("write the picture");
-    }
-    assert!(browser.screenshot().len() <= SCREENSHOT_BYTES_MAX, "the picture is too large for the docs");
-
-    let requested = browser.requested();
-    assert!(requested.iter().filter(|url| url.ends_with("/status")).count() > 4, "{requested:?}");
-    let elsewhere: Vec<_> = requested
-        .iter()
-        .filter(|url| !url.starts_with("data:") && !allowed.iter().any(|page| url.starts_with(page)))
-        .collect();
-    assert!(elsewhere.is_empty(), "the page asked for {elsewhere:?}");
-    let console_errors = browser.console_errors();
-    assert!(console_errors.is_empty(), "{console_errors:#?}");
-    // The Content Security Policy blocks requests to other origins.
-    let barred = "fetch('http://127.0.0.1:1/').then(() => 'let through', error => error.name)";
-    assert_eq!(browser.evaluate(barred), "TypeError");
-    assert!(
-        browser.console_errors().iter().any(|output| output.contains("Content Security Policy")),
-        "it was barred by chance"
-    );
-
-    // The page reports when its own node stops responding.
-    nodes.node(watched).kill();
-    let silent = |text: &Value| text.as_str().is_some_and(|text| text.starts_with("No response from this node since "));
-    browser.wait_for(verdict, silent).await;
-    load.abort();
-}
-
 #[tokio::test]
 async fn the_status_command_shows_the_queried_nodes_view() {
     netsy_only!();
@@ -318,4 +171,161 @@ async fn status_follows_a_node_that_stops_and_returns_with_a_new_database() {
         assert_eq!(row["stopped"], false, "{row}");
     }
     await_rows(&nodes, observers, subject, "voter").await;
+}
+
+mod suite_browser {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_status_page_shows_the_true_roles_and_loads_nothing_external() {
+        netsy_only!();
+        let Some(mut browser) = Browser::start() else {
+            eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
+            return;
+        };
+        let picture = std::env::var_os(SCREENSHOT).map(PathBuf::from);
+        let mut nodes = Nodes::new(3, "\"snapshot\": { \"threshold_records\": 100 },");
+        nodes.start().await;
+        nodes.await_voters(1, 3).await;
+        let store = nodes.store();
+        let page = |nodes: &mut Nodes, number| format!("http://{}/", nodes.node(number).health_address());
+        let mut allowed = vec![];
+        browser.emulate_screen(1120, 900, "light");
+        // Any node shows the whole cluster.
+        for number in 1..=3 {
+            let url = page(&mut nodes, number);
+            browser.open(&url);
+            allowed.push(url);
+            await_true_roles(&mut browser, &store, number, None).await;
+        }
+
+        // Kills the Primary under load.
+        let old = nodes.primary().await;
+        let watched = old % 3 + 1;
+        browser.open(&page(&mut nodes, watched));
+        await_true_roles(&mut browser, &store, watched, None).await;
+        let client = nodes.node(watched).client().await;
+        let load = tokio::spawn(async move {
+            for number in 0_u64.. {
+                // A put in flight during the failover may fail.
+                let _ = client.try_put(netsy_e2e::ops::put(format!("key-{}", number % 700), "secret")).await;
+                // Varies the rate, so that the charts are not flat.
+                tokio::time::sleep(Duration::from_millis(4 + (number / 400) % 7 * 2)).await;
+            }
+        });
+        nodes.node(old).kill();
+        let new = nodes.primary().await;
+        assert_ne!(new, old);
+        await_true_roles(&mut browser, &store, watched, Some(old)).await;
+        let verdict = "document.getElementById('verdict').textContent";
+        let missing = format!("voter n{old} is not connected to this node");
+        browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains(&missing))).await;
+        let minority = "1 of 3 voters is down or unreachable. A majority and a Primary remain.";
+        browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.starts_with(minority))).await;
+        let links = "[...document.querySelectorAll('#nodes tbody a')].map(link => link.host)";
+        let others: Value = (1..=3)
+            .filter(|number| *number != watched)
+            .map(|number| nodes.node(number).address().to_string())
+            .collect();
+        assert_eq!(browser.evaluate(links), others);
+        let elected = "document.querySelector('#elections tbody tr').textContent";
+        browser.wait_for(elected, |row| row.as_str().is_some_and(|row| row.contains(&format!("n{new}")))).await;
+        nodes.node(old).start_again().await;
+        await_true_roles(&mut browser, &store, watched, None).await;
+        browser.wait_for(verdict, |text| text.as_str().is_some_and(|text| text.contains("No problems"))).await;
+
+        // The charts and the statistics beside them.
+        let writes = "Number(document.querySelector('#rate tbody td').textContent)";
+        browser.wait_for(writes, |rate| rate.as_f64().is_some_and(|rate| rate > 1.0)).await;
+        let latency = "document.querySelector('#latency tbody td').textContent";
+        browser.wait_for(latency, |took| took.as_str().is_some_and(|took| took.ends_with(" ms"))).await;
+        let lines = "document.querySelectorAll('.chart svg path.first').length";
+        browser.wait_for(lines, |lines| lines.as_u64().is_some_and(|lines| lines >= 2)).await;
+        let told = browser.evaluate("document.querySelector('#rate-chart svg').getAttribute('aria-label')");
+        assert!(
+            told.as_str().is_some_and(|told| told.starts_with("Writes per second over the last two minutes: from "))
+        );
+
+        // The charts of a new page reach back to before it was opened.
+        browser.open(&page(&mut nodes, watched));
+        let filled = "typeof samples !== 'undefined' && samples.at(-1)?.at - samples[0]?.at > performance.now() + 1000";
+        browser.wait_for(filled, |filled| *filled == true).await;
+
+        // Every node's lag is known on a replica too, and so is the restorable range.
+        let text_of = |id: &str| format!("document.getElementById('{id}').textContent");
+        browser.wait_for(&text_of("nodes"), |text| text.as_str().is_some_and(|text| !text.contains("unknown"))).await;
+        let restorable = "Restorablefrom the start of the log to revision ";
+        browser.wait_for(&text_of("bucket"), |text| text.as_str().is_some_and(|text| text.contains(restorable))).await;
+        let database = browser.evaluate(&text_of("database"));
+        let database = database.as_str().expect("text");
+        assert!(
+            database.contains(" of 8 GiB") && database.contains("Leases0") && !database.contains("Keys0"),
+            "{database}"
+        );
+
+        // This node's progress, and the uploaded index.
+        let own = "[...[...document.querySelectorAll('#nodes tbody tr')]\
+        .find(row => row.cells[2].textContent === 'this node').cells].slice(3, 5).map(cell => cell.textContent)";
+        let is_figure = |text: &str| text.starts_with(|first: char| first.is_ascii_digit());
+        browser
+            .wait_for(own, |own| {
+                own[0].as_str().is_some_and(is_figure)
+                    && own[1].as_str().is_some_and(|oldest| oldest == "none" || is_figure(oldest))
+            })
+            .await;
+        let bucket = "document.getElementById('bucket').textContent";
+        let has_entries =
+            |text: &str| text.split_once("Uploaded throughindex ").is_some_and(|(_, entry)| is_figure(entry));
+        browser.wait_for(bucket, |text| text.as_str().is_some_and(has_entries)).await;
+        // Snapshots are listed from the bucket every 30 seconds.
+        let written_by = "document.querySelector('#snapshots tbody tr').lastChild.textContent";
+        browser.wait_for(written_by, |name| name.as_str().is_some_and(|name| ["n1", "n2", "n3"].contains(&name))).await;
+
+        // A phone screen in dark mode.
+        let ground = "getComputedStyle(document.body).backgroundColor";
+        let light = browser.evaluate(ground);
+        browser.emulate_screen(360, 740, "dark");
+        assert_ne!(browser.evaluate(ground), light);
+        let width = browser.evaluate("document.documentElement.scrollWidth");
+        assert_eq!(width, 360, "the page is wider than the phone");
+        if let Some(path) = &picture {
+            std::fs::write(path.with_extension("phone.png"), browser.screenshot()).expect("write the picture");
+        }
+        browser.emulate_screen(1120, 900, "light");
+
+        if let Some(path) = &picture {
+            // Until the load fills the charts.
+            for _ in 0..CHARTS_FULL {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+            }
+            await_true_roles(&mut browser, &store, watched, None).await;
+            let shot = browser.screenshot();
+            std::fs::write(path, &shot).expect("write the picture");
+        }
+        assert!(browser.screenshot().len() <= SCREENSHOT_BYTES_MAX, "the picture is too large for the docs");
+
+        let requested = browser.requested();
+        assert!(requested.iter().filter(|url| url.ends_with("/status")).count() > 4, "{requested:?}");
+        let elsewhere: Vec<_> = requested
+            .iter()
+            .filter(|url| !url.starts_with("data:") && !allowed.iter().any(|page| url.starts_with(page)))
+            .collect();
+        assert!(elsewhere.is_empty(), "the page asked for {elsewhere:?}");
+        let console_errors = browser.console_errors();
+        assert!(console_errors.is_empty(), "{console_errors:#?}");
+        // The Content Security Policy blocks requests to other origins.
+        let barred = "fetch('http://127.0.0.1:1/').then(() => 'let through', error => error.name)";
+        assert_eq!(browser.evaluate(barred), "TypeError");
+        assert!(
+            browser.console_errors().iter().any(|output| output.contains("Content Security Policy")),
+            "it was barred by chance"
+        );
+
+        // The page reports when its own node stops responding.
+        nodes.node(watched).kill();
+        let silent =
+            |text: &Value| text.as_str().is_some_and(|text| text.starts_with("No response from this node since "));
+        browser.wait_for(verdict, silent).await;
+        load.abort();
+    }
 }

@@ -269,8 +269,8 @@ async fn version_and_bad_requests() {
     );
 }
 
-/// These take a minute each. Run them with `--ignored`.
-mod perf {
+/// These take a minute each, and need a release build.
+mod suite_control {
     use super::start;
 
     async fn passes(load: &str) {

@@ -184,99 +184,6 @@ impl Fixture {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn real_vault_with_the_least_privileges() {
-    netsy_only!();
-    let vault = RealServer::vault();
-    let mut test = Fixture::new(vault.address()).await;
-    let mut policy = String::new();
-    for key in ["netsy", "other"] {
-        vault.run_vault(&["write", "-force", &format!("transit/keys/{key}")]);
-        for operation in ["encrypt", "decrypt"] {
-            policy += &format!("path \"transit/{operation}/{key}\" {{ capabilities = [\"update\"] }}\n");
-        }
-    }
-    vault.run_vault(&["policy", "write", "netsy", &test.file("policy.hcl", &policy)]);
-    let token = vault.run_vault(&["token", "create", "-policy=netsy", "-no-default-policy", "-field=token"]);
-    let (valid, wrong) = (test.file("token", &format!("{token}\n")), test.file("wrong", WRONG_CREDENTIAL));
-    test.set(&[("VAULT_TOKEN_FILE", &valid), ("VAULT_CACERT", &vault.vault_ca().display().to_string())]);
-    let prefix = format!("transit:https://{}/v1/transit/keys/", test.proxy.address());
-    let rotate = || drop(vault.run_vault(&["write", "-force", "transit/keys/netsy/rotate"]));
-    test.exercise(&prefix, ("VAULT_TOKEN_FILE", &wrong), rotate).await;
-
-    // After the rewrap, nothing needs the first version. An agent writes the token late.
-    vault.run_vault(&["write", "transit/keys/netsy/config", "min_decryption_version=2"]);
-    test.set(&[("VAULT_TOKEN_FILE", &test.file("token", ""))]);
-    test.assert_waits("is empty").await;
-    test.file("token", &token);
-    test.assert_serves().await;
-    test.run_on_bucket(&["keys", "rewrap"]).unwrap();
-    test.assert_reveals_none(&[token]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn moto_kms_with_the_least_privileges() {
-    netsy_only!();
-    const SETUP: &str = r#"
-import json
-kms, iam = client("kms"), client("iam")
-for name in "netsy", "other":
-    kms.create_alias(AliasName="alias/" + name, TargetKeyId=kms.create_key()["KeyMetadata"]["KeyId"])
-allow = {"Effect": "Allow", "Action": ["kms:Encrypt", "kms:Decrypt"], "Resource": "*"}
-iam.create_user(UserName="node")
-iam.put_user_policy(UserName="node", PolicyName="kms", PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
-key = iam.create_access_key(UserName="node")["AccessKey"]
-print(key["AccessKeyId"], key["SecretAccessKey"])
-"#;
-    const ROTATE: &str = r#"
-kms = client("kms")
-kms.rotate_key_on_demand(KeyId=kms.describe_key(KeyId="alias/netsy")["KeyMetadata"]["KeyId"])
-"#;
-    let moto = RealServer::moto();
-    let credentials = moto.run_boto(SETUP);
-    let (id, secret) = credentials.split_once(' ').unwrap();
-    moto.set_moto_auth(true);
-    let mut test = Fixture::new(moto.address()).await;
-    test.set(&[
-        ("AWS_ENDPOINT_URL_KMS", &format!("http://{}", test.proxy.address())),
-        ("AWS_ACCESS_KEY_ID", id),
-        ("AWS_SECRET_ACCESS_KEY", secret),
-        ("AWS_EC2_METADATA_DISABLED", "true"),
-    ]);
-    let rotate = || {
-        moto.set_moto_auth(false);
-        moto.run_boto(ROTATE);
-        moto.set_moto_auth(true);
-    };
-    let prefix = "awskms:arn:aws:kms:us-east-1:123456789012:alias/";
-    test.exercise(prefix, ("AWS_SECRET_ACCESS_KEY", WRONG_CREDENTIAL), rotate).await;
-    test.assert_reveals_none(&[secret]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn mock_cloud_kms_with_the_metadata_server_and_federation() {
-    netsy_only!();
-    let (mut test, mock) = Fixture::with_mock().await;
-    let (endpoint, metadata) = (format!("https://{}/", test.proxy.address()), mock.address().to_string());
-    test.set(&[("CLOUDSDK_API_ENDPOINT_OVERRIDES_CLOUDKMS", &endpoint)]);
-    test.set(&[("GCE_METADATA_HOST", &metadata), ("GCE_METADATA_IP", &metadata)]);
-    let [valid, wrong] = [("valid", CREDENTIAL), ("wrong", WRONG_CREDENTIAL)].map(|(name, subject)| {
-        let account = json!({
-            "type": "external_account",
-            "audience": "//iam.googleapis.com/projects/1/locations/global/workloadIdentityPools/p/providers/q",
-            "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
-            "token_url": format!("http://{}/v1/token", mock.address()),
-            "credential_source": { "file": test.file(name, subject) },
-        });
-        test.file(&format!("{name}.json"), &account.to_string())
-    });
-    let prefix = "gcpkms:projects/p/locations/global/keyRings/r/cryptoKeys/";
-    test.exercise(prefix, ("GOOGLE_APPLICATION_CREDENTIALS", &wrong), || mock.rotate()).await;
-    test.set(&[("GOOGLE_APPLICATION_CREDENTIALS", &valid)]);
-    test.assert_serves().await;
-    test.assert_reveals_none(&[mock.plaintexts(), vec![CREDENTIAL.into(), ACCESS_TOKEN.into()]].concat());
-}
-
 /// Returns the name of a key without its last part.
 fn use_key_vault(test: &mut Fixture, mock: &MockKeyService) -> String {
     test.set(&[
@@ -329,4 +236,101 @@ async fn a_key_service_on_loopback_is_never_reached_through_a_proxy() {
     // The proxy is a closed port.
     test.set(&[(KEYS, &key), ("VAULT_TOKEN_FILE", &test.file("token", CREDENTIAL)), ("NO_PROXY", "other.test")]);
     test.assert_exits(&[&key, "the mock has no /v1/transit"]).await;
+}
+
+mod suite_stores {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn real_vault_with_the_least_privileges() {
+        netsy_only!();
+        let vault = RealServer::vault();
+        let mut test = Fixture::new(vault.address()).await;
+        let mut policy = String::new();
+        for key in ["netsy", "other"] {
+            vault.run_vault(&["write", "-force", &format!("transit/keys/{key}")]);
+            for operation in ["encrypt", "decrypt"] {
+                policy += &format!("path \"transit/{operation}/{key}\" {{ capabilities = [\"update\"] }}\n");
+            }
+        }
+        vault.run_vault(&["policy", "write", "netsy", &test.file("policy.hcl", &policy)]);
+        let token = vault.run_vault(&["token", "create", "-policy=netsy", "-no-default-policy", "-field=token"]);
+        let (valid, wrong) = (test.file("token", &format!("{token}\n")), test.file("wrong", WRONG_CREDENTIAL));
+        test.set(&[("VAULT_TOKEN_FILE", &valid), ("VAULT_CACERT", &vault.vault_ca().display().to_string())]);
+        let prefix = format!("transit:https://{}/v1/transit/keys/", test.proxy.address());
+        let rotate = || drop(vault.run_vault(&["write", "-force", "transit/keys/netsy/rotate"]));
+        test.exercise(&prefix, ("VAULT_TOKEN_FILE", &wrong), rotate).await;
+
+        // After the rewrap, nothing needs the first version. An agent writes the token late.
+        vault.run_vault(&["write", "transit/keys/netsy/config", "min_decryption_version=2"]);
+        test.set(&[("VAULT_TOKEN_FILE", &test.file("token", ""))]);
+        test.assert_waits("is empty").await;
+        test.file("token", &token);
+        test.assert_serves().await;
+        test.run_on_bucket(&["keys", "rewrap"]).unwrap();
+        test.assert_reveals_none(&[token]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn moto_kms_with_the_least_privileges() {
+        netsy_only!();
+        const SETUP: &str = r#"
+import json
+kms, iam = client("kms"), client("iam")
+for name in "netsy", "other":
+    kms.create_alias(AliasName="alias/" + name, TargetKeyId=kms.create_key()["KeyMetadata"]["KeyId"])
+allow = {"Effect": "Allow", "Action": ["kms:Encrypt", "kms:Decrypt"], "Resource": "*"}
+iam.create_user(UserName="node")
+iam.put_user_policy(UserName="node", PolicyName="kms", PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
+key = iam.create_access_key(UserName="node")["AccessKey"]
+print(key["AccessKeyId"], key["SecretAccessKey"])
+"#;
+        const ROTATE: &str = r#"
+kms = client("kms")
+kms.rotate_key_on_demand(KeyId=kms.describe_key(KeyId="alias/netsy")["KeyMetadata"]["KeyId"])
+"#;
+        let moto = RealServer::moto();
+        let credentials = moto.run_boto(SETUP);
+        let (id, secret) = credentials.split_once(' ').unwrap();
+        moto.set_moto_auth(true);
+        let mut test = Fixture::new(moto.address()).await;
+        test.set(&[
+            ("AWS_ENDPOINT_URL_KMS", &format!("http://{}", test.proxy.address())),
+            ("AWS_ACCESS_KEY_ID", id),
+            ("AWS_SECRET_ACCESS_KEY", secret),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+        ]);
+        let rotate = || {
+            moto.set_moto_auth(false);
+            moto.run_boto(ROTATE);
+            moto.set_moto_auth(true);
+        };
+        let prefix = "awskms:arn:aws:kms:us-east-1:123456789012:alias/";
+        test.exercise(prefix, ("AWS_SECRET_ACCESS_KEY", WRONG_CREDENTIAL), rotate).await;
+        test.assert_reveals_none(&[secret]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn mock_cloud_kms_with_the_metadata_server_and_federation() {
+        netsy_only!();
+        let (mut test, mock) = Fixture::with_mock().await;
+        let (endpoint, metadata) = (format!("https://{}/", test.proxy.address()), mock.address().to_string());
+        test.set(&[("CLOUDSDK_API_ENDPOINT_OVERRIDES_CLOUDKMS", &endpoint)]);
+        test.set(&[("GCE_METADATA_HOST", &metadata), ("GCE_METADATA_IP", &metadata)]);
+        let [valid, wrong] = [("valid", CREDENTIAL), ("wrong", WRONG_CREDENTIAL)].map(|(name, subject)| {
+            let account = json!({
+                "type": "external_account",
+                "audience": "//iam.googleapis.com/projects/1/locations/global/workloadIdentityPools/p/providers/q",
+                "subject_token_type": "urn:ietf:params:oauth:token-type:jwt",
+                "token_url": format!("http://{}/v1/token", mock.address()),
+                "credential_source": { "file": test.file(name, subject) },
+            });
+            test.file(&format!("{name}.json"), &account.to_string())
+        });
+        let prefix = "gcpkms:projects/p/locations/global/keyRings/r/cryptoKeys/";
+        test.exercise(prefix, ("GOOGLE_APPLICATION_CREDENTIALS", &wrong), || mock.rotate()).await;
+        test.set(&[("GOOGLE_APPLICATION_CREDENTIALS", &valid)]);
+        test.assert_serves().await;
+        test.assert_reveals_none(&[mock.plaintexts(), vec![CREDENTIAL.into(), ACCESS_TOKEN.into()]].concat());
+    }
 }

@@ -57,30 +57,6 @@ async fn assert_restores_with_each_setting(dialect: Dialect, endpoint: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn seaweedfs() {
-    if Kind::under_test() == Kind::Netsy {
-        let store = RealServer::seaweedfs();
-        assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn moto() {
-    if Kind::under_test() == Kind::Netsy {
-        let store = RealServer::moto();
-        assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn azurite() {
-    if Kind::under_test() == Kind::Netsy {
-        let store = RealServer::azurite();
-        assert_restores_with_each_setting(Dialect::Azure, &store.endpoint()).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn fake_s3() {
     if Kind::under_test() == Kind::Netsy {
         let store = FakeStore::start(Dialect::S3).await.expect("the fake starts");
@@ -138,15 +114,43 @@ async fn a_store_with_every_fault() {
     }
 }
 
-/// A store that lacks a required capability is refused at startup, and the error names the failed check.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_unfit_store_is_refused_with_rclone() {
-    netsy_only!();
-    let store = RealServer::rclone();
-    let mut server = server(Dialect::S3, &store.endpoint(), SETTINGS[0]);
-    server.spawn();
-    let ended = server.wait_for_exit(Duration::from_secs(60)).await.expect("it ends by itself");
-    let log = server.log_tail();
-    assert!(!ended.success() && log.contains("failed the start-up check \"create-only write"), "{log}");
-    assert!(log.contains("not Backblaze B2, Garage, s3s-fs or rclone serve s3"), "it says what to do: {log}");
+mod suite_stores {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn seaweedfs() {
+        if Kind::under_test() == Kind::Netsy {
+            let store = RealServer::seaweedfs();
+            assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn moto() {
+        if Kind::under_test() == Kind::Netsy {
+            let store = RealServer::moto();
+            assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn azurite() {
+        if Kind::under_test() == Kind::Netsy {
+            let store = RealServer::azurite();
+            assert_restores_with_each_setting(Dialect::Azure, &store.endpoint()).await;
+        }
+    }
+
+    /// A store that lacks a required capability is refused at startup, and the error names the failed check.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_unfit_store_is_refused_with_rclone() {
+        netsy_only!();
+        let store = RealServer::rclone();
+        let mut server = server(Dialect::S3, &store.endpoint(), SETTINGS[0]);
+        server.spawn();
+        let ended = server.wait_for_exit(Duration::from_secs(60)).await.expect("it ends by itself");
+        let log = server.log_tail();
+        assert!(!ended.success() && log.contains("failed the start-up check \"create-only write"), "{log}");
+        assert!(log.contains("not Backblaze B2, Garage, s3s-fs or rclone serve s3"), "it says what to do: {log}");
+    }
 }

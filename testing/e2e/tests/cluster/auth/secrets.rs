@@ -61,60 +61,64 @@ async fn a_flood_of_logins_does_not_block_a_put() {
     assert!(hashed.get() < 128, "the put waited for {} logins", hashed.get());
 }
 
-#[tokio::test]
-async fn a_client_certificate_names_a_user() {
-    netsy_only!();
-    let directory = tempfile::tempdir().expect("a directory");
-    let file = |name: &str| directory.path().join(name);
-    let mut nodes = Nodes::with(2, "", |node| {
-        let files = [
-            ("ca-cert", "ca.crt".into()),
-            ("server-cert", format!("node-{node}.crt")),
-            ("server-key", format!("node-{node}.key")),
-        ];
-        let tls = files.map(|(option, name): (_, String)| format!("--tls-{option}={}", file(&name).display()));
-        tls.into_iter().chain(["--bcrypt-cost=4".to_owned()]).collect()
-    });
-    for subject in ["ca --cluster-id=e2e", "node n1", "node n2", "client root", "client app", "client stranger"] {
-        let into = format!("--dir={}", directory.path().display());
-        let command: Vec<_> = ["certs"].into_iter().chain(subject.split(' ')).chain([into.as_str()]).collect();
-        nodes.run_netsy(&command).expect("a certificate");
-    }
-    nodes.spawn();
-    let addresses = [1, 2].map(|number| nodes.node(number).address().to_owned());
-    let etcdctl = |address: &str, name: &str| {
-        let [cert, key] = ["crt", "key"].map(|kind| file(&format!("client-{name}.{kind}")));
-        Etcdctl::with_tls(address, &file("ca.crt"), &cert, &key)
-    };
-    for address in &addresses {
-        eventually("a read", || etcdctl(address, "root").try_run(&["get", "k"]).ok).await;
-    }
-    for command in [
-        "user add root:secret",
-        "user grant-role root root",
-        "user add app --no-password",
-        "role add app",
-        "role grant-permission app readwrite k",
-        "user grant-role app app",
-        "auth enable",
-    ] {
-        etcdctl(&addresses[0], "root").run(&command.split(' ').collect::<Vec<_>>());
-    }
-    // One of the nodes forwards the writes, and must not lend them its own identity.
-    for address in &addresses {
-        for (name, command, allowed) in [
-            ("app", "put k v", true),
-            ("app", "put other v", false),
-            ("app", "get other", false),
-            ("stranger", "put k v", false),
-            ("root", "put other v", true),
-            ("stranger", "--user=root:secret put other v", true),
+mod suite_etcdctl {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_certificate_names_a_user() {
+        netsy_only!();
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = |name: &str| directory.path().join(name);
+        let mut nodes = Nodes::with(2, "", |node| {
+            let files = [
+                ("ca-cert", "ca.crt".into()),
+                ("server-cert", format!("node-{node}.crt")),
+                ("server-key", format!("node-{node}.key")),
+            ];
+            let tls = files.map(|(option, name): (_, String)| format!("--tls-{option}={}", file(&name).display()));
+            tls.into_iter().chain(["--bcrypt-cost=4".to_owned()]).collect()
+        });
+        for subject in ["ca --cluster-id=e2e", "node n1", "node n2", "client root", "client app", "client stranger"] {
+            let into = format!("--dir={}", directory.path().display());
+            let command: Vec<_> = ["certs"].into_iter().chain(subject.split(' ')).chain([into.as_str()]).collect();
+            nodes.run_netsy(&command).expect("a certificate");
+        }
+        nodes.spawn();
+        let addresses = [1, 2].map(|number| nodes.node(number).address().to_owned());
+        let etcdctl = |address: &str, name: &str| {
+            let [cert, key] = ["crt", "key"].map(|kind| file(&format!("client-{name}.{kind}")));
+            Etcdctl::with_tls(address, &file("ca.crt"), &cert, &key)
+        };
+        for address in &addresses {
+            eventually("a read", || etcdctl(address, "root").try_run(&["get", "k"]).ok).await;
+        }
+        for command in [
+            "user add root:secret",
+            "user grant-role root root",
+            "user add app --no-password",
+            "role add app",
+            "role grant-permission app readwrite k",
+            "user grant-role app app",
+            "auth enable",
         ] {
-            let done = etcdctl(address, name).try_run(&command.split(' ').collect::<Vec<_>>());
-            assert!(
-                done.ok == allowed && (allowed || format!("{done:?}").contains("permission denied")),
-                "{name}: {command}: {done:?}"
-            );
+            etcdctl(&addresses[0], "root").run(&command.split(' ').collect::<Vec<_>>());
+        }
+        // One of the nodes forwards the writes, and must not lend them its own identity.
+        for address in &addresses {
+            for (name, command, allowed) in [
+                ("app", "put k v", true),
+                ("app", "put other v", false),
+                ("app", "get other", false),
+                ("stranger", "put k v", false),
+                ("root", "put other v", true),
+                ("stranger", "--user=root:secret put other v", true),
+            ] {
+                let done = etcdctl(address, name).try_run(&command.split(' ').collect::<Vec<_>>());
+                assert!(
+                    done.ok == allowed && (allowed || format!("{done:?}").contains("permission denied")),
+                    "{name}: {command}: {done:?}"
+                );
+            }
         }
     }
 }

@@ -25,55 +25,6 @@ async fn watched_revisions(client: &Client, start_revision: i64, count: usize) -
     revisions
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_large_plan_through_a_replica_is_one_entry_for_watches_restores_and_etcdctl() {
-    let (mut nodes, client) = started(3, r#""limits": { "request_bytes_max": 65536 },"#).await;
-    let deleted = put_and_delete(&client, 150, 10_000).await;
-    let primary = nodes.primary().await;
-    let (replica, late) = (primary % 3 + 1, (primary + 1) % 3 + 1);
-    nodes.node(late).stop().await;
-    let (client, expected) = (nodes.node(replica).client().await, Vec::from_iter(deleted + 1..=deleted + 150));
-    let live = tokio::spawn({
-        let client = client.clone();
-        async move { watched_revisions(&client, deleted + 1, 150).await }
-    });
-    let output = nodes.command(replica, &["undelete", "--prefix=/app/", "--yes"]).unwrap();
-    assert!(output.contains("Undeleted 150 keys."), "{output}");
-    assert_eq!(live.await.unwrap(), expected);
-
-    let (inside, last) = (deleted + 70, deleted + 150);
-    client.compact(inside, true).await.unwrap();
-    nodes.node(late).start_again().await;
-    nodes.node(replica).stop().await;
-    nodes.node(replica).start_again().await;
-    let mut hashes = vec![];
-    for number in 1..=3 {
-        let client = nodes.node(number).client().await;
-        assert_eq!(keys_at(&client, inside).await.len(), 70);
-        assert_eq!(watched_revisions(&client, inside + 1, 80).await, expected[70..]);
-        hashes.push(client.maintenance().hash_kv(HashKvRequest { revision: last }).await.unwrap().into_inner().hash);
-    }
-    assert_eq!(hashes, [hashes[0]; 3]);
-
-    let store = text(nodes.store());
-    netsy_e2e::eventually("the upload", || run(&["diff", "1", &last.to_string(), "--bucket", &store]).is_ok()).await;
-    for (point, keys) in [(inside, 0), (last, 150)] {
-        let changed = run(&["diff", &deleted.to_string(), &point.to_string(), "--bucket", &store]).unwrap();
-        assert!(changed.contains(&format!("{keys} keys changed")), "{changed}");
-        let (_nodes, copy) = restored(&store, &["--at", &point.to_string()]).await;
-        assert_eq!(keys_at(&copy, 0).await.len(), keys, "a point inside the plan rounds down");
-    }
-    run(&["verify", &store]).unwrap();
-    let refusal =
-        nodes.command(replica, &["revert", "--prefix=/app/", "--yes", "--to", &inside.to_string()]).unwrap_err();
-    assert!(refusal.contains("is inside the commit"), "{refusal}");
-
-    let snapshot = text(nodes.directory().join("etcd.db"));
-    netsy_e2e::etcdctl::Etcdctl::new(nodes.node(primary)).run(&["snapshot", "save", &snapshot]);
-    let (_nodes, copy) = restored(&snapshot, &[]).await;
-    assert_eq!(keys_at(&copy, 0).await.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>(), expected);
-}
-
 /// Runs the command, and puts `taken` while it asks whether to write its plan of three keys. Returns its success and output.
 async fn run_and_take(nodes: &Nodes, client: &Client, arguments: &[&str], taken: &str) -> (bool, String) {
     let mut running = netsy(&[arguments, &["--endpoints", &nodes.endpoints()]].concat());
@@ -168,4 +119,59 @@ async fn the_end_of_a_chain_of_owners_is_committed_without_its_owner_and_then_ge
     let has_owner = |kv: &KeyValue| String::from_utf8_lossy(&kv.value).contains("[{");
     assert_eq!(committed.iter().map(has_owner).collect::<Vec<_>>(), [false, false, true]);
     assert_eq!(client.get(claim).await.unwrap().value, original);
+}
+
+mod suite_etcdctl {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_large_plan_through_a_replica_is_one_entry_for_watches_restores_and_etcdctl() {
+        let (mut nodes, client) = started(3, r#""limits": { "request_bytes_max": 65536 },"#).await;
+        let deleted = put_and_delete(&client, 150, 10_000).await;
+        let primary = nodes.primary().await;
+        let (replica, late) = (primary % 3 + 1, (primary + 1) % 3 + 1);
+        nodes.node(late).stop().await;
+        let (client, expected) = (nodes.node(replica).client().await, Vec::from_iter(deleted + 1..=deleted + 150));
+        let live = tokio::spawn({
+            let client = client.clone();
+            async move { watched_revisions(&client, deleted + 1, 150).await }
+        });
+        let output = nodes.command(replica, &["undelete", "--prefix=/app/", "--yes"]).unwrap();
+        assert!(output.contains("Undeleted 150 keys."), "{output}");
+        assert_eq!(live.await.unwrap(), expected);
+
+        let (inside, last) = (deleted + 70, deleted + 150);
+        client.compact(inside, true).await.unwrap();
+        nodes.node(late).start_again().await;
+        nodes.node(replica).stop().await;
+        nodes.node(replica).start_again().await;
+        let mut hashes = vec![];
+        for number in 1..=3 {
+            let client = nodes.node(number).client().await;
+            assert_eq!(keys_at(&client, inside).await.len(), 70);
+            assert_eq!(watched_revisions(&client, inside + 1, 80).await, expected[70..]);
+            hashes
+                .push(client.maintenance().hash_kv(HashKvRequest { revision: last }).await.unwrap().into_inner().hash);
+        }
+        assert_eq!(hashes, [hashes[0]; 3]);
+
+        let store = text(nodes.store());
+        netsy_e2e::eventually("the upload", || run(&["diff", "1", &last.to_string(), "--bucket", &store]).is_ok())
+            .await;
+        for (point, keys) in [(inside, 0), (last, 150)] {
+            let changed = run(&["diff", &deleted.to_string(), &point.to_string(), "--bucket", &store]).unwrap();
+            assert!(changed.contains(&format!("{keys} keys changed")), "{changed}");
+            let (_nodes, copy) = restored(&store, &["--at", &point.to_string()]).await;
+            assert_eq!(keys_at(&copy, 0).await.len(), keys, "a point inside the plan rounds down");
+        }
+        run(&["verify", &store]).unwrap();
+        let refusal =
+            nodes.command(replica, &["revert", "--prefix=/app/", "--yes", "--to", &inside.to_string()]).unwrap_err();
+        assert!(refusal.contains("is inside the commit"), "{refusal}");
+
+        let snapshot = text(nodes.directory().join("etcd.db"));
+        netsy_e2e::etcdctl::Etcdctl::new(nodes.node(primary)).run(&["snapshot", "save", &snapshot]);
+        let (_nodes, copy) = restored(&snapshot, &[]).await;
+        assert_eq!(keys_at(&copy, 0).await.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>(), expected);
+    }
 }

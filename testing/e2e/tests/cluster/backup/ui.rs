@@ -194,88 +194,6 @@ async fn the_ui_explains_a_deletion_and_its_command_undoes_it() {
     assert!(plan["create"] == 0 && plan["command"].is_null(), "{plan}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
-    let Some(mut browser) = Browser::start() else {
-        eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
-        return;
-    };
-    let (nodes, client) = started(1, "").await;
-    let markup = "<img src=x onerror=alert(1)>";
-    client.put(markup, markup).await;
-    client.put("/registry/jobs/other/old", object("Job", "helm", json!({}))).await;
-    client.delete("/registry/jobs/other/old").await;
-    let namespace = "/registry/namespaces/shop";
-    client.put(namespace, object("Namespace", "kubectl-create", json!({}))).await;
-    for (resource, kind) in [("deployments", "Deployment"), ("secrets", "Secret"), ("services/specs", "Service")] {
-        client.put(format!("/registry/{resource}/shop/web"), object(kind, "helm", json!({}))).await;
-    }
-    let config = |number: usize| {
-        let data = json!({ "settings": "x".repeat(4000 / (number + 2)) });
-        (format!("/registry/configmaps/shop/app-{number}"), object("ConfigMap", "helm", data))
-    };
-    put_all(&client, (0..12).map(config).collect()).await;
-    let (web, mut good) = ("/registry/configmaps/shop/web", 0);
-    for round in 0..60_usize {
-        let leases = (0..=round % 3).map(|node| (format!("/registry/leases/node-{node}"), round.to_string()));
-        let revision = put_all(&client, leases.collect()).await;
-        if round == 10 || round == 30 {
-            let data = json!({ "image": format!("nginx:1.{round}"), "settings": "x".repeat(3000) });
-            client.put(web, object("ConfigMap", "kubectl-edit", data)).await;
-        } else if round == 45 {
-            good = revision;
-            let metadata = json!({ "deletionTimestamp": "2027-01-05T10:00:00Z" });
-            client
-                .put(namespace, json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata }).to_string())
-                .await;
-            for (start, end) in [("/registry/c", "/registry/e"), ("/registry/s", "/registry/t")] {
-                client.delete_range(delete_range(start, end)).await.unwrap();
-            }
-            client.delete(namespace).await;
-        }
-    }
-    let ui = Ui::start(&nodes, &[]).await;
-    let origin = format!("http://{}/", ui.address);
-    browser.emulate_screen(1280, 800, "light");
-    browser.open(&format!("{origin}#{}", ui.token));
-
-    await_text(&mut browser, "#deletions .chosen", "17 keys in the namespace \"shop\"").await;
-    await_text(&mut browser, "#plan pre", " --namespace=shop").await;
-    browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
-    let choose = "(list => { list.value = 'other'; list.dispatchEvent(new Event('change')) })";
-    browser.evaluate(&format!("{choose}(document.getElementById('namespace'))"));
-    await_text(&mut browser, "#deletions tr", "/registry/jobs/other/old").await;
-    assert_eq!(browser.evaluate("document.querySelectorAll('#deletions tr').length"), 1);
-    browser.evaluate("document.querySelector('.chart .deletes').click()");
-    await_text(&mut browser, "#bar .delete", "delete").await;
-    click(&mut browser, "tree", "All keys").await;
-    click(&mut browser, "tree", markup).await;
-    click(&mut browser, "versions", "Value").await;
-    await_text(&mut browser, "#versions pre", markup).await;
-    assert_eq!(browser.evaluate("document.images.length"), 0);
-    assert!(!browser.evaluate("location.href").to_string().contains(&ui.token));
-
-    // A shared address has the view, and the tab has kept the token.
-    browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=Configmap/web'"));
-    await_text(&mut browser, "#search .gone", web).await;
-    await_text(&mut browser, "#plan", "create 17 keys").await;
-    await_text(&mut browser, "#plan", "configmaps: 13").await;
-    await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
-    await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
-    await_text(&mut browser, "#tree", "configmaps/shop/").await;
-    click(&mut browser, "plan", web).await;
-    await_text(&mut browser, "#versions", "by 127.0.0.1, ConfigMap, manager kubectl-edit").await;
-    await_text(&mut browser, "#versions .added", "nginx:1.30").await;
-    await_text(&mut browser, "#plan pre", &format!(" -- {web}")).await;
-
-    browser.emulate_screen(360, 740, "dark");
-    assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);
-    let requested = browser.requested();
-    assert!(requested.iter().all(|url| url.starts_with(&origin) || url.starts_with("data:")), "{requested:?}");
-    let errors = browser.console_errors();
-    assert!(errors.is_empty(), "{errors:#?}");
-}
-
 /// Waits until the panel has loaded and has a button with this text, and clicks it.
 async fn click(browser: &mut Browser, panel: &str, label: &str) {
     let buttons = format!("[...document.querySelectorAll('#{panel}[aria-busy=false] button')]");
@@ -289,4 +207,93 @@ async fn click(browser: &mut Browser, panel: &str, label: &str) {
 async fn await_text(browser: &mut Browser, selector: &str, expected: &str) {
     let script = format!("document.querySelector('{selector}')?.textContent");
     browser.wait_for(&script, |found| found.as_str().is_some_and(|found| found.contains(expected))).await;
+}
+
+mod suite_browser {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_ui_page_leads_from_a_mass_deletion_to_its_undo() {
+        let Some(mut browser) = Browser::start() else {
+            eprintln!("skipped: there is no Chromium here; install Debian's package `chromium`, or set CHROMIUM_BIN");
+            return;
+        };
+        let (nodes, client) = started(1, "").await;
+        let markup = "<img src=x onerror=alert(1)>";
+        client.put(markup, markup).await;
+        client.put("/registry/jobs/other/old", object("Job", "helm", json!({}))).await;
+        client.delete("/registry/jobs/other/old").await;
+        let namespace = "/registry/namespaces/shop";
+        client.put(namespace, object("Namespace", "kubectl-create", json!({}))).await;
+        for (resource, kind) in [("deployments", "Deployment"), ("secrets", "Secret"), ("services/specs", "Service")] {
+            client.put(format!("/registry/{resource}/shop/web"), object(kind, "helm", json!({}))).await;
+        }
+        let config = |number: usize| {
+            let data = json!({ "settings": "x".repeat(4000 / (number + 2)) });
+            (format!("/registry/configmaps/shop/app-{number}"), object("ConfigMap", "helm", data))
+        };
+        put_all(&client, (0..12).map(config).collect()).await;
+        let (web, mut good) = ("/registry/configmaps/shop/web", 0);
+        for round in 0..60_usize {
+            let leases = (0..=round % 3).map(|node| (format!("/registry/leases/node-{node}"), round.to_string()));
+            let revision = put_all(&client, leases.collect()).await;
+            if round == 10 || round == 30 {
+                let data = json!({ "image": format!("nginx:1.{round}"), "settings": "x".repeat(3000) });
+                client.put(web, object("ConfigMap", "kubectl-edit", data)).await;
+            } else if round == 45 {
+                good = revision;
+                let metadata = json!({ "deletionTimestamp": "2027-01-05T10:00:00Z" });
+                client
+                    .put(
+                        namespace,
+                        json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata }).to_string(),
+                    )
+                    .await;
+                for (start, end) in [("/registry/c", "/registry/e"), ("/registry/s", "/registry/t")] {
+                    client.delete_range(delete_range(start, end)).await.unwrap();
+                }
+                client.delete(namespace).await;
+            }
+        }
+        let ui = Ui::start(&nodes, &[]).await;
+        let origin = format!("http://{}/", ui.address);
+        browser.emulate_screen(1280, 800, "light");
+        browser.open(&format!("{origin}#{}", ui.token));
+
+        await_text(&mut browser, "#deletions .chosen", "17 keys in the namespace \"shop\"").await;
+        await_text(&mut browser, "#plan pre", " --namespace=shop").await;
+        browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
+        let choose = "(list => { list.value = 'other'; list.dispatchEvent(new Event('change')) })";
+        browser.evaluate(&format!("{choose}(document.getElementById('namespace'))"));
+        await_text(&mut browser, "#deletions tr", "/registry/jobs/other/old").await;
+        assert_eq!(browser.evaluate("document.querySelectorAll('#deletions tr').length"), 1);
+        browser.evaluate("document.querySelector('.chart .deletes').click()");
+        await_text(&mut browser, "#bar .delete", "delete").await;
+        click(&mut browser, "tree", "All keys").await;
+        click(&mut browser, "tree", markup).await;
+        click(&mut browser, "versions", "Value").await;
+        await_text(&mut browser, "#versions pre", markup).await;
+        assert_eq!(browser.evaluate("document.images.length"), 0);
+        assert!(!browser.evaluate("location.href").to_string().contains(&ui.token));
+
+        // A shared address has the view, and the tab has kept the token.
+        browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=Configmap/web'"));
+        await_text(&mut browser, "#search .gone", web).await;
+        await_text(&mut browser, "#plan", "create 17 keys").await;
+        await_text(&mut browser, "#plan", "configmaps: 13").await;
+        await_text(&mut browser, "#plan pre", &format!("netsy undelete --to={good} ")).await;
+        await_text(&mut browser, "#plan pre", " --prefix=/registry/").await;
+        await_text(&mut browser, "#tree", "configmaps/shop/").await;
+        click(&mut browser, "plan", web).await;
+        await_text(&mut browser, "#versions", "by 127.0.0.1, ConfigMap, manager kubectl-edit").await;
+        await_text(&mut browser, "#versions .added", "nginx:1.30").await;
+        await_text(&mut browser, "#plan pre", &format!(" -- {web}")).await;
+
+        browser.emulate_screen(360, 740, "dark");
+        assert_eq!(browser.evaluate("document.documentElement.scrollWidth"), 360);
+        let requested = browser.requested();
+        assert!(requested.iter().all(|url| url.starts_with(&origin) || url.starts_with("data:")), "{requested:?}");
+        let errors = browser.console_errors();
+        assert!(errors.is_empty(), "{errors:#?}");
+    }
 }

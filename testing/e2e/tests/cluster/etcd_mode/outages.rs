@@ -217,24 +217,6 @@ async fn fail_over_restart_and_catch_up(begin_outage: fn(&Store)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gibibyte_written_during_an_outage_does_not_stay_in_memory() {
-    let cluster = Cluster::start(3).await;
-    cluster.store.set(Mode::Refuse).unwrap();
-    let servers = &cluster.members.servers;
-    let mut kv = servers[cluster.primary()].client().await.kv();
-    let (mut resident, value) = (vec![], bytes::Bytes::from(vec![b'v'; 1 << 20]));
-    for _half in 0..2 {
-        for number in 0..512 {
-            let put = PutRequest { key: format!("k{}", number % 8).into(), value: value.clone(), ..Default::default() };
-            kv.put(put).await.unwrap();
-        }
-        resident.push(servers.iter().map(Server::resident_bytes).collect::<Vec<_>>());
-    }
-    assert!(resident[0].iter().zip(&resident[1]).all(|(half, all)| *all < half + (64 << 20)), "{resident:?}");
-    assert!(metrics::scrape(&servers[cluster.primary()]).await["netsy_primary_chunk_buffer_records"] >= 1024.0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_operator_switches_who_elects() {
     let cluster = Cluster::start(3).await;
     for (server, elections) in cluster.members.servers.iter().zip(["bucket", "voters"]) {
@@ -281,4 +263,27 @@ async fn a_longer_election_timeout_delays_the_failover() {
     cluster.members.servers[primary].process.pause().unwrap();
     cluster.serves((primary + 1) % 3, "after a pause").await;
     assert!(paused_at.elapsed() > Duration::from_secs(6), "{:?}", paused_at.elapsed());
+}
+
+mod suite_large {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_gibibyte_written_during_an_outage_does_not_stay_in_memory() {
+        let cluster = Cluster::start(3).await;
+        cluster.store.set(Mode::Refuse).unwrap();
+        let servers = &cluster.members.servers;
+        let mut kv = servers[cluster.primary()].client().await.kv();
+        let (mut resident, value) = (vec![], bytes::Bytes::from(vec![b'v'; 1 << 20]));
+        for _half in 0..2 {
+            for number in 0..512 {
+                let put =
+                    PutRequest { key: format!("k{}", number % 8).into(), value: value.clone(), ..Default::default() };
+                kv.put(put).await.unwrap();
+            }
+            resident.push(servers.iter().map(Server::resident_bytes).collect::<Vec<_>>());
+        }
+        assert!(resident[0].iter().zip(&resident[1]).all(|(half, all)| *all < half + (64 << 20)), "{resident:?}");
+        assert!(metrics::scrape(&servers[cluster.primary()]).await["netsy_primary_chunk_buffer_records"] >= 1024.0);
+    }
 }
