@@ -1,0 +1,20 @@
+name: Set up
+description: Installs what the scripts need in a rust:bookworm container. The suites expect Debian 12 and root.
+runs:
+  using: composite
+  steps:
+    # Pinned, because a newer clippy can fail `-D warnings`. A rust-toolchain file would pin users' builds too.
+    - run: .ci/install 1.95.0
+      shell: bash
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        micromamba-binary-path: /usr/local/bin/micromamba
+        init-shell: none
+        generate-run-shell: false
+    - uses: actions/setup-go@v6
+      with:
+        go-version: "1.26"
+        cache: false
+    - uses: actions/setup-node@v6
+      with:
+        node-version: "20"
