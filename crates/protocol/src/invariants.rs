@@ -134,10 +134,10 @@ mod tests {
         assert_eq!(engine.lost_commits(), None);
     }
 
-    #[cfg(feature = "mutants")]
     #[test]
     fn a_mutant_is_not_checked() {
-        let mut engine = Engine::broken(1_000, start("a"), Some(crate::mutant::Mutant::NoSeal));
+        let mutant = Some(crate::mutant::Mutant::NoSeal);
+        let mut engine = Engine::boot(1_000, crate::step::Boot { mutant, ..start("a").into() });
         forget_a_promise(&mut engine);
         assert_eq!(step(&mut engine), None);
     }

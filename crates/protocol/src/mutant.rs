@@ -24,7 +24,11 @@ pub(crate) use is_mutant;
 /// Without the feature there are no mutants, so an `Option<Mutant>` is always `None` and takes no space.
 #[cfg(not(feature = "mutants"))]
 #[derive(Clone, Copy, Debug)]
-pub enum Mutant {}
+pub enum Mutant {
+    /// Breaks no rule. It lets a unit test show that the invariants are not checked under a mutant.
+    #[cfg(test)]
+    NoSeal,
+}
 
 /// Always false. The name argument keeps clippy from flagging a condition on two mutants as a duplicate.
 #[cfg(not(feature = "mutants"))]
