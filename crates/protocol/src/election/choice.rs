@@ -20,7 +20,8 @@ const GRACE_SUCCESSOR: Millis = 500;
 /// How long a recovery waits for non-voters, and for a response from the voters that were declared lost.
 const GRACE_RECOVER: Millis = 1_500;
 
-/// R6: an election needs `Qe` promises, and at least that of the node that it picks.
+/// R6: an election through the bucket needs promises from the election quorum (`Qe`). Even if that quorum is 0, the
+/// winner must have promised.
 fn votes_needed(manifest: &Manifest, mutant: Option<Mutant>) -> usize {
     if is_mutant!(mutant, ElectionQuorumMinusOne) {
         return manifest.rule().election.saturating_sub(1).max(1);
@@ -28,7 +29,7 @@ fn votes_needed(manifest: &Manifest, mutant: Option<Mutant>) -> usize {
     manifest.rule().election.max(1)
 }
 
-/// R6: with `Qe` = 0, any node may be picked.
+/// R6: a node without a vote may win if the election quorum is 0. Every committed write is then in the bucket.
 fn any_node_may_win(manifest: &Manifest, mutant: Option<Mutant>) -> bool {
     if is_mutant!(mutant, NobodyElects) && manifest.voters.is_empty() {
         return false;
@@ -36,7 +37,7 @@ fn any_node_may_win(manifest: &Manifest, mutant: Option<Mutant>) -> bool {
     manifest.rule().election == 0
 }
 
-/// R11: a vote belongs to the incarnation that the manifest names.
+/// R11: a vote belongs to the database (incarnation) that the manifest names, so a node that lost its disk has none.
 fn has_vote(manifest: &Manifest, voter: &Voter, mutant: Option<Mutant>) -> bool {
     if is_mutant!(mutant, IgnoreIncarnation) {
         return manifest.voters.iter().any(|named| named.node_id == voter.node_id);
@@ -77,17 +78,24 @@ fn valid_end(end: Run, recovery: Option<Recovered>) -> Run {
     recovery.map_or(end, |recovery| recovery.kept_of(end))
 }
 
-/// R12: whether the log that ends at `end` contains the keeper's log, which ends at `keeper`.
-fn contains_kept_log(end: Run, keeper: Run, recovery: Option<Recovered>) -> bool {
-    let valid = valid_end(end, recovery);
-    let kept = valid_end(keeper, recovery);
-    // Every term between the kept log's last term and the recovery's term was discarded entirely.
-    let discarded = recovery.is_some_and(|recovery| end.term < recovery.term) && end.term != kept.term;
-    !discarded && (valid.term, valid.last_index) >= (kept.term, kept.last_index)
+/// R12: whether the log that ends at `end` contains the log that `recovery` kept, which ends at `keeper_end`.
+fn contains_kept_log(end: Run, keeper_end: Run, recovery: Option<Recovered>) -> bool {
+    let candidate = valid_end(end, recovery);
+    let kept = valid_end(keeper_end, recovery);
+
+    // A log that ends in an earlier term than the kept log is too short. Every term between the kept log's last term
+    // and the recovery's term was discarded entirely.
+    let predates_recovery = recovery.is_some_and(|recovery| end.term < recovery.term);
+    if predates_recovery && end.term != kept.term {
+        return false;
+    }
+
+    (candidate.term, candidate.last_index) >= (kept.term, kept.last_index)
 }
 
-/// R9: a lease release outlasts an election only if it is from the term that ends there. An older one says nothing
-/// about later leases: its process may be elected again, and exit before it has waited them out.
+/// R9: the record that a Primary has released its read lease outlasts an election only if it names the outgoing
+/// Primary. An older release says nothing about later leases: its process may be elected again, and exit before it has
+/// waited those leases out.
 fn kept_release(manifest: &Manifest, mutant: Option<Mutant>) -> Option<Session> {
     if is_mutant!(mutant, ReleasedLeaseUsed) {
         return manifest.released;
@@ -96,6 +104,7 @@ fn kept_release(manifest: &Manifest, mutant: Option<Mutant>) -> Option<Session> 
 }
 
 impl Promise {
+    /// Whether the promiser had a recent response from object storage.
     fn reaches_store(&self) -> bool {
         self.store_age.is_some_and(|age| age <= STORE_TIMEOUT)
     }
@@ -111,24 +120,36 @@ impl Election {
         peers: &Peers,
         mutant: Option<Mutant>,
     ) -> Option<Manifest> {
-        if self.step != Step::Requesting || !self.has_quorum(mutant) {
+        let is_already_decided = self.step != Step::Requesting;
+        if is_already_decided || !self.has_quorum(mutant) {
             return None;
         }
-        let since = *self.enough_since.get_or_insert(now);
-        let winner = self.candidates(mutant).into_iter().max_by_key(|p| self.rank(p, elector, mutant))?;
-        let is_final = self.delegated.is_some() && self.is_desirable(winner);
-        if !is_final && self.expects_more(peers) && now.saturating_sub(since) < self.grace(mutant) {
+
+        let quorum_since = *self.quorum_since.get_or_insert(now);
+        let candidates = self.candidates(mutant);
+        let winner = candidates.into_iter().max_by_key(|promise| self.rank(promise, elector, mutant))?;
+
+        // The winner is safe already. The grace period only gives a better candidate time to respond.
+        let by_voters = self.delegated.is_some();
+        let skips_grace = by_voters && self.is_desirable(winner);
+        let is_within_grace = now.saturating_sub(quorum_since) < self.grace(mutant);
+        if is_within_grace && !skips_grace && self.expects_more(peers) {
             return None;
         }
+
         Some(self.next_manifest(winner, mutant))
     }
 
-    /// Whether the voters have no reason to wait for a better candidate.
+    /// Whether the voters have no reason to wait for a better candidate than the node that gave `promise`.
     fn is_desirable(&self, promise: &Promise) -> bool {
-        let is_wanted = self.prefer.as_ref().is_none_or(|node| *node == promise.process.node_id);
-        is_wanted && !self.is_avoided(promise) && !promise.stopping && !promise.building
+        let prefers_another = self.prefer.as_ref().is_some_and(|node| *node != promise.process.node_id);
+        // Writes would wait for a node that is still building its state from a snapshot.
+        let can_serve = !promise.stopping && !promise.building;
+        can_serve && !prefers_another && !self.is_avoided(promise)
     }
 
+    /// The number of promises that this election needs. An election by the voters may need more than an election
+    /// through the bucket, because no swap of the manifest decides between two winners (R17).
     fn votes_needed(&self, mutant: Option<Mutant>) -> usize {
         match self.delegated {
             Some(_) => rules::votes_needed(self.manifest.rule(), mutant),
@@ -136,74 +157,114 @@ impl Election {
         }
     }
 
-    fn is_lost(&self, voter: &Voter) -> bool {
-        self.recover.as_ref().is_some_and(|lost| lost.contains(voter))
-    }
-
+    /// Whether `promise` is from the node that should not win, which is a failed or outgoing Primary.
     fn is_avoided(&self, promise: &Promise) -> bool {
         self.avoid.as_ref() == Some(&promise.process.node_id)
     }
 
-    fn has_promised(&self, voter: &Voter) -> bool {
+    /// Whether `voter` has promised this election's term, with the database that holds its vote.
+    pub(super) fn has_promised(&self, voter: &Voter) -> bool {
         promise_of(&self.promises, voter).is_some()
     }
 
-    /// The promises that count.
+    /// The promises that count. A learner's promise counts in a recovery, which looks for the best remaining log, and
+    /// where every committed write is in the bucket.
     fn votes(&self, mutant: Option<Mutant>) -> Vec<&Promise> {
-        let any_node = self.recover.is_some() || any_node_may_win(&self.manifest, mutant);
-        let counts = |voter: &Voter| has_vote(&self.manifest, voter, mutant) || any_node && !self.is_lost(voter);
-        self.promises.values().filter(|promise| counts(&promise.process.voter())).collect()
+        let learners_count = self.is_recovery() || any_node_may_win(&self.manifest, mutant);
+
+        let mut votes = vec![];
+        for promise in self.promises.values() {
+            let promiser = promise.process.voter();
+            let counts_without_vote = learners_count && !self.is_declared_lost(&promiser);
+            if has_vote(&self.manifest, &promiser, mutant) || counts_without_vote {
+                votes.push(promise);
+            }
+        }
+        votes
     }
 
-    /// The [`keeper`], unless it is now declared lost too.
+    /// The database that must promise because an earlier recovery kept its log (see [`keeper`]), unless the operator
+    /// has now declared that database lost too.
     fn required_keeper(&self, mutant: Option<Mutant>) -> Option<&Voter> {
-        keeper(&self.manifest, mutant).filter(|voter| !self.is_lost(voter))
+        keeper(&self.manifest, mutant).filter(|voter| !self.is_declared_lost(voter))
     }
 
+    /// Whether enough nodes have promised to pick a winner safely.
     fn has_quorum(&self, mutant: Option<Mutant>) -> bool {
-        if self.required_keeper(mutant).is_some_and(|voter| !self.has_promised(voter)) {
+        // The log that an earlier recovery kept may exist on one disk only.
+        let lacks_kept_log = self.required_keeper(mutant).is_some_and(|keeper| !self.has_promised(keeper));
+        if lacks_kept_log {
             return false;
         }
+
         let votes = self.votes(mutant).len();
-        if self.recover.is_some() {
-            // R12: a recovery needs a promise from every voter that was not declared lost.
-            return votes > 0 && self.manifest.voters.iter().all(|v| self.is_lost(v) || self.has_promised(v));
+        if !self.is_recovery() {
+            return votes >= self.votes_needed(mutant);
         }
-        votes >= self.votes_needed(mutant)
+
+        // R12: a recovery needs a promise from every voter that was not declared lost.
+        let mut remaining_voters = self.manifest.voters.iter().filter(|voter| !self.is_declared_lost(voter));
+        let has_candidate = votes > 0;
+        has_candidate && remaining_voters.all(|voter| self.has_promised(voter))
     }
 
     /// Whether a node that may still respond has not done so.
     fn expects_more(&self, peers: &Peers) -> bool {
-        self.requested.iter().any(|n| !self.promises.contains_key(n) && !self.refused.contains(n) && !peers.is_down(n))
+        self.requested.iter().any(|node| !self.has_responded(node) && !peers.is_down(node))
     }
 
+    /// How long to wait for further promises once there is a quorum.
     fn grace(&self, mutant: Option<Mutant>) -> Millis {
-        match self.recover {
-            Some(_) => GRACE_RECOVER,
-            None if self.delegated.is_some() && self.avoid.is_some() => GRACE_SUCCESSOR,
-            None if any_node_may_win(&self.manifest, mutant) => GRACE_ALL,
-            None => GRACE,
+        // The voters avoid a node only if it is a Primary that transfers its leadership.
+        let is_transfer_by_voters = self.delegated.is_some() && self.avoid.is_some();
+        if self.is_recovery() {
+            GRACE_RECOVER
+        } else if is_transfer_by_voters {
+            GRACE_SUCCESSOR
+        } else if any_node_may_win(&self.manifest, mutant) {
+            GRACE_ALL
+        } else {
+            GRACE
         }
     }
 
     /// The promises among which the winner is picked.
     fn candidates(&self, mutant: Option<Mutant>) -> Vec<&Promise> {
         let mut candidates = self.votes(mutant);
-        if self.recover.is_none() {
-            // Any election quorum is safe, so leave out undesirable nodes as long as the rest still form one.
-            let needed = self.votes_needed(mutant);
-            let _ = narrow(&mut candidates, needed, |p| !self.is_avoided(p))
-                && narrow(&mut candidates, needed, |p| !p.stopping)
-                && (self.delegated.is_some() || narrow(&mut candidates, needed, Promise::reaches_store));
+        // A recovery must keep the best remaining log, whichever node has that log.
+        if !self.is_recovery() {
+            self.drop_undesirable(&mut candidates, self.votes_needed(mutant));
         }
-        if let Some(kept) = self.required_keeper(mutant).and_then(|voter| promise_of(&self.promises, voter)) {
+
+        // R12: the winner must have the log that an earlier recovery kept. Its keeper may win even without a vote.
+        if let Some(keeper) = self.required_keeper(mutant)
+            && let Some(kept) = promise_of(&self.promises, keeper)
+        {
             let recovery = last_recovery(&self.manifest, mutant);
-            candidates.retain(|p| contains_kept_log(p.end, kept.end, recovery));
+            candidates.retain(|promise| contains_kept_log(promise.end, kept.end, recovery));
             candidates.push(kept);
         }
         candidates
     }
 
+    /// Leaves out nodes that would make a poor Primary, which is safe as long as the rest are a quorum of `needed`.
+    /// Stops at the first criterion that would leave fewer.
+    fn drop_undesirable(&self, candidates: &mut Vec<&Promise>, needed: usize) {
+        if !narrow(candidates, needed, |promise| !self.is_avoided(promise)) {
+            return;
+        }
+        if !narrow(candidates, needed, |promise| !promise.stopping) {
+            return;
+        }
+
+        // A Primary that the voters elect serves without the bucket.
+        let winner_needs_bucket = self.delegated.is_none();
+        if winner_needs_bucket {
+            narrow(candidates, needed, Promise::reaches_store);
+        }
+    }
+
+    /// Ranks a candidate by its log, without the entries that a recovery discarded. The other fields break ties.
     fn rank(&self, promise: &Promise, elector: &NodeId, mutant: Option<Mutant>) -> Rank {
         let node = &promise.process.node_id;
         Rank {
@@ -229,12 +290,15 @@ impl Election {
             config_version: old.config_version + 1,
             ..old.clone()
         };
-        if let Some(lost) = &self.recover {
-            // R12: this is the only swap that may change the term and the voters together.
+
+        if let Some(lost) = &self.declared_lost {
+            // R12: only a recovery may change the term and the voters together.
             new.voters.retain(|voter| !lost.contains(voter));
             if new.voters.is_empty() {
                 new.voters.push(winner.process.voter());
             }
+
+            // The recovery keeps the winner's log, and later elections need that log until a Primary has served.
             let index = valid_end(winner.end, last_recovery(old, mutant)).last_index;
             new.recovered = Some(Recovered { term: self.term, index });
             new.kept = Some(winner.process.voter());
@@ -257,11 +321,11 @@ struct Rank {
     node: Reverse<NodeId>,
 }
 
-/// Keeps only the `desirable` candidates if there are `needed` of them, and returns whether there are.
+/// Keeps only the `desirable` candidates if at least `needed` are desirable, and returns whether that is so.
 fn narrow(candidates: &mut Vec<&Promise>, needed: usize, desirable: impl Fn(&Promise) -> bool) -> bool {
-    let enough = candidates.iter().filter(|p| desirable(p)).count() >= needed;
+    let enough = candidates.iter().filter(|promise| desirable(promise)).count() >= needed;
     if enough {
-        candidates.retain(|p| desirable(p));
+        candidates.retain(|promise| desirable(promise));
     }
     enough
 }
@@ -294,12 +358,12 @@ mod tests {
             promises,
             stamps: Stamps::default(),
             refused: BTreeSet::new(),
-            enough_since: None,
+            quorum_since: None,
             step: Step::Requesting,
-            new: None,
+            proposed: None,
             outcome_was_unknown: false,
             delegated: None,
-            recover: None,
+            declared_lost: None,
         }
     }
 
@@ -360,8 +424,8 @@ mod tests {
     #[test]
     fn a_recovery_needs_every_remaining_voter_and_records_the_kept_log() {
         let recovery = |ends: &[(&str, Run)]| {
-            let recover = Some(BTreeSet::from([process("c").voter(), process("d").voter()]));
-            decide(&mut Election { recover, ..election(manifest(&["a", "b", "c", "d"], -1), ends) }, 0)
+            let declared_lost = Some(BTreeSet::from([process("c").voter(), process("d").voter()]));
+            decide(&mut Election { declared_lost, ..election(manifest(&["a", "b", "c", "d"], -1), ends) }, 0)
         };
         assert_eq!(recovery(&[("a", run(1, 5))]), None);
         let new = recovery(&[("a", run(1, 5)), ("b", run(1, 7))]).expect("both promised");

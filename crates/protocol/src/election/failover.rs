@@ -1,6 +1,6 @@
 //! The state of failure detection and elections (R6, section 4), on the Elector and on the nodes that it monitors.
 //!
-//! `lock`, `health`, `election` and `promise` have the handlers of the parts.
+//! `lock`, `health`, `handler` and `promise` have the handlers of the parts.
 
 use crate::command::{ElectionEnd, Report};
 use crate::config::{Config, Millis};
@@ -49,9 +49,14 @@ impl Failover {
         }
     }
 
-    /// Whether this node is running an election other than a recovery, which needs no lock.
+    /// Whether this node is running an election other than a recovery from quorum loss.
     pub(crate) fn has_regular_election(&self) -> bool {
-        self.election.as_ref().is_some_and(|election| election.recover.is_none())
+        self.election.as_ref().is_some_and(|election| !election.is_recovery())
+    }
+
+    /// The current election, unless `id` belongs to an election that has ended.
+    pub(super) fn election_with_id(&mut self, id: u64) -> Option<&mut Election> {
+        self.election.as_deref_mut().filter(|election| election.id == id)
     }
 
     /// Ends the current election, if any, and returns it.
@@ -66,21 +71,28 @@ impl Failover {
         Some(election)
     }
 
+    /// Reports the end of a quorum loss, if one was recorded.
     pub(crate) fn regain_quorum(&mut self, outbox: &mut Outbox) {
         if self.quorum_lost.take().is_some() {
             outbox.report(Report::QuorumBack);
         }
     }
 
+    /// Ends this node's role as Elector, if it held the elector lock.
     pub(crate) fn lose_lock(&mut self, outbox: &mut Outbox) {
-        if self.lock.held {
-            self.lock.held = false;
-            if self.election.as_ref().is_some_and(|e| e.recover.is_none() && e.term_of_voters().is_none()) {
-                self.end_election(ElectionEnd::Overtaken, "this node is no longer the Elector", outbox);
-            }
-            self.quorum_lost = None;
-            outbox.report(Report::NoElector);
+        if !self.lock.held {
+            return;
         }
+        self.lock.held = false;
+
+        // A recovery and an election by the voters continue, because any node may run them.
+        let needs_lock = |election: &Election| !election.is_recovery() && election.delegated.is_none();
+        if self.election.as_deref().is_some_and(needs_lock) {
+            self.end_election(ElectionEnd::Overtaken, "this node is no longer the Elector", outbox);
+        }
+
+        self.quorum_lost = None;
+        outbox.report(Report::NoElector);
     }
 
     /// Lets another node take the lock immediately when its holder shuts down.
@@ -88,6 +100,7 @@ impl Failover {
         if !self.lock.held {
             return;
         }
+
         for node in self.peers.healthy(now, config.heartbeat_timeout()) {
             if node != config.me.node_id {
                 outbox.send(&node, Message::ElectorResigns { session: config.me.session });

@@ -64,29 +64,41 @@ impl PromiseHandler<'_> {
         if term <= self.log.promised() {
             return;
         }
+
         let (seq, promise) = self.log.promise(term);
         self.outbox.local((seq, rules::stored_promise(promise, self.config.mutant)));
+
         self.follower.leave_old_primary(term, self.outbox);
         if let Some(primary) = &mut self.primary
             && primary.term < term
         {
+            // A successor may be elected now, so neither the read lease nor a pending round may confirm a read.
             primary.lease.invalidate();
             primary.round = None;
         }
     }
 
-    /// Whether anything of `term` may be accepted (R2). If so, raises the promise to it.
+    /// Whether anything of `term` may be accepted, which R2 forbids below the promise. Raises the promise to `term`.
     pub(crate) fn accepts(&mut self, term: Term) -> bool {
         self.raise(term);
         rules::may_accept(term, self.log.promised(), self.config.mutant)
     }
 
+    /// Handles an Elector's request to promise `term`, which is like a vote request in Raft.
     pub(crate) fn on_request(&mut self, from: NodeId, election: u64, term: Term) {
-        // A process that has left is not a voter and cannot lead, so it takes part in no election.
-        // R11: an unregistered database may be a backup.
-        if self.lifecycle.has_left() || self.witness.unregistered && !self.trusts_disk {
+        // A stopping process that has left the cluster cannot lead, so it takes part in no election.
+        if self.lifecycle.has_left() {
             return;
         }
+
+        // R11: a process that started without the bucket has not checked that its database is no restored backup, which
+        // would have forgotten promises. Only while the voters elect is such a disk trusted.
+        let may_be_backup = self.witness.unregistered && !self.trusts_disk;
+        if may_be_backup {
+            return;
+        }
+
+        // Only a term below the promise is refused. The Elector compares the logs.
         let promised = self.log.promised();
         if !rules::may_grant(term, promised, self.config.mutant) {
             return self.outbox.send(&from, Message::PromiseRefused { election, promised });
@@ -94,17 +106,22 @@ impl PromiseHandler<'_> {
         self.grant(from, election, term);
     }
 
-    /// Promises `term`, and responds once that is durable.
+    /// Promises `term` to the `election` that node `from` runs, and responds once the promise is durable.
     pub(crate) fn grant(&mut self, from: NodeId, election: u64, term: Term) {
+        // This node must not compete with a peer's election, either as a voter or as the Elector.
         if from != self.config.me.node_id {
             self.poll.wait_for(from.clone(), self.now, self.config);
+            let is_new_promise = term > self.log.promised();
+            if is_new_promise {
+                self.peers.yield_to_other_election(self.now);
+            }
         }
+
         let early = rules::end_before_sync(self.log.durable_end(), self.config.mutant);
-        if from != self.config.me.node_id && term > self.log.promised() {
-            self.peers.yield_to_other_election(self.now);
-        }
         self.raise(term);
-        self.responses.retain(|a| a.to != from || a.election != election);
+
+        // A repeated request replaces its pending response. If requests outpace the disk, the oldest is dropped.
+        self.responses.retain(|pending| pending.to != from || pending.election != election);
         if self.responses.len() >= RESPONSES_MAX {
             self.responses.remove(0);
         }
@@ -112,17 +129,13 @@ impl PromiseHandler<'_> {
         self.send_durable();
     }
 
+    /// Sends each pending response once its promise, and everything accepted before the promise, is durable (R2).
     fn send_durable(&mut self) {
-        let done = self.log.done_seq();
-        let mut ready = vec![];
-        self.responses.retain(|response| {
-            let durable = response.after <= done || response.early.is_some();
-            if durable {
-                ready.push(response.clone());
-            }
-            !durable
-        });
-        for response in ready {
+        // `early` is set only by a mutant, a rule that a test breaks on purpose.
+        let durable_through = self.log.done_seq();
+        let is_ready = |response: &mut PromiseResponse| response.after <= durable_through || response.early.is_some();
+
+        for response in self.responses.extract_if(.., is_ready) {
             let message = Message::Promised {
                 election: response.election,
                 term: response.term,
@@ -132,9 +145,13 @@ impl PromiseHandler<'_> {
                 store_age: self.store.age(self.now),
                 building: self.follower.building,
             };
-            match self.witness.stamps.to_vec() {
-                stamps if stamps.is_empty() => self.outbox.send(&response.to, message),
-                stamps => self.outbox.send(&response.to, WitnessMessage::Promised(Box::new(message), stamps)),
+
+            // R11: a promise carries this node's stamps, which expose a voter that runs on a restored backup.
+            let stamps = self.witness.stamps.to_vec();
+            if stamps.is_empty() {
+                self.outbox.send(&response.to, message);
+            } else {
+                self.outbox.send(&response.to, WitnessMessage::Promised(Box::new(message), stamps));
             }
         }
     }
@@ -142,7 +159,9 @@ impl PromiseHandler<'_> {
 
 impl Engine {
     pub(crate) fn promise_handler(&mut self) -> PromiseHandler<'_> {
+        // While elections are delegated to the voters, even a process that started without the bucket may promise.
         let trusts_disk = self.witness.unregistered && self.delegation().is_some();
+
         let Self { log, failover, follower, primary, outbox, lifecycle, witness, store, config, now, .. } = self;
         let Failover { promise_responses: responses, peers, poll, .. } = failover;
         let primary = primary.as_deref_mut();
@@ -164,15 +183,20 @@ impl Engine {
         }
     }
 
+    /// Whether this process is a Primary that has promised a later term than its own, and so must not act as Primary.
     pub(crate) fn promised_later_term(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.promised_later_term(&self.log, &self.config))
     }
 
+    /// Handles the news that all disk operations through `seq` are durable, and resumes whatever waited for them.
     pub(crate) fn on_local_done(&mut self, seq: LocalSeq) {
         self.log.done(seq);
+
         self.promise_handler().send_durable();
         self.witness.report_stored(&self.log, &self.config, &mut self.outbox);
         self.delegations.report_stored(self.now, &self.log, &self.store, &self.config, &mut self.outbox);
+
+        // Only a Primary has a commit handler, and only a replica sends receipts.
         if let Some(mut handler) = self.commit_handler() {
             handler.count_own_copy();
         }

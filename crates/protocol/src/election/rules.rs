@@ -45,7 +45,8 @@ pub(super) fn stored_promise(promise: LocalOp, mutant: Option<Mutant>) -> LocalO
     promise
 }
 
-/// R2: a promise reports no log end before its sync, as entries that were accepted earlier may still become `durable`.
+/// R2: always `None`, except in a mutant. A promise must not report the `durable` end of the log before its own sync,
+/// because entries that were accepted earlier may still become durable.
 pub(super) fn end_before_sync(durable: Run, mutant: Option<Mutant>) -> Option<Run> {
     if is_mutant!(mutant, PromiseBeforeSync) {
         return Some(durable);
@@ -61,7 +62,7 @@ pub(crate) fn snapshot_term(covers: Term, mutant: Option<Mutant>) -> Term {
     covers
 }
 
-/// R4: a Primary-elect must create a seal before it uploads anything.
+/// R4: before it uploads anything, a Primary-elect must create a seal, the empty chunk that fences its predecessor.
 pub(super) fn needs_seal(seal: Seal, mutant: Option<Mutant>) -> bool {
     seal != Seal::Valid && !is_mutant!(mutant, NoSeal)
 }
@@ -76,12 +77,13 @@ pub(super) fn notifies_previous(seal_losses: u32, mutant: Option<Mutant>) -> boo
     seal_losses >= SEAL_LOSSES_BEFORE_NOTICE && !is_mutant!(mutant, SealRaceUntold)
 }
 
-/// R4: a Primary-elect serves only once its log is uploaded `through` the end that it had at the seal.
+/// R4: a Primary-elect serves only once its log is uploaded `through` the index at which the log ended when it sealed.
 pub(super) fn is_tail_uploaded(uploaded: LogIndex, through: LogIndex, mutant: Option<Mutant>) -> bool {
     uploaded >= through || is_mutant!(mutant, NoTailUpload) || is_mutant!(mutant, NoTailNoTermCheck)
 }
 
-/// Section 4: the term is at least every healthy node's promise, as a learner gets no request that it could refuse.
+/// Section 4: a new term is at least every healthy node's promise, or that node could not follow. A voter would refuse
+/// a lower term, but a learner gets no request that it could refuse.
 pub(super) fn followable_term(least: Term, greatest_promise: Term, mutant: Option<Mutant>) -> Term {
     if is_mutant!(mutant, LearnerPromiseIgnored) {
         return least;
@@ -89,15 +91,16 @@ pub(super) fn followable_term(least: Term, greatest_promise: Term, mutant: Optio
     least.max(greatest_promise)
 }
 
-/// R6: an election keeps the manifest's quorum, whatever the Elector's `own` setting.
-pub(super) fn elected_quorum(manifest: &Manifest, own: i32, mutant: Option<Mutant>) -> i32 {
+/// R6: an election keeps the manifest's quorum, whatever is `configured` on the Elector.
+pub(super) fn elected_quorum(manifest: &Manifest, configured: i32, mutant: Option<Mutant>) -> i32 {
     if is_mutant!(mutant, ElectionWritesQuorum) {
-        return own;
+        return configured;
     }
     manifest.quorum
 }
 
-/// R11: the stamp, if any, that shows `promise` to be from an earlier process or from a backup.
+/// R11: the stamp, if any, that shows `promise` to be from an earlier process or from a restored backup. A stamp
+/// identifies a start without the bucket, and `stamps` has the newest that any promiser knows for each voter.
 pub(super) fn newer_stamp<'a>(promise: &Promise, stamps: &'a Stamps, mutant: Option<Mutant>) -> Option<&'a Stamp> {
     if is_mutant!(mutant, StampsIgnored) {
         return None;

@@ -5,8 +5,7 @@
 use crate::config::Millis;
 use crate::election::health::STORE_TIMEOUT;
 use crate::engine::Engine;
-use crate::message::NodeReport;
-use netsy_api::ids::NodeId;
+use netsy_api::ids::{NodeId, Term};
 
 pub(crate) struct Steadiness {
     /// How long all must be well before the cluster is steady. `None` below feature level 2, where another node may
@@ -22,51 +21,75 @@ impl Steadiness {
         Self { after: None, disturbed_at: now, versions: (0, 0) }
     }
 
+    /// Records a fault or a change, which restarts the wait until the cluster counts as steady.
     pub(crate) fn disturb(&mut self, now: Millis) {
         self.disturbed_at = now;
     }
 
+    /// Whether all has been well for long enough to use the bucket less. Never true below feature level 2.
     pub(crate) fn is_steady(&self, now: Millis) -> bool {
         self.after.is_some_and(|after| now.saturating_sub(self.disturbed_at) >= after)
     }
 
+    /// Whether the cluster has reached feature level 2, which is when the driver sets `after`.
     pub(crate) fn has_level_2(&self) -> bool {
         self.after.is_some()
     }
 }
 
 impl Engine {
+    /// Restarts the wait for steadiness after any fault, and after a change of the manifest or of the known nodes.
     pub(crate) fn tick_steadiness(&mut self) {
-        let versions = (self.manifest.latest().map_or(0, |manifest| manifest.config_version), self.nodes.version());
-        if std::mem::replace(&mut self.steadiness.versions, versions) != versions || !self.is_all_well() {
+        let manifest_version = self.manifest.latest().map_or(0, |manifest| manifest.config_version);
+        let versions = (manifest_version, self.nodes.version());
+        let has_changed = self.steadiness.versions != versions;
+        self.steadiness.versions = versions;
+
+        if has_changed || !self.is_all_well() {
             self.steadiness.disturb(self.now);
         }
     }
 
+    /// Whether this node sees no fault in the cluster, and no change of roles.
     fn is_all_well(&self) -> bool {
         let Some(manifest) = self.manifest.latest() else { return false };
-        let peers = &self.failover.peers;
         let me = &self.config.me.node_id;
-        let reports_well = |(report, at): &(NodeReport, Millis)| {
-            let has_role = report.hears == Some(manifest.term) || report.leads == Some((manifest.term, true));
-            let reaches_store = report.store_age.is_some_and(|age| age <= 2 * STORE_TIMEOUT);
-            has_role
-                && reaches_store
-                && !report.stopping
-                && self.now.saturating_sub(*at) <= self.config.heartbeat_timeout()
-        };
-        // Only the Elector gets regular reports.
-        let is_well = |node: &NodeId| {
-            node == me
-                || !peers.is_down(node) && (!self.failover.lock.held || peers.report_of(node).is_some_and(reports_well))
-        };
-        let serves = self.primary.as_ref().is_some_and(|primary| primary.serves()) && !self.promised_later_term();
-        (serves || self.hears(manifest.term))
-            && self.failover.has_elector(self.now, &self.config)
-            && self.failover.election.is_none()
-            && !self.store.is_failing()
-            && !self.lifecycle.is_stepping_down()
-            && !self.nodes.is_stopped(me)
-            && self.nodes.running().chain(manifest.voters.iter().map(|voter| &voter.node_id)).all(is_well)
+
+        let leads = self.primary.as_ref().is_some_and(|primary| primary.serves()) && !self.promised_later_term();
+        let has_primary = leads || self.hears(manifest.term);
+        let has_elector = self.failover.has_elector(self.now, &self.config);
+        if !has_primary || !has_elector || self.failover.election.is_some() {
+            return false;
+        }
+
+        let is_transferring_or_stopping = self.lifecycle.is_stepping_down() || self.nodes.is_stopped(me);
+        if self.store.is_failing() || is_transferring_or_stopping {
+            return false;
+        }
+
+        // A voter that has stopped counts as a fault too.
+        let voters = manifest.voters.iter().map(|voter| &voter.node_id);
+        let mut expected_nodes = self.nodes.running().chain(voters);
+        expected_nodes.all(|node| node == me || self.is_peer_well(node, manifest.term))
+    }
+
+    /// Whether `node` appears to be healthy, and to take part in `term`.
+    fn is_peer_well(&self, node: &NodeId, term: Term) -> bool {
+        if self.failover.peers.is_down(node) {
+            return false;
+        }
+
+        // Only the Elector gets regular reports, so other nodes judge by the connection alone.
+        let is_elector = self.failover.lock.held;
+        if !is_elector {
+            return true;
+        }
+
+        let Some((report, received_at)) = self.failover.peers.report_of(node) else { return false };
+        let is_fresh = self.now.saturating_sub(*received_at) <= self.config.heartbeat_timeout();
+        let follows = report.hears == Some(term);
+        let serves_as_primary = report.leads == Some((term, true));
+        let reaches_store = report.store_age.is_some_and(|age| age <= 2 * STORE_TIMEOUT);
+        is_fresh && (follows || serves_as_primary) && reaches_store && !report.stopping
     }
 }

@@ -11,6 +11,7 @@ use crate::read::ReadLease;
 use crate::reconcile::Run;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
+use crate::replication::streams::Replica;
 use crate::store_health::StoreHealth;
 use netsy_api::ids::{LogIndex, NodeId};
 
@@ -41,9 +42,10 @@ enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Transfer {
     to: NodeId,
-    /// An operator requested it.
-    requested: bool,
-    stopping: bool,
+    /// An operator requested the transfer, and waits for its outcome.
+    by_operator: bool,
+    /// The transfer is part of this Primary's shutdown.
+    for_shutdown: bool,
     /// The successor runs the election itself, while the last chunk is uploaded.
     pub(crate) direct: bool,
     /// This Primary runs the election among the voters, without the bucket (R17).
@@ -56,25 +58,38 @@ pub(crate) struct Transfer {
 }
 
 impl Primary {
-    /// Picks the successor among the replicas that have caught up and are not stopping.
+    /// Picks the successor among the replicas that have caught up and are not stopping. If a node is `requested`, no
+    /// other node is picked.
     ///
-    /// It prefers one whose state is built, as writes would wait for that, then a voter, then the longest durable log.
+    /// A replica whose state is built comes first, as writes would wait for the build. Then comes a voter, and then the
+    /// longest durable log.
     pub(super) fn successor(&self, requested: Option<&NodeId>, now: Millis, config: &Config) -> Option<NodeId> {
-        let silence = config.heartbeat_timeout();
-        // Behind a slow link, every receipt is older than that mark. A named successor need only have what is committed.
-        let caught_up = requested.map_or(self.caught_up_index, |_| self.caught_up_index.min(self.committed()));
-        self.streams
+        // Behind a slow link, a replica never reaches `caught_up_index`, which is a recent end of the log. So a
+        // requested successor need only have what is committed.
+        let required_index = match requested {
+            Some(_) => self.caught_up_index.min(self.committed()),
+            None => self.caught_up_index,
+        };
+
+        // A learner can win only if the election needs no voter's promise.
+        let learners_may_win = self.manifest.rule().election == 0;
+        let is_voter = |replica: &Replica| self.manifest.is_voter(&replica.process.voter());
+        let is_live = |replica: &Replica| now.saturating_sub(replica.last_heard) <= config.heartbeat_timeout();
+
+        let best = self
+            .streams
             .values()
-            .filter(|r| r.durable >= caught_up && !r.stopping && now.saturating_sub(r.last_heard) <= silence)
-            .filter(|r| requested.is_none_or(|requested| *requested == r.process.node_id))
-            .filter(|r| {
-                // A learner can win only if the election needs no voter's promise.
-                self.manifest.is_voter(&r.process.voter()) || self.manifest.rule().election == 0
-            })
-            .max_by_key(|r| {
-                (!r.building, self.manifest.is_voter(&r.process.voter()), r.durable, r.process.node_id.clone())
-            })
-            .map(|r| r.process.node_id.clone())
+            .filter(|replica| replica.durable >= required_index && !replica.stopping && is_live(replica))
+            .filter(|replica| requested.is_none_or(|node| *node == replica.process.node_id))
+            .filter(|replica| is_voter(replica) || learners_may_win)
+            .max_by_key(|&replica| (!replica.building, is_voter(replica), replica.durable, &replica.process.node_id))?;
+        Some(best.process.node_id.clone())
+    }
+
+    /// Whether the log through `end` is committed, and durable on `successor`.
+    fn is_drained_to(&self, successor: &NodeId, end: LogIndex) -> bool {
+        let has_log = |replica: &Replica| replica.process.node_id == *successor && replica.durable >= end;
+        self.committed() >= end && self.streams.values().any(has_log)
     }
 }
 
@@ -92,110 +107,151 @@ struct TransferHandler<'a> {
 }
 
 impl TransferHandler<'_> {
-    /// Returns true if the read lease was just given up, which a change must then record in the manifest.
+    /// Takes a transfer through the bucket as many steps as it can go now.
+    ///
+    /// Returns true if the read lease was just given up, which the caller must then record in the manifest.
     fn advance(&mut self) -> bool {
-        let now = self.now;
+        if let Step::Flushing(through) = self.transfer.step {
+            self.pause_writes_once_flushed(through);
+        }
+
+        if let Step::Draining(since) = self.transfer.step {
+            self.finish_draining(since);
+            if self.transfer.step == Step::Releasing {
+                return true;
+            }
+        }
+
+        if self.transfer.step == Step::Releasing && self.manifest_records_release() {
+            self.transfer.step = Step::Requested;
+        }
+
+        if self.transfer.step == Step::Requested {
+            self.request_election();
+        }
+        false
+    }
+
+    /// Pauses writes once the log is uploaded `through` its end at the start of the transfer, or the upload has taken
+    /// too long. Uploading first keeps the pause short.
+    fn pause_writes_once_flushed(&mut self, through: LogIndex) {
+        let is_upload_overdue = self.now.saturating_sub(self.transfer.since) >= FLUSH_MAX;
+        let awaits_upload = self.primary.uploaded < through && !is_upload_overdue;
+        // The election swaps the manifest, so it needs object storage and would race with another change.
+        let is_changing_manifest = self.primary.change.is_some();
+        if awaits_upload || is_changing_manifest || self.store.is_failing() {
+            return;
+        }
+
+        self.transfer.paused = true;
+        self.transfer.paused_at = self.now;
+        self.transfer.step = Step::Draining(self.now);
+        self.outbox.push(Command::Flush(self.log.end().last_index));
+    }
+
+    /// Moves to the next step once the whole log is committed, and durable on the successor.
+    fn finish_draining(&mut self, paused_at: Millis) {
+        // R9: a Primary takes read leases only where all writes commit through the bucket, so the election quorum is 0.
+        let uses_read_lease = self.primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
+        // From feature level 2, the successor elects itself directly while the last chunk is uploaded. But releasing a
+        // lease changes the manifest, from which the successor would swap.
+        self.transfer.direct = self.steadiness.has_level_2() && !uses_read_lease;
+
         let end = self.log.end().last_index;
-        let promised_later_term = self.primary.promised_later_term(self.log, self.config);
+        let is_upload_overdue = self.now.saturating_sub(paused_at) >= FLUSH_MAX;
+        let awaits_upload = self.primary.uploaded < end && !is_upload_overdue && !self.transfer.direct;
+        if !self.primary.is_drained_to(&self.transfer.to, end) || awaits_upload {
+            return;
+        }
+
+        // A release in the manifest saves the successor the wait for the lease to expire.
+        if uses_read_lease && !self.manifest_records_release() {
+            self.transfer.step = Step::Releasing;
+            self.primary.lease = ReadLease::new(0);
+        } else {
+            self.transfer.step = Step::Requested;
+        }
+    }
+
+    /// Whether the manifest records that this process has released its read lease.
+    fn manifest_records_release(&self) -> bool {
+        self.primary.manifest.released == Some(self.config.me.session)
+    }
+
+    /// Sends or repeats the request for the election. In a direct transfer the successor runs the election, and
+    /// otherwise the Elector does.
+    fn request_election(&mut self) {
         let transfer = &mut *self.transfer;
-        let durable =
-            self.primary.streams.values().filter(|r| r.process.node_id == transfer.to).map(|r| r.durable).max();
-        match transfer.step {
-            Step::Flushing(through) => {
-                let over = now.saturating_sub(transfer.since) >= FLUSH_MAX;
-                // An election needs object storage, so do not pause writes while it is failing.
-                if self.primary.change.is_some() || self.store.is_failing() || self.primary.uploaded < through && !over
-                {
-                    return false;
-                }
-                transfer.paused = true;
-                transfer.paused_at = now;
-                transfer.step = Step::Draining(now);
-                self.outbox.push(Command::Flush(end));
-                self.advance()
-            }
-            Step::Draining(since) => {
-                let over = now.saturating_sub(since) >= FLUSH_MAX;
-                let settled = self.primary.committed() >= end && durable.is_some_and(|durable| durable >= end);
-                let leased = self.primary.manifest.rule().election == 0 && self.config.settings.read_lease > 0;
-                // Releasing the lease changes the manifest, from which the successor would swap.
-                transfer.direct = self.steadiness.has_level_2() && !leased;
-                if !settled || self.primary.uploaded < end && !over && !transfer.direct {
-                    return false;
-                }
-                if leased && self.primary.manifest.released != Some(self.config.me.session) {
-                    transfer.step = Step::Releasing;
-                    self.primary.lease = ReadLease::new(0);
-                    return true;
-                }
-                transfer.step = Step::Requested;
-                self.advance()
-            }
-            Step::Releasing => {
-                if self.primary.manifest.released != Some(self.config.me.session) {
-                    return false;
-                }
-                transfer.step = Step::Requested;
-                self.advance()
-            }
-            Step::Requested => {
-                if now < transfer.repeat_at {
-                    return false;
-                }
-                let is_repeat = std::mem::replace(&mut transfer.repeat_at, now + REPEAT) > transfer.since;
-                let successor = transfer.direct.then(|| transfer.to.clone());
-                // The Elector is the fallback for a successor that has not begun.
-                let asks_elector = !transfer.direct || is_repeat && !promised_later_term;
-                let elector = self.lock.elector().filter(|_| asks_elector).cloned();
-                for node in successor.into_iter().chain(elector) {
-                    let term = self.primary.term;
-                    let to = Some(transfer.to.clone());
-                    let reason = TransferReason::Planned;
-                    self.outbox.send(&node, Message::HandOver { term, to, reason });
-                }
-                false
-            }
+        if self.now < transfer.repeat_at {
+            return;
+        }
+        let is_repeat = transfer.repeat_at > transfer.since;
+        transfer.repeat_at = self.now + REPEAT;
+
+        let to = Some(transfer.to.clone());
+        let request = Message::HandOver { term: self.primary.term, to, reason: TransferReason::Planned };
+        if transfer.direct {
+            self.outbox.send(&transfer.to, request.clone());
+        }
+
+        // The Elector is also the fallback for a successor that has not acted on the first request.
+        let election_has_begun = self.primary.promised_later_term(self.log, self.config);
+        let needs_fallback = is_repeat && !election_has_begun;
+        let needs_elector = !transfer.direct || needs_fallback;
+        if needs_elector && let Some(elector) = self.lock.elector() {
+            self.outbox.send(elector, request);
         }
     }
 }
 
 impl Engine {
+    /// Handles an operator's request to transfer leadership to the node `to`, or else to the best replica.
     pub(crate) fn on_move_primary(&mut self, to: Option<NodeId>) {
-        let ready = self.primary.as_ref().is_some_and(|p| p.phase == Phase::Ready);
-        if to.as_ref() == Some(&self.config.me.node_id) && ready {
+        let Some(primary) = self.primary.as_ref().filter(|primary| primary.phase == Phase::Ready) else {
+            return self.decline_transfer("this node is not Primary");
+        };
+        if to.as_ref() == Some(&self.config.me.node_id) {
             return; // This node is already the Primary.
         }
-        let why = if !ready {
-            "this node is not Primary"
-        } else if self.lifecycle.transfer.is_some() {
-            "a leadership transfer is in progress"
-        } else if self.primary.as_ref().and_then(|p| p.successor(to.as_ref(), self.now, &self.config)).is_none() {
-            NOT_CAUGHT_UP
-        } else if !self.can_transfer() {
-            NO_ELECTOR
-        } else {
-            self.start_transfer(to.as_ref(), false);
-            if let Some(transfer) = &mut self.lifecycle.transfer {
-                transfer.requested = true;
-            }
-            return;
-        };
+
+        if self.lifecycle.transfer.is_some() {
+            return self.decline_transfer("a leadership transfer is in progress");
+        }
+        if primary.successor(to.as_ref(), self.now, &self.config).is_none() {
+            return self.decline_transfer(NOT_CAUGHT_UP);
+        }
+        if !self.can_transfer() {
+            return self.decline_transfer(NO_ELECTOR);
+        }
+
+        self.start_transfer(to.as_ref(), false);
+        if let Some(transfer) = &mut self.lifecycle.transfer {
+            transfer.by_operator = true;
+        }
+    }
+
+    fn decline_transfer(&mut self, why: &str) {
         self.outbox.report(Report::Declined(why.into()));
     }
 
-    /// Whether anyone could elect a successor.
+    /// Whether anyone could elect a successor: the voters under this Primary's delegation, or a live Elector.
     pub(super) fn can_transfer(&self) -> bool {
         self.has_delegated() || self.failover.has_elector(self.now, &self.config)
     }
 
+    /// Starts a leadership transfer to the node `to`, or else to the best replica, if that successor has caught up.
+    /// `stopping` means that the transfer is part of a shutdown.
     pub(crate) fn start_transfer(&mut self, to: Option<&NodeId>, stopping: bool) {
-        let Some(to) = self.primary.as_ref().and_then(|p| p.successor(to, self.now, &self.config)) else { return };
+        let Some(primary) = &self.primary else { return };
+        let Some(to) = primary.successor(to, self.now, &self.config) else { return };
         let end = self.log.end().last_index;
+
+        // A successor that the voters elect needs no upload before it serves, so writes pause at once.
         let by_voters = self.has_delegated();
         self.lifecycle.transfer = Some(Transfer {
             to,
-            requested: false,
-            stopping,
+            by_operator: false,
+            for_shutdown: stopping,
             direct: false,
             by_voters,
             paused: by_voters,
@@ -204,70 +260,86 @@ impl Engine {
             step: if by_voters { Step::Draining(self.now) } else { Step::Flushing(end) },
             repeat_at: self.now,
         });
+
         self.outbox.push(Command::Flush(end));
         self.advance_transfer();
     }
 
+    /// Advances the leadership transfer, or abandons a transfer that takes too long.
     pub(crate) fn tick_transfer(&mut self) {
-        let now = self.now;
         let Some(transfer) = &self.lifecycle.transfer else { return };
-        let paused = transfer.paused && now.saturating_sub(transfer.paused_at) >= PAUSE_MAX;
-        if !paused && now.saturating_sub(transfer.since) < TRANSFER_TIMEOUT {
-            return self.advance_transfer();
+        let writes_paused_too_long = transfer.paused && self.now.saturating_sub(transfer.paused_at) >= PAUSE_MAX;
+        let has_timed_out = self.now.saturating_sub(transfer.since) >= TRANSFER_TIMEOUT;
+        if writes_paused_too_long || has_timed_out {
+            self.abandon_transfer();
+        } else {
+            self.advance_transfer();
         }
-        // Timed out, so writes resume. If this node has promised a later term meanwhile, it is replaced anyway.
-        let stopping = transfer.stopping;
-        let requested = transfer.requested;
-        self.lifecycle.transfer = None;
+    }
+
+    /// Resumes writes and read leases after a transfer has timed out. If this node has promised a later term meanwhile,
+    /// it is replaced anyway.
+    fn abandon_transfer(&mut self) {
+        let Some(transfer) = self.lifecycle.transfer.take() else { return };
         if let Some(primary) = &mut self.primary {
             primary.lease = ReadLease::new(self.config.settings.read_lease);
         }
-        match &mut self.lifecycle.stop {
-            // Another successor may work.
-            Some(stop) if stopping => stop.next_try = now + NEXT_TRY,
-            _ if requested => self.outbox.report(Report::Declined("the leadership transfer timed out".into())),
-            // The condition that triggered the transfer will trigger another if it persists.
-            _ => {}
+
+        // A shutdown tries again, as another successor may work. A transfer that a fault triggered needs no action,
+        // because a fault that persists triggers the next transfer.
+        if transfer.for_shutdown
+            && let Some(stop) = &mut self.lifecycle.stop
+        {
+            stop.next_try = self.now + NEXT_TRY;
+        } else if transfer.by_operator {
+            self.decline_transfer("the leadership transfer timed out");
         }
     }
 
-    /// Starts the election once the successor has the whole log, and every write has its response.
+    /// In a transfer without the bucket, starts the election among the voters once the successor has the whole log, and
+    /// every write is committed.
     pub(crate) fn advance_transfer_by_voters(&mut self) {
-        let (Some(transfer), Some(primary)) = (&mut self.lifecycle.transfer, &self.primary) else { return };
-        let end = self.log.end().last_index;
-        let has_log = primary.streams.values().any(|r| r.process.node_id == transfer.to && r.durable >= end);
-        if transfer.by_voters && transfer.step != Step::Requested && primary.committed() >= end && has_log {
+        let Some(transfer) = &mut self.lifecycle.transfer else { return };
+        let Some(primary) = &self.primary else { return };
+        let election_has_begun = transfer.step == Step::Requested;
+        if !transfer.by_voters || election_has_begun {
+            return;
+        }
+
+        if primary.is_drained_to(&transfer.to, self.log.end().last_index) {
             transfer.step = Step::Requested;
-            let to = transfer.to.clone();
-            let me = self.config.me.node_id.clone();
-            self.start_voter_election("the Primary is transferring leadership", Some(to), Some(me));
+            let prefer = Some(transfer.to.clone());
+            let avoid = Some(self.config.me.node_id.clone());
+            self.start_voter_election("the Primary is transferring leadership", prefer, avoid);
         }
     }
 
+    /// Advances the leadership transfer in progress, whether the voters elect the successor or the bucket is needed.
     pub(crate) fn advance_transfer(&mut self) {
         if self.lifecycle.transfer.as_ref().is_some_and(|transfer| transfer.by_voters) {
             return self.advance_transfer_by_voters();
         }
+
         let Self { lifecycle, primary, outbox, log, store, failover, steadiness, config, now, .. } = self;
         let (Some(transfer), Some(primary)) = (&mut lifecycle.transfer, primary) else { return };
         let lock = &failover.lock;
         let now = *now;
         let session = config.me.session;
         let mut handler = TransferHandler { transfer, primary, outbox, log, store, lock, steadiness, config, now };
-        if handler.advance()
-            && let Some(mut handler) = self.change_handler()
-        {
-            handler.begin(|m| m.released = Some(session));
+        let gave_up_read_lease = handler.advance();
+
+        // R9: once the manifest records the release, the successor need not wait for the lease to expire.
+        if gave_up_read_lease && let Some(mut handler) = self.change_handler() {
+            handler.begin(|manifest| manifest.released = Some(session));
         }
     }
 
-    /// The Primary whose leadership this node is taking over by an election of its own, and the end of the log that it
-    /// is uploading.
+    /// The Primary whose leadership this node is taking over by an election of its own, and the end of the log that the
+    /// outgoing Primary is uploading.
     pub fn transfer_source(&self) -> Option<(NodeId, Run)> {
-        let source = self.failover.election.as_ref()?.transfer_source(&self.config.me.node_id)?;
-        Some((
-            source.node_id.clone(),
-            Run { term: self.manifest.latest()?.term, last_index: self.log.end().last_index },
-        ))
+        let election = self.failover.election.as_ref()?;
+        let source = election.transfer_source(&self.config.me.node_id)?;
+        let end = Run { term: self.manifest.latest()?.term, last_index: self.log.end().last_index };
+        Some((source.node_id.clone(), end))
     }
 }
