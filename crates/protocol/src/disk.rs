@@ -89,7 +89,11 @@ impl Engine {
         let now = self.now;
         let interval = self.config.settings.heartbeat_interval;
         let (full, stalled) = self.disk.check(now, self.log.first_pending(), interval, &mut self.outbox);
-        let Some(primary) = self.primary.as_ref().filter(|_| full || stalled) else { return };
+        if !full && !stalled {
+            return;
+        }
+
+        let Some(primary) = &self.primary else { return };
         if primary.phase != Phase::Ready {
             // Loading the object log stores large batches, so a slow operation then is not a stall.
             let stuck = full || primary.replicates();
@@ -100,9 +104,12 @@ impl Engine {
             }
             return;
         }
-        if primary.change.is_some() || self.lifecycle.is_stepping_down() || self.promised_later_term() {
+
+        let is_being_replaced = self.lifecycle.is_stepping_down() || self.promised_later_term();
+        if primary.change.is_some() || is_being_replaced {
             return;
         }
+
         // Restart both timers, so that a failed transfer is retried after the same delay.
         self.disk.full = self.disk.full.map(|_| now);
         self.disk.pending = self.disk.pending.map(|(work, _)| (work, now));

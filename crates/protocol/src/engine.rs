@@ -152,6 +152,7 @@ impl Engine {
         if self.lifecycle.ended {
             return;
         }
+
         match input {
             Input::Event(event) => self.on_event(event),
             Input::Message(from, message) => self.on_peer_message(from, message),
@@ -180,7 +181,11 @@ impl Engine {
             Input::HoldLearner { node, held } => self.nodes.hold_learner(&node, held),
             Input::Level2 { steady_after } => self.steadiness.after = Some(steady_after),
             Input::SetElections(elections) => self.on_set_elections(elections),
-            Input::RewriteManifest => self.primary.iter_mut().for_each(|primary| primary.wanted.rewrite = true),
+            Input::RewriteManifest => {
+                if let Some(primary) = &mut self.primary {
+                    primary.wanted.rewrite = true;
+                }
+            }
             Input::StopWithBucketCheck => self.on_stop_with_bucket_check(),
             Input::BucketChecked(term) => self.on_bucket_checked(term),
             Input::GiveUpVote => self.config.may_rest = false,
@@ -457,7 +462,11 @@ impl Engine {
     /// it.
     pub fn read_end(&self, now: Millis, ticket: ReadTicket) -> bool {
         let now = self.now.max(now);
-        let Some(primary) = self.primary.as_ref().filter(|_| !self.promised_later_term()) else { return false };
+        let Some(primary) = &self.primary else { return false };
+        if self.promised_later_term() {
+            return false;
+        }
+
         match ticket {
             ReadTicket::Own(term) => primary.term == term,
             ReadTicket::Lease(term) => primary.term == term && primary.lease.is_valid(now),

@@ -151,7 +151,9 @@ impl Outbox {
     pub(crate) fn abandon_take_over(&mut self) {
         let which = |purpose: &Purpose| matches!(purpose, Purpose::Load(Some(_)) | Purpose::Seal(_));
         let calls: Vec<CallId> = self.calls.iter().filter(|(_, p)| which(p)).map(|(call, _)| *call).collect();
-        calls.into_iter().for_each(|call| self.abandon(call));
+        for call in calls {
+            self.abandon(call);
+        }
     }
 
     pub(crate) fn next_stream(&mut self) -> StreamId {

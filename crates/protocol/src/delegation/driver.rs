@@ -13,7 +13,10 @@ use netsy_api::ids::{LogIndex, NodeId, Term};
 
 /// R15: only a Primary that has revoked may upload entries that are not committed.
 fn may_upload_uncommitted(primary: &Primary, mutant: Option<Mutant>) -> bool {
-    primary.delegating.authority == Authority::Revoked || is_mutant!(mutant, UploadsUncommitted) && primary.serves()
+    if is_mutant!(mutant, UploadsUncommitted) && primary.serves() {
+        return true;
+    }
+    primary.delegating.authority == Authority::Revoked
 }
 
 #[doc(hidden)]
@@ -56,12 +59,18 @@ impl Engine {
     /// The node from which a replica's `LoadLog` should read a snapshot, because the bucket is unreachable. Such a load
     /// ends with `StoreResult::Unknown`, as it shows nothing about the bucket.
     pub fn snapshot_source(&self) -> Option<NodeId> {
-        self.followed().filter(|_| self.lacks_bucket() || self.witness.unregistered)
+        let primary = self.followed()?;
+        let cannot_use_bucket = self.lacks_bucket() || self.witness.unregistered;
+        if cannot_use_bucket { Some(primary) } else { None }
     }
 
     /// The Primary that this replica follows, or tries to.
     pub fn followed(&self) -> Option<NodeId> {
-        let (_, primary) = self.follower.target.as_ref().filter(|_| self.primary.is_none())?;
+        if self.primary.is_some() {
+            return None;
+        }
+
+        let (_, primary) = self.follower.target.as_ref()?;
         Some(primary.node_id.clone())
     }
 

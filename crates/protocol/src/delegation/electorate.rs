@@ -1,5 +1,5 @@
 //! Who may elect a Primary now, and why not the voters. Every choice between the Elector's failure detector
-//! (`election/health.rs`) and the voters' (`poll.rs`) comes from [`Facts`]. `docs/internals/protocol.md` has the table.
+//! (`election/health/`) and the voters' (`poll.rs`) comes from [`Facts`]. `docs/internals/protocol.md` has the table.
 
 use super::authority::Authority;
 use super::rules::same_epoch;
@@ -172,15 +172,21 @@ impl Engine {
 
     /// The delegation in force.
     pub(crate) fn delegation(&self) -> Option<&Delegation> {
-        self.delegations.record.delegation.as_ref().filter(|_| self.record() == Record::InForce)
+        if self.record() != Record::InForce {
+            return None;
+        }
+        self.delegations.record.delegation.as_ref()
     }
 
     /// The delegation in force, if this node may poll, promise and elect under it.
     ///
     /// It first reads the manifest if it can, because only the manifest shows a recovery that declared it lost (R12).
     pub(super) fn usable_delegation(&self) -> Option<&Delegation> {
-        let has_tried = self.manifest.latest().is_some() || self.store.is_failing() || !self.reaches_bucket();
-        self.delegation().filter(|_| has_tried && !self.lifecycle.has_left())
+        let has_tried_manifest = self.manifest.latest().is_some() || self.store.is_failing() || !self.reaches_bucket();
+        if !has_tried_manifest || self.lifecycle.has_left() {
+            return None;
+        }
+        self.delegation()
     }
 
     /// Whether this process is a Primary whose successor the voters can elect.

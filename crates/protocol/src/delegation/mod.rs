@@ -272,7 +272,12 @@ impl Delegations {
         config: &Config,
         outbox: &mut Outbox,
     ) {
-        let Some(primary) = self.requester.take_if(|_| self.saved_by <= log.done_seq()) else { return };
+        let is_durable = self.saved_by <= log.done_seq();
+        if !is_durable {
+            return;
+        }
+        let Some(primary) = self.requester.take() else { return };
+
         let DelegationRecord { term, number, .. } = self.record;
         if rules::may_acknowledge(term, log.promised(), config.mutant) {
             let incarnation = config.me.incarnation;

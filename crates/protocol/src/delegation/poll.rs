@@ -75,7 +75,8 @@ impl Poll {
     /// Time in which this process was paused does not count as silence of the Primary.
     fn discount_pause(&mut self, now: Millis, config: &Config) {
         let gap = now.saturating_sub(std::mem::replace(&mut self.ticked_at, now));
-        if let Some((_, at)) = self.heard.as_mut().filter(|_| gap > config.settings.heartbeat_interval) {
+        let was_paused = gap > config.settings.heartbeat_interval;
+        if was_paused && let Some((_, at)) = &mut self.heard {
             *at = (*at + gap).min(now);
         }
     }
@@ -146,13 +147,24 @@ impl PollHandler<'_> {
 
     /// Returns whether this node should start an election now.
     fn check(&mut self) -> bool {
-        let now = self.now;
         let state = self.primary_state();
-        let Some(delegation) = self.delegation.filter(|_| state == PrimaryState::Lost) else {
-            self.poll.round = None;
-            self.poll.too_few = self.poll.too_few.filter(|_| state == PrimaryState::Electing);
-            return false;
-        };
+        if state == PrimaryState::Lost
+            && let Some(delegation) = self.delegation
+        {
+            return self.poll_voters(delegation);
+        }
+
+        self.poll.round = None;
+        // The finding that too few voters respond stands until the election that it led to is over.
+        if state != PrimaryState::Electing {
+            self.poll.too_few = None;
+        }
+        false
+    }
+
+    /// Polls the other voters, and returns whether enough have lost the Primary and it is this node's turn to elect.
+    fn poll_voters(&mut self, delegation: &Delegation) -> bool {
+        let now = self.now;
         let me = self.config.me.voter();
         let turn = self.turn(delegation);
         let others = || delegation.voters.iter().filter(|voter| voter.node_id != me.node_id);
@@ -163,6 +175,7 @@ impl PollHandler<'_> {
             responses: BTreeMap::new(),
             quorum_since: None,
         });
+
         if now >= round.retry_at {
             round.retry_at = now + round.backoff;
             round.backoff = (round.backoff * 2).min(RETRY_MAX);
@@ -171,20 +184,26 @@ impl PollHandler<'_> {
                 self.outbox.send(&voter.node_id, DelegationMessage::Poll(self.delegations.record.clone()));
             }
         }
+
+        // This node has lost the Primary too. Only fresh responses from connected voters count.
         round.responses.insert(me.clone(), (true, now));
         round.responses.retain(|voter, (_, at)| {
             delegation.voters.contains(voter)
                 && now <= *at + self.config.heartbeat_timeout()
                 && !self.peers.is_down(&voter.node_id)
         });
+
         let lost = round.responses.values().filter(|(is_lost, _)| *is_lost).count();
         if lost < votes_needed(delegation.rule(), self.config.mutant) {
-            let is_open = others().any(|v| !round.responses.contains_key(v) && !self.peers.is_down(&v.node_id));
-            let is_settled = !is_open || now >= round.since + RESPONSE_WAIT;
-            self.poll.too_few = (is_settled && lost == round.responses.len()).then_some(lost);
+            let may_respond =
+                |voter: &Voter| !round.responses.contains_key(voter) && !self.peers.is_down(&voter.node_id);
+            let is_settled = !others().any(may_respond) || now >= round.since + RESPONSE_WAIT;
+            let all_lost_primary = lost == round.responses.len();
+            self.poll.too_few = (is_settled && all_lost_primary).then_some(lost);
             round.quorum_since = None;
             return false;
         }
+
         self.poll.too_few = None;
         let due = (*round.quorum_since.get_or_insert(now) + turn).max(self.poll.not_before);
         if now < due {
@@ -206,13 +225,15 @@ impl PollHandler<'_> {
 impl Engine {
     pub(super) fn poll_handler(&mut self) -> PollHandler<'_> {
         let me = self.config.me.voter();
-        let takes_part = self.usable_delegation().is_some_and(|d| d.voters.contains(&me) || self.failover.lock.held);
+        let is_elector = self.failover.lock.held;
+        let takes_part = self.usable_delegation().is_some_and(|usable| usable.voters.contains(&me) || is_elector);
+
         let Self { failover, outbox, delegations, log, primary, follower, config, now, .. } = self;
         PollHandler {
             poll: &mut failover.poll,
             outbox,
             delegations,
-            delegation: delegations.record.delegation.as_ref().filter(|_| takes_part),
+            delegation: if takes_part { delegations.record.delegation.as_ref() } else { None },
             peers: &failover.peers,
             is_electing: failover.election.is_some(),
             log,
@@ -225,8 +246,12 @@ impl Engine {
 
     pub(crate) fn tick_poll(&mut self) {
         let is_delegated = self.delegation().is_some();
-        let delegation = self.delegations.record.delegation.as_ref().filter(|_| is_delegated);
-        self.nodes.set_delegated(self.now, delegation.map_or(&[], |d| &d.voters), &mut self.outbox);
+        let voters: &[Voter] = match &self.delegations.record.delegation {
+            Some(delegation) if is_delegated => &delegation.voters,
+            _ => &[],
+        };
+        self.nodes.set_delegated(self.now, voters, &mut self.outbox);
+
         self.failover.poll.discount_pause(self.now, &self.config);
         self.check_poll();
     }

@@ -24,14 +24,24 @@ impl Engine {
     pub(super) fn on_rest(&mut self, process: ProcessId) {
         let Some(primary) = self.primary.as_deref().filter(|primary| primary.phase == Phase::Ready) else { return };
         let decision = self.decide_rest(primary, &process.voter());
-        let Some(primary) = self.primary.as_mut().filter(|_| decision != Decision::Wait) else { return };
+        if decision == Decision::Wait {
+            return;
+        }
+
+        let Some(primary) = &mut self.primary else { return };
         if decision == Decision::Grant {
-            primary.streams.values_mut().filter(|r| r.process == process).for_each(|r| r.stopping = true);
+            for replica in primary.streams.values_mut() {
+                if replica.process == process {
+                    replica.stopping = true;
+                }
+            }
             for voter in &primary.manifest.voters {
                 self.outbox.send(&voter.node_id, DelegationMessage::Rests(process.clone()));
             }
             return;
         }
+
+        // A voter that may not rest must leave, and so must the voters that stopped before it.
         if primary.manifest.is_voter(&process.voter())
             && let Some(mut handler) = self.change_handler()
         {

@@ -34,7 +34,11 @@ pub(super) fn voters_are_settled(is_changing: bool, mutant: Option<Mutant>) -> b
 /// R15: only an entry of the Primary's term makes the logs that hold it outrank all that lack what the bucket committed.
 /// Nothing is committed in a log that has always been empty.
 pub(super) fn has_own_entry(end: Run, term: Term, was_recovered: bool, mutant: Option<Mutant>) -> bool {
-    end.term == term || end.last_index == LogIndex(0) && !was_recovered || is_mutant!(mutant, DelegatesWithoutEntry)
+    if is_mutant!(mutant, DelegatesWithoutEntry) {
+        return true;
+    }
+    let was_always_empty = end.last_index == LogIndex(0) && !was_recovered;
+    end.term == term || was_always_empty
 }
 
 /// R15: a Primary delegates once a commit quorum holds its log through `prepared`.
@@ -86,7 +90,8 @@ pub(crate) fn may_promise(term: Term, promised: Term, is_repeat: bool, mutant: O
     if is_mutant!(mutant, PromiseShared) {
         return term >= promised;
     }
-    term > promised || term == promised && is_repeat
+    let repeats_promise = term == promised && is_repeat;
+    term > promised || repeats_promise
 }
 
 /// R17: a delegation allows only later terms. Otherwise it could revive an election that a revocation had stopped.

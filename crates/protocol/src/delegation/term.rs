@@ -22,10 +22,15 @@ const ANNOUNCE_RETRY: u64 = 200;
 
 impl Engine {
     pub(crate) fn start_voter_election(&mut self, why: &'static str, prefer: Option<NodeId>, avoid: Option<NodeId>) {
-        let Some(delegation) = self.usable_delegation().filter(|_| self.failover.election.is_none()) else { return };
+        if self.failover.election.is_some() {
+            return;
+        }
+        let Some(delegation) = self.usable_delegation() else { return };
+
         let followed = self.follower.target.as_ref().map_or(Term(0), |(term, _)| *term);
         let known = self.log.promised().max(self.delegations.highest_term).max(self.delegations.record.term);
         let term = voter_term(known.max(followed).max(self.manifest.logged_term));
+
         let manifest = delegation.manifest(term, &self.config);
         let record = self.delegations.record.clone();
         self.election_handler().start_by_voters(why, prefer, avoid, manifest, record);
@@ -184,17 +189,19 @@ impl Engine {
 
     /// A node that promised a later term in an election that failed cannot follow. A new term brings it back.
     pub(crate) fn elect_again_if_refused(&mut self) {
-        let now = self.now;
-        let interval = self.config.settings.heartbeat_interval;
-        let is_bound = self.promised_later_term();
-        let Some(primary) = self.primary.as_mut().filter(|_| !is_bound) else { return };
+        if self.promised_later_term() {
+            return;
+        }
+        let Some(primary) = &mut self.primary else { return };
+
         // The voters cannot pass a promise of a later epoch, and their election would bind this node. The Elector sees
         // that promise too.
         primary.refused = primary.refused.filter(|(_, promised)| same_epoch(primary.term, *promised));
-        if primary.refused.is_some_and(|(since, _)| now >= since + interval)
-            && primary.has_connected_quorum(now, &self.config)
-            && !self.lifecycle.is_stepping_down()
-        {
+        let Some((refused_since, _)) = primary.refused else { return };
+
+        let refusal_persists = self.now >= refused_since + self.config.settings.heartbeat_interval;
+        let can_win = primary.has_connected_quorum(self.now, &self.config);
+        if refusal_persists && can_win && !self.lifecycle.is_stepping_down() {
             self.start_voter_election(INCOMPLETE_REASON, Some(self.config.me.node_id.clone()), None);
         }
     }

@@ -77,13 +77,17 @@ impl Change {
         on_new_quorum: Option<LogIndex>,
         mutant: Option<Mutant>,
     ) -> bool {
-        if is_mutant!(mutant, ChangeSkipsCatchUp)
-            || is_mutant!(mutant, QuorumChangeUnchecked) && self.new.voters == old.voters
-        {
+        if is_mutant!(mutant, ChangeSkipsCatchUp) {
             return true;
         }
-        uploaded >= self.target
-            || uploaded >= self.upload_target && on_new_quorum.is_some_and(|index| index >= self.target)
+        if is_mutant!(mutant, QuorumChangeUnchecked) && self.new.voters == old.voters {
+            return true;
+        }
+
+        let is_all_uploaded = uploaded >= self.target;
+        let is_witnessed_part_uploaded = uploaded >= self.upload_target;
+        let is_on_new_quorum = on_new_quorum.is_some_and(|index| index >= self.target);
+        is_all_uploaded || (is_witnessed_part_uploaded && is_on_new_quorum)
     }
 
     /// R10 (2): applies [`may_swap`](Self::may_swap) to the tracker's indexes. Without a tracker, nothing is durable.

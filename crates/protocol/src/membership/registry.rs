@@ -168,7 +168,10 @@ impl Registry {
         match result {
             StoreResult::Nodes(nodes) => self.merge(nodes, outbox),
             // An Elector sends no heartbeats to a node that it does not know, and so gets no reports from it.
-            _ => (self.next_refresh, self.urgent) = (self.next_refresh.min(now + REFRESH_RETRY), true),
+            _ => {
+                self.next_refresh = self.next_refresh.min(now + REFRESH_RETRY);
+                self.urgent = true;
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use crate::command::{Report, StoreCall};
 use crate::config::Millis;
 use crate::delegation::Elections;
 use crate::engine::Engine;
-use crate::manifest::{ProcessId, Recovered, default_member_id};
+use crate::manifest::{Manifest, ProcessId, Recovered, default_member_id};
 use crate::membership::change::ChangeHandler;
 use crate::membership::rules;
 use crate::message::Message;
@@ -28,6 +28,23 @@ const REGISTRATION_WAIT: Millis = 10_000;
 struct Plan {
     voters: Vec<Voter>,
     members: Vec<NodeId>,
+}
+
+impl Plan {
+    /// Writes the plan into `manifest`. Each new member whose default ID is taken gets its entry of `spare_ids`.
+    fn apply(self, manifest: &mut Manifest, cluster_id: &str, spare_ids: Vec<u64>) {
+        manifest.voters = self.voters;
+
+        for (node, spare_id) in self.members.into_iter().zip(spare_ids) {
+            let is_taken = |id: u64| manifest.members.values().any(|other| *other == id);
+            let default_id = default_member_id(cluster_id, &node);
+            let id = if is_taken(default_id) { spare_id } else { default_id };
+            // If the spare ID is 0 (invalid) or also taken, the next plan tries again.
+            if id != 0 && !is_taken(id) {
+                manifest.members.insert(node, id);
+            }
+        }
+    }
 }
 
 impl Primary {
@@ -86,82 +103,83 @@ impl ChangeHandler<'_> {
         self.plan_voters();
     }
 
+    /// Begins a change of the manifest (R10) if its voters, settings or records differ from what they should be.
     pub(crate) fn plan_voters(&mut self) {
         let now = self.now;
-        let bound = self.primary.promised_later_term(self.log, self.config);
         let silence = self.config.heartbeat_timeout();
         if self.primary.phase == Phase::Ready {
             self.primary.discount_pause(now, silence);
         }
-        if !rules::may_change(self.primary, self.config.mutant)
-            || self.primary.change.is_some()
-            || bound
-            || now < self.primary.next_plan
-        {
+
+        let may_change = rules::may_change(self.primary, self.config.mutant)
+            && !self.primary.promised_later_term(self.log, self.config);
+        if !may_change || self.primary.change.is_some() || now < self.primary.next_plan {
             return;
         }
         self.primary.next_plan = now + PLAN_INTERVAL;
         if self.lifecycle.transfer.is_some() || self.lifecycle.writes_paused() {
             return; // A transfer or shutdown has priority.
         }
+
         let wanted = self.primary.wanted;
         let manifest = &self.primary.manifest;
         let quorum = wanted.quorum.unwrap_or(manifest.quorum);
         let copies = wanted.copies_min.unwrap_or(manifest.copies_min);
         let elections = wanted.elections.unwrap_or(self.primary.delegating.elections);
-        let numbers =
+        let settings_differ =
             (quorum, copies, elections) != (manifest.quorum, manifest.copies_min, self.primary.delegating.elections);
-        // Earlier Primaries' leases have expired, so this node's setting can replace the manifest's.
-        let read_lease = Some(self.config.settings.read_lease);
-        let other_lease = manifest.read_lease != read_lease;
-        if !numbers {
+        if !settings_differ {
             self.primary.wanted = Default::default();
         }
-        let plan = self.plan();
+
+        // Earlier Primaries' leases have expired, so this node's setting can replace the manifest's.
+        let read_lease = Some(self.config.settings.read_lease);
         // A failed transfer, or an earlier term of this process, released the read lease. That record must be removed
         // before a new lease is taken (R9).
         let released = has_released(&self.primary.manifest, self.config.me.session, self.config.mutant);
-        let lease_back = !self.lifecycle.is_stopping() && released && self.primary.manifest.rule().election == 0;
+        let resumes_lease = !self.lifecycle.is_stopping() && released && manifest.rule().election == 0;
+        let lease_differs = manifest.read_lease != read_lease || resumes_lease;
+
+        // R12: the log that a recovery kept is uploaded by now, and any change clears `kept`.
         let recovered = self.recovered_from();
-        // R12: the kept log is uploaded by now, and any change clears `kept`.
-        let safe = self.primary.manifest.kept.is_some();
-        let rewrite = wanted.rewrite;
-        if !numbers && !other_lease && plan.is_none() && !lease_back && recovered.is_none() && !safe && !rewrite {
+        let recovery_differs = recovered.is_some() || manifest.kept.is_some();
+
+        let plan = self.plan();
+        let needs_change = settings_differ || lease_differs || recovery_differs || plan.is_some() || wanted.rewrite;
+        if !needs_change {
             return self.primary.confirm_leaves(self.outbox);
         }
+
         // A swap that is sent into an outage leaves the change joint until the bucket is back, and then both sets of
         // voters are needed. A voter that restarts should not cause that, so the bucket must respond first.
         // A change also revokes witnesses, which may be irreplaceable if the bucket fails again.
         let has_witnessed = self.primary.stamped.any_counted();
-        if self.store.calls_failing_since().is_some()
-            || has_witnessed && self.store.recovered_within(now, REGISTRATION_WAIT)
-        {
+        let awaits_registrations = has_witnessed && self.store.recovered_within(now, REGISTRATION_WAIT);
+        if self.store.calls_failing_since().is_some() || awaits_registrations {
             return;
         }
-        if !self.primary.leaving.is_empty() && self.store.age(now).is_none_or(|age| age > PLAN_INTERVAL) {
+        let bucket_just_responded = self.store.age(now).is_some_and(|age| age <= PLAN_INTERVAL);
+        if !self.primary.leaving.is_empty() && !bucket_just_responded {
             self.primary.next_plan = now;
             return self.manifest.refresh(now, self.outbox);
         }
-        let spare: Vec<u64> = plan.iter().flat_map(|p| &p.members).map(|_| self.random.next() >> 1).collect();
+
+        let new_members = plan.iter().flat_map(|plan| &plan.members);
+        let spare_ids: Vec<u64> = new_members.map(|_| self.random.next() >> 1).collect();
         let cluster_id = self.config.cluster_id.clone();
-        self.begin_with(elections, |m| {
-            m.quorum = quorum;
-            m.copies_min = copies;
-            m.read_lease = read_lease;
-            m.released = m.released.filter(|_| !released);
-            m.recovered = recovered.or(m.recovered);
-            let Some(plan) = plan else { return };
-            m.voters = plan.voters;
-            for (node, spare) in plan.members.into_iter().zip(spare) {
-                let usual = default_member_id(&cluster_id, &node);
-                let taken = |m: &crate::manifest::Manifest, id: u64| m.members.values().any(|other| *other == id);
-                let id = if taken(m, usual) { spare } else { usual };
-                // If the fallback ID is 0 (invalid) or also taken, the next plan tries again.
-                if id != 0 && !taken(m, id) {
-                    m.members.insert(node, id);
-                }
+        self.begin_with(elections, |new| {
+            new.quorum = quorum;
+            new.copies_min = copies;
+            new.read_lease = read_lease;
+            if released {
+                new.released = None;
+            }
+            new.recovered = recovered.or(new.recovered);
+            if let Some(plan) = plan {
+                plan.apply(new, &cluster_id, spare_ids);
             }
         });
+
         let Primary { change: Some(change), manifest, replaced, .. } = &mut *self.primary else { return };
         for voter in &change.new.voters {
             if manifest.voters.iter().any(|old| old.node_id == voter.node_id && old != voter) {
@@ -180,6 +198,7 @@ impl ChangeHandler<'_> {
         (index != noted.index).then_some(Recovered { index, ..noted })
     }
 
+    /// The voters and members that the manifest should have, or `None` if it needs no change.
     fn plan(&self) -> Option<Plan> {
         let primary = &*self.primary;
         let manifest = &primary.manifest;
@@ -190,17 +209,20 @@ impl ChangeHandler<'_> {
         let limit = self.voters_limit(quorum);
         let me = self.config.me.voter();
         let caught_up = primary.caught_up(now, silence);
+
         let timeout = self.config.settings.deregistration_timeout;
         let heard = |v: &Voter| primary.voter_heard.get(v).copied().unwrap_or(primary.since);
         let dead = |v: &Voter| *v != me && timeout > 0 && now.saturating_sub(heard(v)) >= timeout;
-        let lately =
+        let was_just_replaced =
             |node: &NodeId| primary.replaced.get(node).is_some_and(|at| now.saturating_sub(*at) < REPLACE_INTERVAL);
+
         let mut voters: Vec<Voter> = vec![];
         for voter in &manifest.voters {
-            let goes = primary.leaving.contains(voter) || primary.removing.contains(&voter.node_id) && *voter != me;
-            if goes {
+            let is_removed_by_operator = primary.removing.contains(&voter.node_id) && *voter != me;
+            if primary.leaving.contains(voter) || is_removed_by_operator {
                 continue;
             }
+
             // A voter with a new incarnation is replaced in one change once that has caught up (R11). This does not
             // wait for its state to be built, because the old vote is lost anyway.
             if voter.node_id == me.node_id {
@@ -208,7 +230,10 @@ impl ChangeHandler<'_> {
                 continue;
             }
             match caught_up.get(&voter.node_id) {
-                Some(replica) if replica.process.voter() != *voter && (replica.stopping || !lately(&voter.node_id)) => {
+                Some(replica)
+                    if replica.process.voter() != *voter
+                        && (replica.stopping || !was_just_replaced(&voter.node_id)) =>
+                {
                     if !replica.stopping {
                         voters.push(replica.process.voter());
                     }
@@ -217,6 +242,7 @@ impl ChangeHandler<'_> {
                 _ => voters.push(voter.clone()),
             }
         }
+
         // If the limit has fallen, the voters furthest behind become learners. This node never does.
         while voters.len() > limit {
             let durable = |v: &Voter| primary.tracker.as_ref().and_then(|t| t.durable_index_of(v)).unwrap_or_default();
@@ -229,6 +255,7 @@ impl ChangeHandler<'_> {
             }
             voters.push(me.clone());
         }
+
         // A replica that is still building its state could be elected, and would keep writes waiting. So it is promoted
         // afterwards, unless no other voter is live.
         for building in [false, true] {
@@ -246,17 +273,19 @@ impl ChangeHandler<'_> {
                 }
             }
         }
+
         // While only uploads commit, no voter's copy is needed. Absent voters are dropped before copies start to count,
         // or writes and the next election would wait for them.
         // The exception is an operator's change of the settings: with copies_min 1, this node would then acknowledge
         // from its own disk alone, although the others may be away only briefly.
-        let same = (quorum, copies_min) == (manifest.quorum, manifest.copies_min);
-        let counts = !QuorumRule::new(voters.len(), quorum, copies_min).only_object_log();
-        if same && counts && manifest.rule().only_object_log() {
+        let keeps_settings = (quorum, copies_min) == (manifest.quorum, manifest.copies_min);
+        let copies_will_count = !QuorumRule::new(voters.len(), quorum, copies_min).only_object_log();
+        if keeps_settings && copies_will_count && manifest.rule().only_object_log() {
             let here = |r: &Replica| now.saturating_sub(r.last_heard) <= silence;
             let follows = |v: &Voter| primary.streams.values().any(|r| r.process.voter() == *v && here(r));
             voters.retain(|v| *v == me || follows(v));
         }
+
         let streams = primary.streams.values().map(|r| &r.process.node_id);
         let members: Vec<NodeId> =
             streams.chain([&me.node_id]).filter(|node| !manifest.members.contains_key(*node)).cloned().collect();

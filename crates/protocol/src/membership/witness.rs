@@ -192,7 +192,9 @@ impl Witness {
     pub(crate) fn report_stored(&mut self, log: &LocalLog, config: &Config, outbox: &mut Outbox) {
         let done = log.done_seq();
         let durable: Vec<_> = self.waiting.extract_if(.., |_, (seq, ..)| *seq <= done).collect();
-        durable.into_iter().for_each(|(_, (_, primary, stamp))| self.send_stored(&primary, stamp, config, outbox));
+        for (_, (_, primary, stamp)) in durable {
+            self.send_stored(&primary, stamp, config, outbox);
+        }
     }
 
     fn send_stored(&self, primary: &NodeId, stamp: Stamp, config: &Config, outbox: &mut Outbox) {

@@ -104,7 +104,9 @@ impl ReplicaReads {
     /// Makes the next [`request_index`](Self::request_index) send its request, because an earlier Primary may have got it.
     pub(crate) fn repeat_at_once(&mut self) {
         self.retry_at = 0;
-        self.pending.iter_mut().for_each(|pending| pending.repeat_at = 0);
+        if let Some(pending) = &mut self.pending {
+            pending.repeat_at = 0;
+        }
     }
 
     fn add_grant(&mut self, through: ReadId, index: LogIndex, term: Term) {
@@ -484,7 +486,11 @@ impl Engine {
     /// The term of the Primary that this replica would confirm now (R9 i).
     #[doc(hidden)]
     pub fn confirmed_term(&self) -> Option<Term> {
-        let (term, _) = self.follower.target.as_ref().filter(|_| !self.lifecycle.ended)?;
+        if self.lifecycle.ended {
+            return None;
+        }
+
+        let (term, _) = self.follower.target.as_ref()?;
         let confirms = rules::request_confirms(*term, self.log.promised(), self.config.mutant);
         (confirms && self.witness.counts_in(*term)).then_some(*term)
     }

@@ -15,10 +15,12 @@ pub(super) fn gives_read_index(phase: Phase, mutant: Option<Mutant>) -> bool {
     phase == Phase::Ready || is_mutant!(mutant, ReadBeforeReady)
 }
 
-/// R9: it serves its own reads no earlier, so not while it waits for earlier leases.
+/// R9: a Primary serves its own reads only after its takeover, so not while it waits for earlier leases.
 pub(super) fn serves_own_reads(phase: Phase, mutant: Option<Mutant>) -> bool {
+    if is_mutant!(mutant, LeaseWaitForWritesOnly) && matches!(phase, Phase::LeaseWait | Phase::Starting) {
+        return true;
+    }
     gives_read_index(phase, mutant)
-        || is_mutant!(mutant, LeaseWaitForWritesOnly) && matches!(phase, Phase::LeaseWait | Phase::Starting)
 }
 
 /// R9: nor does it start a leadership confirmation earlier.
@@ -33,7 +35,10 @@ pub(super) fn confirms_alone(
     promised_later: bool,
     mutant: Option<Mutant>,
 ) -> bool {
-    needed == ReadConfirmation::Own && !is_changing && !promised_later || is_mutant!(mutant, NoReadCheck)
+    if is_mutant!(mutant, NoReadCheck) {
+        return true;
+    }
+    needed == ReadConfirmation::Own && !is_changing && !promised_later
 }
 
 /// R9, R12: a replica serves a read once its log is verified in the term that confirmed the read.
@@ -128,11 +133,13 @@ pub(crate) fn must_wait_for_lease(
     mutant: Option<Mutant>,
 ) -> bool {
     let Some(previous) = &manifest.previous else { return false };
-    if is_mutant!(mutant, NoLeaseWait)
-        || is_mutant!(mutant, SameNodeSkipsLeaseWait) && previous.incarnation == me.incarnation
-    {
+    if is_mutant!(mutant, NoLeaseWait) {
         return false;
     }
+    if is_mutant!(mutant, SameNodeSkipsLeaseWait) && previous.incarnation == me.incarnation {
+        return false;
+    }
+
     let is_recovery = manifest.recovered.is_some_and(|recovered| recovered.term == manifest.term);
     let may_have_lease = manifest.rule().election == 0 || is_recovery;
     may_have_lease && manifest.released != Some(previous.session) && waited_by != Some(previous.session)

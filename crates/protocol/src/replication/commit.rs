@@ -17,7 +17,7 @@ fn commit_index(on_quorum: Option<LogIndex>, first_of_term: LogIndex, uploaded: 
 fn commit_rule(manifest: &Manifest, primary: &ProcessId, mutant: Option<Mutant>) -> QuorumRule {
     let rule = manifest.rule();
     if is_mutant!(mutant, CommitQuorumMinusOne)
-        || is_mutant!(mutant, PrimaryAlwaysCounts) && !manifest.is_voter(&primary.voter())
+        || (is_mutant!(mutant, PrimaryAlwaysCounts) && !manifest.is_voter(&primary.voter()))
     {
         return QuorumRule { commit: rule.commit.map(|quorum| (quorum - 1).max(1)), ..rule };
     }

@@ -170,16 +170,18 @@ impl FollowerHandler<'_> {
 
     /// Opens a stream to the Primary of the newest term, if there is none.
     fn follow(&mut self) {
-        let busy = self.is_primary
-            || self.follower.stream.is_some()
-            || self.follower.load.is_some()
-            || self.follower.load_wanted
-            || self.now < self.follower.retry_at;
-        let Some((term, primary)) = self.follower.target.clone().filter(|_| !busy) else { return };
-        let below = !may_accept(term, self.log.promised(), self.config.mutant);
-        if primary.node_id == self.config.me.node_id || below {
+        let is_loading = self.follower.load.is_some() || self.follower.load_wanted;
+        let is_backing_off = self.now < self.follower.retry_at;
+        if self.is_primary || self.follower.stream.is_some() || is_loading || is_backing_off {
             return;
         }
+
+        let Some((term, primary)) = self.follower.target.clone() else { return };
+        let is_below_promise = !may_accept(term, self.log.promised(), self.config.mutant);
+        if primary.node_id == self.config.me.node_id || is_below_promise {
+            return;
+        }
+
         let id = self.outbox.next_stream();
         let hello = Hello {
             process: self.config.me.clone(),

@@ -127,14 +127,16 @@ impl LogHandler<'_> {
 
     pub(super) fn append(&mut self, append: &Append) -> Result<(), Rejected> {
         // Log matching: the append's predecessor must be in the log and verified, so that no gap can arise.
-        let Some(merge) =
-            self.log.merge(append.prev, &append.runs).filter(|_| append.prev.last_index <= self.follower.verified)
-        else {
+        let merge = self.log.merge(append.prev, &append.runs).ok_or(Rejected::Mismatch)?;
+        let is_predecessor_verified = append.prev.last_index <= self.follower.verified;
+        if !is_predecessor_verified {
             return Err(Rejected::Mismatch);
-        };
+        }
+
         if let Some(after) = merge.truncate_after {
             let conflicting = self.log.runs().term_at(after.next());
-            if conflicting.is_none_or(|t| t >= append.term) {
+            let is_from_earlier_term = conflicting.is_some_and(|term| term < append.term);
+            if !is_from_earlier_term {
                 return Err(Rejected::Mismatch);
             }
             self.truncate(after, append.term)?;
@@ -142,6 +144,7 @@ impl LogHandler<'_> {
         if let Some(from) = merge.store_from {
             self.outbox.local(self.log.store(from, &append.runs).map_err(|_| Rejected::Mismatch)?);
         }
+
         self.follower.verified = self.follower.verified.max(append.last().last_index);
         self.follower.primary_commit = self.follower.primary_commit.max(append.commit);
         self.send_receipt();
