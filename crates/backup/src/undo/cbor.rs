@@ -5,17 +5,24 @@ use serde_json::{Map, Number, Value};
 
 /// The tag "self-described CBOR", with which Kubernetes starts its values.
 const MAGIC: &[u8] = &[0xd9, 0xd9, 0xf7];
+/// An item's major type is in the top three bits of its first byte.
+const MAJOR_TYPE_MAP: u8 = 5;
 const DEPTH_MAX: usize = 100;
 
 /// `None` unless the whole value is one map or one self-described item. Much else is valid CBOR by chance.
-pub(super) fn decode(mut value: &[u8]) -> Option<Value> {
-    if !value.starts_with(MAGIC) && *value.first()? >> 5 != 5 {
+pub(super) fn decode(value: &[u8]) -> Option<Value> {
+    let is_self_described = value.starts_with(MAGIC);
+    let is_map = *value.first()? >> 5 == MAJOR_TYPE_MAP;
+    if !is_self_described && !is_map {
         return None;
     }
-    let item: Cbor = ciborium::de::from_reader_with_recursion_limit(&mut value, DEPTH_MAX).ok()?;
-    if value.is_empty() { to_json(item) } else { None }
+
+    let mut unread = value;
+    let item: Cbor = ciborium::de::from_reader_with_recursion_limit(&mut unread, DEPTH_MAX).ok()?;
+    if unread.is_empty() { to_json(item) } else { None }
 }
 
+/// `None` if JSON cannot represent the item.
 fn to_json(item: Cbor) -> Option<Value> {
     Some(match item {
         Cbor::Integer(number) => Value::Number(Number::from_i128(i128::from(number))?),
@@ -27,21 +34,24 @@ fn to_json(item: Cbor) -> Option<Value> {
         Cbor::Bytes(bytes) => string(&bytes),
         Cbor::Tag(_, tagged) => to_json(*tagged)?,
         Cbor::Array(items) => Value::Array(items.into_iter().map(to_json).collect::<Option<Vec<Value>>>()?),
-        Cbor::Map(pairs) => {
-            let mut map = Map::new();
-            for (name, value) in pairs {
-                let name = match to_json(name)? {
-                    Value::String(name) => name,
-                    // Each level of nested names would double the length of the escaped text.
-                    Value::Object(_) | Value::Array(_) => return None,
-                    scalar => scalar.to_string(),
-                };
-                map.insert(name, to_json(value)?);
-            }
-            Value::Object(map)
-        }
+        Cbor::Map(pairs) => map_to_json(pairs)?,
         _ => return None,
     })
+}
+
+/// JSON's names are strings, so another scalar name becomes its text. `None` if a name is a map or an array.
+fn map_to_json(pairs: Vec<(Cbor, Cbor)>) -> Option<Value> {
+    let mut map = Map::new();
+    for (name, value) in pairs {
+        let name = match to_json(name)? {
+            Value::String(name) => name,
+            // Each level of nested names would double the length of the escaped text.
+            Value::Object(_) | Value::Array(_) => return None,
+            scalar => scalar.to_string(),
+        };
+        map.insert(name, to_json(value)?);
+    }
+    Some(Value::Object(map))
 }
 
 /// Bytes that are not UTF-8 are escaped.

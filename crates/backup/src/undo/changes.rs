@@ -22,42 +22,45 @@ pub struct KeyChange<'a> {
     pub ended_lease: Option<LeaseId>,
 }
 
-/// Visits the changes after `since`, oldest first. Returns the ranges that were read, within which none is missing.
+/// Visits the subject's changes after `since`, oldest first. Returns the ranges of the history that were read, within
+/// which no change is missing.
 pub async fn changes(
     timeline: &Timeline,
     subject: &Subject,
     since: Option<Point>,
     mut visit: impl FnMut(&KeyChange<'_>) -> io::Result<()>,
 ) -> Result<Vec<Range>> {
-    let file = subject.only_key().is_none().then(tempfile::tempfile).transpose().map_err(name_directory)?;
-    let mut latest = Latest { file, only: vec![], end: 0, slots: HashMap::new() };
+    let fits_in_memory = subject.only_key().is_some();
+    let file = if fits_in_memory { None } else { Some(tempfile::tempfile().map_err(name_directory)?) };
+    let mut latest = Latest { file, only_value: vec![], end: 0, slots: HashMap::new() };
+
     let on_change = |key: &[u8], row: &Row, cause: Cause<'_>| -> io::Result<()> {
         if !subject.contains(key) {
             return Ok(());
         }
-        let is_wanted = match since {
-            None => true,
-            Some(Point::Revision(revision)) => row.revision > revision,
-            Some(Point::Time(time)) => row.time > time,
-            Some(Point::Latest) => false,
-        };
-        if is_wanted {
-            let slot = latest.slots.get(key).copied();
-            let is_delete = matches!(row.mutation, Mutation::Delete { .. });
-            let ended_lease = cause.ended_lease(slot.map(|slot| slot.lease)).filter(|_| is_delete);
-            let previous = slot.map(|slot| latest.read(slot)).transpose()?;
-            visit(&KeyChange { key, row, previous, writer: cause.writer, ended_lease })?;
+        if since.is_none_or(|since| is_after(row, since)) {
+            visit(&latest.describe(key, row, cause)?)?;
         }
+
+        // The scan begins before `since`. Those earlier rows supply the previous values.
         latest.apply(key, &row.mutation)
     };
     scan_changes(timeline, since, on_change).await
 }
 
+fn is_after(row: &Row, point: Point) -> bool {
+    match point {
+        Point::Revision(revision) => row.revision > revision,
+        Point::Time(time) => row.time > time,
+        Point::Latest => false,
+    }
+}
+
 /// Each key's newest value, in an unnamed temporary file, since a prefix may hold more than fits in memory.
 struct Latest {
-    /// `None` for a single key, whose value is in `only`.
+    /// `None` for a single key, whose value is in `only_value`.
     file: Option<File>,
-    only: Vec<u8>,
+    only_value: Vec<u8>,
     end: u64,
     slots: HashMap<Box<[u8]>, Slot>,
 }
@@ -71,23 +74,40 @@ struct Slot {
 }
 
 impl Latest {
-    fn read(&self, slot: Slot) -> io::Result<Vec<u8>> {
-        let Some(file) = &self.file else { return Ok(self.only.clone()) };
-        let mut value = vec![0; slot.length];
-        file.read_exact_at(&mut value, slot.offset).map(|()| value)
+    /// Describes a change that has not been applied yet, so that the key's slot still has its previous value and lease.
+    fn describe<'a>(&self, key: &'a [u8], row: &'a Row, cause: Cause<'a>) -> io::Result<KeyChange<'a>> {
+        let slot = self.slots.get(key).copied();
+        let is_delete = matches!(row.mutation, Mutation::Delete { .. });
+        let ended_lease = if is_delete { cause.ended_lease(slot.map(|slot| slot.lease)) } else { None };
+        let previous = slot.map(|slot| self.read(slot)).transpose()?;
+        Ok(KeyChange { key, row, previous, writer: cause.writer, ended_lease })
     }
 
+    /// Reads a key's newest value. There is no file if only one key is tracked.
+    fn read(&self, slot: Slot) -> io::Result<Vec<u8>> {
+        let Some(file) = &self.file else { return Ok(self.only_value.clone()) };
+
+        let mut value = vec![0; slot.length];
+        file.read_exact_at(&mut value, slot.offset)?;
+        Ok(value)
+    }
+
+    /// Stores a put's value as the key's newest, or forgets a deleted key.
     fn apply(&mut self, key: &[u8], mutation: &Mutation) -> io::Result<()> {
         let old = self.slots.remove(key);
         let Mutation::Put { value, lease, .. } = mutation else { return Ok(()) };
+
+        // Reusing the slot keeps the file from growing with every update.
         let (offset, capacity) = match old {
             Some(old) if old.capacity >= value.len() => (old.offset, old.capacity),
             _ => (self.end, value.len().next_power_of_two()),
         };
         self.end = self.end.max(offset + capacity as u64);
         self.slots.insert(key.into(), Slot { offset, capacity, length: value.len(), lease: *lease });
+
+        // There is no file if only one key is tracked.
         let Some(file) = &self.file else {
-            self.only = value.to_vec();
+            self.only_value = value.to_vec();
             return Ok(());
         };
         file.write_all_at(value, offset).map_err(name_directory)

@@ -1,7 +1,7 @@
 //! Divides a plan into commits. Most plans are one commit, so that no controller sees a part of them.
 //!
-//! A controller's create fails if the key exists, and most confirm against the API server before they delete. Only those
-//! that act on old knowledge need a [`Stage`] of its own.
+//! A controller's create fails if the key exists, and most confirm against the API server before they delete. Only
+//! the controllers that act on stale caches make a separate [`Stage`] necessary.
 
 use super::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SLICES, is_encrypted};
 use super::owners::without_owners;
@@ -26,7 +26,7 @@ pub struct Commits {
     pub is_split: bool,
     /// The steps that write Kubernetes' objects, in ascending order.
     pub objects: Vec<usize>,
-    /// Those among them that a controller derives from others, and replaces when it likes.
+    /// The steps among `objects` whose object a controller derives from other objects, and may replace at any time.
     pub derived: Vec<usize>,
     /// The steps that are first written [`without_owners`], each with the steps of its owners.
     pub detached: BTreeMap<usize, Vec<usize>>,
@@ -47,11 +47,11 @@ enum Stage {
     /// pass that deletes whole collections. A deleted namespace comes with its objects: alone, it would get new ones.
     Containers,
     Objects,
-    /// If the garbage collector meets an object before its owner, it examines that owner, and deletes it if it remembers
-    /// the owner's own owner as absent. So such an object follows later if its controller can replace it meanwhile, and is
-    /// otherwise [detached](Commits::detached).
+    /// If the garbage collector meets an object before its owner, it examines that owner, and deletes it if it
+    /// remembers the owner's own owner as absent. So such an object follows later if its controller can replace it
+    /// meanwhile, and is otherwise [detached](Commits::detached).
     Dependents,
-    /// The same for Pods, which may be dependents of those. An encrypted Pod does not show its owner.
+    /// Pods with the same risk, whose owners may be among the `Dependents`. An encrypted Pod does not show its owner.
     Pods,
 }
 
@@ -66,25 +66,30 @@ enum Group {
     Others,
 }
 
-/// `values` must be those of the steps' plan.
+/// Divides a plan's steps into commits. `values` must belong to the same plan.
 pub fn commits(steps: &[Step], values: &Values, layout: &Layout) -> io::Result<Commits> {
     let mut items = Vec::with_capacity(steps.len());
     for step in steps {
-        let value = step.wanted.map(|wanted| values.get(&wanted)).transpose()?.unwrap_or_default();
+        let value = match &step.wanted {
+            Some(wanted) => values.get(wanted)?,
+            None => vec![],
+        };
         items.push(Item::new(&step.key, &value, step.action(), layout));
     }
     Ok(divide(&items, Size { writes: plan::WRITES_MAX, bytes: plan::BYTES_MAX }))
 }
 
+/// What decides the commit of one step.
 struct Item<'a> {
-    /// `None` unless it writes a Kubernetes object.
+    /// `None` unless the step writes a Kubernetes object.
     path: Option<KeyPath<'a>>,
     /// A namespace belongs to itself.
     namespace: Option<&'a str>,
     action: Action,
     bytes: usize,
-    /// `None` also for an encrypted one.
+    /// `None` also for an encrypted object.
     object: Option<Box<Object>>,
+    /// The object can be created without its owner references, and get them back later.
     is_detachable: bool,
 }
 
@@ -92,7 +97,10 @@ impl<'a> Item<'a> {
     fn new(key: &'a [u8], value: &[u8], action: Action, layout: &Layout) -> Self {
         let object = Object::of(value).map(Box::new);
         let namespace = layout.namespace(key);
-        let path = layout.path(key).filter(|_| object.is_some() || is_encrypted(value));
+        let is_kubernetes_value = object.is_some() || is_encrypted(value);
+        let path = if is_kubernetes_value { layout.path(key) } else { None };
+
+        // A detached object is first created without its owner references, which only some encodings let us remove.
         let has_owners = object.as_ref().is_some_and(|object| !object.owners.is_empty());
         let is_detachable = action == Action::Create && has_owners && without_owners(value).is_some();
         Self { path, namespace, action, bytes: WRITE_FRAME_BYTES + key.len() + value.len(), object, is_detachable }
@@ -103,9 +111,11 @@ impl<'a> Item<'a> {
     }
 
     fn owner_uids(&self) -> impl Iterator<Item = &str> {
-        self.object.iter().flat_map(|object| &object.owners).map(|owner| owner.uid.as_str())
+        let owners = self.object.iter().flat_map(|object| &object.owners);
+        owners.map(|owner| owner.uid.as_str())
     }
 
+    /// The item's place within its commit. Objects that others need come first, before a controller can miss them.
     fn group(&self) -> Group {
         match self.resource() {
             CRDS | NAMESPACES => Group::Containers,
@@ -115,17 +125,44 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Whether Kubernetes creates it in every active namespace.
+    /// Whether Kubernetes creates this object in every active namespace.
     fn is_automatic(&self) -> bool {
         self.path.is_some_and(|path| [("serviceaccounts", "default"), ROOT_CA].contains(&(path.resource, path.name)))
     }
 
+    /// Whether a controller derives this object from other objects, and may replace it at any time.
     fn is_derived(&self) -> bool {
-        let name = self.path.map_or("", |path| path.name);
-        let is_replaced_pod = self.resource() == PODS && self.object.as_ref().is_none_or(|pod| pod.has_controller);
-        is_replaced_pod
-            || [SLICES, "services/endpoints"].contains(&self.resource())
-            || (self.resource(), name) == ROOT_CA
+        let Some(path) = self.path else { return false };
+
+        // An encrypted Pod cannot be decoded, and is assumed to have a controller.
+        let is_controlled_pod = path.resource == PODS && self.object.as_ref().is_none_or(|pod| pod.has_controller);
+        let lists_endpoints = [SLICES, "services/endpoints"].contains(&path.resource);
+        let is_root_ca = (path.resource, path.name) == ROOT_CA;
+        is_controlled_pod || lists_endpoints || is_root_ca
+    }
+
+    /// Whether the step overwrites an existing namespace, which is how a plan revives a terminating namespace.
+    fn revives_namespace(&self) -> bool {
+        self.resource() == NAMESPACES && self.action == Action::Update
+    }
+
+    /// Chooses when the item is committed. `ends_chain`: the plan creates both its owner and that owner's owner.
+    fn stage(&self, ends_chain: bool, revived_namespaces: &BTreeSet<Option<&str>>) -> Stage {
+        // Kubernetes must observe a CRD or a revived namespace before their objects arrive. But it would create its own
+        // default account and root CA in that namespace meanwhile, so those two cannot wait.
+        let would_be_replaced = self.is_automatic() && revived_namespaces.contains(&self.namespace);
+        if self.resource() == CRDS || self.revives_namespace() || would_be_replaced {
+            return Stage::Containers;
+        }
+
+        // If the garbage collector sees the end of a chain first, it may delete the middle. So the end comes later,
+        // provided that nothing is lost if its controller replaces it meanwhile. Encryption hides a Pod's owners.
+        let has_hidden_owners = self.object.is_none();
+        match (self.resource(), self.action) {
+            (PODS, Action::Create) if ends_chain || has_hidden_owners => Stage::Pods,
+            (resource, Action::Create) if ends_chain && REPLACEABLE.contains(&resource) => Stage::Dependents,
+            _ => Stage::Objects,
+        }
     }
 }
 
@@ -135,57 +172,99 @@ struct Size {
     bytes: usize,
 }
 
+/// Divides the items into stages that Kubernetes must observe in order, and each stage into commits within `size_max`.
 fn divide(items: &[Item<'_>], size_max: Size) -> Commits {
-    let created = items.iter().enumerate().filter(|(_, item)| item.action == Action::Create);
-    let created: HashMap<&str, usize> =
-        created.filter_map(|(index, item)| Some((item.object.as_ref()?.uid.as_str(), index))).collect();
-    let owners = |index: usize| items[index].owner_uids().filter_map(|uid| created.get(uid).copied());
-    let is_revived = |item: &&Item<'_>| (item.resource(), item.action) == (NAMESPACES, Action::Update);
-    let revived: BTreeSet<Option<&str>> = items.iter().filter(is_revived).map(|item| item.namespace).collect();
+    let owners = created_owners(items);
+    let revivals = items.iter().filter(|item| item.revives_namespace());
+    let revived_namespaces: BTreeSet<Option<&str>> = revivals.map(|item| item.namespace).collect();
+
     let mut result = Commits::default();
     let mut stages: BTreeMap<Stage, BTreeMap<Option<&str>, Vec<usize>>> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
-        let ends_chain = owners(index).any(|owner| owners(owner).next().is_some());
-        let stage = match (item.resource(), item.action) {
-            (CRDS, _) | (NAMESPACES, Action::Update) => Stage::Containers,
-            _ if item.is_automatic() && revived.contains(&item.namespace) => Stage::Containers,
-            (PODS, Action::Create) if item.object.is_none() || ends_chain => Stage::Pods,
-            (resource, Action::Create) if ends_chain && REPLACEABLE.contains(&resource) => Stage::Dependents,
-            _ => Stage::Objects,
-        };
-        stages.entry(stage).or_default().entry(item.namespace).or_default().push(index);
+        // In a chain, the plan creates both the item's owner and that owner's owner.
+        let ends_chain = owners[index].iter().any(|owner| !owners[*owner].is_empty());
+        let stage = item.stage(ends_chain, &revived_namespaces);
+        let namespaces = stages.entry(stage).or_default();
+        namespaces.entry(item.namespace).or_default().push(index);
+
+        // If Kubernetes' garbage collector sees the end of a chain first, it may delete the middle. An end that cannot
+        // wait for a later stage is therefore detached: first written without its owner references.
         if ends_chain && item.is_detachable && stage == Stage::Objects {
-            result.detached.insert(index, owners(index).collect());
+            result.detached.insert(index, owners[index].clone());
         }
-        if item.path.is_some() {
+
+        let is_kubernetes_object = item.path.is_some();
+        if is_kubernetes_object {
             result.objects.push(index);
-            result.derived.extend((item.is_derived() || stage == Stage::Dependents).then_some(index));
             result.has_encrypted |= item.object.is_none();
-        }
-    }
-    for namespaces in stages.into_values() {
-        let parts = pack(items, namespaces.into_values(), size_max);
-        result.is_split |= parts.len() > 1;
-        let numbered =
-            parts.iter().enumerate().flat_map(|(number, part)| part.iter().map(move |index| (*index, number)));
-        let part_of: BTreeMap<usize, usize> = numbered.collect();
-        for (index, number) in &part_of {
-            // The garbage collector would delete it before its owner's part arrives.
-            if items[*index].is_detachable && owners(*index).any(|owner| part_of.get(&owner) > Some(number)) {
-                result.detached.insert(*index, owners(*index).collect());
+            let controller_may_replace_it = item.is_derived() || stage == Stage::Dependents;
+            if controller_may_replace_it {
+                result.derived.push(index);
             }
         }
-        for (number, part) in parts.into_iter().enumerate() {
-            let mut groups: BTreeMap<Group, Vec<usize>> = BTreeMap::new();
-            part.into_iter().for_each(|index| groups.entry(items[index].group()).or_default().push(index));
-            let needs_pause = number == 0 && !result.commits.is_empty();
-            result.commits.push(Commit { needs_pause, groups: groups.into_values().collect() });
-        }
+    }
+
+    for namespaces in stages.into_values() {
+        let parts = pack(items, namespaces.into_values(), size_max);
+        result.detach_from_later_owners(items, &owners, &parts);
+        result.add_stage(items, parts);
     }
     result
 }
 
-/// Fills commits with whole namespaces. Only one that is too large by itself is cut, with its passive objects first.
+/// For each item, the indexes of the items that create its owners. An encrypted object shows no UID or owners.
+fn created_owners(items: &[Item<'_>]) -> Vec<Vec<usize>> {
+    let mut created_by_uid: HashMap<&str, usize> = HashMap::new();
+    for (index, item) in items.iter().enumerate() {
+        if item.action == Action::Create
+            && let Some(object) = &item.object
+        {
+            created_by_uid.insert(&object.uid, index);
+        }
+    }
+
+    let index_of = |uid: &str| created_by_uid.get(uid).copied();
+    let owners_of = |item: &Item<'_>| item.owner_uids().filter_map(index_of).collect();
+    items.iter().map(owners_of).collect()
+}
+
+impl Commits {
+    /// Has an object first written without its owner references if a later part of its stage creates an owner.
+    /// Kubernetes' garbage collector would otherwise delete the object before that part is committed.
+    fn detach_from_later_owners(&mut self, items: &[Item<'_>], owners: &[Vec<usize>], parts: &[Vec<usize>]) {
+        let mut part_of: BTreeMap<usize, usize> = BTreeMap::new();
+        for (number, part) in parts.iter().enumerate() {
+            part_of.extend(part.iter().map(|index| (*index, number)));
+        }
+
+        for (&index, part) in &part_of {
+            let comes_later = |owner: &usize| part_of.get(owner).is_some_and(|owners_part| owners_part > part);
+            if items[index].is_detachable && owners[index].iter().any(comes_later) {
+                self.detached.insert(index, owners[index].clone());
+            }
+        }
+    }
+
+    /// Adds a commit for each part of a stage. A stage has several parts only if it is too large for one request.
+    fn add_stage(&mut self, items: &[Item<'_>], parts: Vec<Vec<usize>>) {
+        self.is_split |= parts.len() > 1;
+
+        for (number, part) in parts.into_iter().enumerate() {
+            let mut groups: BTreeMap<Group, Vec<usize>> = BTreeMap::new();
+            for index in part {
+                let group = items[index].group();
+                groups.entry(group).or_default().push(index);
+            }
+
+            // Kubernetes needs time to observe the previous stage, but not the previous part of this stage.
+            let begins_later_stage = number == 0 && !self.commits.is_empty();
+            self.commits.push(Commit { needs_pause: begins_later_stage, groups: groups.into_values().collect() });
+        }
+    }
+}
+
+/// Fills parts of at most `size_max` with whole namespaces, each given as the indexes of its items. A namespace is
+/// split only if it is too large by itself, and then in the order of its [`Group`]s.
 fn pack(items: &[Item<'_>], namespaces: impl Iterator<Item = Vec<usize>>, size_max: Size) -> Vec<Vec<usize>> {
     let mut parts = vec![];
     let mut part = vec![];
@@ -193,18 +272,24 @@ fn pack(items: &[Item<'_>], namespaces: impl Iterator<Item = Vec<usize>>, size_m
     for mut namespace in namespaces {
         namespace.sort_by_key(|index| items[*index].group());
         let whole = Size { writes: namespace.len(), bytes: namespace.iter().map(|index| items[*index].bytes).sum() };
+
         for (at, index) in namespace.into_iter().enumerate() {
-            let own = Size { writes: 1, bytes: items[index].bytes };
-            let needed = if at == 0 { whole } else { own };
+            let single = Size { writes: 1, bytes: items[index].bytes };
+            let begins_namespace = at == 0;
+            let needed = if begins_namespace { whole } else { single };
+
+            // An empty part takes the item even if that exceeds the limit, because a new part would have no more space.
             let fits = used.writes + needed.writes <= size_max.writes && used.bytes + needed.bytes <= size_max.bytes;
             if !fits && !part.is_empty() {
                 parts.push(std::mem::take(&mut part));
                 used = Size::default();
             }
+
             part.push(index);
-            used = Size { writes: used.writes + 1, bytes: used.bytes + own.bytes };
+            used = Size { writes: used.writes + 1, bytes: used.bytes + single.bytes };
         }
     }
+
     parts.push(part);
     parts
 }

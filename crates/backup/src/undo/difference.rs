@@ -1,10 +1,12 @@
 //! What differs between two values: by field if both decode, and otherwise by line.
 
 use super::kubernetes::{decode, is_encrypted, is_object};
+use super::selection::common_prefix_length;
 use serde_json::Value;
 use similar::{Algorithm, DiffTag};
 use std::collections::HashMap;
 use std::hash::Hash;
+use std::ops::Range;
 
 /// Bounds the time to align two sequences, as the product of their lengths. Longer ones are compared by position.
 const CELLS_MAX: usize = 4 << 20;
@@ -29,11 +31,11 @@ const ITEM_NAMES: [&str; 4] = ["name", "mountPath", "type", "manager"];
 pub struct Difference {
     /// Such as `pool.max` or `line 3`. Empty for a value that is a single line. It may contain any character.
     pub place: String,
-    /// `None`: it was added.
+    /// `None`: the field or line was added.
     pub before: Option<Part>,
-    /// `None`: it was removed.
+    /// `None`: the field or line was removed.
     pub after: Option<Part>,
-    /// It is in the status or the bookkeeping of a Kubernetes object.
+    /// The field is in the status or the bookkeeping of a Kubernetes object.
     pub is_minor: bool,
 }
 
@@ -42,11 +44,12 @@ impl Difference {
         Self { place, before, after, is_minor: false }
     }
 
-    /// If either text is longer than `shown_max`, the bytes to skip so that `context` precede the first that differs.
+    /// How many leading bytes a display should skip, so that it starts `context` bytes before the first differing byte.
+    /// 0 unless both sides are text and either is longer than `shown_max`.
     pub fn skipped_bytes(&self, shown_max: usize, context: usize) -> usize {
         match (&self.before, &self.after) {
             (Some(Part::Text(old)), Some(Part::Text(new))) if old.len().max(new.len()) > shown_max => {
-                old.iter().zip(new).take_while(|(a, b)| a == b).count().saturating_sub(context)
+                common_prefix_length(old, new).saturating_sub(context)
             }
             _ => 0,
         }
@@ -62,85 +65,122 @@ pub enum Part {
     Hidden,
 }
 
-/// With `hide`, the result has no content but a Secret's metadata. Encrypted values have no differences.
+/// What differs between two values. With `hide`, which is for Secrets, the result has no content except metadata.
+/// Encrypted values have no differences.
 ///
 /// For a Kubernetes object, the metadata follows the content, and minor differences come last.
 pub fn differences(before: &[u8], after: &[u8], hide: bool) -> Vec<Difference> {
-    let mut found = vec![];
+    let mut output = vec![];
     if before == after || is_encrypted(before) || is_encrypted(after) {
-        return found;
+        return output;
     }
+
     if let (Some(old), Some(new)) = (decode(before), decode(after)) {
         let is_kubernetes = is_object(&old) && is_object(&new);
-        // The names of a hidden value's items are content.
-        fields("", Some(&old), Some(&new), is_kubernetes && !hide, &mut found);
+        // Matching list items by name puts their names into the places, which would reveal a hidden value's content.
+        let by_name = is_kubernetes && !hide;
+        fields("", Some(&old), Some(&new), by_name, &mut output);
         if is_kubernetes {
-            for difference in &mut found {
+            for difference in &mut output {
                 difference.is_minor = BOOKKEEPING.iter().any(|field| is_within(&difference.place, field));
             }
-            found.sort_by_key(|difference| (difference.is_minor, is_within(&difference.place, "metadata")));
+            output.sort_by_key(|difference| (difference.is_minor, is_within(&difference.place, "metadata")));
         }
     }
-    // They only repeat which fields changed.
-    if found.iter().any(|difference| !difference.place.starts_with(MANAGED_FIELDS)) {
-        found.retain(|difference| !difference.place.starts_with(MANAGED_FIELDS));
+
+    // `managedFields` only repeats which fields changed, so it is listed only if nothing else differs.
+    let is_other_field = |difference: &Difference| !difference.place.starts_with(MANAGED_FIELDS);
+    if output.iter().any(is_other_field) {
+        output.retain(is_other_field);
     }
-    // Equal fields can differ in their formatting.
-    if found.is_empty() {
-        lines("", before, after, &mut found);
+
+    // The values do not decode, or differ only in their formatting.
+    if output.is_empty() {
+        lines("", before, after, &mut output);
     }
-    // An annotation of `kubectl apply` repeats the data.
-    let is_public = |place: &str| place.starts_with("metadata.") && !place.starts_with("metadata.annotations");
-    for difference in found.iter_mut().filter(|difference| hide && !is_public(&difference.place)) {
-        for part in difference.before.iter_mut().chain(difference.after.iter_mut()) {
-            *part = Part::Hidden;
+
+    if hide {
+        for difference in &mut output {
+            hide_content(difference);
         }
     }
-    found
+    output
 }
 
+/// Hides both sides of a difference in a Secret, unless the field is harmless metadata.
+fn hide_content(difference: &mut Difference) {
+    // An annotation of `kubectl apply` repeats the Secret's data.
+    let place = &difference.place;
+    let is_public = place.starts_with("metadata.") && !place.starts_with("metadata.annotations");
+    if is_public {
+        return;
+    }
+
+    for part in [&mut difference.before, &mut difference.after].into_iter().flatten() {
+        *part = Part::Hidden;
+    }
+}
+
+/// Whether `place` is `field` itself, or a part of it such as `field.a`, `field[0]` or `field, line 2`.
 fn is_within(place: &str, field: &str) -> bool {
     place.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[', ',']))
 }
 
+/// Adds a difference for each leaf at or below `place` that differs. A side is `None` if it lacks the field.
 /// With `by_name`, the items of a list are matched by their names if they have any.
-fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, by_name: bool, found: &mut Vec<Difference>) {
+fn fields(place: &str, before: Option<&Value>, after: Option<&Value>, by_name: bool, output: &mut Vec<Difference>) {
     if before == after {
         return;
     }
-    let child = |name: &str| {
-        let mut child = if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") };
-        if child.len() > PLACE_BYTES_MAX {
-            child.truncate(child.floor_char_boundary(PLACE_BYTES_MAX));
-            child.push('…');
-        }
-        child
-    };
+
     match (before, after) {
         (Some(Value::Object(old)), Some(Value::Object(new))) => {
-            for name in old.keys().chain(new.keys().filter(|name| !old.contains_key(name.as_str()))) {
-                fields(&child(name), old.get(name), new.get(name), by_name, found);
+            let added = new.keys().filter(|name| !old.contains_key(*name));
+            for name in old.keys().chain(added) {
+                fields(&child_place(place, name), old.get(name), new.get(name), by_name, output);
             }
         }
-        (Some(Value::Array(old)), Some(Value::Array(new))) => {
-            if by_name && let Some((old, new)) = ITEM_NAMES.iter().find_map(|by| named(old, by).zip(named(new, by))) {
-                return named_items(place, &old, &new, found);
-            }
-            for (from, to) in align(old, new) {
-                let place = format!("{place}[{}]", to.or(from).unwrap_or_default());
-                fields(&place, from.map(|at| &old[at]), to.map(|at| &new[at]), by_name, found);
-            }
-        }
-        (Some(Value::String(old)), Some(Value::String(new))) => lines(place, old.as_bytes(), new.as_bytes(), found),
+        (Some(Value::Array(old)), Some(Value::Array(new))) => items(place, old, new, by_name, output),
+        (Some(Value::String(old)), Some(Value::String(new))) => lines(place, old.as_bytes(), new.as_bytes(), output),
+        // The field changed its type, so the old leaves are listed as removed and the new leaves as added.
         (Some(old), Some(new)) if has_children(old) || has_children(new) => {
-            fields(place, before, None, by_name, found);
-            fields(place, None, after, by_name, found);
+            fields(place, before, None, by_name, output);
+            fields(place, None, after, by_name, output);
         }
+        // A whole object or list was added or removed. Comparing it with an empty one lists each leaf.
         (Some(only), None) | (None, Some(only)) if has_children(only) => {
             let empty = if only.is_array() { Value::Array(vec![]) } else { Value::Object(serde_json::Map::new()) };
-            fields(place, before.or(Some(&empty)), after.or(Some(&empty)), by_name, found);
+            fields(place, before.or(Some(&empty)), after.or(Some(&empty)), by_name, output);
         }
-        _ => found.push(Difference::new(place.to_owned(), before.map(part), after.map(part))),
+        _ => output.push(Difference::new(place.to_owned(), before.map(part), after.map(part))),
+    }
+}
+
+/// The dotted path of a field of `parent`, which is empty at the top level. Every difference below the field repeats
+/// the path, so a long path is truncated.
+fn child_place(parent: &str, name: &str) -> String {
+    let mut place = if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") };
+    if place.len() > PLACE_BYTES_MAX {
+        place.truncate(place.floor_char_boundary(PLACE_BYTES_MAX));
+        place.push('…');
+    }
+    place
+}
+
+/// Adds the differences between two lists. With `by_name`, items are matched by a field such as `name`, if one tells
+/// the items of both lists apart. Otherwise they are aligned by content.
+fn items(place: &str, old: &[Value], new: &[Value], by_name: bool, output: &mut Vec<Difference>) {
+    if by_name {
+        for field in ITEM_NAMES {
+            if let (Some(old), Some(new)) = (named(old, field), named(new, field)) {
+                return named_items(place, &old, &new, output);
+            }
+        }
+    }
+
+    for (from, to) in align(old, new) {
+        let place = format!("{place}[{}]", to.or(from).unwrap_or_default());
+        fields(&place, from.map(|at| &old[at]), to.map(|at| &new[at]), by_name, output);
     }
 }
 
@@ -150,82 +190,125 @@ struct Named<'a> {
     items: HashMap<&'a str, &'a Value>,
 }
 
-/// `None` unless every item has its own value in the field `by`.
-fn named<'a>(list: &'a [Value], by: &str) -> Option<Named<'a>> {
-    let name = |item: &'a Value| item[by].as_str().filter(|name| (1..PLACE_BYTES_MAX).contains(&name.len()));
-    let names: Vec<&str> = list.iter().map(name).collect::<Option<_>>()?;
-    let items: HashMap<&str, &Value> = names.iter().copied().zip(list).collect();
-    (items.len() == names.len()).then_some(Named { names, items })
+/// Indexes a list's items by the string in `field`. `None` unless every item has a distinct name that is fit for
+/// display.
+fn named<'a>(list: &'a [Value], field: &str) -> Option<Named<'a>> {
+    let mut names = vec![];
+    let mut items = HashMap::new();
+    for item in list {
+        let name = item[field].as_str()?;
+        let is_duplicate = items.insert(name, item).is_some();
+        if is_duplicate || name.is_empty() || name.len() >= PLACE_BYTES_MAX {
+            return None;
+        }
+        names.push(name);
+    }
+    Some(Named { names, items })
 }
 
-fn named_items(place: &str, old: &Named<'_>, new: &Named<'_>, found: &mut Vec<Difference>) {
-    let order = |own: &Named<'_>, other: &Named<'_>| {
-        let kept: Vec<&str> = own.names.iter().copied().filter(|name| other.items.contains_key(name)).collect();
-        Some(Part::Text(kept.join(", ").into_bytes()))
-    };
-    // Init containers run in their order, and a variable can use only those before it.
-    if order(old, new) != order(new, old) {
-        found.push(Difference::new(format!("{place}, order"), order(old, new), order(new, old)));
+/// The names that both lists have, in the order of `list`.
+fn shared_names(list: &Named<'_>, other: &Named<'_>) -> Part {
+    let mut names = list.names.clone();
+    names.retain(|name| other.items.contains_key(name));
+    Part::Text(names.join(", ").into_bytes())
+}
+
+/// Adds the differences between two lists whose items are matched by name.
+fn named_items(place: &str, old: &Named<'_>, new: &Named<'_>, output: &mut Vec<Difference>) {
+    // The order matters: init containers run in sequence, and a variable can use only the variables before it.
+    let old_order = shared_names(old, new);
+    let new_order = shared_names(new, old);
+    if old_order != new_order {
+        output.push(Difference::new(format!("{place}, order"), Some(old_order), Some(new_order)));
     }
-    for name in old.names.iter().chain(new.names.iter().filter(|name| !old.items.contains_key(*name))) {
-        fields(&format!("{place}[{name}]"), old.items.get(name).copied(), new.items.get(name).copied(), true, found);
+
+    let added = new.names.iter().filter(|name| !old.items.contains_key(*name));
+    for name in old.names.iter().chain(added) {
+        let before = old.items.get(name).copied();
+        let after = new.items.get(name).copied();
+        fields(&format!("{place}[{name}]"), before, after, true, output);
     }
 }
 
 fn has_children(value: &Value) -> bool {
-    value.as_object().is_some_and(|map| !map.is_empty()) || value.as_array().is_some_and(|items| !items.is_empty())
+    match value {
+        Value::Object(fields) => !fields.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        _ => false,
+    }
 }
 
 fn part(value: &Value) -> Part {
-    value.as_str().map_or_else(|| Part::Literal(value.to_string()), |text| Part::Text(text.as_bytes().to_vec()))
+    match value {
+        Value::String(text) => Part::Text(text.as_bytes().to_vec()),
+        _ => Part::Literal(value.to_string()),
+    }
 }
 
-fn lines(field: &str, before: &[u8], after: &[u8], found: &mut Vec<Difference>) {
+/// Adds a difference for each line that differs. `field` is empty if the texts are whole values.
+fn lines(field: &str, before: &[u8], after: &[u8], output: &mut Vec<Difference>) {
     let old: Vec<&[u8]> = before.split(|byte| *byte == b'\n').collect();
     let new: Vec<&[u8]> = after.split(|byte| *byte == b'\n').collect();
+    let is_single_line = old.len() == 1 && new.len() == 1;
+
     for (from, to) in align(&old, &new) {
         let number = to.or(from).unwrap_or_default() + 1;
-        let place = match field {
-            _ if old.len() == 1 && new.len() == 1 => field.to_owned(),
-            "" => format!("line {number}"),
-            _ => format!("{field}, line {number}"),
+        let place = if is_single_line {
+            field.to_owned()
+        } else if field.is_empty() {
+            format!("line {number}")
+        } else {
+            format!("{field}, line {number}")
         };
+
         let before = from.map(|at| Part::Text(old[at].to_vec()));
         let after = to.map(|at| Part::Text(new[at].to_vec()));
-        found.push(Difference::new(place, before, after));
+        output.push(Difference::new(place, before, after));
     }
 }
 
-/// The positions of the items that were replaced, removed or added.
+/// The old and new position of each item that was replaced. A removed or added item has only one of the two.
 fn align<T: Eq + Hash>(old: &[T], new: &[T]) -> Vec<(Option<usize>, Option<usize>)> {
-    let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take_while(|(a, b)| a == b).count();
-    let old = &old[start..old.len() - end];
-    let new = &new[start..new.len() - end];
-    let mut changed = vec![(0..old.len(), 0..new.len())];
-    if old.len().min(new.len()) > 0 && old.len().saturating_mul(new.len()) <= CELLS_MAX {
-        changed.clear();
-        // Each changed stretch lies between two equal ones.
-        let mut next = (0, 0);
-        for operation in similar::capture_diff_slices(Algorithm::Myers, old, new) {
-            if let (DiffTag::Equal, from, to) = operation.as_tag_tuple() {
-                changed.push((next.0..from.start, next.1..to.start));
-                next = (from.end, to.end);
-            }
-        }
-        changed.push((next.0..old.len(), next.1..new.len()));
-    }
+    let prefix = common_prefix_length(old, new);
+    let from_end = std::iter::zip(old[prefix..].iter().rev(), new[prefix..].iter().rev());
+    let suffix = from_end.take_while(|(a, b)| a == b).count();
+    let old = &old[prefix..old.len() - suffix];
+    let new = &new[prefix..new.len() - suffix];
+
     let mut pairs = vec![];
-    for (mut removed, mut added) in changed {
+    for (mut removed, mut added) in changed_ranges(old, new) {
         loop {
             match (removed.next(), added.next()) {
                 (None, None) => break,
+                // Sequences that are too long to diff come as one range, which still has equal items.
                 (Some(from), Some(to)) if old[from] == new[to] => {}
-                (from, to) => pairs.push((from.map(|at| start + at), to.map(|at| start + at))),
+                (from, to) => pairs.push((from.map(|at| prefix + at), to.map(|at| prefix + at))),
             }
         }
     }
     pairs
+}
+
+/// Pairs each changed range of `old` with the range of `new` that replaces it. Either may be empty.
+fn changed_ranges<T: Eq + Hash>(old: &[T], new: &[T]) -> Vec<(Range<usize>, Range<usize>)> {
+    let is_too_slow_to_diff = old.len().saturating_mul(new.len()) > CELLS_MAX;
+    if old.is_empty() || new.is_empty() || is_too_slow_to_diff {
+        return vec![(0..old.len(), 0..new.len())];
+    }
+
+    // The changed ranges are what lies around the equal ranges.
+    let mut changed = vec![];
+    let mut old_start = 0;
+    let mut new_start = 0;
+    for operation in similar::capture_diff_slices(Algorithm::Myers, old, new) {
+        if let (DiffTag::Equal, in_old, in_new) = operation.as_tag_tuple() {
+            changed.push((old_start..in_old.start, new_start..in_new.start));
+            old_start = in_old.end;
+            new_start = in_new.end;
+        }
+    }
+    changed.push((old_start..old.len(), new_start..new.len()));
+    changed
 }
 
 #[cfg(test)]

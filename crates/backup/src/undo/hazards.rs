@@ -14,9 +14,10 @@ pub struct Hazards<'a> {
     layout: &'a Layout,
     /// The addresses and node ports of each Service that the plan writes.
     wanted: BTreeMap<Box<[u8]>, Vec<String>>,
-    /// Those of the cluster's Services, each with the Service's key.
+    /// The addresses and node ports of the cluster's Services, each with the Service's key.
     taken: HashMap<String, Box<[u8]>>,
-    /// By resource and encryption key: when the plan's newest such value was written. Removed once a live value has that key.
+    /// By resource and encryption key: when the plan's newest such value was written. Removed once a live value has
+    /// that key.
     encrypted: BTreeMap<(String, String), Revision>,
     /// By resource: when its newest live value was written.
     newest: HashMap<String, Revision>,
@@ -26,22 +27,36 @@ pub struct Hazards<'a> {
 /// What [`Hazards`] could not resolve by skipping a key.
 #[derive(Debug, Default)]
 pub struct Warnings {
-    /// Encryption keys of the plan's values that no live value of the same resource has, although some were written later.
-    /// One value that it cannot decrypt keeps an API server from listing that resource.
+    /// Encryption keys of the plan's values that no live value of the same resource has, although some were written
+    /// later. One value that it cannot decrypt keeps an API server from listing that resource.
     pub retired_keys: BTreeSet<String>,
-    /// The same, but no value was written later.
+    /// Like `retired_keys`, but no live value was written later, so the key may still be in use.
     pub unconfirmed_keys: BTreeSet<String>,
-    /// Their addresses cannot be compared.
+    /// The addresses of encrypted Services cannot be compared.
     pub has_encrypted_services: bool,
 }
 
 impl<'a> Hazards<'a> {
+    /// Collects what the plan's puts need: the encryption keys of their values, and the addresses of their Services. A
+    /// step without a wanted version is a delete, and needs nothing.
     pub fn new(plan: &Plan, values: &Values, layout: &'a Layout) -> io::Result<Self> {
-        let (wanted, taken, encrypted, newest) = Default::default();
-        let mut hazards = Self { layout, wanted, taken, encrypted, newest, has_encrypted_services: false };
+        let mut hazards = Self {
+            layout,
+            wanted: BTreeMap::new(),
+            taken: HashMap::new(),
+            encrypted: BTreeMap::new(),
+            newest: HashMap::new(),
+            has_encrypted_services: false,
+        };
+
         for step in &plan.steps {
+            let Some(version) = step.wanted else { continue };
             let resource = layout.resource(&step.key);
-            let Some(version) = step.wanted.filter(|_| !resource.is_empty()) else { continue };
+            let is_kubernetes = !resource.is_empty();
+            if !is_kubernetes {
+                continue;
+            }
+
             let value = values.get(&version)?;
             if let Some(name) = encryption_key(&value) {
                 let written = hazards.encrypted.entry((resource.to_owned(), name)).or_default();
@@ -55,36 +70,61 @@ impl<'a> Hazards<'a> {
         Ok(hazards)
     }
 
+    /// The cluster's keys to observe: each resource of which the plan writes encrypted values, and perhaps the
+    /// Services.
     pub fn scopes(&self) -> Selection {
-        let services = (!self.wanted.is_empty()).then_some(SERVICES);
-        let resources = self.encrypted.keys().map(|(resource, _)| resource.as_str()).chain(services);
-        Selection { scopes: resources.map(|name| Scope::Prefix(self.layout.key(name, ""))).collect(), excluded: vec![] }
+        let prefix_of = |resource: &str| Scope::Prefix(self.layout.key(resource, ""));
+        let mut scopes: Vec<Scope> = self.encrypted.keys().map(|(resource, _)| prefix_of(resource)).collect();
+
+        let plan_writes_services = !self.wanted.is_empty();
+        if plan_writes_services {
+            scopes.push(prefix_of(SERVICES));
+        }
+        Selection { scopes, excluded: vec![] }
     }
 
+    /// Takes note of one of the cluster's live keys.
     pub fn observe(&mut self, current: &KeyValue) {
         let resource = self.layout.resource(&current.key);
         let newest = self.newest.entry(resource.to_owned()).or_default();
         *newest = Revision(current.mod_revision).max(*newest);
+
+        // An encryption key that a live value uses must still be configured, so the plan's use of that key is safe.
         if let Some(name) = encryption_key(&current.value) {
             self.encrypted.remove(&(resource.to_owned(), name));
         }
+
+        // The plan's Services must not take a live Service's address. Encryption hides addresses, which merits a
+        // warning.
         if resource == SERVICES {
-            self.has_encrypted_services |= is_encrypted(&current.value) && !self.wanted.is_empty();
-            self.taken.extend(addresses(&current.value).into_iter().map(|address| (address, current.key[..].into())));
+            let plan_writes_services = !self.wanted.is_empty();
+            self.has_encrypted_services |= plan_writes_services && is_encrypted(&current.value);
+            for address in addresses(&current.value) {
+                self.taken.insert(address, current.key[..].into());
+            }
         }
     }
 
-    /// Skips each Service whose address or node port another one keeps.
+    /// Skips each Service of the plan whose address or node port a live Service keeps, and returns the remaining
+    /// hazards.
     pub fn finish(mut self, plan: &mut Plan) -> Warnings {
-        self.taken.retain(|_, holder| plan.steps.binary_search_by(|step| step.key.cmp(holder)).is_err());
+        // A Service that the plan overwrites or deletes releases its addresses.
+        self.taken.retain(|_, holder| plan.step_for(holder).is_none());
         plan.skip(|step| {
-            let (address, holder) = self.wanted.get(&step.key)?.iter().find_map(|own| self.taken.get_key_value(own))?;
+            let wanted = self.wanted.get(&step.key)?;
+            let (address, holder) = wanted.iter().find_map(|address| self.taken.get_key_value(address))?;
             Some(Skip::AddressTaken { address: address.clone(), holder: holder.clone() })
         });
+
+        // The plan's values use these encryption keys, and no live value of the same resource does.
         let mut warnings = Warnings { has_encrypted_services: self.has_encrypted_services, ..Warnings::default() };
-        for ((resource, name), written) in self.encrypted {
-            let is_retired = self.newest.get(&resource).is_some_and(|newest| *newest > written);
-            if is_retired { &mut warnings.retired_keys } else { &mut warnings.unconfirmed_keys }.insert(name);
+        for ((resource, key_name), last_used) in self.encrypted {
+            let has_later_value_without_key = self.newest.get(&resource).is_some_and(|newest| *newest > last_used);
+            if has_later_value_without_key {
+                warnings.retired_keys.insert(key_name);
+            } else {
+                warnings.unconfirmed_keys.insert(key_name);
+            }
         }
         warnings
     }
@@ -93,15 +133,32 @@ impl<'a> Hazards<'a> {
 /// `PROVIDER:VERSION:NAME`, from `k8s:enc:PROVIDER:VERSION:NAME:CIPHERTEXT`.
 fn encryption_key(value: &[u8]) -> Option<String> {
     let parts: Vec<&[u8]> = value.strip_prefix(b"k8s:enc:")?.splitn(4, |byte| *byte == b':').collect();
-    (parts.len() == 4).then(|| String::from_utf8_lossy(&parts[..3].join(&b':')).into_owned())
+    let [provider, version, name, _ciphertext] = parts[..] else { return None };
+    Some(String::from_utf8_lossy(&[provider, version, name].join(&b':')).into_owned())
 }
 
+/// The cluster IPs and node ports that a Service has reserved. Empty if the value cannot be decoded.
 fn addresses(service: &[u8]) -> Vec<String> {
     let spec = &decode(service).unwrap_or_default()["spec"];
-    let ips = list(&spec["clusterIPs"]).iter().chain([&spec["clusterIP"]]).filter_map(|ip| ip.as_str());
-    let ports = list(&spec["ports"]).iter().map(|port| &port["nodePort"]).chain([&spec["healthCheckNodePort"]]);
-    let ips = ips.filter(|ip| !["", "None"].contains(ip)).map(|ip| format!("address {ip}"));
-    let ports =
-        ports.filter_map(|port| port.as_u64()).filter(|port| *port != 0).map(|port| format!("node port {port}"));
-    ips.chain(ports).collect()
+    let mut addresses = vec![];
+
+    // A headless Service has the address "None".
+    for ip in list(&spec["clusterIPs"]).iter().chain([&spec["clusterIP"]]) {
+        if let Some(ip) = ip.as_str()
+            && !["", "None"].contains(&ip)
+        {
+            addresses.push(format!("address {ip}"));
+        }
+    }
+
+    // Port 0 means that no node port is allocated.
+    let node_ports = list(&spec["ports"]).iter().map(|port| &port["nodePort"]);
+    for port in node_ports.chain([&spec["healthCheckNodePort"]]) {
+        if let Some(port) = port.as_u64()
+            && port != 0
+        {
+            addresses.push(format!("node port {port}"));
+        }
+    }
+    addresses
 }

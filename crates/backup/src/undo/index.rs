@@ -23,7 +23,7 @@ pub(super) type Span = std::ops::Range<usize>;
 /// A put or a delete.
 #[derive(Clone, Copy, Debug)]
 pub struct Record {
-    /// Its place in the index.
+    /// The record's place in the index, in log order.
     pub(super) number: u64,
     pub(super) key_id: usize,
     /// The number of the key's previous record.
@@ -36,7 +36,7 @@ pub struct Record {
     /// For a delete, the lease whose end caused it. 0: none.
     pub lease: LeaseId,
     pub(super) offset: u64,
-    /// Of the value, in bytes.
+    /// The value's length in bytes.
     pub length: usize,
     /// Where its writer is among the values: a length of 8 bytes, then the encoding.
     writer_offset: u64,
@@ -45,6 +45,15 @@ pub struct Record {
 impl Record {
     pub fn is_put(&self) -> bool {
         self.version > 0
+    }
+
+    /// Whether this is a put to a key that already existed.
+    pub(super) fn is_update(&self) -> bool {
+        self.version > 1
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease.0 != 0
     }
 
     fn encode(&self) -> [[u8; 8]; 10] {
@@ -99,7 +108,7 @@ pub(super) struct Live {
 pub struct Index {
     /// The source's URL.
     pub name: String,
-    /// No change within it is missing. Some older ones come from the snapshot that begins it.
+    /// No change within this range is missing. Some older changes come from the snapshot that begins it.
     pub range: Range,
     /// The ranges before a gap, which are not indexed.
     pub omitted: Vec<Range>,
@@ -107,9 +116,9 @@ pub struct Index {
     pub(super) keys: Vec<Key>,
     /// The position in `keys` of each key ID.
     pub(super) ranks: Vec<usize>,
-    /// Those that exist at the end of the range.
+    /// The leases that exist at the end of the range.
     pub(super) leases: BTreeSet<LeaseId>,
-    /// The revisions before and after each plan.
+    /// The revisions before and after each earlier undelete or revert, which is one entry that spans several revisions.
     plans: Vec<(Revision, Revision)>,
     pub(super) values: File,
     records: File,
@@ -130,22 +139,30 @@ impl Index {
             async |batch: Batch| -> Result<()> { builder.add_batch(&mut causes, batch, wants).map_err(in_temporary) };
         let mut stretches =
             scan(&timeline.progress, async |output| timeline.replay_since(since, &output).await, consume).await?;
+
+        // A stretch is an unbroken part of the log. Only the newest is indexed, and it must reach the end of the log.
         let range = match stretches.pop() {
             Some((_, last)) if last.gap.is_none() => last.range,
-            other => return Err(timeline.unavailable(Point::Latest, other.and_then(|(_, last)| last.gap)).await),
+            broken => {
+                let gap = broken.and_then(|(_, last)| last.gap);
+                return Err(timeline.unavailable(Point::Latest, gap).await);
+            }
         };
         let omitted: Vec<Range> = stretches.iter().map(|(_, stretch)| stretch.range).collect();
         builder.finish(timeline.name(), range, omitted).map_err(in_temporary)
     }
 
-    /// The last key change at or before `point`, or else the start of the range. A point inside a plan rounds down.
+    /// The last key change at or before `point`, or else the start of the indexed range. Fails for a revision outside
+    /// the range, or a time before it.
     pub fn moment(&self, point: Point) -> Result<Moment> {
         let Range { first, last } = self.range;
         let (until, latest_time) = match point {
             Point::Latest => return Ok(last),
             Point::Revision(revision) if (first.revision..=last.revision).contains(&revision) => {
-                let cut = self.plans.iter().find(|(before, after)| (*before..*after).contains(&revision));
-                (cut.map_or(revision, |(before, _)| *before), UnixMillis(i64::MAX))
+                // An undelete or revert commits several revisions atomically, so a revision inside its plan rounds
+                // down.
+                let enclosing_plan = self.plans.iter().find(|(before, after)| (*before..*after).contains(&revision));
+                (enclosing_plan.map_or(revision, |(before, _)| *before), UnixMillis(i64::MAX))
             }
             Point::Time(time) if time >= first.time => (last.revision, time),
             _ => {
@@ -154,14 +171,19 @@ impl Index {
                 return Err(Error::Unavailable { name, point, ranges, damage: vec![] });
             }
         };
+
         let mut moment = first;
-        let mut is_past = false;
+        let mut has_passed_point = false;
         self.each_until(until, |_, record| {
-            if record.revision > first.revision {
-                is_past |= record.time > latest_time;
-                if !is_past {
-                    moment = Moment { revision: record.revision, time: record.time };
-                }
+            let is_from_initial_snapshot = record.revision <= first.revision;
+            if is_from_initial_snapshot {
+                return;
+            }
+
+            // A wrong clock can put the times out of order. The first record that is too late ends the search.
+            has_passed_point |= record.time > latest_time;
+            if !has_passed_point {
+                moment = Moment { revision: record.revision, time: record.time };
             }
         })?;
         Ok(moment)
@@ -169,28 +191,34 @@ impl Index {
 
     /// At most `count` of the key's changes up to a revision, newest first.
     pub fn versions(&self, key: &[u8], until: Revision, count: usize) -> io::Result<Vec<Record>> {
-        let mut next = self.keys[self.span(&Scope::Key(key.to_vec()))].first().map(|key| key.newest);
-        let mut found = vec![];
-        while let Some(number) = next.filter(|_| found.len() < count) {
+        let span = self.span(&Scope::Key(key.to_vec()));
+        let mut next = self.keys[span].first().map(|key| key.newest);
+
+        let mut versions = vec![];
+        while let Some(number) = next
+            && versions.len() < count
+        {
             let record = self.record(number)?;
             next = record.previous;
             if record.revision <= until {
-                found.push(record);
+                versions.push(record);
             }
         }
-        Ok(found)
+        Ok(versions)
     }
 
-    /// Empty for a delete.
+    /// The value that a put wrote. Empty for a delete.
     pub fn value(&self, record: &Record) -> io::Result<Vec<u8>> {
         let mut value = vec![0; record.length];
-        self.values.read_exact_at(&mut value, record.offset).map(|()| value)
+        self.values.read_exact_at(&mut value, record.offset)?;
+        Ok(value)
     }
 
     /// Who made the change.
     pub fn writer(&self, record: &Record) -> io::Result<Writer> {
         let mut length = [0_u8; 8];
         self.values.read_exact_at(&mut length, record.writer_offset)?;
+
         let mut value = vec![0_u8; u64::from_le_bytes(length) as usize];
         self.values.read_exact_at(&mut value, record.writer_offset + 8)?;
         Ok(Writer::decode(&value))
@@ -204,11 +232,16 @@ impl Index {
 
     /// The put that this change replaced or deleted, if the history has it.
     pub(super) fn previous_put(&self, record: &Record) -> io::Result<Option<Record>> {
-        let previous = record.previous.map(|number| self.record(number)).transpose()?;
-        Ok(previous.filter(|put| put.is_put() && (!record.is_put() || put.create_revision == record.create_revision)))
+        let Some(number) = record.previous else { return Ok(None) };
+        let previous = self.record(number)?;
+
+        // A put with another create revision created the key again, and replaced nothing. A delete has no create
+        // revision.
+        let recreates_key = record.is_put() && record.create_revision != previous.create_revision;
+        Ok((previous.is_put() && !recreates_key).then_some(previous))
     }
 
-    /// At the end of the range.
+    /// Whether the key exists at the end of the indexed range.
     pub(super) fn exists(&self, key: &[u8]) -> io::Result<bool> {
         Ok(self.versions(key, self.range.last.revision, 1)?.first().is_some_and(Record::is_put))
     }
@@ -217,7 +250,8 @@ impl Index {
         &self.keys[self.ranks[record.key_id]].name
     }
 
-    /// The time of the first record at or after a revision.
+    /// The time of the first record at or after a revision, or else of the end of the range. Records are sorted by
+    /// revision.
     pub(super) fn time_of(&self, revision: Revision) -> io::Result<UnixMillis> {
         let mut low = 0;
         let mut high = self.count;
@@ -234,6 +268,7 @@ impl Index {
         Ok(time)
     }
 
+    /// Where the scope's keys are among the sorted `keys`.
     pub(super) fn span(&self, scope: &Scope) -> Span {
         let start = self.keys.partition_point(|key| &key.name[..] < scope.bytes());
         let count = self.keys[start..].partition_point(|key| scope.contains(&key.name));
@@ -248,6 +283,7 @@ impl Index {
             let count = (self.count - number).min(RECORDS_PER_READ as u64) as usize;
             let block = &mut buffer[..count * RECORD_BYTES];
             self.records.read_exact_at(block, number * RECORD_BYTES as u64)?;
+
             for bytes in block.as_chunks::<RECORD_BYTES>().0 {
                 let record = Record::decode(number, bytes);
                 if record.revision > until {
@@ -267,7 +303,8 @@ impl Index {
         Ok(move |key: &Key| key.newest >= first_later)
     }
 
-    /// One item for each key of the span. `None`: it does not exist at that revision.
+    /// For each key of the span, the put that gives the key its value at `revision`, or `None` if the key is absent
+    /// then.
     pub(super) fn live_at(&self, span: &Span, revision: Revision) -> io::Result<Vec<Option<Live>>> {
         let mut live: Vec<Option<Live>> = vec![None; span.end - span.start];
         self.each_until(revision, |number, record| {
@@ -321,15 +358,19 @@ impl Builder {
         })
     }
 
+    /// Indexes a batch's changes to the wanted keys, and tracks all leases and plans.
     fn add_batch(&mut self, causes: &mut Causes, batch: Batch, wants: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
-        // A key that was deleted during a gap would otherwise seem to exist after it.
+        // The scan begins again after a gap in the log. A key that was deleted in the gap must not seem to exist.
         if matches!(batch, Batch::Begin(_)) {
             *self = Self::new()?;
         }
+
+        // A plan is an earlier undelete or revert: one log entry that spans several revisions.
         if let Batch::Entries(_, entries) = &batch {
             let plans = entries.iter().filter(|entry| entry.is_plan());
             self.plans.extend(plans.map(|entry| (entry.revision_before(), entry.revision)));
         }
+
         let rows = causes.rows_of(batch);
         for row in &rows {
             if let Mutation::LeaseGrant { id, .. } = &row.mutation {
@@ -338,16 +379,19 @@ impl Builder {
                 self.leases.remove(id);
             }
         }
+
         causes.each_change(&rows, |key, row, cause| if wants(key) { self.add_change(key, row, cause) } else { Ok(()) })
     }
 
-    /// Returns its offset among the values.
+    /// Stores who made a change, and returns the offset among the values. Consecutive changes by one writer share a
+    /// copy.
     fn add_writer(&mut self, writer: &Writer) -> io::Result<u64> {
         if let Some((last, offset)) = &self.writer
             && last == writer
         {
             return Ok(*offset);
         }
+
         let value = writer.encode();
         let offset = self.value_bytes;
         self.values.write_all(&(value.len() as u64).to_le_bytes())?;
@@ -357,9 +401,12 @@ impl Builder {
         Ok(offset)
     }
 
+    /// Appends the record of a put or a delete, linked to the key's previous record. A new key gets the next key ID.
     fn add_change(&mut self, key: &[u8], row: &Row, cause: Cause<'_>) -> io::Result<()> {
         let writer_offset = self.add_writer(cause.writer)?;
         let old: Option<Head> = self.heads.get(key).copied();
+
+        // These are the fields of a delete. A put overrides some of them.
         let mut record = Record {
             number: self.count,
             key_id: old.map_or(self.heads.len(), |old| old.key_id),
@@ -381,6 +428,7 @@ impl Builder {
             self.values.write_all(value)?;
             self.value_bytes += value.len() as u64;
         }
+
         self.records.write_all(record.encode().as_flattened())?;
         self.heads.insert(key.into(), Head { key_id: record.key_id, number: self.count, lease: record.lease });
         self.count += 1;
@@ -390,12 +438,14 @@ impl Builder {
     fn finish(self, name: String, range: Range, omitted: Vec<Range>) -> io::Result<Index> {
         let values = self.values.into_inner().map_err(|error| error.into_error())?;
         let records = self.records.into_inner().map_err(|error| error.into_error())?;
+
         let mut ranks = vec![0_usize; self.heads.len()];
         let mut keys: Vec<Key> = Vec::with_capacity(self.heads.len());
         for (key, head) in self.heads {
             ranks[head.key_id] = keys.len();
             keys.push(Key { name: key, newest: head.number });
         }
+
         Ok(Index {
             name,
             range,

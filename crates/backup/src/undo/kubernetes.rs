@@ -36,23 +36,28 @@ pub fn decode(value: &[u8]) -> Option<Value> {
 /// An object as `kubectl apply` accepts it: without its status, its owners and what the API server assigns.
 pub fn manifest(value: &[u8]) -> Option<Value> {
     let mut object = protobuf::decode(value, Binary::Base64).or_else(|| decode(value)).filter(is_object)?;
-    let mut remove = |parent: &str, names: &[&str]| {
-        if let Some(fields) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
-            fields.retain(|name, _| !names.contains(&name.as_str()));
-        }
-    };
-    remove("", &["status"]);
-    remove("/metadata", &ASSIGNED_METADATA);
-    // A Job's generated selector must have the UID of the new Job.
-    if decode(value).is_some_and(|job| job["apiVersion"] == "batch/v1" && job["spec"]["manualSelector"] != true) {
-        remove("/spec", &["selector"]);
+    remove_fields(&mut object, "", &["status"]);
+    remove_fields(&mut object, "/metadata", &ASSIGNED_METADATA);
+
+    // A Job's generated selector and labels hold the old Job's UID, so the API server must generate them again.
+    let has_generated_selector = object["apiVersion"] == "batch/v1" && object["spec"]["manualSelector"] != true;
+    if has_generated_selector {
+        remove_fields(&mut object, "/spec", &["selector"]);
         for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
-            remove(labels, &["controller-uid", "batch.kubernetes.io/controller-uid"]);
+            remove_fields(&mut object, labels, &["controller-uid", "batch.kubernetes.io/controller-uid"]);
         }
     }
     Some(object)
 }
 
+/// Removes the named fields of the object at the JSON pointer `parent`, if there is such an object.
+fn remove_fields(document: &mut Value, parent: &str, names: &[&str]) {
+    if let Some(Value::Object(fields)) = document.pointer_mut(parent) {
+        fields.retain(|name, _| !names.contains(&name.as_str()));
+    }
+}
+
+/// Whether the document has the fields that every Kubernetes object has.
 pub(super) fn is_object(document: &Value) -> bool {
     document["kind"].is_string() && document["apiVersion"].is_string() && document["metadata"].is_object()
 }
@@ -62,7 +67,7 @@ pub fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(b"k8s:enc:")
 }
 
-/// The key decides for a value that does not decode.
+/// Whether the value is a Kubernetes Secret. The key decides for a value that does not decode.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     Object::of(value).map_or_else(|| key.starts_with(b"/registry/secrets/"), |object| object.kind == "Secret")
 }
@@ -83,7 +88,7 @@ pub struct Object {
     pub uid: String,
     pub owners: Vec<Owner>,
     pub has_controller: bool,
-    /// It has a `deletionTimestamp`.
+    /// The object has a `deletionTimestamp`.
     pub is_being_deleted: bool,
 }
 
@@ -95,6 +100,7 @@ impl Object {
         let kind = document["kind"].as_str()?;
         let metadata = &document["metadata"];
         let references = list(&metadata["ownerReferences"]);
+
         let owner =
             |owner: &Value| Owner { kind: text(&owner["kind"]), name: text(&owner["name"]), uid: text(&owner["uid"]) };
         Some(Self {
@@ -142,16 +148,20 @@ impl Layout {
         format!("{}{resource}/{rest}", self.root).into_bytes()
     }
 
-    /// The keys of the namespace and the definition whose deletion deletes this object.
+    /// The keys of the namespace and the CRD whose deletion deletes this object. An object may have neither.
     pub(super) fn containers(&self, path: KeyPath<'_>) -> impl Iterator<Item = Vec<u8>> + use<> {
-        // The API server's own groups need no definition.
-        let is_custom = |group: &str| !["services", "apiextensions.k8s.io", "apiregistration.k8s.io"].contains(&group);
-        let custom = path.resource.split_once('/').filter(|(group, _)| is_custom(group));
-        let definition = custom.map(|(group, plural)| self.key(CRDS, &format!("{plural}.{group}")));
-        path.namespace.map(|name| self.key(NAMESPACES, name)).into_iter().chain(definition)
+        let namespace = path.namespace.map(|name| self.key(NAMESPACES, name));
+
+        // A custom resource is stored as `GROUP/PLURAL`. A few built-in resources have that form too, but no CRD.
+        let is_built_in = |group: &str| ["services", "apiextensions.k8s.io", "apiregistration.k8s.io"].contains(&group);
+        let definition = match path.resource.split_once('/') {
+            Some((group, plural)) if !is_built_in(group) => Some(self.key(CRDS, &format!("{plural}.{group}"))),
+            _ => None,
+        };
+        namespace.into_iter().chain(definition)
     }
 
-    /// Whether it is the key of a namespace or a definition.
+    /// Whether the key is that of a namespace or a CRD, whose deletion deletes other objects.
     pub(super) fn is_container(&self, key: &[u8]) -> bool {
         [NAMESPACES, CRDS].contains(&self.resource(key))
     }
@@ -164,16 +174,25 @@ impl Layout {
     /// The namespace that a key or prefix lies in, or that it is the key of.
     pub fn namespace<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
         let path = self.path(key)?;
-        path.namespace.or((path.resource == NAMESPACES && !path.name.is_empty()).then_some(path.name))
+        // The prefix of all namespaces' keys has an empty name.
+        let is_key_of_namespace = path.resource == NAMESPACES && !path.name.is_empty();
+        path.namespace.or(is_key_of_namespace.then_some(path.name))
     }
 
+    /// Splits a key of the form `PREFIX/RESOURCE[/NAMESPACE]/NAME`. `None` for any other key.
     pub(super) fn path<'a>(&self, key: &'a [u8]) -> Option<KeyPath<'a>> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(self.root.as_str())?;
         let (first, rest) = path.split_once('/')?;
-        // Only the name of an API group has a dot.
-        let rest = if first == "services" || first.contains('.') { rest.split_once('/')?.1 } else { rest };
-        let (namespace, name) = rest.split_once('/').map_or((None, rest), |(namespace, name)| (Some(namespace), name));
-        Some(KeyPath { resource: &path[..path.len() - rest.len() - 1], namespace, name })
+
+        // Examples are `services/specs` and `example.com/dbs`. Only the name of an API group has a dot.
+        let resource_has_two_segments = first == "services" || first.contains('.');
+        let rest = if resource_has_two_segments { rest.split_once('/')?.1 } else { rest };
+        let resource = &path[..path.len() - rest.len() - 1];
+
+        Some(match rest.split_once('/') {
+            Some((namespace, name)) => KeyPath { resource, namespace: Some(namespace), name },
+            None => KeyPath { resource, namespace: None, name: rest },
+        })
     }
 }
 

@@ -3,23 +3,32 @@
 use super::kubernetes::{decode, list};
 use serde_json::Value;
 
-/// The only manager whose entry in `managedFields` is new, has a new time or has gained a field. An entry also loses fields
-/// when someone else removes them, so that proves nothing. Without `before`, the write must have created the object.
+/// The field manager that changed a Kubernetes object from `before` to `after`. `None` unless `managedFields` points to
+/// exactly one. Without `before`, the write must have created the object.
 pub fn manager(before: Option<&[u8]>, after: &[u8]) -> Option<String> {
     let before = before.and_then(decode).unwrap_or_default();
     let after = decode(after)?;
-    let earlier = list(&before["metadata"]["managedFields"]);
-    let has_written = |new: &&Value| {
-        let is_same = |old: &&Value| ["manager", "operation", "subresource"].iter().all(|name| old[name] == new[name]);
-        let has_changed = |old: &Value| old["time"] != new["time"] || has_gained(&old["fieldsV1"], &new["fieldsV1"]);
-        earlier.iter().find(is_same).is_none_or(has_changed)
-    };
-    let entries = list(&after["metadata"]["managedFields"]).iter();
-    let mut names = entries.filter(has_written).filter_map(|entry| entry["manager"].as_str());
+    let old_entries = list(&before["metadata"]["managedFields"]);
+    let new_entries = list(&after["metadata"]["managedFields"]);
+
+    let written = new_entries.iter().filter(|entry| shows_write(entry, old_entries));
+    let mut names = written.filter_map(|entry| entry["manager"].as_str());
     let first = names.next()?;
-    names.all(|name| name == first).then(|| first.to_owned())
+    let is_unambiguous = names.all(|name| name == first);
+    is_unambiguous.then(|| first.to_owned())
 }
 
+/// Whether an entry of `managedFields` is new, has a new time or has gained a field. An entry also loses fields when
+/// another manager removes them, so a lost field proves nothing.
+fn shows_write(entry: &Value, old_entries: &[Value]) -> bool {
+    let identity = ["manager", "operation", "subresource"];
+    let is_same_entry = |old: &&Value| identity.iter().all(|field| old[field] == entry[field]);
+    let Some(old) = old_entries.iter().find(is_same_entry) else { return true };
+
+    old["time"] != entry["time"] || has_gained(&old["fieldsV1"], &entry["fieldsV1"])
+}
+
+/// Whether `new` has a field, at any depth, that `old` lacks.
 fn has_gained(old: &Value, new: &Value) -> bool {
     let mut fields = new.as_object().into_iter().flatten();
     fields.any(|(name, new)| old.get(name).is_none_or(|old| has_gained(old, new)))

@@ -3,6 +3,13 @@
 //!
 //! Nothing here calls the cluster. The caller reads its keys into a [`Planner`], checks that the source holds that
 //! cluster's past, and sends the [`Step`]s of the [`Plan`] as its [`commits`].
+//!
+//! - A *container* is a Kubernetes namespace or a *definition* (CustomResourceDefinition). Deleting a container deletes
+//!   its objects.
+//! - A *mark* is the put that sets an object's `deletionTimestamp`. The object is then *terminating*, until its key is
+//!   deleted or a later put *revives* it by removing the timestamp.
+//! - A *loss* is the deletion of one key, finished or not. It is *routine* if such keys come and go in normal operation.
+//! - A [`Deletion`] is all the losses that one action of a client caused.
 
 mod aftermath;
 mod cbor;

@@ -41,6 +41,8 @@ const STORED_AS: [(&str, &str); 6] = [
     ("services", SERVICES),
 ];
 
+/// The plural of a built-in kind in lower case, such as `networkpolicies` or `ingresses`. `endpoints` is already
+/// plural.
 fn plural(kind: &str) -> String {
     match kind.strip_suffix('y') {
         Some(stem) => format!("{stem}ies"),
@@ -50,49 +52,81 @@ fn plural(kind: &str) -> String {
     }
 }
 
-/// The resource in an object's key, and its name. A custom resource is `PLURAL.GROUP/NAME`.
+/// Parses kubectl's `KIND[.GROUP]/NAME` into the resource as keys spell it, and the name. A custom resource must be
+/// written `PLURAL.GROUP/NAME`.
 fn parse(word: &[u8]) -> Option<(String, &str)> {
     let (kind, name) = std::str::from_utf8(word).ok()?.split_once('/')?;
     if name.is_empty() || name.contains('/') {
         return None;
     }
+
+    // A built-in group has no dot, like `apps`, or ends with `.k8s.io`. Other groups may reuse a built-in kind's name.
     let kind = kind.to_ascii_lowercase();
     let (kind, group) = kind.split_once('.').unwrap_or((&kind, ""));
-    if group.contains('.') && !group.ends_with(".k8s.io") {
+    let is_custom_group = group.contains('.') && !group.ends_with(".k8s.io");
+    if is_custom_group {
         return Some((format!("{group}/{kind}"), name));
     }
+
     let kind = SHORT_NAMES.iter().find(|(short, _)| *short == kind).map_or(kind, |(_, long)| long);
-    let known = schema::kinds().chain([CRD_KIND]).map(str::to_ascii_lowercase);
-    let resource = match known.map(|known| (plural(&known), known)).find(|names| names.0 == kind || names.1 == kind) {
-        Some((plural, _)) => STORED_AS.iter().find(|own| own.0 == plural).map_or(plural, |own| own.1.to_owned()),
+    let resource = match built_in_resource(kind) {
+        Some(resource) => resource,
         None if group.is_empty() => return None,
+        // Some custom resources, such as the Gateway API's, also have a group below `k8s.io`.
         None => format!("{group}/{kind}"),
     };
     Some((resource, name))
 }
 
+/// How keys spell the resource of a built-in kind, which is given in lower case, as singular or plural.
+fn built_in_resource(kind: &str) -> Option<String> {
+    let mut known_kinds = schema::kinds().chain([CRD_KIND]).map(str::to_ascii_lowercase);
+    let singular = known_kinds.find(|known| known == kind || plural(known) == kind)?;
+
+    let resource = plural(&singular);
+    let exception = STORED_AS.into_iter().find(|(name, _)| *name == resource);
+    Some(exception.map_or(resource, |(_, stored_as)| stored_as.to_owned()))
+}
+
 impl Layout {
     /// The key of `KIND/NAME` in a namespace. `None` for a word of another form, and for a namespace or a definition.
     pub fn key_in(&self, namespace: &str, word: &[u8]) -> Option<Vec<u8>> {
-        let (resource, name) = parse(word).filter(|(resource, _)| ![NAMESPACES, CRDS].contains(&resource.as_str()))?;
+        let (resource, name) = parse(word)?;
+        if [NAMESPACES, CRDS].contains(&resource.as_str()) {
+            return None;
+        }
         Some(self.key(&resource, &format!("{namespace}/{name}")))
     }
 
-    /// The key of `KIND/NAME` outside the namespaces or in `default`. `None` if the history has neither, or has a key that is
-    /// spelled like the word.
+    /// The key of `KIND/NAME` as a cluster-scoped object, or else in the namespace `default`. `None` if the history has
+    /// neither, or if `word` is itself a key of the history, and so is meant literally.
     pub async fn find_key(&self, timeline: &Timeline, word: &[u8]) -> Result<Option<Vec<u8>>> {
         let Some((resource, name)) = parse(word) else { return Ok(None) };
-        let keys = [word.to_vec(), self.key(&resource, name), self.key(&resource, &format!("default/{name}"))];
-        let mut first = keys.len();
+        let cluster_scoped = self.key(&resource, name);
+        let in_default = self.key(&resource, &format!("default/{name}"));
+
+        let mut has_literal = false;
+        let mut has_cluster_scoped = false;
+        let mut has_in_default = false;
         let visit = |key: &[u8], _: &Row, _: Cause<'_>| -> io::Result<()> {
-            first = keys[..first].iter().position(|own| own == key).unwrap_or(first);
+            has_literal |= key == word;
+            has_cluster_scoped |= key == cluster_scoped;
+            has_in_default |= key == in_default;
             Ok(())
         };
         match scan_changes(timeline, None, visit).await {
-            // The command's own point may lie before the damage.
-            Ok(_) | Err(crate::Error::Unavailable { .. }) => Ok(keys.get(first).filter(|_| first > 0).cloned()),
-            Err(error) => Err(error),
+            // Damage can end the scan early. That is no error here, as the command's point may lie before the damage.
+            Ok(_) | Err(crate::Error::Unavailable { .. }) => {}
+            Err(error) => return Err(error),
         }
+
+        if has_literal {
+            return Ok(None);
+        }
+        if has_cluster_scoped {
+            return Ok(Some(cluster_scoped));
+        }
+        Ok(has_in_default.then_some(in_default))
     }
 }
 

@@ -15,41 +15,66 @@ pub fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
 
 /// `value` with the owners of `original`, which must have the same encoding.
 pub fn with_owners_of(value: &[u8], original: &[u8]) -> Option<Vec<u8>> {
-    if without_owners(original)? == value { Some(original.to_vec()) } else { replace_owners(value, Some(original)) }
+    // Encoding the object again might not yield the original's exact bytes.
+    let is_otherwise_unchanged = without_owners(original)? == value;
+    if is_otherwise_unchanged { Some(original.to_vec()) } else { replace_owners(value, Some(original)) }
 }
 
+/// Gives `value` the owner references of `original`, or none. Kubernetes' protobuf values start with `MAGIC`.
 fn replace_owners(value: &[u8], original: Option<&[u8]>) -> Option<Vec<u8>> {
-    let Some(envelope) = value.strip_prefix(MAGIC) else {
-        let mut object: Value = serde_json::from_slice(value).ok()?;
-        let metadata = object.get_mut("metadata")?.as_object_mut()?;
-        metadata.shift_remove("ownerReferences");
-        if let Some(original) = original {
-            let owners = serde_json::from_slice::<Value>(original).ok()?.pointer("/metadata/ownerReferences")?.clone();
-            metadata.insert("ownerReferences".to_owned(), owners);
-        }
-        return serde_json::to_vec(&object).ok();
-    };
+    match value.strip_prefix(MAGIC) {
+        Some(envelope) => replace_protobuf_owners(envelope, original),
+        None => replace_json_owners(value, original),
+    }
+}
+
+/// Gives a JSON object the owner references of `original`, or none.
+fn replace_json_owners(value: &[u8], original: Option<&[u8]>) -> Option<Vec<u8>> {
+    let mut object: Value = serde_json::from_slice(value).ok()?;
+    let metadata = object.get_mut("metadata")?.as_object_mut()?;
+    metadata.shift_remove("ownerReferences");
+
+    if let Some(original) = original {
+        let original: Value = serde_json::from_slice(original).ok()?;
+        let owners = original.pointer("/metadata/ownerReferences")?;
+        metadata.insert("ownerReferences".to_owned(), owners.clone());
+    }
+    serde_json::to_vec(&object).ok()
+}
+
+/// Gives a protobuf object the owner references of `original`, or none. `envelope` is the value after its `MAGIC`.
+fn replace_protobuf_owners(envelope: &[u8], original: Option<&[u8]>) -> Option<Vec<u8>> {
     let body = child(envelope, BODY)?;
     let mut fields = wire::encoded_fields(child(body, METADATA)?)?;
-    fields.retain(|field| field.0 != OWNER_REFERENCES);
+    fields.retain(|(number, _)| *number != OWNER_REFERENCES);
+
     if let Some(original) = original {
-        let theirs = wire::encoded_fields(child(child(original.strip_prefix(MAGIC)?, BODY)?, METADATA)?)?;
-        fields.extend(theirs.into_iter().filter(|field| field.0 == OWNER_REFERENCES));
-        // The API server compares bytes to detect an update that changes nothing.
-        fields.sort_by_key(|field| field.0);
+        let original_body = child(original.strip_prefix(MAGIC)?, BODY)?;
+        let original_fields = wire::encoded_fields(child(original_body, METADATA)?)?;
+        fields.extend(original_fields.into_iter().filter(|(number, _)| *number == OWNER_REFERENCES));
+        // The order matters, because the API server compares bytes to detect an update that changes nothing.
+        fields.sort_by_key(|(number, _)| *number);
     }
-    let metadata: Vec<u8> = fields.iter().flat_map(|field| field.1).copied().collect();
-    Some([MAGIC, &with_child(envelope, BODY, &with_child(body, METADATA, &metadata)?)?].concat())
+
+    let metadata: Vec<u8> = fields.into_iter().flat_map(|(_, encoded)| encoded).copied().collect();
+    let body = with_child(body, METADATA, &metadata)?;
+    let envelope = with_child(envelope, BODY, &body)?;
+    Some([MAGIC, &envelope].concat())
 }
 
 fn child(message: &[u8], number: u32) -> Option<&[u8]> {
     wire::bytes_of(&wire::fields(message)?, number.into())
 }
 
+/// A protobuf message with the content of field `number` replaced by `child`. The other fields keep their bytes.
 fn with_child(message: &[u8], number: u32, child: &[u8]) -> Option<Vec<u8>> {
-    let fields = wire::encoded_fields(message)?;
-    let new = wire::encode(number, child);
-    Some(fields.iter().flat_map(|field| if field.0 == u64::from(number) { &new } else { field.1 }).copied().collect())
+    let replacement = wire::encode(number, child);
+    let mut rewritten = vec![];
+    for (field_number, encoded) in wire::encoded_fields(message)? {
+        let is_replaced = field_number == u64::from(number);
+        rewritten.extend_from_slice(if is_replaced { &replacement } else { encoded });
+    }
+    Some(rewritten)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The writes of a revert or an undelete.
 
-use super::selection::{Scope, Selection};
+use super::selection::Selection;
 use crate::{Moment, Result, Timeline, Values, Version};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -29,15 +29,21 @@ pub struct Plan {
 /// Why a key is not written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Skip {
-    /// Put back without its lease, it would never expire.
+    /// Put back without its lease, the key would never expire.
     LeaseEnded,
     /// The lease's holder does not know that it has the key again, which may be a lock that it released.
     Leased,
-    /// Another Service has this one's address or node port.
+    /// Another Service has this Service's address or node port.
     AddressTaken { address: String, holder: Box<[u8]> },
 }
 
 impl Plan {
+    /// The step that puts or deletes `key`, if there is one.
+    pub(super) fn step_for(&self, key: &[u8]) -> Option<&Step> {
+        let index = self.steps.binary_search_by(|step| step.key[..].cmp(key)).ok()?;
+        Some(&self.steps[index])
+    }
+
     /// Moves the steps for which there is a reason to `skipped`.
     pub(super) fn skip(&mut self, mut reason: impl FnMut(&Step) -> Option<Skip>) {
         for step in std::mem::take(&mut self.steps) {
@@ -48,12 +54,15 @@ impl Plan {
         }
     }
 
-    /// Skips the locks and election candidates that were released and are not named. Their keys end with their lease.
+    /// Skips the steps that would recreate a released lock or election candidacy, whose holder would not know that it
+    /// has the key again. The operator can override that by naming the exact key.
     pub fn skip_released_locks(&mut self, selection: &Selection) {
         self.skip(|step| {
-            let lease = step.wanted.map(|wanted| wanted.lease.0).filter(|lease| *lease != 0)?;
-            let is_lock = step.action() == Action::Create && step.key.ends_with(format!("/{lease:x}").as_bytes());
-            (is_lock && !selection.scopes.contains(&Scope::Key(step.key.to_vec()))).then_some(Skip::Leased)
+            let lease = step.wanted?.lease.0;
+            // etcd's clients name such a key `PREFIX/LEASE`, with the ID of its lease in hexadecimal.
+            let is_lock = lease != 0 && step.key.ends_with(format!("/{lease:x}").as_bytes());
+            let is_released_lock = is_lock && step.action() == Action::Create;
+            (is_released_lock && !selection.names(&step.key)).then_some(Skip::Leased)
         });
     }
 
@@ -92,6 +101,7 @@ impl Action {
 }
 
 impl Step {
+    /// A step without a wanted version deletes its key. A mod revision of 0 means that the cluster lacks the key.
     pub fn action(&self) -> Action {
         match (self.wanted, self.mod_revision) {
             (None, _) => Action::Delete,
@@ -116,7 +126,8 @@ impl Step {
         PlannedWrite { key, mod_revision: self.mod_revision.0, delete, value, lease }
     }
 
-    /// Writes the result of [`put`](Self::put), unless the key has changed since the plan was made.
+    /// Writes the result of [`put`](Self::put), or deletes the key for `None`, unless the key has changed since the
+    /// plan was made.
     pub fn transaction(&self, put: Option<PutRequest>) -> TxnRequest {
         let key = Bytes::copy_from_slice(&self.key);
         let unchanged = Compare {
@@ -126,6 +137,7 @@ impl Step {
             target_union: Some(TargetUnion::ModRevision(self.mod_revision.0)),
             ..Compare::default()
         };
+
         let request = match put {
             None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
             Some(put) => Request::RequestPut(put),

@@ -22,37 +22,53 @@ impl Planner {
         Self { at: earlier.at, missing: earlier.keys, steps: vec![], contradiction: None }
     }
 
-    /// Call it once for each of the cluster's keys within the earlier state's prefix, with its value. They may be read at
-    /// different revisions, since each step has its own guard.
+    /// Adds a step if a key of the cluster differs from the earlier state. Call this once for each of the cluster's
+    /// keys within that state's prefix. The keys may be read at different revisions, since each step has its own guard.
     pub fn compare(&mut self, current: &KeyValue) {
         let key = &current.key[..];
         let mod_revision = Revision(current.mod_revision);
         let wanted = self.missing.remove(key);
-        let with_same_value = wanted.filter(|wanted| wanted.has_value(&current.value));
-        if mod_revision <= self.at.revision && with_same_value.is_none_or(|same| same.mod_revision != mod_revision) {
+        let has_same_value = wanted.is_some_and(|wanted| wanted.has_value(&current.value));
+
+        // The earlier state must have every write that is this old, or else it is not from this cluster's history.
+        let is_unwritten_since = mod_revision <= self.at.revision;
+        let is_same_write = has_same_value && wanted.is_some_and(|wanted| wanted.mod_revision == mod_revision);
+        if is_unwritten_since && !is_same_write {
             self.contradiction.get_or_insert_with(|| key.into());
         }
-        if with_same_value.is_none_or(|same| same.lease.0 != current.lease) {
+
+        // If the earlier state lacks the key, `wanted` is `None` and the step deletes the key.
+        let has_same_lease = wanted.is_some_and(|wanted| wanted.lease.0 == current.lease);
+        if !has_same_value || !has_same_lease {
             self.steps.push(Step { key: key.into(), mod_revision, wanted });
         }
     }
 
     /// The leases that the steps would attach keys to.
     pub fn leases(&self) -> BTreeSet<LeaseId> {
-        let wanted = self.steps.iter().flat_map(|step| &step.wanted).chain(self.missing.values());
+        let updated = self.steps.iter().flat_map(|step| &step.wanted);
+        let wanted = updated.chain(self.missing.values());
         wanted.map(|version| version.lease).filter(|lease| lease.0 != 0).collect()
     }
 
-    /// `header` is that of the last response with keys. `ended` has the [`leases`](Self::leases) that the cluster lacks.
+    /// `header` is that of the last response with keys. `ended` has the [`leases`](Self::leases) that the cluster
+    /// lacks.
     pub fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> Plan {
         let Self { at, missing, mut steps, contradiction } = self;
-        let create = |(key, wanted)| Step { key, mod_revision: Revision(0), wanted: Some(wanted) };
-        steps.extend(missing.into_iter().map(create));
+        for (key, wanted) in missing {
+            steps.push(Step { key, mod_revision: Revision(0), wanted: Some(wanted) });
+        }
         steps.sort_by(|a, b| a.key.cmp(&b.key));
+
         let cluster_id = header.cluster_id;
         let cluster_revision = Revision(header.revision);
         let mut plan = Plan { at, steps, skipped: vec![], cluster_revision, cluster_id, contradiction };
-        plan.skip(|step| step.wanted.filter(|wanted| ended.contains(&wanted.lease)).map(|_| Skip::LeaseEnded));
+
+        // A key that came back without its lease would never expire.
+        plan.skip(|step| {
+            let has_ended_lease = step.wanted.is_some_and(|wanted| ended.contains(&wanted.lease));
+            has_ended_lease.then_some(Skip::LeaseEnded)
+        });
         plan
     }
 }

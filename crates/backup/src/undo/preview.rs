@@ -25,12 +25,12 @@ type Filter<'a> = &'a dyn Fn(&Key) -> bool;
 /// What a command would do to a cluster that has had no write since the index was read.
 pub struct Preview {
     pub plan: Plan,
-    /// For a revert, it has only the hazards.
+    /// A revert's review has only the hazards.
     pub review: Review,
 }
 
 impl Index {
-    /// The keys before a deletion, with the values that its own keys had when it reached them.
+    /// The state before a deletion. Each deleted key has the value that it had when the deletion reached it.
     pub fn state_before(&self, deletion: &Deletion, progress: &Progress) -> io::Result<State> {
         let mut state = self.state(&Scope::Prefix(vec![]), &|_| true, deletion.before, progress)?;
         for (key, record) in &deletion.versions {
@@ -39,7 +39,7 @@ impl Index {
         Ok(state)
     }
 
-    /// For a plan whose earlier state came from this index.
+    /// The values of a plan whose earlier state came from this index.
     pub fn values_of(&self, plan: &Plan) -> io::Result<Values> {
         let mut places: HashMap<Position, Option<(u64, usize)>> = HashMap::new();
         for wanted in plan.steps.iter().filter_map(|step| step.wanted) {
@@ -49,6 +49,7 @@ impl Index {
         Ok(Values::in_file(self.values.try_clone()?, places))
     }
 
+    /// Plans a revert of the scope to `at`. The end of the index stands in for the cluster.
     pub fn preview_revert(
         &self,
         scope: &Scope,
@@ -59,6 +60,7 @@ impl Index {
         let has_changed = self.changed_after(at.revision)?;
         let mut planner = Planner::new(self.state(scope, &has_changed, at, progress)?);
         self.each_current(scope, &has_changed, progress, |_, current| planner.compare(current))?;
+
         let mut plan = self.plan_of(planner);
         plan.skip_released_locks(&Selection { scopes: vec![scope.clone()], excluded: vec![] });
         self.with_hazards(Preview { plan, review: Review::default() }, layout, progress)
@@ -73,14 +75,21 @@ impl Index {
         Ok(preview)
     }
 
+    /// Plans an undelete from `at`. The end of the index stands in for the cluster.
     pub fn preview_undelete(&self, request: &Subject, at: Moment, progress: &Progress) -> io::Result<Preview> {
         let scope = Scope::Prefix(request.state_prefix());
         let has_changed = self.changed_after(at.revision)?;
-        // A namespace's unchanged keys show where the surviving owners are.
+        // Only a changed key can need a step. A selected namespace's unchanged keys show where the surviving owners
+        // are.
         let is_compared = |key: &Key| has_changed(key) || request.path_in_namespaces(&key.name).is_some();
         let mut earlier = self.state(&scope, &is_compared, at, progress)?;
+
         let (mut undeleter, read) = Undeleter::new(request, &mut earlier, None);
-        self.deletions(request)?.iter().for_each(|deletion| undeleter.expect_terminating(deletion));
+        for deletion in self.deletions(request)? {
+            undeleter.expect_terminating(&deletion);
+        }
+
+        // The planner must see only the keys that `earlier` was read for, or it would take the others for new keys.
         let mut planner = Planner::new(earlier);
         self.each_current(&scope, &|key| read.contains(&key.name), progress, |key, current| {
             undeleter.observe(current);
@@ -88,19 +97,22 @@ impl Index {
                 planner.compare(current);
             }
         })?;
+
         progress.begin("checking the plan");
         let mut plan = self.plan_of(planner);
         undeleter.narrow(&mut plan);
         let values = self.values_of(&plan)?;
         let mut review = undeleter.finish(&mut plan, &values)?;
+
         self.review_point(request, &plan, &values, &mut review)?;
-        if !review.uids.is_empty() {
+        let may_restore_owners = !review.uids.is_empty();
+        if may_restore_owners {
             self.review_dependents(request, &plan, &mut review)?;
         }
         self.with_hazards(Preview { plan, review }, &request.layout, progress)
     }
 
-    /// Its versions' positions are the numbers of their records.
+    /// The wanted keys at a moment. Each version's position is the number of its record.
     fn state(&self, scope: &Scope, wants: Filter<'_>, at: Moment, progress: &Progress) -> io::Result<State> {
         progress.begin("reading the earlier keys");
         let mut state = State { at, ..State::default() };
@@ -110,6 +122,7 @@ impl Index {
         Ok(state)
     }
 
+    /// Visits the scope's wanted keys at the end of the index, as a range request would return them.
     fn each_current(
         &self,
         scope: &Scope,
@@ -119,21 +132,19 @@ impl Index {
     ) -> io::Result<()> {
         progress.begin("comparing the latest keys");
         self.each_live(scope, wants, self.range.last.revision, progress, |record, key, value| {
-            visit(
-                key,
-                &KeyValue {
-                    key: Bytes::copy_from_slice(&key.name),
-                    create_revision: record.create_revision.0,
-                    mod_revision: record.revision.0,
-                    version: record.version,
-                    value,
-                    lease: record.lease.0,
-                },
-            );
+            let current = KeyValue {
+                key: Bytes::copy_from_slice(&key.name),
+                create_revision: record.create_revision.0,
+                mod_revision: record.revision.0,
+                version: record.version,
+                value,
+                lease: record.lease.0,
+            };
+            visit(key, &current);
         })
     }
 
-    /// `visit` gets a key's record, the key and its value.
+    /// Visits the scope's wanted keys that exist at `revision`, each with its last put and its value.
     fn each_live(
         &self,
         scope: &Scope,
@@ -145,7 +156,11 @@ impl Index {
         let span = self.span(scope);
         let live = self.live_at(&span, revision)?;
         for (key, put) in self.keys[span].iter().zip(live) {
-            let Some(put) = put.filter(|_| wants(key)) else { continue };
+            let Some(put) = put else { continue };
+            if !wants(key) {
+                continue;
+            }
+
             let record = self.record(put.number)?;
             progress.add(key.name.len() + record.length);
             visit(record, key, Bytes::from(self.value(&record)?));

@@ -26,64 +26,88 @@ pub(super) enum Binary {
     Base64,
 }
 
+/// Decodes a Kubernetes protobuf value as JSON. `None` for any other value.
 pub(super) fn decode(value: &[u8], binary: Binary) -> Option<Value> {
     let envelope = fields(value.strip_prefix(MAGIC)?)?;
     let types = fields(bytes_of(&envelope, 1)?)?;
     let body = bytes_of(&envelope, 2)?;
     let api_version = string(bytes_of(&types, 1)?);
     let kind = string(bytes_of(&types, 2)?);
+
+    // Every object has its metadata in field 1, so even an unknown kind gets the names of those fields.
     bytes_of(&fields(body)?, 1)?;
     let type_name = "meta/v1.ObjectMeta".to_owned();
     let only_metadata = [FieldSchema { number: 1, name: "metadata", shape: Shape::One, type_name }];
     let known = schema::of_kind(api_version.as_str()?, kind.as_str()?).unwrap_or(&only_metadata);
+
     // A Secret's data may parse as a message by chance, and must not become part of a field's name.
-    let decoder = Decoder { binary, guessed_depth: if kind == "Secret" { 1 } else { DEPTH_MAX } };
+    let guessed_depth = if kind == "Secret" { 1 } else { DEPTH_MAX };
+    let decoder = Decoder { binary, guessed_depth };
+    let Value::Object(content) = decoder.message(body, known, DEPTH_MAX)? else { return None };
+
     let mut object = Map::from_iter([("apiVersion".to_owned(), api_version), ("kind".to_owned(), kind)]);
-    object.extend(decoder.message(body, known, DEPTH_MAX)?.as_object_mut().map(std::mem::take)?);
+    object.extend(content);
     Some(Value::Object(object))
 }
 
 struct Decoder {
     binary: Binary,
+    /// How many levels of a field without a schema may be read as nested messages.
     guessed_depth: usize,
 }
 
 impl Decoder {
+    /// Decodes a message. A field that is not `known`, or does not match its schema, is listed under its number.
     fn message(&self, bytes: &[u8], known: &[FieldSchema], depth: usize) -> Option<Value> {
         let mut object = Map::new();
         let mut unknown = vec![];
         for (number, field) in fields(bytes)? {
-            let own = known.iter().find(|own| own.number == number);
-            if own.and_then(|own| self.add(&mut object, own, field, depth)).is_none() {
+            let schema = known.iter().find(|schema| schema.number == number);
+            let added = schema.and_then(|schema| self.add(&mut object, schema, field, depth));
+            if added.is_none() {
                 unknown.push((number, field));
             }
         }
         object.extend(numbered(&unknown, self.guessed_depth));
-        // Such a message only wraps a list.
+
+        // A message with an unnamed field only wraps a list, and its JSON is that list.
         Some(object.shift_remove("").unwrap_or(Value::Object(object)))
     }
 
-    /// `None` if the field does not have its type.
-    fn add(&self, object: &mut Map<String, Value>, own: &FieldSchema, field: Field<'_>, depth: usize) -> Option<()> {
-        if own.shape == Shape::Map {
+    /// Adds a field to `object` as Kubernetes' JSON would have it. `None` if the field does not match its schema.
+    fn add(&self, object: &mut Map<String, Value>, schema: &FieldSchema, field: Field<'_>, depth: usize) -> Option<()> {
+        // Protobuf repeats a map's field for each entry, as a message of the name (1) and the value (2).
+        if schema.shape == Shape::Map {
             let Field::Bytes(entry) = field else { return None };
             let entry = fields(entry)?;
             let name = std::str::from_utf8(bytes_of(&entry, 1)?).ok()?;
-            let value = self.value(&own.type_name, Field::Bytes(bytes_of(&entry, 2).unwrap_or_default()), depth)?;
-            object.entry(own.name).or_insert_with(|| Map::new().into()).as_object_mut()?.insert(name.into(), value);
+            let value = self.value(&schema.type_name, Field::Bytes(bytes_of(&entry, 2).unwrap_or_default()), depth)?;
+
+            let map = object.entry(schema.name).or_insert_with(|| Map::new().into());
+            map.as_object_mut()?.insert(name.into(), value);
             return Some(());
         }
+
+        let is_inlined = schema.name.is_empty();
         let is_zero = matches!(field, Field::Number(0) | Field::Bytes([]));
-        match (own.shape, self.value(&own.type_name, field, depth)?) {
-            (Shape::List, item) => object.entry(own.name).or_insert(Value::Array(vec![])).as_array_mut()?.push(item),
-            (_, Value::Object(inlined)) if own.name.is_empty() => object.extend(inlined),
+        match (schema.shape, self.value(&schema.type_name, field, depth)?) {
+            (Shape::List, item) => {
+                let list = object.entry(schema.name).or_insert(Value::Array(vec![]));
+                list.as_array_mut()?.push(item);
+            }
+            (_, Value::Object(children)) if is_inlined => object.extend(children),
+            // Go's `omitempty` leaves out a zero scalar, but not an empty struct.
             (Shape::UnlessZero, value) if is_zero && !value.is_object() => {}
             (_, Value::Null) => {}
-            (_, value) => drop(object.insert(own.name.to_owned(), value)),
+            (_, value) => {
+                object.insert(schema.name.to_owned(), value);
+            }
         }
         Some(())
     }
 
+    /// Decodes a field of the named type. `None` if the encoding does not fit the type, or messages nest deeper than
+    /// `depth`.
     fn value(&self, type_name: &str, field: Field<'_>, depth: usize) -> Option<Value> {
         let bytes = match (type_name, field) {
             ("int", Field::Number(number)) => return Some(Value::from(number as i64)),
@@ -91,20 +115,24 @@ impl Decoder {
             (_, Field::Number(_)) => return None,
             (_, Field::Bytes(bytes)) => bytes,
         };
+
         Some(match (type_name, self.binary) {
             ("string", _) | ("bytes", Binary::Text) => string(bytes),
             ("bytes", Binary::Base64) => BASE64_STANDARD.encode(bytes).into(),
+            // Kubernetes encodes an unset value of these types as an empty message.
             ("Time" | "MicroTime" | "RawExtension" | "FieldsV1", _) if bytes.is_empty() => Value::Null,
             ("Time" | "MicroTime", _) => {
                 let parts = fields(bytes)?;
                 let time = jiff::Timestamp::new(number_of(&parts, 1), number_of(&parts, 2) as i32).ok()?;
-                if type_name == "Time" { format!("{time:.0}") } else { format!("{time:.6}") }.into()
+                let fraction_digits = if type_name == "Time" { 0 } else { 6 };
+                format!("{time:.fraction_digits$}").into()
             }
             ("Duration", _) => format!("{}s", number_of(&fields(bytes)?, 1) as f64 / 1e9).into(),
             ("Quantity", _) => string(bytes_of(&fields(bytes)?, 1)?),
             ("IntOrString", _) => {
                 let parts = fields(bytes)?;
-                if number_of(&parts, 1) == 0 { number_of(&parts, 2).into() } else { string(bytes_of(&parts, 3)?) }
+                let is_int = number_of(&parts, 1) == 0;
+                if is_int { number_of(&parts, 2).into() } else { string(bytes_of(&parts, 3)?) }
             }
             ("RawExtension" | "FieldsV1", _) => {
                 let raw = bytes_of(&fields(bytes)?, 1)?;
@@ -115,35 +143,57 @@ impl Decoder {
     }
 }
 
-/// Map entries and most list items start with their name. As a label, it keeps them apart when others come and go.
+/// Decodes fields that have no schema, and names them by their numbers, such as `2` or `2[web]`. A name that repeats
+/// gets a counter.
 fn numbered(fields: &[(u64, Field<'_>)], depth: usize) -> Map<String, Value> {
     let mut object = Map::new();
-    let mut repeats = std::collections::HashMap::<String, usize>::new();
+    let mut uses = std::collections::HashMap::<String, usize>::new();
     for &(number, field) in fields {
         let value = guessed(field, depth);
-        let label =
-            value.as_object().filter(|message| message.len() > 1).and_then(|message| message.get("1")?.as_str());
-        let name = match label {
-            Some(label) if (1..=LABEL_BYTES_MAX).contains(&label.len()) => format!("{number}[{label}]"),
-            _ => number.to_string(),
+        let name = match label(&value) {
+            Some(label) => format!("{number}[{label}]"),
+            None => number.to_string(),
         };
-        let earlier = repeats.entry(name.clone()).or_default();
-        object.insert(if *earlier == 0 { name } else { format!("{name}[{earlier}]") }, value);
-        *earlier += 1;
+
+        let earlier_uses = uses.entry(name.clone()).or_default();
+        let unique_name = if *earlier_uses == 0 { name } else { format!("{name}[{earlier_uses}]") };
+        object.insert(unique_name, value);
+        *earlier_uses += 1;
     }
     object
 }
 
-/// The encoding does not tell a string from a message. Most messages start with field 1, whose tag is a line feed.
+/// Map entries and most list items have their name in field 1. That name identifies an item when others come and go.
+fn label(item: &Value) -> Option<&str> {
+    let message = item.as_object()?;
+    let name = message.get("1")?.as_str()?;
+
+    // A message's only field is its content, not its name.
+    let has_other_fields = message.len() > 1;
+    let has_length_of_name = (1..=LABEL_BYTES_MAX).contains(&name.len());
+    (has_other_fields && has_length_of_name).then_some(name)
+}
+
+/// Decodes a field without a schema, as at most `depth` levels of messages. The encoding does not tell a string from a
+/// message, so the content decides.
 fn guessed(field: Field<'_>, depth: usize) -> Value {
     let bytes = match field {
         Field::Number(number) => return Value::from(number as i64),
         Field::Bytes(bytes) => bytes,
     };
+
+    // Most messages start with field 1, whose tag is a line feed.
+    let starts_like_message = bytes.starts_with(b"\n");
     let is_legible = |text: &str| text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\r' | '\t'));
-    let is_text = !bytes.starts_with(b"\n") && std::str::from_utf8(bytes).is_ok_and(is_legible);
-    let message = if is_text || depth == 0 { None } else { fields(bytes) };
-    message.map_or_else(|| string(bytes), |message| Value::Object(numbered(&message, depth - 1)))
+    let is_text = !starts_like_message && std::str::from_utf8(bytes).is_ok_and(is_legible);
+    if is_text || depth == 0 {
+        return string(bytes);
+    }
+
+    match fields(bytes) {
+        Some(message) => Value::Object(numbered(&message, depth - 1)),
+        None => string(bytes),
+    }
 }
 
 #[cfg(test)]

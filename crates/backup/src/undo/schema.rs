@@ -39,6 +39,7 @@ struct Schema {
 }
 
 impl Schema {
+    /// Each line is a comment (`#`), a kind with the name of its message (`@`), or a message with its fields.
     fn parse(table: &'static str) -> Self {
         let mut schema = Self::default();
         for line in table.lines() {
@@ -47,7 +48,8 @@ impl Schema {
                 ["@", api_version, kind, message] => schema.kinds.push([api_version, kind, message]),
                 [message, ref words @ ..] => {
                     let package = message.split('.').next().unwrap_or_default();
-                    schema.messages.insert(message, words.iter().filter_map(|word| field(word, package)).collect());
+                    let fields = words.iter().filter_map(|word| field(word, package)).collect();
+                    schema.messages.insert(message, fields);
                 }
             }
         }
@@ -55,11 +57,15 @@ impl Schema {
     }
 }
 
+/// Parses a word such as `1:replicas=int`: the field's number, its name, the symbol of its shape, and its type.
 fn field(word: &'static str, package: &str) -> Option<FieldSchema> {
     let (number, rest) = word.split_once(':')?;
     let shapes = [('=', Shape::One), ('?', Shape::UnlessZero), ('*', Shape::List), ('%', Shape::Map)];
-    let ((name, to), shape) = shapes.into_iter().find_map(|(mark, shape)| Some((rest.split_once(mark)?, shape)))?;
-    let type_name = if to.starts_with('.') { format!("{package}{to}") } else { to.to_owned() };
+    let (symbol, shape) = shapes.into_iter().find(|(symbol, _)| rest.contains(*symbol))?;
+    let (name, type_name) = rest.split_once(symbol)?;
+
+    let is_in_same_package = type_name.starts_with('.');
+    let type_name = if is_in_same_package { format!("{package}{type_name}") } else { type_name.to_owned() };
     Some(FieldSchema { number: number.parse().ok()?, name, shape, type_name })
 }
 
@@ -68,11 +74,13 @@ pub(super) fn message(name: &str) -> Option<&'static [FieldSchema]> {
 }
 
 pub(super) fn of_kind(api_version: &str, kind: &str) -> Option<&'static [FieldSchema]> {
-    message(SCHEMA.kinds.iter().find(|known| known[0] == api_version && known[1] == kind)?[2])
+    let [_, _, message_name] =
+        SCHEMA.kinds.iter().find(|[version, name, _]| *version == api_version && *name == kind)?;
+    message(message_name)
 }
 
 pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
-    SCHEMA.kinds.iter().map(|known| known[1])
+    SCHEMA.kinds.iter().map(|[_, kind, _]| *kind)
 }
 
 #[cfg(test)]

@@ -20,27 +20,35 @@ impl Scope {
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::Prefix(prefix) => key.starts_with(prefix),
-            Self::Key(own) => key == own.as_slice(),
+            Self::Key(named) => key == named.as_slice(),
         }
     }
 
-    /// The most similar scope that has one of `keys`. `None` if there are no keys.
+    /// Suggests a correction for a mistyped scope: the most similar scope that has one of `keys`. `None` without keys.
     pub fn nearest<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
-        let wanted = &self.bytes()[..self.bytes().len().min(COMPARED_BYTES_MAX)];
+        let typed = self.bytes();
+        let typed = &typed[..typed.len().min(COMPARED_BYTES_MAX)];
+
         let mut best: Option<(usize, usize, &[u8])> = None;
-        let mut previous: Option<&[u8]> = None;
+        let mut previous_start: Option<&[u8]> = None;
         for key in keys {
-            // Long enough for a forgotten segment.
-            let start = &key[..key.len().min(wanted.len() + 16)];
-            if previous.replace(start) != Some(start) {
-                let (distance, length) = nearest_start(wanted, start);
-                if best.is_none_or(|(least, ..)| distance < least) {
-                    best = Some((distance, length, key));
-                }
+            // The extra bytes allow for a forgotten segment. Keys with the same start have the same distance.
+            let start = &key[..key.len().min(typed.len() + 16)];
+            if previous_start == Some(start) {
+                continue;
+            }
+            previous_start = Some(start);
+
+            let (distance, matched_length) = nearest_start(typed, start);
+            if best.is_none_or(|(least_distance, ..)| distance < least_distance) {
+                best = Some((distance, matched_length, key));
             }
         }
-        let (_, length, key) = best?;
-        let slash = (length.max(2) - 1..key.len()).find(|at| key[*at] == b'/');
+        let (_, matched_length, key) = best?;
+
+        // Extend the match to the end of its segment, or else to the whole key. A leading slash ends no segment.
+        let last_matched = matched_length.saturating_sub(1).max(1);
+        let slash = (last_matched..key.len()).find(|at| key[*at] == b'/');
         Some(match (slash, self) {
             (Some(slash), _) => Self::Prefix(key[..=slash].to_vec()),
             (None, Self::Prefix(_)) => Self::Prefix(key.to_vec()),
@@ -51,17 +59,27 @@ impl Scope {
 
 /// The least edit distance from `wanted` to a start of `key`, and the length of the longest such start.
 fn nearest_start(wanted: &[u8], key: &[u8]) -> (usize, usize) {
+    // `row[n]` is the Levenshtein distance from the bytes of `wanted` so far to the first `n` bytes of `key`.
     let mut row: Vec<usize> = (0..=key.len()).collect();
-    for byte in wanted {
+    for wanted_byte in wanted {
         let mut diagonal = row[0];
         row[0] += 1;
-        for (at, other) in key.iter().enumerate() {
-            let distance = (diagonal + usize::from(byte != other)).min(row[at] + 1).min(row[at + 1] + 1);
-            diagonal = std::mem::replace(&mut row[at + 1], distance);
+        for (at, key_byte) in key.iter().enumerate() {
+            let by_substitution = diagonal + usize::from(wanted_byte != key_byte);
+            let by_insertion = row[at] + 1;
+            let by_deletion = row[at + 1] + 1;
+            diagonal = row[at + 1];
+            row[at + 1] = by_substitution.min(by_insertion).min(by_deletion);
         }
     }
-    let starts = row.into_iter().enumerate().rev().map(|(length, distance)| (distance, length));
-    starts.min_by_key(|start| start.0).unwrap_or_default()
+
+    let longest_first = row.into_iter().enumerate().rev();
+    let (length, distance) = longest_first.min_by_key(|(_, distance)| *distance).unwrap_or_default();
+    (distance, length)
+}
+
+pub(super) fn common_prefix_length<T: PartialEq>(first: &[T], second: &[T]) -> usize {
+    std::iter::zip(first, second).take_while(|(a, b)| a == b).count()
 }
 
 /// The keys that are in a scope, and start with no excluded prefix.
@@ -73,18 +91,24 @@ pub struct Selection {
 
 impl Selection {
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.scopes.iter().any(|scope| scope.contains(key)) && !self.excludes(key)
+        let is_in_scope = self.scopes.iter().any(|scope| scope.contains(key));
+        is_in_scope && !self.excludes(key)
+    }
+
+    /// Whether the operator named this exact key, and not just a prefix of it.
+    pub(super) fn names(&self, key: &[u8]) -> bool {
+        self.scopes.iter().any(|scope| matches!(scope, Scope::Key(named) if named == key))
     }
 
     pub fn excludes(&self, key: &[u8]) -> bool {
         self.excluded.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Every selected key starts with it.
+    /// The longest prefix that all scopes share. Every selected key starts with it.
     pub fn common_prefix(&self) -> &[u8] {
         let mut common = self.scopes.first().map(Scope::bytes).unwrap_or_default();
         for scope in &self.scopes {
-            common = &common[..common.iter().zip(scope.bytes()).take_while(|(a, b)| a == b).count()];
+            common = &common[..common_prefix_length(common, scope.bytes())];
         }
         common
     }
@@ -94,9 +118,11 @@ impl Selection {
         // A prefix sorts before every scope that it covers.
         let mut sorted: Vec<&Scope> = self.scopes.iter().collect();
         sorted.sort();
+
         let mut disjoint: Vec<&Scope> = vec![];
         for scope in sorted {
-            if !disjoint.iter().any(|kept| kept.contains(scope.bytes())) {
+            let is_covered = disjoint.iter().any(|kept| kept.contains(scope.bytes()));
+            if !is_covered {
                 disjoint.push(scope);
             }
         }

@@ -17,71 +17,86 @@ impl Subject {
         Self { selection, namespaces: vec![], crds: vec![], layout }
     }
 
-    /// As [`add`](Self::add) selects it.
+    /// A subject of one scope, as [`add`](Self::add) interprets it.
     pub fn of_scope(scope: &Scope, layout: Layout) -> Self {
         let mut subject = Self::new(Selection::default(), layout);
         subject.add(scope.clone());
         subject
     }
 
-    /// The key of a namespace or of a definition also selects its objects.
+    /// Adds a key or prefix. The exact key of a namespace or of a CRD also selects its objects.
     pub fn add(&mut self, scope: Scope) {
-        let path =
-            self.layout.path(scope.bytes()).filter(|path| matches!(scope, Scope::Key(_)) && !path.name.is_empty());
-        match path {
+        let named_object = match &scope {
+            Scope::Key(key) => self.layout.path(key).filter(|path| !path.name.is_empty()),
+            Scope::Prefix(_) => None,
+        };
+
+        match named_object {
             Some(KeyPath { resource: NAMESPACES, namespace: None, name }) => self.namespaces.push(name.to_owned()),
             Some(KeyPath { resource: CRDS, namespace: None, name }) => self.crds.push(name.to_owned()),
             _ => self.selection.scopes.push(scope),
         }
     }
 
-    /// One for each key, prefix, namespace and definition.
+    /// A subject for each key, prefix, namespace and CRD. Every part keeps all the exclusions.
     pub(super) fn parts(&self) -> Vec<Self> {
-        let selection = Selection { scopes: vec![], excluded: self.selection.excluded.clone() };
-        let none = Self::new(selection, self.layout.clone());
-        let of_scope = |scope: &Scope| Selection { scopes: vec![scope.clone()], ..none.selection.clone() };
-        let scopes = self.selection.scopes.iter().map(|scope| Self { selection: of_scope(scope), ..none.clone() });
-        let namespaces = self.namespaces.iter().map(|name| Self { namespaces: vec![name.clone()], ..none.clone() });
-        let crds = self.crds.iter().map(|name| Self { crds: vec![name.clone()], ..none.clone() });
-        scopes.chain(namespaces).chain(crds).collect()
+        let with_scopes = |scopes: Vec<Scope>| {
+            let selection = Selection { scopes, excluded: self.selection.excluded.clone() };
+            Self::new(selection, self.layout.clone())
+        };
+
+        let mut parts = vec![];
+        for scope in &self.selection.scopes {
+            parts.push(with_scopes(vec![scope.clone()]));
+        }
+        for name in &self.namespaces {
+            parts.push(Self { namespaces: vec![name.clone()], ..with_scopes(vec![]) });
+        }
+        for name in &self.crds {
+            parts.push(Self { crds: vec![name.clone()], ..with_scopes(vec![]) });
+        }
+        parts
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
         self.covers(key) && !self.selection.excludes(key)
     }
 
-    /// Includes the excluded keys.
+    /// Like [`contains`](Self::contains), but also true for the keys that the operator excluded.
     pub fn covers(&self, key: &[u8]) -> bool {
         self.covers_directly(key) || self.path_in_namespaces(key).is_some()
     }
 
-    /// Otherwise than as an object in a namespace.
+    /// Whether the key is selected for another reason than lying in a selected namespace. Ignores the exclusions.
     pub(super) fn covers_directly(&self, key: &[u8]) -> bool {
         if self.selection.scopes.iter().any(|scope| scope.contains(key)) {
             return true;
         }
-        let is_crd =
-            |plural: &str, group: &str| self.crds.iter().any(|name| name.split_once('.') == Some((plural, group)));
-        match self.layout.path(key) {
-            Some(KeyPath { resource: NAMESPACES, name, .. }) => self.namespaces.iter().any(|own| own == name),
-            Some(KeyPath { resource: CRDS, name, .. }) => self.crds.iter().any(|own| own == name),
-            path => {
-                path.and_then(|path| path.resource.split_once('/')).is_some_and(|(group, plural)| is_crd(plural, group))
+
+        let Some(path) = self.layout.path(key) else { return false };
+        match path.resource {
+            NAMESPACES => self.namespaces.iter().any(|namespace| namespace == path.name),
+            CRDS => self.crds.iter().any(|crd| crd == path.name),
+            // The objects of the CRD `PLURAL.GROUP` are stored under `GROUP/PLURAL`.
+            resource => {
+                let Some((group, plural)) = resource.split_once('/') else { return false };
+                self.crds.iter().any(|crd| crd.split_once('.') == Some((plural, group)))
             }
         }
     }
 
-    /// Whether a history needs the key to tell what happened to the subject.
+    /// Whether a history needs the key to tell what happened to the subject. Any namespace or CRD may have taken the
+    /// subject's keys with it.
     pub fn depends_on(&self, key: &[u8]) -> bool {
         self.covers(key) || self.layout.is_container(key)
     }
 
-    /// Whether the key itself was named.
+    /// Whether the operator named this exact key, and not just its prefix or namespace.
     pub(super) fn names(&self, key: &[u8]) -> bool {
-        self.selection.scopes.iter().any(|scope| matches!(scope, Scope::Key(own) if own == key))
+        self.selection.names(key)
     }
 
-    /// The key, if it selects nothing else.
+    /// The subject's key, if the subject is a single key.
     pub fn only_key(&self) -> Option<&[u8]> {
         match &self.selection.scopes[..] {
             [Scope::Key(key)] if self.namespaces.is_empty() && self.crds.is_empty() => Some(key),
@@ -91,14 +106,18 @@ impl Subject {
 
     /// The parts of a key that lies in one of the selected namespaces.
     pub(super) fn path_in_namespaces<'a>(&self, key: &'a [u8]) -> Option<KeyPath<'a>> {
-        self.layout.path(key).filter(|path| self.namespaces.iter().any(|name| Some(name.as_str()) == path.namespace))
+        let path = self.layout.path(key)?;
+        let namespace = path.namespace?;
+        let is_selected = self.namespaces.iter().any(|selected| selected == namespace);
+        is_selected.then_some(path)
     }
 
     /// The scopes that were named, with the key of each namespace and definition.
     pub fn named_scopes(&self) -> Vec<Scope> {
         let namespaces = self.namespaces.iter().map(|name| Scope::Key(self.layout.key(NAMESPACES, name)));
         let crds = self.crds.iter().map(|name| Scope::Key(self.layout.key(CRDS, name)));
-        self.selection.scopes.iter().cloned().chain(namespaces).chain(crds).collect()
+        let scopes = self.selection.scopes.iter().cloned();
+        scopes.chain(namespaces).chain(crds).collect()
     }
 
     /// Scopes that hold every key of the subject. A namespace's objects may lie anywhere among Kubernetes' keys.
@@ -117,12 +136,15 @@ impl Subject {
         outer.common_prefix().to_vec()
     }
 
-    /// The keys that Kubernetes' objects depend on, if any of those may be selected.
+    /// The prefixes of all namespaces and CRDs, which Kubernetes' objects depend on. Empty unless the subject names
+    /// something below Kubernetes' prefix.
     pub(super) fn context(&self) -> Vec<Scope> {
         let root = self.layout.root.as_bytes();
-        if !self.named_scopes().iter().any(|scope| scope.bytes().starts_with(root)) {
+        let is_within_kubernetes = |scope: &Scope| scope.bytes().starts_with(root);
+        if !self.named_scopes().iter().any(is_within_kubernetes) {
             return vec![];
         }
+
         Vec::from([NAMESPACES, CRDS].map(|resource| Scope::Prefix(self.layout.key(resource, ""))))
     }
 }

@@ -1,7 +1,7 @@
 //! Sums an [`Index`] by prefix and by time.
 
-use super::index::{Index, Record};
-use super::selection::Scope;
+use super::index::{Index, Key, Record};
+use super::selection::{Scope, common_prefix_length};
 use netsy_api::ids::{Revision, UnixMillis};
 use std::cmp::Reverse;
 use std::io;
@@ -13,7 +13,7 @@ pub struct Branch<'a> {
     /// The whole key or prefix.
     pub name: &'a [u8],
     pub is_key: bool,
-    /// Of the keys that exist, and their values.
+    /// The size of the keys that exist, with their values.
     pub bytes: usize,
     pub keys: usize,
     /// Keys that exist only at other revisions.
@@ -33,6 +33,24 @@ pub struct Column {
     pub last: Revision,
 }
 
+impl Column {
+    /// Counts a put or a delete. Changes must arrive oldest first, each with the revision that precedes it.
+    fn add(&mut self, record: &Record, previous: Revision) {
+        let is_first_change = self.puts + self.deletes == 0;
+        if is_first_change {
+            self.before = previous;
+        }
+        self.last = record.revision;
+
+        if record.is_put() {
+            self.puts += 1;
+        } else {
+            self.deletes += 1;
+            self.before_deletes.get_or_insert(previous);
+        }
+    }
+}
+
 /// Consecutive intervals of equal length.
 pub struct Activity {
     pub start: UnixMillis,
@@ -40,36 +58,50 @@ pub struct Activity {
     pub columns: Vec<Column>,
 }
 
+/// Whether `word` occurs in `key`, ignoring ASCII case. Every key has the empty word.
+fn has_word(key: &[u8], word: &[u8]) -> bool {
+    word.is_empty() || key.windows(word.len()).any(|window| window.eq_ignore_ascii_case(word))
+}
+
+/// The branch below `prefix` that has the first of these sorted keys, still without its sums, and how many keys it has.
+/// A key without a further slash is a branch by itself.
+fn first_branch<'a>(keys: &'a [Key], prefix: &[u8]) -> (Branch<'a>, usize) {
+    let first: &[u8] = &keys[0].name;
+    let leaf = Branch { name: first, is_key: true, bytes: 0, keys: 0, absent: 0 };
+    let Some(slash) = first[prefix.len()..].iter().position(|byte| *byte == b'/') else { return (leaf, 1) };
+
+    let next_level = &first[..=prefix.len() + slash];
+    let count = keys.partition_point(|key| key.name.starts_with(next_level));
+
+    // The name takes every segment that all these keys share, which skips the levels that have only one branch.
+    let common = common_prefix_length(first, &keys[count - 1].name);
+    let last_slash = first[..common].iter().rposition(|byte| *byte == b'/');
+    let name = last_slash.map_or(next_level, |slash| &first[..=slash]);
+    (Branch { name, is_key: false, ..leaf }, count)
+}
+
 impl Index {
     /// The keys that have all these words, in key order, each with whether it exists at the end.
     pub fn search<'a>(&'a self, words: &'a [&'a [u8]]) -> impl Iterator<Item = io::Result<(&'a [u8], bool)>> {
-        let has = |key: &[u8], word: &[u8]| {
-            word.is_empty() || key.windows(word.len()).any(|own| own.eq_ignore_ascii_case(word))
-        };
-        let found = self.keys.iter().filter(move |key| words.iter().all(|word| has(&key.name, word)));
-        found.map(|key| Ok((&key.name[..], self.record(key.newest)?.is_put())))
+        let has_all_words = move |key: &&Key| words.iter().all(|word| has_word(&key.name, word));
+        self.keys.iter().filter(has_all_words).map(|key| {
+            let exists = self.record(key.newest)?.is_put();
+            Ok((&key.name[..], exists))
+        })
     }
 
-    /// What is below `prefix` at a revision, largest first.
+    /// The keys and longer prefixes directly below `prefix`, with their sizes at a revision, largest first. A key that
+    /// exists only at other revisions counts as absent.
     pub fn branches(&self, prefix: &[u8], at: Revision) -> io::Result<Vec<Branch<'_>>> {
         let span = self.span(&Scope::Prefix(prefix.to_vec()));
         let live = self.live_at(&span, at)?;
         let keys = &self.keys[span];
+
         let mut branches: Vec<Branch<'_>> = vec![];
         let mut start = 0_usize;
-        while let Some(key) = keys.get(start) {
-            let first: &[u8] = &key.name;
-            let mut branch = Branch { name: first, is_key: true, bytes: 0, keys: 0, absent: 0 };
-            let mut end = start + 1;
-            if let Some(slash) = first[prefix.len()..].iter().position(|byte| *byte == b'/') {
-                let shortest = &first[..=prefix.len() + slash];
-                end = start + keys[start..].partition_point(|key| key.name.starts_with(shortest));
-                // Skips the levels that have only one branch.
-                let common = first.iter().zip(keys[end - 1].name.iter()).take_while(|(a, b)| a == b).count();
-                let last_slash = first[..common].iter().rposition(|byte| *byte == b'/');
-                branch.name = last_slash.map_or(shortest, |slash| &first[..=slash]);
-                branch.is_key = false;
-            }
+        while start < keys.len() {
+            let (mut branch, count) = first_branch(&keys[start..], prefix);
+            let end = start + count;
             for (key, put) in keys[start..end].iter().zip(&live[start..end]) {
                 if let Some(put) = put {
                     branch.bytes += key.name.len() + put.length;
@@ -81,6 +113,7 @@ impl Index {
             branches.push(branch);
             start = end;
         }
+
         branches.sort_by_key(|branch| Reverse(branch.bytes));
         Ok(branches)
     }
@@ -95,15 +128,18 @@ impl Index {
     ) -> io::Result<()> {
         let span = self.span(scope);
         self.each_until(until, |_, record| {
-            if record.revision > after && span.contains(&self.ranks[record.key_id]) {
+            let is_in_scope = span.contains(&self.ranks[record.key_id]);
+            if record.revision > after && is_in_scope {
                 visit(self.key_of(record), record);
             }
         })
     }
 
-    /// The scope's changes after one revision and up to another. The intervals are the same for every scope.
+    /// A histogram over time of the scope's changes after one revision and up to another. The changes of all keys
+    /// decide the intervals, so that they are the same for every scope.
     pub fn activity(&self, scope: &Scope, after: Revision, until: Revision) -> io::Result<Activity> {
         let after = after.max(self.range.first.revision);
+
         // A wrong clock can put the times out of order.
         let mut earliest = i64::MAX;
         let mut latest = i64::MIN;
@@ -113,32 +149,27 @@ impl Index {
                 latest = latest.max(record.time.0);
             }
         })?;
-        if earliest > latest {
+        let has_no_changes = earliest > latest;
+        if has_no_changes {
             return Ok(Activity { start: self.range.last.time, column_ms: 1, columns: vec![] });
         }
+
         let column_ms = latest.saturating_sub(earliest) / COLUMNS as i64 + 1;
         let span = self.span(scope);
         let mut columns = vec![Column::default(); COLUMNS];
-        // A restore skips revisions, so the previous one is not always one less.
+
+        // A restore skips revisions, so the previous revision is not always one less.
         let mut previous = after;
         let mut current = after;
         self.each_until(until, |_, record| {
             if record.revision > current {
                 previous = std::mem::replace(&mut current, record.revision);
             }
-            if record.revision <= after || !span.contains(&self.ranks[record.key_id]) {
-                return;
-            }
-            let column = &mut columns[(record.time.0.saturating_sub(earliest) / column_ms) as usize];
-            if column.puts + column.deletes == 0 {
-                column.before = previous;
-            }
-            column.last = record.revision;
-            if record.is_put() {
-                column.puts += 1;
-            } else {
-                column.deletes += 1;
-                column.before_deletes = column.before_deletes.or(Some(previous));
+
+            let is_in_scope = span.contains(&self.ranks[record.key_id]);
+            if record.revision > after && is_in_scope {
+                let column = record.time.0.saturating_sub(earliest) / column_ms;
+                columns[column as usize].add(record, previous);
             }
         })?;
         Ok(Activity { start: UnixMillis(earliest), column_ms, columns })

@@ -29,17 +29,19 @@ pub(super) fn encoded_fields(mut input: &[u8]) -> Option<Vec<(u64, &[u8])>> {
     Some(fields)
 }
 
+/// The string or message in the first field with the `wanted` number.
 pub(super) fn bytes_of<'a>(fields: &[(u64, Field<'a>)], wanted: u64) -> Option<&'a [u8]> {
-    match fields.iter().find(|field| field.0 == wanted)?.1 {
+    let (_, field) = fields.iter().find(|(number, _)| *number == wanted)?;
+    match *field {
         Field::Bytes(bytes) => Some(bytes),
         Field::Number(_) => None,
     }
 }
 
-/// 0 if it is absent.
+/// The integer in the first field with the `wanted` number, or protobuf's default of 0.
 pub(super) fn number_of(fields: &[(u64, Field<'_>)], wanted: u64) -> i64 {
-    match fields.iter().find(|field| field.0 == wanted) {
-        Some((_, Field::Number(number))) => *number as i64,
+    match fields.iter().find(|(number, _)| *number == wanted) {
+        Some((_, Field::Number(value))) => *value as i64,
         _ => 0,
     }
 }
@@ -53,6 +55,8 @@ pub(super) fn encode(number: u32, bytes: &[u8]) -> Vec<u8> {
     encoded
 }
 
+/// Consumes one field, and returns it with its number. `None` if it is malformed or a group, which Kubernetes never
+/// uses.
 fn next<'a>(input: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
     let (number, wire_type) = decode_key(input).ok()?;
     let field = match wire_type {
