@@ -69,9 +69,12 @@ impl State {
             if matches!(batch, Batch::Begin(_)) {
                 state = Self::default();
             }
-            batch.into_rows().iter().for_each(|row| state.apply(row, prefix));
+            for row in &batch.into_rows() {
+                state.apply(row, prefix);
+            }
             Ok(())
         };
+
         let at = scan(progress, produce, consume).await?;
         Ok(Self { at, ..state })
     }

@@ -99,7 +99,8 @@ async fn gaps(timeline: &Timeline, stretches: &[(ChunkSeq, Replayed)]) -> Result
         let lacks = |&(after, last): &(ChunkSeq, ChunkSeq)| {
             let found = stretches.iter().find(|(start, stretch)| (*start..=stretch.log.seq).contains(&after));
             match found {
-                Some((_, stretch)) => stretch.gap.clone().filter(|_| stretch.log.seq < last),
+                Some((_, stretch)) if stretch.log.seq < last => stretch.gap.clone(),
+                Some(_) => None,
                 None if timeline.lacks_earlier_key() => None,
                 None => Some(ReadError::Bad {
                     key: netsy_objects::keys::CLUSTER.to_owned(),
@@ -109,10 +110,12 @@ async fn gaps(timeline: &Timeline, stretches: &[(ChunkSeq, Replayed)]) -> Result
         };
         return Ok(backup.stretches.iter().filter_map(lacks).collect());
     }
+
     let catalog = timeline.catalog().await?;
     if stretches.is_empty() {
         return Ok(catalog.plan(ChunkSeq(0)).gap.into_iter().collect());
     }
+
     // A stretch whose base has expired meanwhile lost its log to garbage collection.
     let is_retained = |start: ChunkSeq| catalog.bases.iter().any(|base| start_of(base).seq == start);
     Ok(stretches.iter().filter(|(start, _)| is_retained(*start)).filter_map(|(_, last)| last.gap.clone()).collect())

@@ -4,7 +4,8 @@
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let directory = tempfile::tempdir()?;
-//! # let (bucket, data_dir) = (directory.path().join("bucket"), directory.path().join("data"));
+//! # let bucket = directory.path().join("bucket");
+//! # let data_dir = directory.path().join("data");
 //! let config = format!(r#"{{ "cluster_id": "app", "storage": {{ "provider": "file", "path": {bucket:?} }} }}"#);
 //! let node = netsy::Builder::new(&config, "a", data_dir)?.start().await?;
 //! node.client().put("greeting", "hello").await?;

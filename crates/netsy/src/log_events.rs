@@ -25,20 +25,26 @@ fn find(tokens: TokenStream, file: &str, calls: &mut Vec<Call>) {
     let mut at = 0;
     while let Some(token) = tokens.get(at) {
         let next = |n: usize| tokens.get(at + n);
-        if is(Some(token), "#")
+        let begins_test_module = is(Some(token), "#")
             && next(1).is_some_and(|t| t.to_string().replace(' ', "") == "[cfg(test)]")
-            && is(next(2), "mod")
-        {
+            && is(next(2), "mod");
+        if begins_test_module {
             at += 5;
             continue;
         }
-        if let (TokenTree::Ident(name), true, Some(TokenTree::Group(args))) = (token, is(next(1), "!"), next(2)) {
-            let (name, place) = (name.to_string(), format!("{file}:{}", name.span().start().line));
+
+        if let TokenTree::Ident(name) = token
+            && is(next(1), "!")
+            && let Some(TokenTree::Group(args)) = next(2)
+        {
+            let place = format!("{file}:{}", name.span().start().line);
+            let name = name.to_string();
             // `event!` takes its level as an argument, so it is collected explicitly or it would escape the check.
             if LEVELS.contains(&name.as_str()) || name == "event" {
                 calls.push(call(args, name, place));
             }
         }
+
         if let TokenTree::Group(group) = token {
             find(group.stream(), file, calls);
         }

@@ -104,7 +104,9 @@ pub fn config_warning(warning: &str) {
 }
 
 pub fn config_warnings(warnings: &[String]) {
-    warnings.iter().for_each(|warning| config_warning(warning));
+    for warning in warnings {
+        config_warning(warning);
+    }
 }
 
 fn lines<W>(args: &LogArgs, style: Style, writer: W) -> anyhow::Result<Dispatch>

@@ -37,13 +37,18 @@ impl TreePlan {
                     key.len()
                 )));
             }
+
             let bytes = ELEMENT_BYTES + key.len() + value_bytes;
             match leaves.last_mut().filter(|leaf| leaf.content_bytes + bytes <= LEAF_BYTES) {
-                Some(leaf) => (leaf.elements, leaf.content_bytes) = (leaf.elements + 1, leaf.content_bytes + bytes),
+                Some(leaf) => {
+                    leaf.elements += 1;
+                    leaf.content_bytes += bytes;
+                }
                 None => leaves.push(Planned { first_key: key.into(), elements: 1, content_bytes: bytes }),
             }
             Ok(())
         })?;
+
         leaves.resize_with(leaves.len().max(1), Planned::default);
         let mut levels = vec![leaves];
         while let Some(children) = levels.last().filter(|level| level.len() > 1) {

@@ -119,7 +119,9 @@ impl Follower<'_> {
     }
 
     fn report_synced(&self, head: &Head, as_of: Instant) {
-        if let Some(state) = head.state.as_ref().filter(|_| !self.lacks_key.get()) {
+        if let Some(state) = &head.state
+            && !self.lacks_key.get()
+        {
             (self.report)(Followed::Synced { as_of, revision: state.end.revision, complete_until: state.taken_at });
         }
     }
@@ -236,11 +238,16 @@ async fn objects_after(source: &Timeline, end: ChunkSeq) -> Result<Option<Vec<So
     if source_end < end {
         return Ok(None);
     }
-    if listing.end().max(end) == source_end
-        && let Ok(objects) = listing.plan(end, &HashSet::new())
-    {
+
+    let chunks_reach_end = listing.end().max(end) == source_end;
+    if chunks_reach_end && let Ok(objects) = listing.plan(end, &HashSet::new()) {
         return Ok(Some(objects));
     }
+
+    // The missing chunks may have been merged into segments.
     let listing = source.finished(source.log.list(end).await?);
-    Ok(listing.plan(end, &HashSet::new()).ok().filter(|_| listing.end() >= source_end))
+    if listing.end() < source_end {
+        return Ok(None);
+    }
+    Ok(listing.plan(end, &HashSet::new()).ok())
 }

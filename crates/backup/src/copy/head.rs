@@ -100,9 +100,10 @@ impl Head {
         if !self.is_gone().await? {
             return Ok(());
         }
+
         let backup = self.timeline(&Progress::default());
         let is_emptied = backup.catalog().await.is_ok_and(|catalog| catalog.bases.is_empty());
-        let state = self.state.clone().filter(|_| !is_emptied);
+        let state = if is_emptied { None } else { self.state.clone() };
         self.version = None;
         self.save(state).await
     }

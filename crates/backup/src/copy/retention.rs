@@ -68,7 +68,8 @@ pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Ret
     let covered: Vec<_> = catalog.objects().into_iter().filter(is_covered).collect();
     let log: Vec<_> = covered.iter().map(Source::key).collect();
     let (manifests, parts) = unused_snapshot_objects(backup, &catalog, first).await?;
-    if log.is_empty() && manifests.is_empty() && parts.is_empty() || has_recent(backup, &covered, horizon).await? {
+    let has_nothing_to_delete = log.is_empty() && manifests.is_empty() && parts.is_empty();
+    if has_nothing_to_delete || has_recent(backup, &covered, horizon).await? {
         return Ok(None);
     }
 
@@ -157,7 +158,9 @@ async fn unused_snapshot_objects(
 
 fn beginning_at(mut state: BackupState, seq: ChunkSeq) -> BackupState {
     state.stretches.retain(|(_, last)| *last >= seq);
-    state.stretches.iter_mut().for_each(|(after, _)| *after = seq.max(*after));
+    for (after, _) in &mut state.stretches {
+        *after = seq.max(*after);
+    }
     state
 }
 

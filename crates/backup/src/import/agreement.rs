@@ -166,7 +166,10 @@ impl Reports {
         while self.stored.as_ref() != Some(&self.own) {
             let is_mine = |found: &[u8]| found == json;
             match swap_settled(&*self.bucket, &key, self.version.as_ref(), json.clone().into(), &is_mine).await? {
-                Settled::Mine(version) => (self.stored, self.version) = (Some(self.own.clone()), Some(version)),
+                Settled::Mine(version) => {
+                    self.stored = Some(self.own.clone());
+                    self.version = Some(version);
+                }
                 Settled::Theirs(theirs) => self.version = Some(theirs.object.version),
                 Settled::Missing => self.version = None,
             }

@@ -129,7 +129,8 @@ struct Run {
 impl Run {
     fn extend(run: &mut Option<Self>, time: UnixMillis) {
         let run = run.get_or_insert(Self { first: time, last: time, earliest: time });
-        (run.last, run.earliest) = (time, run.earliest.min(time));
+        run.last = time;
+        run.earliest = run.earliest.min(time);
     }
 
     fn are_in_order(earlier: Option<Self>, later: Option<Self>) -> bool {

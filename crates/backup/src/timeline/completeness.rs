@@ -80,9 +80,15 @@ fn commits_only_in_bucket(manifest: &ClusterManifest) -> bool {
 impl Timeline {
     /// The time until which the latest state, `end`, has every acknowledged write. `None` if only wrong clocks tell.
     pub fn complete_until(&self, end: Moment) -> Option<UnixMillis> {
-        let claimed = self.claims.complete_until.filter(|_| self.shortfall.lock().is_none());
+        let claimed = match self.claims.complete_until {
+            Some(time) if self.shortfall.lock().is_none() => Some(time),
+            _ => None,
+        };
+
         let horizon = now().0.saturating_add(CLOCK_SKEW_MAX_MS);
-        claimed.into_iter().chain([end.time]).filter(|time| (1..=horizon).contains(&time.0)).max()
+        let is_plausible = |time: &UnixMillis| (1..=horizon).contains(&time.0);
+        let times = claimed.into_iter().chain([end.time]);
+        times.filter(is_plausible).max()
     }
 
     /// How long ago `time` was when this timeline was opened. Reading it can take long, and that makes no bucket stale.

@@ -147,8 +147,12 @@ impl Timeline {
         while stretches.last().is_none_or(|(_, last)| last.gap.is_some()) {
             let catalog = self.catalog().await?;
             let is_next = |base: &&Base| stretches.last().is_none_or(|(_, last)| start_of(base).seq > last.log.seq);
-            let nearest = since.filter(|_| stretches.is_empty()).and_then(|since| last_before(&catalog.bases, since));
+            let nearest = match since {
+                Some(since) if stretches.is_empty() => last_before(&catalog.bases, since),
+                _ => None,
+            };
             let Some(base) = nearest.or(catalog.bases.iter().find(is_next)).cloned() else { break };
+
             if let Some(mut replayed) = self.replay(catalog, &base, Stop::End, output).await? {
                 replayed.range = replayed.copy.narrow(replayed.range);
                 stretches.push((start_of(&base).seq, replayed));

@@ -52,9 +52,12 @@ pub fn add_own_status(status: &mut Value, id: &str, own: anyhow::Result<Value>) 
     let checked = own.and_then(|own| {
         let is_same = own["seen_by"] == id && ["id", "uid"].iter().all(|f| own["cluster"][f] == status["cluster"][f]);
         ensure!(is_same, "another node responds at its client URL");
-        if [&own, &*status].iter().all(|seen| seen["cluster"]["primary"] == id) && voters(&own) == voters(status) {
+
+        let is_primary = [&own, &*status].iter().all(|seen| seen["cluster"]["primary"] == id);
+        if is_primary && voters(&own) == voters(status) {
             status["cluster"]["voters_confirmed"] = true.into();
         }
+
         // A status has one problem for each voter that is not connected. If both nodes miss it, neither is at fault.
         let problems = list(&own["trouble"]);
         let missed = missed_voters(status);
@@ -63,13 +66,19 @@ pub fn add_own_status(status: &mut Value, id: &str, own: anyhow::Result<Value>) 
         ensure!(problems.len() <= excused, "{}", texts.join("; "));
         Ok(())
     });
+
     let nodes = status["nodes"].as_array_mut().into_iter().flatten();
-    nodes.filter(|node| node["name"] == id).for_each(|node| node["healthy"] = checked.is_ok().into());
+    for node in nodes.filter(|node| node["name"] == id) {
+        node["healthy"] = checked.is_ok().into();
+    }
+
     let healthy = list(&status["nodes"]).iter().filter(|node| node["healthy"] == true).count() as u64;
     let cluster = &mut status["cluster"];
-    let needed = cluster["needed_voters"].as_u64().filter(|_| cluster["voters_confirmed"] == true);
+    let are_voters_confirmed = cluster["voters_confirmed"] == true;
+    let needed = if are_voters_confirmed { cluster["needed_voters"].as_u64() } else { None };
     cluster["healthy_voters"] = healthy.into();
     cluster["spare_voters"] = needed.map_or(0, |needed| healthy.saturating_sub(needed)).into();
+
     if let Err(error) = checked {
         let problem = format!("voter {id} was asked directly, and does not count as healthy: {error:#}");
         status["trouble"] = [list(&status["trouble"]), &[problem.into()]].concat().into();

@@ -32,12 +32,14 @@ pub struct CheckArgs {
 pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     let ConfigCommand::Check(args) = command;
     let is_implied = args.cluster.cluster_id.is_none() && etcd::check::is_members_environment(args.live);
-    let (config, is_named) = if args.etcd || !args.flags.is_empty() || is_implied {
+    let is_etcd_mode = args.etcd || !args.flags.is_empty() || is_implied;
+    let (config, is_named) = if is_etcd_mode {
         let mut warnings = vec![];
         let (config, effective) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
         say(&table(&effective, "default"))?;
         logs::config_warnings(&warnings);
         logs::on_stderr("These are the settings of `netsy etcd`.");
+
         // Otherwise a member takes the name of the cluster in the bucket.
         (config, effective.iter().any(|line| line.key == "cluster_id" && matches!(line.source, Source::File)))
     } else {
@@ -51,14 +53,19 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
         logs::on_stderr(
             "These are the settings of `netsy server`. For `netsy etcd`, whose defaults differ, add --etcd.",
         );
+
         if args.live {
             keep_existing_location(&mut loaded)?;
         }
         let has_file = args.cluster.config.as_deref().is_some_and(|value| as_url(value).is_none());
         (loaded.config, has_file || args.cluster.cluster_id.is_some())
     };
-    logs::config_warnings(config.storage.endpoint_warning().filter(|_| !args.live).as_slice());
-    if args.live { config_live::run(&config, is_named) } else { Ok(()) }
+
+    if args.live {
+        return config_live::run(&config, is_named);
+    }
+    logs::config_warnings(config.storage.endpoint_warning().as_slice());
+    Ok(())
 }
 
 fn table(effective: &[Effective], default_elections: &str) -> String {

@@ -44,7 +44,7 @@ impl Login {
 
     /// The `--user` to suggest for a follow-up command. That command inherits `ETCDCTL_USER` by itself.
     pub fn user_flag(&self) -> Option<String> {
-        self.redacted_name().filter(|_| self.user_is_flag)
+        if self.user_is_flag { self.redacted_name() } else { None }
     }
 
     /// Logs in if a user is set. While authentication is disabled the user has no effect and needs no password, so that

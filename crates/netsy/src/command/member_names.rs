@@ -21,8 +21,10 @@ impl MemberNames {
             Some((node["name"].as_str()?.to_owned(), node["member_name"].as_str()?.escape_debug().to_string()))
         };
         let all: Vec<_> = nodes.filter_map(named).collect();
+
         let is_unique = |(id, name): &&(String, String)| {
-            all.iter().all(|other| other.0 == *id || other.0 != *name && other.1 != *name)
+            let mut others = all.iter().filter(|(other_id, _)| other_id != id);
+            others.all(|(other_id, other_name)| other_id != name && other_name != name)
         };
         Self(all.iter().filter(is_unique).cloned().collect())
     }
@@ -59,7 +61,11 @@ impl MemberNames {
     /// Replaces the IDs in a status by names.
     pub fn apply(&self, status: &mut Value) {
         match status {
-            Value::Array(items) => items.iter_mut().for_each(|item| self.apply(item)),
+            Value::Array(items) => {
+                for item in items {
+                    self.apply(item);
+                }
+            }
             Value::Object(fields) => {
                 for (field, value) in fields {
                     match value {

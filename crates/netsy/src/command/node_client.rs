@@ -217,6 +217,7 @@ impl NodeArgs {
         let endpoints = self.endpoints();
         ensure!(!endpoints.is_empty(), "the list of endpoints is empty: set --endpoints to HOST:PORT");
         let tls = self.tls_files()?.map(|files| files.load()).transpose()?;
+
         let mut problems = vec![];
         for endpoint in &endpoints {
             let (scheme, address) =
@@ -231,6 +232,7 @@ impl NodeArgs {
                 !secure || tls.is_some(),
                 "endpoint {endpoint}: https needs --cacert, and usually --cert and --key"
             );
+
             let stream = match tokio::time::timeout(CONNECT_TIMEOUT, Stream::connect(url.target())).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => {
@@ -242,9 +244,10 @@ impl NodeArgs {
                     continue;
                 }
             };
-            let stream = match tls.as_ref().filter(|_| secure) {
+
+            let stream = match &tls {
                 // The handshake needs a timeout, because the kernel accepts connections even for a hung process.
-                Some(tls) => {
+                Some(tls) if secure => {
                     match tokio::time::timeout(CONNECT_TIMEOUT, tls.handshake(url.server_name(), stream)).await {
                         Ok(Ok(connected)) => connected,
                         // Try the next node: only this one's certificate may have expired, or be from another CA during a
@@ -259,8 +262,9 @@ impl NodeArgs {
                         }
                     }
                 }
-                None => Socket::Plain(stream),
+                _ => Socket::Plain(stream),
             };
+
             let authority = if matches!(url.target(), Target::Unix(_)) { "localhost" } else { address };
             let origin = format!("{}://{authority}", if secure { "https" } else { "http" });
             match tokio::time::timeout(CONNECT_TIMEOUT, Connected::open(endpoint, &origin, stream)).await {

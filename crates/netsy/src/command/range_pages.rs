@@ -37,11 +37,16 @@ impl RangePages {
                 page => break page?,
             }
         };
-        self.next = page.kvs.last().filter(|_| page.more).map(|last| RangeRequest {
-            key: [&last.key[..], &[0]].concat().into(),
-            limit: (request.limit * 2).min(PAGE_KEYS_MAX),
-            ..request
-        });
+
+        if page.more
+            && let Some(last) = page.kvs.last()
+        {
+            self.next = Some(RangeRequest {
+                key: [&last.key[..], &[0]].concat().into(),
+                limit: (request.limit * 2).min(PAGE_KEYS_MAX),
+                ..request
+            });
+        }
         Ok(Some(page))
     }
 }

@@ -42,9 +42,12 @@ pub fn peer_urls(what: &str, list: &str, scheme: &str) -> anyhow::Result<Vec<Str
     let mut urls = vec![];
     for entry in crate::input::list(list) {
         let url = if entry.contains("://") { entry.to_owned() } else { format!("{scheme}://{entry}") };
-        let url = url.parse::<netsy_net::Url>().ok().filter(|_| !entry.contains('='));
-        let url =
-            url.ok_or_else(|| anyhow::anyhow!("{what} has {entry:?}: write {scheme}://HOST:PORT for each node"))?;
+        let has_member_name = entry.contains('=');
+        let url = match url.parse::<netsy_net::Url>() {
+            Ok(url) if !has_member_name => url,
+            _ => anyhow::bail!("{what} has {entry:?}: write {scheme}://HOST:PORT for each node"),
+        };
+
         // The number of entries decides what a majority is.
         anyhow::ensure!(!urls.contains(&url.to_string()), "{what} has {entry:?} twice: give one address for each node");
         urls.push(url.to_string());

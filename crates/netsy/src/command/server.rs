@@ -133,8 +133,9 @@ fn advertised(what: &str, urls: Option<&str>, served: &str) -> Vec<String> {
 /// Requires a port, because peers use this address verbatim and have no default port.
 fn with_port(what: &str, url: &str) -> anyhow::Result<()> {
     let address = url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/');
-    let port = address.rsplit_once(':').and_then(|(host, port)| port.parse::<u16>().ok().filter(|_| !host.is_empty()));
-    ensure!(port.is_some(), "{what} {url:?}: write https://HOST:PORT, as other nodes reach this one");
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    let has_host_and_port = !host.is_empty() && port.parse::<u16>().is_ok();
+    ensure!(has_host_and_port, "{what} {url:?}: write https://HOST:PORT, as other nodes reach this one");
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use super::node_client::NodeArgs;
 use super::node_connection::CallError;
 use super::terminal::{format_time, say};
 use super::usage;
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use clap::Args;
 use netsy_api::operator::{PrefixesRequest, PrefixesResponse, UsageRequest, UsageResponse};
 use netsy_api::printable;
@@ -143,9 +143,13 @@ pub(super) async fn fetch(node: &NodeArgs) -> anyhow::Result<Value> {
     if let Some(why) = response.as_ref().and_then(|response| response["starting"].as_str()) {
         bail!("node at {endpoint} has not started yet: {why}");
     }
-    response.filter(|_| code.is_success()).ok_or_else(|| {
-        anyhow!("node at {endpoint} returned {code} instead of its status: is it netsy, and not of an older release?")
-    })
+
+    if code.is_success()
+        && let Some(status) = response
+    {
+        return Ok(status);
+    }
+    bail!("node at {endpoint} returned {code} instead of its status: is it netsy, and not of an older release?")
 }
 
 /// Formats a status, with rates since the previous sample.

@@ -10,7 +10,7 @@ const KEEP_VOTE_KEY: &str = "replication.keep_vote_on_stop";
 pub(super) fn read(r: &mut Reader<'_>) -> Option<Elections> {
     let is_chosen = r.has(KEY);
     let named = r.one_of(KEY, Elections::Bucket.name(), &Elections::ALL.map(Elections::name));
-    Elections::named(&named).filter(|_| is_chosen)
+    if is_chosen { Elections::named(&named) } else { None }
 }
 
 pub(super) fn read_keep_vote(r: &mut Reader<'_>) -> bool {

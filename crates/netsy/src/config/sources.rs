@@ -40,10 +40,14 @@ impl Sources {
             }
             None => json!({}),
         };
+
         let names_bucket = ["bucket_name", "path"].iter().any(|key| !settings["storage"][key].is_null());
-        let Some(url) = self.storage_url.as_ref().filter(|_| overlap == Overlap::Merge || !names_bucket) else {
-            return Ok(Merged { settings, uses_url: false });
+        let url_applies = overlap == Overlap::Merge || !names_bucket;
+        let url = match &self.storage_url {
+            Some(url) if url_applies => url,
+            _ => return Ok(Merged { settings, uses_url: false }),
         };
+
         let location = storage_url::location("NETSY_STORAGE_URL", url)?;
         for (key, value) in location.as_object().into_iter().flatten() {
             let configured = &settings["storage"][key];
@@ -84,7 +88,9 @@ pub fn fill(settings: &mut Value, defaults: Value) {
     match (settings, defaults) {
         (settings @ Value::Null, defaults) => *settings = defaults,
         (Value::Object(settings), Value::Object(defaults)) => {
-            defaults.into_iter().for_each(|(key, value)| fill(settings.entry(key).or_insert(Value::Null), value));
+            for (key, value) in defaults {
+                fill(settings.entry(key).or_insert(Value::Null), value);
+            }
         }
         _ => {}
     }

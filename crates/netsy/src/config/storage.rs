@@ -69,6 +69,7 @@ pub fn read(r: &mut Reader<'_>) -> StorageConfig {
             r.warnings.push(format!("{key} has no effect with storage.provider {name:?}: remove it"));
         }
     }
+
     let mut storage = StorageConfig::new(provider);
     if provider == Provider::File {
         storage.path = r.required("storage.path", "set the directory the cluster keeps its data in", any_text).into();
@@ -78,6 +79,7 @@ pub fn read(r: &mut Reader<'_>) -> StorageConfig {
         storage.bucket = r.required("storage.bucket_name", remedy, |text| bucket_name(provider, text));
     }
     storage.key_prefix = r.text("storage.key_prefix", "").trim_matches('/').to_owned();
+
     storage.endpoint = r.optional("storage.endpoint", endpoint);
     storage.region = r.optional("storage.region", region);
     storage.path_style = r.optional_bool("storage.path_style");
@@ -86,14 +88,19 @@ pub fn read(r: &mut Reader<'_>) -> StorageConfig {
         r.note("storage.path_style", true.to_string(), Source::Variable("AWS_S3_USE_PATH_STYLE"));
     }
     storage.allow_http = r.optional_bool("storage.allow_http").unwrap_or(false);
-    storage.class = Some(read_class(r, provider)).filter(|_| provider != Provider::File);
+
+    let class = read_class(r, provider);
+    storage.class = if provider == Provider::File { None } else { Some(class) };
     storage.encryption = read_encryption(r);
+
     storage.timeout = r.duration("storage.timeout", Duration::from_secs(10));
     storage.retry_max_age = r.duration("storage.retry_max_age", Duration::from_secs(30));
     if storage.timeout.is_zero() {
         r.refuse("storage.timeout", "must be more than 0");
     }
-    if r.problems.len() == earlier_problems {
+
+    let is_each_setting_valid = r.problems.len() == earlier_problems;
+    if is_each_setting_valid {
         r.problems.extend(storage.validate().err());
     }
     storage

@@ -34,10 +34,16 @@ pub async fn check_initial_cluster(member: &Member) -> anyhow::Result<()> {
     let (name, listed) = own.with_context(|| {
         format!("--initial-cluster does not list --name {:?}: add it, or correct the name", member.name)
     })?;
-    let advertised = &member.advertise_peer;
-    if member.existing || includes(listed, advertised).await && includes(advertised, listed).await {
+    if member.existing {
         return Ok(());
     }
+
+    let advertised = &member.advertise_peer;
+    let has_same_urls = includes(listed, advertised).await && includes(advertised, listed).await;
+    if has_same_urls {
+        return Ok(());
+    }
+
     let join = |urls: &[Url]| urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",");
     bail!(
         "--initial-cluster has {:?} for {name:?}, but --initial-advertise-peer-urls is {:?}: give both the same URLs",
@@ -81,10 +87,11 @@ pub async fn check_peers(member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow:
 /// etcd serves `/version` on its peer port. netsy does not.
 async fn get_version(url: &Url, tls: Option<Arc<EtcdTls>>, response: &mut Vec<u8>) -> io::Result<usize> {
     let stream = Stream::connect(url.target()).await?;
-    let mut socket = match tls.filter(|_| url.is_tls()) {
-        Some(tls) => tls.connect(url.server_name(), stream).await?,
-        None => Socket::Plain(stream),
+    let mut socket = match tls {
+        Some(tls) if url.is_tls() => tls.connect(url.server_name(), stream).await?,
+        _ => Socket::Plain(stream),
     };
+
     socket.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
     socket.flush().await?;
     socket.take(PROBE_BYTES_MAX).read_to_end(response).await

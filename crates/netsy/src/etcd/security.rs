@@ -212,17 +212,22 @@ pub fn auth_options(flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Result
 /// `--auth-token` without the options that etcd ignores: empty and unknown ones. None of them can weaken a token.
 fn auth_token(flags: &Flags, warnings: &mut Vec<String>) -> String {
     let text = flags.text("auth-token").unwrap_or("simple");
-    let is_jwt = text.starts_with("jwt,");
-    let kept = text.split(',').enumerate().filter(|(at, option)| match option.split_once('=').filter(|_| *at > 0) {
-        Some(("pub-key" | "priv-key" | "sign-method" | "ttl", value)) if is_jwt => !value.is_empty(),
-        Some((name, _)) => {
-            warnings.push(format!(
+    let Some((token_type, options)) = text.split_once(',') else { return text.to_owned() };
+
+    let mut kept = vec![token_type];
+    for option in options.split(',') {
+        match option.split_once('=') {
+            Some(("pub-key" | "priv-key" | "sign-method" | "ttl", value)) if token_type == "jwt" => {
+                if !value.is_empty() {
+                    kept.push(option);
+                }
+            }
+            Some((name, _)) => warnings.push(format!(
                 "--auth-token: the option {name:?} has no effect: jwt takes pub-key, priv-key, sign-method and ttl, and \
                  simple takes none"
-            ));
-            false
+            )),
+            None => kept.push(option),
         }
-        None => true,
-    });
-    kept.map(|(_, option)| option).collect::<Vec<_>>().join(",")
+    }
+    kept.join(",")
 }

@@ -67,12 +67,11 @@ pub fn normalize_arguments(arguments: &mut [OsString], warnings: &mut Vec<String
     let mut previous = String::new();
     for argument in arguments {
         let Some(text) = argument.to_str() else { continue };
-        previous = match text.split_once('=').filter(|_| text.starts_with("--")) {
-            Some((flag, value)) => format!("{flag}={}", normalize(flag, value, warnings)?),
-            None if previous.starts_with("--") && !previous.contains('=') => {
-                normalize(&previous, text, warnings)?.to_owned()
-            }
-            None => normalize("argument", text, warnings)?.to_owned(),
+        let follows_bare_flag = previous.starts_with("--") && !previous.contains('=');
+        previous = match text.split_once('=') {
+            Some((flag, value)) if flag.starts_with("--") => format!("{flag}={}", normalize(flag, value, warnings)?),
+            _ if follows_bare_flag => normalize(&previous, text, warnings)?.to_owned(),
+            _ => normalize("argument", text, warnings)?.to_owned(),
         };
         *argument = previous.as_str().into();
     }

@@ -114,14 +114,18 @@ impl EtcdDirectory {
         let file = lock(paths).map_err(unusable)?;
         let database = EtcdFile::open(file, &paths.database().display().to_string(), true, progress)?;
         let (summary, voters) = describe(paths, &database.bolt, progress).map_err(unusable)?;
+
         let corrupt_member = corrupt_member(&database.bolt).map_err(unusable)?;
         // A snapshot keeps the alarm, so the remedy would otherwise end here again.
-        if let Some(member) = corrupt_member.filter(|_| !summary.restored) {
+        if let Some(member) = corrupt_member
+            && !summary.restored
+        {
             return Err(unusable(io::Error::other(format!(
                 "etcd has raised the CORRUPT alarm for member {member:x}: start etcd, replace that member and run `etcdctl \
                  alarm disarm`; or restore a healthy member's snapshot with etcdutl"
             ))));
         }
+
         let hasher = DatabaseHasher { name: name.clone(), bolt: database.bolt.clone(), progress: progress.clone() };
         Ok(Self { summary, voters, source: Source::Etcd(database), corrupt_member, hasher })
     }

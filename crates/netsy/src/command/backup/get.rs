@@ -44,12 +44,14 @@ enum Format {
 
 pub fn run(args: &GetArgs) -> anyhow::Result<()> {
     ensure!(!args.name.is_empty(), "the key is empty: name one key, or use `netsy diff` for many");
+
     let source = args.source.find()?;
     let (key, at, version, value) = progress::run(async |progress| {
         let mut timeline = source.open(progress).await?;
         if args.allow_stale {
             timeline.allow_stale();
         }
+
         let scopes = args.subject.resolve_one(&timeline, Some(&args.name), None).await?.named_scopes();
         let key = scopes.first().context("no key is named")?.bytes();
         let state = timeline.state(args.at, key).await?;
@@ -58,6 +60,7 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
             let scope = Scope::Key(key.to_vec());
             bail!("{}", source::unmatched(&timeline, point, &[scope]).await?.concat());
         };
+
         let value = Values::fetch(&timeline, state.at, std::iter::once(&version)).await?.get(&version)?;
         progress::warn_of_damage(&timeline);
         if args.at == Point::Latest {
@@ -65,9 +68,11 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
         }
         Ok((key.to_vec(), state.at, version, value))
     })?;
-    let (key, name) = (&key[..], output::text(&key));
-    ensure!(!args.view.hides(key, &value), "{name} is a Kubernetes Secret: pass --show-secrets to print it");
-    let mut value = args.view.decoded(key, &value)?;
+
+    let name = output::text(&key);
+    ensure!(!args.view.hides(&key, &value), "{name} is a Kubernetes Secret: pass --show-secrets to print it");
+    let mut value = args.view.decoded(&key, &value)?;
+
     let mut out = std::io::stdout().lock();
     if let Some(format) = args.output {
         ensure!(
@@ -85,6 +90,7 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
         // A pipe or a file gets the exact bytes.
         value = legible(&value).into_bytes();
     }
+
     output::unless_closed(out.write_all(&value).and_then(|()| out.flush()).map_err(Into::into))?;
     logs::on_stderr(&format!("{name} at {at}, written at revision {}", version.mod_revision));
     Ok(())

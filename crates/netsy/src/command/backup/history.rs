@@ -120,6 +120,7 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::
     }
     let is_put = kv.version > 0;
     let ended_lease = change.ended_lease.map(|lease| lease.0);
+
     if args.json {
         let kind = if is_put { "PUT" } else { "DELETE" };
         let mut object = json!({ "revision": revision, "time": time, "type": kind, "kv": output::json(&kv) });
@@ -132,13 +133,15 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::
         }
         return Ok(printable::line(&object.to_string()).into_owned());
     }
+
     let name = if has_many_keys { format!("  {}", output::text(key)) } else { String::new() };
     let cause = output::cause(change.writer, ended_lease).map(|cause| format!("  {cause}")).unwrap_or_default();
     if !is_put {
         return Ok(format!("{revision:>8}  {time}  delete{name}{cause}"));
     }
+
     let is_comparable = change.previous.is_some() || kv.version == 1;
-    let manager = undo::manager(change.previous.as_deref(), &kv.value).filter(|_| is_comparable);
+    let manager = if is_comparable { undo::manager(change.previous.as_deref(), &kv.value) } else { None };
     let summary = args.view.summary(key, &kv.value, kv.lease, manager);
     let details = args.view.details(key, change.previous.as_deref(), Some(&kv.value[..]))?;
     Ok(format!("{revision:>8}  {time}  put   {name}{cause}  {summary}{details}"))

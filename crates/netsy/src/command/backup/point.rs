@@ -74,9 +74,14 @@ fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointErr
 
 /// `8:50` or `08:50:30.5`.
 fn time_of_day(text: &str) -> Option<Time> {
-    let hour_digits =
-        text.find(':').filter(|_| text.bytes().all(|byte| byte.is_ascii_digit() || b":.".contains(&byte)))?;
-    format!("{}{text}", if hour_digits == 1 { "0" } else { "" }).parse().ok()
+    let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || b":.".contains(&byte));
+    if !is_numeric {
+        return None;
+    }
+
+    let hour_digits = text.find(':')?;
+    let padding = if hour_digits == 1 { "0" } else { "" };
+    format!("{padding}{text}").parse().ok()
 }
 
 /// Without a day, the latest occurrence. Fails for a time that a change of the clocks skipped or repeated.

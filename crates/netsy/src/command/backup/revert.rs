@@ -35,20 +35,23 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
         let mut timeline = source.open(progress).await?;
         // The cluster's revision shows whether the bucket is stale.
         timeline.allow_stale();
+
         let subject = args.undo.subject.resolve(&timeline, selection).await?;
+        let flag_selects_namespace = args.undo.subject.has_namespace() && !subject.namespaces.is_empty();
+        let has_keys_or_prefixes = !args.names.is_empty() || !args.prefix.is_empty();
         ensure!(
-            subject.namespaces.is_empty()
-                || !args.undo.subject.has_namespace()
-                || args.names.is_empty() && args.prefix.is_empty(),
+            !(flag_selects_namespace && has_keys_or_prefixes),
             "--namespace would revert the whole namespace, beside the keys and prefixes: name its objects like deployment/web, \
              or leave out --namespace"
         );
+
         let plan = plan(args, &timeline, &subject, progress).await?;
         let values = plan.values(&timeline).await?;
         let prepared = args.undo.prepare(plan, values, &subject.layout, progress).await?;
         progress::warn_of_damage(&timeline);
         Ok((subject, prepared))
     })?;
+
     let plan = &prepared.plan;
     let scopes = subject.named_scopes();
     let names: Vec<String> = scopes.iter().map(|scope| text(scope.bytes())).collect();
@@ -56,6 +59,7 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     let lines = undo_report::describe(plan);
     say(&format!("Reverting {} to {}:\n{lines}{keys} to revert.\n", names.join(", "), plan.at))?;
     undo_report::warn(&prepared, &Review { hazards, ..Review::default() });
+
     // A key that is written all the time would outdate every plan.
     let Some(written) = args.undo.apply(&prepared, IfOutdated::WriteOthers)? else { return Ok(()) };
     let mut left = vec![];
@@ -66,6 +70,7 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
             Written::Failed(reason) => left.push((step, reason.as_str())),
         }
     }
+
     say(&format!("Reverted {}.\n", count(plan.steps.len() - left.len(), "key")))?;
     for (step, reason) in &left {
         logs::on_stderr(&format!("not reverted: {}: {reason}", text(&step.key)));

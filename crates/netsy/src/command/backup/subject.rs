@@ -70,8 +70,12 @@ impl SubjectArgs {
         if self.namespace.is_empty() {
             scope.get_or_insert(Scope::Prefix(vec![]));
         }
+
         let subject = self.resolve(timeline, Selection { scopes: Vec::from_iter(scope), excluded: vec![] }).await?;
-        if let Some(key) = key.filter(|_| !self.namespace.is_empty() && subject.only_key().is_none()) {
+        let selects_whole_namespace = !self.namespace.is_empty() && subject.only_key().is_none();
+        if let Some(key) = key
+            && selects_whole_namespace
+        {
             bail!(
                 "{} names no object in a namespace: write it like deployment/web or dbs.example.com/main, or leave out \
                  --namespace",

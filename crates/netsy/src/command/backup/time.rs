@@ -64,6 +64,7 @@ pub fn parse(text: &str, local: Option<&TimeZone>) -> Result<Timestamp, TimeErro
         let time = millis.and_then(|millis| Timestamp::from_millisecond(millis.round() as i64).ok());
         return time.ok_or_else(|| TimeError::NotSeconds(seconds.to_owned()));
     }
+
     let mut words = Words::default();
     let lower = text.to_ascii_lowercase();
     let all = || lower.split_whitespace().map(|word| word.trim_end_matches(','));
@@ -74,7 +75,8 @@ pub fn parse(text: &str, local: Option<&TimeZone>) -> Result<Timestamp, TimeErro
             None => return Err(TimeError::UnknownWord(word.to_owned())),
         }
     }
-    let named_offset = words.zone.filter(|_| words.offset.is_none());
+
+    let named_offset = if words.offset.is_none() { words.zone } else { None };
     let time = words.timestamp()?;
     if let (Some(offset), Some(local)) = (named_offset, local.map(|local| local.to_offset_info(time)))
         && offset != local.offset().seconds()
@@ -161,7 +163,11 @@ impl Words {
 /// `+08`, `+0800` or `+08:00`.
 fn offset_seconds(word: &str) -> Option<i32> {
     let digits = word[1..].replacen(':', "", 1);
-    let number: i32 = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    let number: i32 = digits.parse().ok()?;
     let minutes = match digits.len() {
         2 => number * 60,
         4 if number % 100 < 60 => number / 100 * 60 + number % 100,

@@ -128,8 +128,12 @@ fn check(
         undelete_check::problems(&args.connect().await?, prepared, written, review, progress).await
     })
     .context("the plan was written, but it is not known whether the objects have stayed")?;
+
     // The operator who names a key wants that very object.
-    problems.iter_mut().for_each(|problem| problem.is_derived &= !is_named(problem.key));
+    for problem in &mut problems {
+        problem.is_derived &= !is_named(problem.key);
+    }
+
     let plan = &prepared.plan;
     let is_planned = |key: &[u8]| plan.steps.binary_search_by(|step| step.key[..].cmp(key)).is_ok();
     let back = plan.steps.len() - problems.iter().filter(|problem| is_planned(problem.key)).count();
@@ -138,6 +142,7 @@ fn check(
         let verdict = if problem.is_derived { "left to its controller" } else { "not undeleted" };
         logs::on_stderr(&format!("{verdict}: {}: {}", text(problem.key), problem.reason));
     }
+
     let failed = problems.iter().filter(|problem| !problem.is_derived).count();
     ensure!(
         failed == 0,
@@ -250,8 +255,11 @@ impl<'a> Planning<'a> {
     ) -> anyhow::Result<(Plan, Undeleter<'a>)> {
         let (mut undeleter, read) = Undeleter::new(self.subject, &mut earlier, only);
         if let Some(history) = history.filter(|history| history.is_current) {
-            history.index.deletions(self.subject)?.iter().for_each(|deletion| undeleter.expect_terminating(deletion));
+            for deletion in history.index.deletions(self.subject)? {
+                undeleter.expect_terminating(&deletion);
+            }
         }
+
         let node = self.args.connect().await?;
         let observe = |current: &_| {
             undeleter.observe(current);

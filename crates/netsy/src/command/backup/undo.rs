@@ -50,7 +50,8 @@ impl Prepared {
     /// What a step writes in its commit; `None` for a deletion.
     pub fn put(&self, index: usize) -> anyhow::Result<Option<PutRequest>> {
         let mut put = self.plan.steps[index].put(&self.values)?;
-        if let Some(put) = put.as_mut().filter(|_| self.commits.detached.contains_key(&index)) {
+        let is_detached = self.commits.detached.contains_key(&index);
+        if is_detached && let Some(put) = &mut put {
             put.value = without_owners(&put.value).context("its owners cannot be removed")?.into();
         }
         Ok(put)

@@ -187,19 +187,23 @@ impl History {
     fn version(&self, key: &[u8], record: &Record, previous: Option<&Record>) -> io::Result<Value> {
         let value = self.index.value(record)?;
         let object = Object::of(&value);
+
         let mut found: Vec<Difference> = vec![];
-        let mut manager = undo::manager(None, &value).filter(|_| record.version == 1);
+        let creates_key = record.version == 1;
+        let mut manager = if creates_key { undo::manager(None, &value) } else { None };
         if let Some(previous) = previous.filter(|previous| previous.is_put() && record.is_put()) {
             let before = self.index.value(previous)?;
             manager = undo::manager(Some(&before), &value);
             found = undo::differences(&before, &value, self.hides(key, &before) || self.hides(key, &value));
         }
+
         let differences: Vec<Value> = found.iter().take(DIFFERENCES_MAX).map(difference).collect();
         let kind = object.as_ref().map(|object| shown(object.kind.as_bytes()));
         let manager = manager.map(|manager| shown(manager.as_bytes()));
         let lease = (record.lease.0 != 0).then(|| format!("{:016x}", record.lease.0));
         let ended_lease = (!record.is_put() && record.lease.0 != 0).then_some(record.lease.0);
         let cause = output::cause(&self.index.writer(record)?, ended_lease);
+
         Ok(json!({
             "revision": record.revision.to_string(),
             "time": utc(record.time),
@@ -271,15 +275,19 @@ fn plan_page(preview: &Preview, layout: &Layout, command: Option<String>, offset
     for (action, key, reason) in steps.chain(skipped).chain(existing).skip(offset).take(ROWS_PER_PAGE) {
         rows.push(json!({ "action": action, "id": query::encode(key), "text": shown(key), "reason": reason }));
     }
+
     let mut by_resource: BTreeMap<&str, usize> = BTreeMap::new();
     for resource in plan.steps.iter().map(|step| layout.resource(&step.key)).filter(|resource| !resource.is_empty()) {
         *by_resource.entry(resource).or_default() += 1;
     }
     let total_of = |(name, keys): (&str, usize)| json!({ "text": shown(name.as_bytes()), "keys": keys });
     let resources: Vec<Value> = by_resource.into_iter().take(ROWS_PER_PAGE).map(total_of).collect();
+
     let zero_byte = "no command line can hold a zero byte: select a prefix that ends before it";
     let refusal = undo_report::refusal(plan, review).or_else(|| command.is_none().then(|| zero_byte.to_owned()));
-    let command = command.filter(|_| refusal.is_none() && !plan.steps.is_empty());
+    let would_write = refusal.is_none() && !plan.steps.is_empty();
+    let command = if would_write { command } else { None };
+
     let count = |action: Action| plan.steps.iter().filter(|step| step.action() == action).count();
     let total = plan.steps.len() + plan.skipped.len() + review.existing.len();
     json!({
