@@ -1,10 +1,11 @@
 //! Copies objects into a backup and reads them back.
 
-use super::head::hex;
+use super::head::{first_seal, hex};
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point};
 use crate::timeline::{Base, Timeline, start_of};
 use futures::{StreamExt, TryStreamExt, stream};
+use netsy_api::ids::ChunkSeq;
 use netsy_objects::encryption::keyless::check_object;
 use netsy_objects::encryption::{KeyId, KeyObject, key_id_of, manage};
 use netsy_objects::manifest::SnapshotManifest;
@@ -46,6 +47,8 @@ async fn copy_data_keys(source: &Timeline, target: &dyn Bucket) -> Result<HashSe
 pub(super) struct Copier<'a> {
     pub(super) source: &'a Timeline,
     pub(super) target: ObjectLog,
+    /// The source's first seal, if this run has already found it intact.
+    pub(super) source_seal: Option<ChunkSeq>,
     /// The keys that are known to be in the target, with their sizes.
     present: HashMap<String, u64>,
     /// The keys that this run adds or relies on. Only these may be deleted from the target as damaged.
@@ -63,8 +66,18 @@ pub(super) struct Copier<'a> {
 impl<'a> Copier<'a> {
     pub(super) fn new(source: &'a Timeline, target: Arc<dyn Bucket>) -> Self {
         let target = ObjectLog::new(target, source.cluster_id());
-        let (present, read_back, recopied, data_keys) = Default::default();
-        Self { source, target, present, read_back, recopied, data_keys, objects: 0, bytes: 0, repaired: false }
+        Self {
+            source,
+            target,
+            source_seal: None,
+            present: HashMap::new(),
+            read_back: HashSet::new(),
+            recopied: HashSet::new(),
+            data_keys: Mutex::default(),
+            objects: 0,
+            bytes: 0,
+            repaired: false,
+        }
     }
 
     /// Copies the data keys, and lists the target, so that what it has is not copied again.
@@ -86,6 +99,21 @@ impl<'a> Copier<'a> {
 
     pub(super) fn size_of(&self, key: &str) -> Option<u64> {
         self.present.get(key).copied()
+    }
+
+    /// Copies the source's first seal if the target lacks it, and returns its number in that case. The seal identifies
+    /// the history, so the source keeps it even when no restore point needs it.
+    pub(super) async fn copy_first_seal(&mut self) -> Result<Option<ChunkSeq>> {
+        // A failed attempt forgets the seal, so that the retry notices if the source has lost it.
+        let seal = match self.source_seal.take() {
+            Some(seq) => Some(seq),
+            None => first_seal(self.source).await?.map(|(seq, _)| seq),
+        };
+
+        let absent_seal = seal.filter(|seq| !self.present.contains_key(&keys::chunk(*seq)));
+        self.copy_small(absent_seal.map(keys::chunk)).await?;
+        self.source_seal = seal;
+        Ok(absent_seal)
     }
 
     /// Copies an object again whose copy is damaged or lost.

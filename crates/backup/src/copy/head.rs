@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub(super) struct Head {
     log: ObjectLog,
     origin: Option<String>,
+    /// The source's first seal, as [`Head::claim`] found it.
+    pub(super) source_seal: Option<ChunkSeq>,
     cluster_uid: Option<ClusterUid>,
     pub(super) retention: Retention,
     /// `None` until the first run has finished.
@@ -31,24 +33,29 @@ impl Head {
             Some(keyring) => keyring.settings().attach(target),
             None => target,
         };
-        let origin = first_seal(source).await?.map(|(_, checksum)| hex(checksum));
+        let (source_seal, checksum) = first_seal(source).await?.unzip();
+        let origin = checksum.map(hex);
+
         let Some((ClusterObject::Placeholder(found), version)) = ClusterObject::read(&*target).await? else {
             check_empty(&*target).await?;
             let log = ObjectLog::new(target, source.cluster_id());
             let cluster_uid = source.cluster_uid();
-            let mut head = Self { log, origin, cluster_uid, retention, state: None, version: None };
+            let mut head = Self { log, origin, source_seal, cluster_uid, retention, state: None, version: None };
             head.save(None).await?;
             return Ok(head);
         };
+
         let BackupDetails { cluster_uid, retention_ms } = found.details();
         let Contents::Backup { origin: known, state } = found.holds else {
             return Err(Error::unusable(target.describe(), found.refusal()));
         };
-        let differs = known.is_some() && origin.is_some() && known != origin;
+        let has_other_origin = known.is_some() && origin.is_some() && known != origin;
+
         let log = ObjectLog::new(target, &found.cluster_id);
         let retention = Retention::from_millis(retention_ms);
-        let mut head = Self { log, origin: known.or(origin), cluster_uid, retention, state, version: Some(version) };
-        if differs {
+        let origin = known.or(origin);
+        let mut head = Self { log, origin, source_seal, cluster_uid, retention, state, version: Some(version) };
+        if has_other_origin {
             return Err(head.other_history(source));
         }
         head.adopt_identity(source)?;

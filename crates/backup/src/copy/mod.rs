@@ -20,9 +20,9 @@ use crate::timeline::{Base, Catalog, Plan, Timeline, start_of};
 use copier::Copier;
 use head::{Head, hex};
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
+use netsy_objects::Bucket;
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::placeholder::BackupState;
-use netsy_objects::{Bucket, keys};
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -104,8 +104,10 @@ async fn catch_up<'a>(
     retention: Option<Retention>,
     scrutiny: Scrutiny,
 ) -> Result<(BackedUp, Copier<'a>)> {
-    let mut run =
-        Run { copier: Copier::listing(source, head.target().clone()).await?, head, done: BackedUp::default() };
+    let mut copier = Copier::listing(source, head.target().clone()).await?;
+    copier.source_seal = head.source_seal;
+    let mut run = Run { copier, head, done: BackedUp::default() };
+
     let backup = run.head.timeline(&source.progress);
     loop {
         match run.repair(&backup, scrutiny).await {
@@ -114,10 +116,11 @@ async fn catch_up<'a>(
         }
     }
     run.done.copied.repaired = run.head.state.is_some() && !run.copier.has_latest_state(&backup).await?;
+
     source.progress.begin("copying");
     if run.head.state.is_none() {
         // So that a backup of this backup has the same origin.
-        run.copier.copy_small(head::first_seal(source).await?.map(|(seq, _)| keys::chunk(seq))).await?;
+        run.copier.copy_first_seal().await?;
     }
     let state = loop {
         match run.extend().await {
@@ -125,6 +128,7 @@ async fn catch_up<'a>(
             done => break done?,
         }
     };
+
     let Run { copier, mut done, .. } = run;
     done.copied = Copied { objects: copier.objects, bytes: copier.bytes, revision: state.end.revision, ..done.copied };
     done.complete_until = Some(state.taken_at).filter(|time| time.0 > 0);

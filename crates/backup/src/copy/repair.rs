@@ -2,16 +2,15 @@
 
 use super::Run;
 use super::copier::Copier;
-use super::head::first_seal;
 use crate::error::Result;
 use crate::timeline::{Base, Catalog, Timeline, last_chunk, start_of};
 use futures::{StreamExt, stream};
 use netsy_api::ids::ChunkSeq;
+use netsy_objects::Bucket;
 use netsy_objects::encryption::keyless::check_object;
 use netsy_objects::object_log::Source;
 use netsy_objects::placeholder::BackupState;
 use netsy_objects::read::ReadError;
-use netsy_objects::{Bucket, keys};
 use std::collections::BTreeMap;
 
 const READS_PARALLEL: usize = 8;
@@ -48,24 +47,26 @@ async fn damage(bucket: &dyn Bucket, key: &str) -> Result<Option<ReadError>> {
 }
 
 /// Copies lost objects that only earlier points need. `has_latest_state` misses them if the backup has a newer snapshot.
+///
+/// This fills gaps in place, as far as the source still can, and leaves the placeholder alone. That is not enough for the
+/// latest state, which must become restorable even if the source has deleted the lost objects, and so gets a new stretch.
 pub(super) async fn copy_lost_objects(
     copier: &mut Copier<'_>,
     source: &Catalog,
     own: &Catalog,
     state: &BackupState,
 ) -> Result<()> {
-    // The source keeps its first seal even when no base of its own needs it.
-    if let Some((seq, _)) = first_seal(copier.source).await?
-        && copier.size_of(&keys::chunk(seq)).is_none()
-    {
-        copier.copy_small([keys::chunk(seq)]).await?;
-        copier.repaired |= state.stretches.iter().any(|&(after, _)| after < seq);
+    if let Some(seal) = copier.copy_first_seal().await? {
+        let stretch_needs_seal = state.stretches.iter().any(|&(after, _)| after < seal);
+        copier.repaired |= stretch_needs_seal;
     }
+
     for base in own.bases.iter().filter(|base| source.bases.contains(base)) {
         if !copier.has_parts(base) {
             copy_lost_snapshot(copier, base).await?;
         }
     }
+
     for &(after, last) in &state.stretches {
         copy_lost_log(copier, source, own, after, last).await?;
         let Some(oldest) = source.bases.iter().find(|base| (after..=last).contains(&start_of(base).seq)) else {
