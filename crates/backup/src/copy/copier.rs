@@ -116,10 +116,15 @@ impl<'a> Copier<'a> {
         Ok(absent_seal)
     }
 
-    /// Copies an object again whose copy is damaged or lost.
+    /// Copies an object again whose copy is damaged.
     pub(super) async fn replace(&mut self, key: String) -> Result<()> {
         delete_all(&**self.target.bucket(), std::slice::from_ref(&key)).await?;
         self.present.remove(&key);
+        self.copy_and_check(key).await
+    }
+
+    /// Copies an object that the target lacks, and reads it back.
+    pub(super) async fn copy_and_check(&mut self, key: String) -> Result<()> {
         self.copy_small([key.clone()]).await?;
         Ok(check_object(&**self.target.bucket(), &key).await?)
     }

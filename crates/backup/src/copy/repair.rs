@@ -104,6 +104,7 @@ async fn copy_lost_log(
     if reached >= last {
         return Ok(());
     }
+
     let offered: BTreeMap<_, _> = usable_log(source).map(|object| (last_chunk(&object), object)).collect();
     for (&end, object) in offered.range(..=last) {
         if end <= reached {
@@ -111,11 +112,12 @@ async fn copy_lost_log(
         }
         let first = if let Source::Segment(segment) = object { segment.first } else { end };
         reached = own.plan(reached.max(ChunkSeq(first.0.saturating_sub(1)))).last;
+
         // Stretches may overlap, and `own` does not list what this run has copied.
         if reached < end && copier.size_of(&object.key()).is_none() {
             copier.source.progress.begin("repairing the log");
             check_object(&**copier.source.log.bucket(), &object.key()).await?;
-            copier.replace(object.key()).await?;
+            copier.copy_and_check(object.key()).await?;
             copier.repaired = true;
         }
     }
