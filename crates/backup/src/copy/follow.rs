@@ -5,7 +5,7 @@
 
 use super::copier::Copier;
 use super::head::Head;
-use super::{BackedUp, Retention, Scrutiny, catch_up, upkeep, vouch};
+use super::{BackedUp, Copied, Retention, Scrutiny, catch_up, upkeep, vouch};
 use crate::error::{Error, Result};
 use crate::point::Moment;
 use crate::progress::Progress;
@@ -195,19 +195,19 @@ impl Follower<'_> {
             head.adopt_identity(&source)?;
             head.timeline(&source.progress)
         };
+
         let mut copier = Copier::listing(&source, backup.log.bucket().clone()).await?;
         self.check_keys().await?;
         if !copier.has_latest_state(&backup).await? {
             return Ok(false);
         }
+
         upkeep::merge_chunks(&mut copier, &backup).await?;
         if let Some(first) = upkeep::run(&mut copier, head).await? {
             (self.report)(Followed::Expired(first));
         }
         if copier.repaired {
-            let reason = "the backup had lost objects, and those that the source still has were copied again: check it \
-                          for lifecycle rules, and run `netsy verify` on it";
-            (self.report)(Followed::Failed(Error::unusable(self.target.describe(), reason)));
+            (self.report)(Followed::Failed(Error::unusable(self.target.describe(), Copied::REPAIRED_WARNING)));
         }
         Ok(true)
     }

@@ -43,6 +43,13 @@ pub struct Copied {
     pub repaired: bool,
 }
 
+impl Copied {
+    /// What both a single run and a follower tell the operator after copying lost objects again.
+    #[doc(hidden)]
+    pub const REPAIRED_WARNING: &str = "the backup had lost objects, and those that the source still has were copied \
+                                        again: check it for lifecycle rules, and run `netsy verify` on it";
+}
+
 /// What a run of [`backup_with_retention`] did.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]

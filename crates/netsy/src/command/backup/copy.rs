@@ -133,9 +133,6 @@ fn warn(copied: &Copied) {
         ));
     }
     if copied.repaired {
-        logs::on_stderr(
-            "warning: the backup had lost objects, and those that the source still has were copied again: check it for \
-             lifecycle rules, and run `netsy verify`",
-        );
+        logs::on_stderr(&format!("warning: {}", Copied::REPAIRED_WARNING));
     }
 }
