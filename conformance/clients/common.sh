@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Shared by the `run` scripts of clients, kubelet and migration: tools, isolation and reporting.
+# Shared by the `run` scripts of conformance/ and by scripts/test-bucket: tools, isolation and reporting.
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)"
 tools="${NETSY_TOOLS:-$root/.tools}"
@@ -117,6 +117,14 @@ status_is_leader() {
   local status
   status="$(cat)"
   [[ "$status" =~ \"member_id\":([0-9]+) && "$status" =~ \"leader\":${BASH_REMATCH[1]}[,}] ]]
+}
+
+# harness COMMAND...: runs a command of the harness on descriptor 6, and prints its response from descriptor 7.
+harness() { echo "$*" >&6 && harness_response; }
+
+harness_response() {
+  local response
+  read -r response <&7 && jq -c 'if .error then error(.error) else . end' <<<"$response"
 }
 
 # crash PID: kills a child of this shell and waits for it.

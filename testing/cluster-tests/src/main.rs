@@ -11,6 +11,7 @@ mod bench;
 mod checks;
 mod clients;
 mod connection;
+mod delete_run;
 mod faults;
 mod kept;
 mod logs;
@@ -52,6 +53,8 @@ enum Command {
     List(Common),
     /// Measures failover and restoring of clusters, and prints a table.
     Bench(BenchRun),
+    /// Deletes the objects of one run of scripts/test-bucket.
+    DeleteRun(delete_run::Location),
 }
 
 #[derive(Args, Clone)]
@@ -139,6 +142,7 @@ fn main() -> ExitCode {
         Command::List(common) => list(&common).map(|()| RunOutcome::Passed),
         Command::Run(args) => run_all(&args),
         Command::Bench(run) => measure(&run).map(|()| RunOutcome::Passed),
+        Command::DeleteRun(location) => delete_run(&location).map(|()| RunOutcome::Passed),
     };
     match done {
         Ok(RunOutcome::Passed) => ExitCode::SUCCESS,
@@ -153,6 +157,10 @@ fn main() -> ExitCode {
 
 fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?)
+}
+
+fn delete_run(location: &delete_run::Location) -> Result<()> {
+    runtime()?.block_on(delete_run::delete(location))
 }
 
 fn names(directory: &Path) -> Result<Vec<String>> {

@@ -33,6 +33,9 @@ struct Cli {
     /// Where the fake store or SeaweedFS listens; by default a free loopback port.
     #[arg(long, default_value = "127.0.0.1:0")]
     store_address: SocketAddr,
+    /// Gives the nodes this process's AWS credentials instead of the test keys, for a bucket named in --config.
+    #[arg(long, requires = "config")]
+    inherit_credentials: bool,
     /// Uses mutual TLS for clients and peers (not `netsy dev`).
     #[arg(long)]
     tls: bool,
@@ -99,7 +102,14 @@ async fn create(cli: Cli) -> Result<Cluster> {
         None => Directory::temporary_in(&std::env::temp_dir())?,
     };
     let store = Store::start(cli.store, cli.store_address, directory.path()).await?;
-    Cluster::new(&spec, directory, Net::loopback(), store)
+
+    let mut cluster = Cluster::new(&spec, directory, Net::loopback(), store)?;
+    if cli.inherit_credentials {
+        for node in &mut cluster.nodes {
+            node.options_mut().env.retain(|(name, _)| !name.starts_with("AWS_"));
+        }
+    }
+    Ok(cluster)
 }
 
 fn describe(cluster: &Cluster) -> Value {

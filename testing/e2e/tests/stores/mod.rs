@@ -4,6 +4,7 @@
 //! After a kill, a wipe of the local database and a restore, every key, revision and lease must be unchanged.
 
 mod backup;
+mod bucket_script;
 mod conditions;
 mod config_check;
 mod cutover;
