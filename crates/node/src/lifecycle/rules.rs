@@ -10,9 +10,10 @@ pub(super) fn is_backup(database: Incarnation, boot_counter: u64, registered: &R
     registered.outdates(database, compared_boot(boot_counter)) && !is_mutant("ForgetBootCounter")
 }
 
-/// R11: so is a peer's, if it is lower than the one that this node `knows`.
-pub(super) fn is_older_disk(database: Incarnation, boot_counter: u64, knows: &Registration) -> bool {
-    knows.outdates(database, boot_counter) && !is_mutant("OlderDiskAdmitted")
+/// R11: a peer runs on a restored backup of `database` if its boot counter is lower than that in a `known`
+/// registration.
+pub(super) fn is_older_disk(database: Incarnation, boot_counter: u64, known: &Registration) -> bool {
+    known.outdates(database, boot_counter) && !is_mutant("OlderDiskAdmitted")
 }
 
 /// R11: the boot counter is compared before it is raised, or a backup would catch up through failed starts.
@@ -20,15 +21,18 @@ fn compared_boot(boot_counter: u64) -> u64 {
     boot_counter + u64::from(is_mutant("RaiseBootFirst"))
 }
 
-/// R11: the registration of the start that this process has `counted` is its own, and no sign of a later start. Its nonce
-/// does not show that, because a member call may have rewritten it.
+/// Whether this very process wrote `stored`, which is then no sign of a later start of the database (R11).
+/// `counted_boot` is the boot counter once this process has raised it. The nonce cannot tell, because a member call may
+/// have replaced it.
 pub(super) fn is_own_registration(
-    found: &Registration,
-    counted: Option<u64>,
-    own: Incarnation,
+    stored: &Registration,
+    counted_boot: Option<u64>,
+    database: Incarnation,
     session: Session,
 ) -> bool {
-    counted == Some(found.boot) && found.names_process(own, session) && !is_mutant("OwnRegistrationLooksNewer")
+    counted_boot == Some(stored.boot)
+        && stored.names_process(database, session)
+        && !is_mutant("OwnRegistrationLooksNewer")
 }
 
 /// R13: only a database that has seen no log may run on the bucket of any cluster.
@@ -46,12 +50,15 @@ pub(super) fn must_hear_cluster(voters_elect: bool, has_run_here: bool) -> bool 
     voters_elect && !has_run_here && !is_mutant("NewPlaceUnchecked")
 }
 
-/// R23: only a registered node shows that a process reaches the prefix's owner. An unregistered one may be a copy too.
+/// R23: only a registered node's response shows that a process reaches the cluster that owns the prefix. An
+/// unregistered node may be a copy too. `node` is `None` for an older release, which sends no description and counts as
+/// registered.
 pub(super) fn vouches(node: Option<&Description>) -> bool {
     node.is_none_or(|node| !node.unregistered) || is_mutant("CopiesVouch")
 }
 
-/// R23: an Elector that has known no Primary for seconds does not keep the voters out. They may have elected one without it.
+/// R23: an Elector that has `renewed` its lock keeps a starting process out of the prefix. The exception is a starting
+/// voter, if the Elector has known no Primary for seconds: the voters may have elected a Primary without that Elector.
 pub(super) fn holds_prefix(renewed: &ElectorLock, against_voter: bool) -> bool {
     !(against_voter && renewed.is_leaderless()) || is_mutant("LeaderlessElectorOwns")
 }
@@ -66,10 +73,17 @@ pub(super) fn must_ask_members() -> bool {
     !is_mutant("StartsUnasked")
 }
 
-/// R21: a cluster resumes from its disks only if no member has served after the term in which it `stopped`. An attempt that
-/// was given up may also have left entries that the last Primary, with `own`, has not stored.
-pub(super) fn is_still_stopped(member: &DiskState, own: &DiskState, stopped: Term) -> bool {
-    member.served <= stopped && (member.end.0 <= stopped || member.end <= own.end) || is_mutant("ResumesAfterLaterTerm")
+/// R21: a cluster resumes from its disks only if no `member` has served after the term in which the cluster `stopped`.
+pub(super) fn is_still_stopped(member: &DiskState, last_primary: &DiskState, stopped: Term) -> bool {
+    if is_mutant("ResumesAfterLaterTerm") {
+        return true;
+    }
+
+    // An abandoned attempt to resume may have left entries of a later term that the last Primary has not stored.
+    let (last_entry_term, _) = member.end;
+    let has_unknown_entries = last_entry_term > stopped && member.end > last_primary.end;
+    let has_served_since = member.served > stopped;
+    !has_served_since && !has_unknown_entries
 }
 
 /// R30: an entry that was committed in `term` must not be lost, unless an operator has `recovered` the cluster since.
@@ -77,14 +91,16 @@ pub(super) fn must_keep(term: Term, recovered: Option<Term>) -> bool {
     recovered.is_none_or(|recovered| recovered <= term) && !is_mutant("OnlyCopyQuarantined")
 }
 
-/// R23: whether the registrations show that no node runs. Those that a bucket has not lost may be only tombstones and
-/// reservations, so each voter's must be among them.
+/// Whether the registrations show that no node runs, so that a starting process need not look for a live owner (R23).
 pub(super) fn is_cluster_stopped(registrations: &[Registration], voters: &[VoterId]) -> bool {
-    !registrations.is_empty()
-        && registrations.iter().all(|r| r.stopped)
-        && voters.iter().all(|voter| is_listed(voter, registrations))
+    let all_have_stopped = !registrations.is_empty() && registrations.iter().all(|registration| registration.stopped);
+
+    // The bucket may have lost the running nodes' registrations, and kept only tombstones and reservations.
+    all_have_stopped && voters.iter().all(|voter| is_listed(voter, registrations))
 }
 
+/// Whether the database that holds the vote of `voter` has a registration.
 fn is_listed(voter: &VoterId, registrations: &[Registration]) -> bool {
-    registrations.iter().any(|r| r.incarnation == voter.incarnation) || is_mutant("PartialListingLooksStopped")
+    registrations.iter().any(|registration| registration.incarnation == voter.incarnation)
+        || is_mutant("PartialListingLooksStopped")
 }

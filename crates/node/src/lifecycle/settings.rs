@@ -119,9 +119,12 @@ impl NodeSettings {
         self.peer_tls.as_ref()?.as_ref()
     }
 
+    /// How long this node waits before it creates a cluster alone, so that an existing cluster can claim it as a
+    /// member. By default, a node that no other machine can reach does not wait.
     pub(super) fn claim_wait(&self) -> Duration {
-        let is_reachable =
-            self.config.advertise_peer.iter().any(|url| !url.parse().is_ok_and(|url: Url| url.is_local()));
-        self.claim_wait.unwrap_or(if is_reachable { CLAIM_WAIT } else { Duration::ZERO })
+        let is_local = |url: &String| url.parse().is_ok_and(|url: Url| url.is_local());
+        let is_local_only = self.config.advertise_peer.iter().all(is_local);
+        let default = if is_local_only { Duration::ZERO } else { CLAIM_WAIT };
+        self.claim_wait.unwrap_or(default)
     }
 }

@@ -45,117 +45,192 @@ pub(super) struct Newcomer<'a> {
 }
 
 impl Newcomer<'_> {
-    /// `cache` is the one beside its database.
+    /// R20: a process asks the members before it writes to the bucket. With a database, which has `cache` beside it,
+    /// the process may be a clone of a running node. Without a database, it may have been given the wrong store.
     pub(super) async fn ask_members(
         &self,
         cache: Option<&ClusterCache>,
         buckets: &Buckets,
     ) -> Result<(), StartFailure> {
+        if !rules::must_ask_members() {
+            return Ok(());
+        }
+
         match cache {
-            _ if !rules::must_ask_members() => Ok(()),
             Some(cache) => self.check_not_cloned(cache).await,
             None => self.check_store(buckets).await,
         }
     }
 
+    /// Asks who is at the peer URLs in `registrations` and in the settings.
     async fn ask(&self, registrations: &[Registration]) -> Vec<Description> {
-        let registered = registrations.iter().filter(|r| !r.is_removed()).flat_map(|r| &r.peer_urls);
-        let mut urls: Vec<_> = registered.cloned().chain(self.settings.stable_peer_urls()).collect();
-        urls.retain(|url| !self.is_listening || !self.settings.config.advertise_peer.contains(url));
+        let members = registrations.iter().filter(|member| !member.is_removed());
+        let mut urls: Vec<_> = members.flat_map(|member| &member.peer_urls).cloned().collect();
+        urls.extend(self.settings.stable_peer_urls());
+
+        // A request to this process's own listener would only time out, because nothing responds there yet.
+        if self.is_listening {
+            urls.retain(|url| !self.settings.config.advertise_peer.contains(url));
+        }
+
         urls.sort();
         urls.dedup();
         describe_all(self.settings.tls(), &urls).await
     }
 
+    /// Refuses a copied database while another process runs with the original, which has the same incarnation.
     async fn check_not_cloned(&self, cache: &ClusterCache) -> Result<(), StartFailure> {
         let data_dir = &self.settings.config.data_dir;
-        // In its own place, the lock on the data directory excludes a second process.
-        let has_moved = |own: &&Registration| !owner::place(data_dir).is_some_and(|place| own.is_at(place));
-        let Some(own) = cache.own().filter(has_moved) else { return Ok(()) };
-        let responses = self.ask(std::slice::from_ref(own)).await;
-        let Some(original) = responses.iter().find(|other| other.incarnation == own.incarnation) else { return Ok(()) };
+        let Some(last_start) = cache.own() else { return Ok(()) };
+
+        // In the place of the last start, the lock on the data directory excludes a second process.
+        let is_in_same_place = owner::place(data_dir).is_some_and(|place| last_start.is_at(place));
+        if is_in_same_place {
+            return Ok(());
+        }
+
+        let responses = self.ask(std::slice::from_ref(last_start)).await;
+        let Some(original) = responses.iter().find(|other| other.incarnation == last_start.incarnation) else {
+            return Ok(());
+        };
         Err(Refusal::OriginalRuns { data_dir: data_dir.clone(), node: original.node_id.clone() }.into())
     }
 
+    /// For a process without a database, checks that the running members of its cluster, if there are any, use the same
+    /// store. The store must register a responding member, and have a manifest as new as theirs (R20).
     async fn check_store(&self, buckets: &Buckets) -> Result<(), StartFailure> {
         let began = Instant::now();
         let own_urls = &self.settings.config.advertise_peer;
+        let lists_this_node = |member: &Description| share_a_url(&member.member_urls, own_urls);
+
         loop {
             let store = ManifestStore::new(buckets.control.clone());
-            // The founders of a new cluster are all still starting.
-            let is_formed = has_formed(store.read().await?.as_ref());
-            let mut registrations = if is_formed { store.registrations().await? } else { vec![] };
-            // So are nodes that resume a cluster together. Its first election asks them (`founding::may_resume`).
-            registrations.retain(|r| !r.stopped);
-            let mut members = self.ask(&registrations).await;
-            members.retain(|other| other.formed);
+            let mut members = self.ask_formed_members(&store).await?;
             if members.is_empty() {
                 return Ok(());
             }
-            // Read again, because a member may have formed the cluster or registered just before it responded.
-            let (manifest, uid) = (store.read().await?.as_ref().map(position), store.read_identity().await?);
-            // Addresses are reused, so a response may be from a cluster that has nothing to do with this process.
+
+            // The store is read again, because a member may have formed the cluster or registered just before it
+            // responded.
+            let manifest_position = store.read().await?.as_ref().map(position);
+            let has_manifest = manifest_position.is_some();
+            let uid = store.read_identity().await?;
             let location = store.describe();
-            let has_lost_it = |other: &Description| other.store == location && manifest.is_none();
-            members.retain(|m| m.cluster_uid == uid || share_a_url(&m.member_urls, own_urls) || has_lost_it(m));
-            if let Some(member) = members.iter().find(|member| member.store == location && member.mismatch.is_some()) {
-                if manifest.is_none() && uid.is_some() && uid != member.cluster_uid {
+
+            // Addresses are reused, so a response may be from a cluster that has nothing to do with this process.
+            let has_stored_identity = |member: &Description| member.cluster_uid == uid;
+            let uses_this_emptied_store = |member: &Description| member.store == location && !has_manifest;
+            members.retain(|member| {
+                has_stored_identity(member) || lists_this_node(member) || uses_this_emptied_store(member)
+            });
+            let Some(first_member) = members.first() else { return Ok(()) };
+
+            // A store that is not as its members left it counts as unavailable until they have refilled it.
+            let reports_mismatch = |member: &&Description| member.store == location && member.mismatch.is_some();
+            if let Some(member) = members.iter().find(reports_mismatch) {
+                // An earlier process of this node may have begun a new cluster there, which blocks the refill.
+                let has_unfinished_other_cluster = !has_manifest && uid.is_some() && !has_stored_identity(member);
+                if has_unfinished_other_cluster {
                     self.withdraw(&store).await?;
                 }
+
                 let problem = format!("a member reports that {}", member.mismatch.as_deref().unwrap_or_default());
                 return Err(StoreError::unavailable("get", keys::CLUSTER, problem).into());
             }
-            let Some(member) = members.first() else { return Ok(()) };
+
             let stored = store.registrations().await?;
-            let is_stored = |member: &Description| member.cluster_uid == uid && stored.iter().any(|r| names(r, member));
-            let is_current = members.iter().all(|member| member.cluster_uid != uid || member.manifest <= manifest);
-            let shares_store = manifest.is_some() && is_current && members.iter().any(is_stored);
-            // The Primary is about to write this member's registration again.
-            let is_missing = members.iter().any(|member| share_a_url(&member.member_urls, own_urls))
-                && !stored.iter().any(|r| share_a_url(&r.peer_urls, own_urls));
-            let is_late = began.elapsed() >= if member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL };
-            match (shares_store, is_late) {
-                (true, _) if is_late || !is_missing => return Ok(()),
-                (false, true) => return Err(refusal(&location, uid, member).into()),
-                _ => {}
+            let is_registered_here = |member: &Description| {
+                has_stored_identity(member) && stored.iter().any(|registration| names(registration, member))
+            };
+            let knows_newer_manifest =
+                |member: &Description| has_stored_identity(member) && member.manifest > manifest_position;
+            let manifest_is_current = has_manifest && !members.iter().any(knows_newer_manifest);
+            let shares_store = manifest_is_current && members.iter().any(is_registered_here);
+
+            // If the members list this node but the store does not, the Primary is about to write the registration
+            // again.
+            let store_lists_this_node =
+                stored.iter().any(|registration| share_a_url(&registration.peer_urls, own_urls));
+            let awaits_own_registration = members.iter().any(lists_this_node) && !store_lists_this_node;
+            if shares_store && !awaits_own_registration {
+                return Ok(());
+            }
+
+            // Members that name this store get time to notice that it has lost their objects.
+            let timeout = if first_member.store == location { NOTICE_TIMEOUT } else { POLL_INTERVAL };
+            if began.elapsed() >= timeout {
+                return if shares_store { Ok(()) } else { Err(refusal(&location, uid, first_member).into()) };
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// An earlier process of this node may have begun to found a cluster in a bucket that its members had lost. They take
-    /// that identity for another cluster's (R19), so it is deleted if no log was written under it. A restore that has only
-    /// claimed its identity has no registrations.
+    /// The responding nodes whose cluster has formed, which means that it has elected a Primary at least once.
+    async fn ask_formed_members(&self, store: &ManifestStore) -> Result<Vec<Description>, StartFailure> {
+        // The founders of a new cluster are all still starting, and would not respond at their registered URLs.
+        let is_formed = has_formed(store.read().await?.as_ref());
+        let mut registrations = if is_formed { store.registrations().await? } else { vec![] };
+
+        // Nor would stopped nodes that resume a cluster together. Their first election asks them
+        // (`founding::may_resume`).
+        registrations.retain(|registration| !registration.stopped);
+
+        let mut members = self.ask(&registrations).await;
+        members.retain(|member| member.formed);
+        Ok(members)
+    }
+
+    /// Deletes the identity and the registrations of a cluster that an earlier process of this node began to found in
+    /// an emptied bucket. The running members take that identity for another cluster's, and do not refill the bucket
+    /// while it exists (R19).
     async fn withdraw(&self, store: &ManifestStore) -> Result<(), StartFailure> {
         let config = &self.settings.config;
+
+        // Only a founder may withdraw. This also spares a restore that has claimed its identity, which has no
+        // registrations.
         let founders = store.registrations().await?;
-        let is_own =
-            |r: &Registration| r.node_id == config.node_id || share_a_url(&r.peer_urls, &config.advertise_peer);
-        if founders.iter().any(is_own) && store.bucket.list(keys::LOG, None, 1).await?.is_empty() {
-            // The identity goes first: without the registrations, no later attempt would delete it.
-            store.bucket.delete(keys::IDENTITY).await?;
-            store.delete_registrations(&founders.into_iter().map(|r| r.node_id).collect::<Vec<_>>()).await?;
-            tracing::warn!(
-                event = "founding_withdrawn",
-                "withdrew from founding a cluster, because this node's own is running"
-            );
+        let is_this_node = |founder: &Registration| {
+            founder.node_id == config.node_id || share_a_url(&founder.peer_urls, &config.advertise_peer)
+        };
+        if !founders.iter().any(is_this_node) {
+            return Ok(());
         }
+
+        // A cluster with a log may have acknowledged writes.
+        let has_log = !store.bucket.list(keys::LOG, None, 1).await?.is_empty();
+        if has_log {
+            return Ok(());
+        }
+
+        // The identity goes first: without the registrations, no later attempt would delete it.
+        store.bucket.delete(keys::IDENTITY).await?;
+        let founder_ids: Vec<_> = founders.into_iter().map(|founder| founder.node_id).collect();
+        store.delete_registrations(&founder_ids).await?;
+        tracing::warn!(
+            event = "founding_withdrawn",
+            "withdrew from founding a cluster, because this node's own is running"
+        );
         Ok(())
     }
 }
 
 /// Whether the registration shows that `member` writes to the store that it was read from.
 fn names(registration: &Registration, member: &Description) -> bool {
+    // A process that started without the bucket has not registered, so an earlier start of its database counts.
+    if member.unregistered {
+        return registration.incarnation == member.incarnation;
+    }
     registration.names_process(member.incarnation, member.session)
-        || member.unregistered && registration.incarnation == member.incarnation
 }
 
+/// Explains that the running `member` does not use the store at `location`, whose cluster identity is `uid`.
 fn refusal(location: &str, uid: Option<ClusterUid>, member: &Description) -> Refusal {
     let holds = match uid {
         _ if uid == member.cluster_uid => "but its cluster runs on another copy of that bucket".to_owned(),
         Some(uid) => format!("which holds the cluster with identity {uid}, but its members run as another cluster"),
         None => "which holds no cluster, but its members are running".to_owned(),
     };
+
     let identity = member.cluster_uid.map(|uid| format!(", with identity {uid}")).unwrap_or_default();
     let member = format!("{} uses {:?}{identity}", member.node_id, member.store);
     Refusal::MembersUseOtherStore { store: location.to_owned(), holds, member }

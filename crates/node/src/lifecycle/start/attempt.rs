@@ -35,16 +35,16 @@ pub(super) struct Attempt {
     may_run_unregistered: bool,
     /// `cluster-cache.json`, if the database that it describes is there too.
     cache: Option<ClusterCache>,
-    /// The manifest in that file, which outlives a quarantine so that the node continues to encrypt.
+    /// The manifest in `cluster-cache.json`. It outlives a quarantine, so that the node continues to encrypt.
     recalled: Option<ClusterManifest>,
-    /// The wrapped data key in that file.
+    /// The wrapped data key in `cluster-cache.json`.
     data_key: Option<KeyObject>,
     /// `None` until the cluster's name is known, and while there is `damage`.
     database: Option<Database>,
     damage: Option<String>,
-    /// A new database has replaced the first one. It keeps that one's place in the cluster.
+    /// This attempt has discarded a database, whose place in the cluster goes to a new database.
     is_rebuilt: bool,
-    /// The first one was a backup with this cluster's data, so the machine is no stranger to the cluster.
+    /// The discarded database was a backup with this cluster's data, so the machine is no stranger to the cluster.
     had_data: bool,
     /// When a node that can do without the bucket gives up on it.
     deadline: Option<Instant>,
@@ -58,6 +58,10 @@ struct Access {
 }
 
 impl Attempt {
+    /// Reads the data directory, and asks the running members whether this process is a copy or uses the wrong bucket
+    /// (R20).
+    ///
+    /// Unless it `may_run_unregistered`, the attempt asks no member and never starts from the disk alone.
     pub(super) async fn new(
         settings: &NodeSettings,
         buckets: Buckets,
@@ -67,9 +71,11 @@ impl Attempt {
         let (cache, data_key) = file.map(|file| (file.cache, file.data_key)).unzip();
         let recalled = cache.as_ref().map(|cache| cache.manifest.clone());
         let cache = if has_database { cache } else { None };
+
         if may_run_unregistered && !settings.has_asked_members {
             Newcomer { settings, is_listening: true }.ask_members(cache.as_ref(), &buckets).await?;
         }
+
         let mut attempt = Self {
             settings: settings.clone(),
             buckets,
@@ -84,42 +90,53 @@ impl Attempt {
             deadline: None,
             log_end: LogIndex(0),
         };
+
+        // In etcd mode, the node ID comes from the cache until the member list is read.
         if let (Some(flags), Some(cache)) = (&settings.member, &attempt.cache) {
             flags.assume_owner_of(cache, &mut attempt.settings.config);
         }
+
+        // Without a cache, the cluster's name may have to come from the bucket before the database can be opened.
         if attempt.own_cache().is_some() {
             attempt.open_database().await?;
         }
+
+        // Only a node that could start from its disk limits its wait for the bucket.
         if attempt.disk() != Disk::Dependent && attempt.can_do_without_bucket() {
             attempt.deadline = Some(Instant::now() + settings.bucket_wait);
         }
         Ok(attempt)
     }
 
+    /// Gathers the facts and follows their plan, until the database is loaded or the start fails.
+    ///
+    /// A failed step becomes a fact, and the inner loop plans again. All facts are gathered again after a rebuild, and
+    /// after a load that finds the database damaged, which it reports as `None`.
     pub(super) async fn run(mut self) -> Result<Opened, StartFailure> {
         'gather: loop {
-            let is_voter = self.disk() == Disk::Voter;
-            let known = self.own_cache().filter(|_| is_voter).and_then(|cache| KnownBucket::of(&cache.manifest, None));
-            let mut access = self.access(known)?;
+            let mut access = self.access(self.expected_bucket())?;
             access.store.guard.admit();
+
+            // There is no view if the bucket could not be read.
             let (view, mut findings) = self.gather(&access).await?;
+
             loop {
-                let failure = match (findings.facts.plan(), &view) {
+                match (findings.facts.plan(), &view) {
                     (Plan::Register, Some(view)) => match self.register(&mut access, view).await {
-                        Ok(listed) => match self.load(access, view.manifest.clone(), listed).await? {
+                        Ok(registrations) => match self.load(access, view.manifest.clone(), registrations).await? {
                             Some(opened) => return Ok(opened),
                             None => continue 'gather,
                         },
-                        Err(failure) => failure,
+                        Err(failure) => findings.record(failure, &access.store)?,
                     },
                     (Plan::Challenge, Some(view)) => {
+                        // The seconds that a challenge takes must not make the bucket look slow.
                         self.deadline = None;
                         let inquiry = self.inquiry(&access);
-                        let Err(failure) = OwnerCheck::of(&inquiry, view).challenge().await else {
-                            findings.facts.owner = Owner::Absent;
-                            continue;
-                        };
-                        failure
+                        match OwnerCheck::of(&inquiry, view).challenge().await {
+                            Ok(()) => findings.facts.owner = Owner::Absent,
+                            Err(failure) => findings.record(failure, &access.store)?,
+                        }
                     }
                     (Plan::Rebuild, _) => {
                         self.rebuild(&access).await?;
@@ -129,15 +146,28 @@ impl Attempt {
                         Some(opened) => return Ok(opened),
                         None => continue 'gather,
                     },
-                    // Only the bucket can tell what becomes of this database, however long that takes.
-                    (Plan::Wait, _) if self.deadline.take().is_some() => continue 'gather,
+                    // Only the bucket can tell what becomes of this database, so it is read once more without a
+                    // deadline.
+                    (Plan::Wait, _) if self.deadline.is_some() => {
+                        self.deadline = None;
+                        continue 'gather;
+                    }
                     _ => return Err(findings.into_obstacle()),
-                };
-                findings.record(failure, &access.store)?;
+                }
             }
         }
     }
 
+    /// What the bucket must still hold (R19). Only a voter that can start from its disk trusts its cache over the
+    /// bucket.
+    fn expected_bucket(&self) -> Option<KnownBucket> {
+        if self.disk() != Disk::Voter {
+            return None;
+        }
+        KnownBucket::of(&self.own_cache()?.manifest, None)
+    }
+
+    /// The cached view of the cluster, if it was written under the configured node ID and cluster name.
     fn own_cache(&self) -> Option<&ClusterCache> {
         let config = &self.settings.config;
         let is_own =
@@ -145,40 +175,52 @@ impl Attempt {
         self.cache.as_ref().filter(is_own)
     }
 
-    /// Whether the voters elected without this very bucket. A failed request is then no sign of wrong settings. With
-    /// `keep_vote_on_stop`, a cluster that was stopped can do without it too (R21).
+    /// Whether the cache shows a cluster that can elect without the bucket, and that this node has used this very
+    /// bucket. A failed request is then no sign of wrong settings.
     fn can_do_without_bucket(&self) -> bool {
         let Some(cache) = self.own_cache() else { return false };
-        let authority = Authority::of(Some(&cache.manifest), false);
-        (authority == Authority::Disks || authority == Authority::Stopped && self.settings.keep_vote_on_stop)
-            && cache.is_from(&*self.buckets.control)
+        let elects_without_bucket = match Authority::of(Some(&cache.manifest), false) {
+            Authority::Disks => true,
+            // R21: a cluster that was stopped gracefully resumes from its disks only with this setting.
+            Authority::Stopped => self.settings.keep_vote_on_stop,
+            Authority::Bucket | Authority::Suspended => false,
+        };
+        elects_without_bucket && cache.is_from(&*self.buckets.control)
     }
 
+    /// What the local database can do without the bucket: vote, only follow a Primary, or nothing (`Dependent`).
     fn disk(&self) -> Disk {
         let (Some(Database { identity, binding, .. }), Some(cache)) = (&self.database, self.own_cache()) else {
             return if self.damage.is_some() { Disk::Damaged } else { Disk::Dependent };
         };
-        if !self.may_run_unregistered || cache.own().is_none_or(|own| own.incarnation != identity.incarnation) {
+
+        let cache_describes_database = cache.own().is_some_and(|cached| cached.incarnation == identity.incarnation);
+        if !self.may_run_unregistered || !cache_describes_database {
             return Disk::Dependent;
         }
-        // A voter may have been down while the others delegated again, and they may need its vote.
-        let votes = cache.manifest.voters.iter().any(|voter| voter.incarnation == identity.incarnation);
-        let may_vote = votes || binding.holds_delegation || self.settings.keep_vote_on_stop;
+
+        // A delegation lets a node vote without the bucket. A voter that lacks it may have been down while the Primary
+        // delegated again. With `keep_vote_on_stop`, any member may get a vote when its stopped cluster resumes.
+        let is_voter = cache.manifest.voters.iter().any(|voter| voter.incarnation == identity.incarnation);
+        let may_vote = is_voter || binding.holds_delegation || self.settings.keep_vote_on_stop;
         if may_vote && self.can_do_without_bucket() { Disk::Voter } else { Disk::Follower }
     }
 
-    /// Its requests fail until its guard admits them, and once the bucket lacks what is `known` (R19).
+    /// Handles to the bucket for a new session. Their requests fail until their guard admits them, and again once the
+    /// bucket turns out to lack what is `known` (R19).
     fn access(&self, known: Option<KnownBucket>) -> Result<Access, StartError> {
         let guard = Arc::new(BucketGuard::default());
         let Buckets { control, data, .. } = &self.buckets;
         let keyring = Keyring::new(self.settings.keys.clone(), control.clone());
         let data = keyring.attach(guard.attach(data.clone()));
+
         let session = Session(random_128()?);
         let level = self.settings.feature_level_max;
         let store = ManifestStore::for_process(guard.attach(control.clone()), session, level);
         Ok(Access { store: store.with_keyring(keyring).guarded(guard, known), data })
     }
 
+    /// Opens the database, unless it is already open or known to be damaged.
     async fn open_database(&mut self) -> Result<(), StartError> {
         if self.database.is_none() && self.damage.is_none() {
             let opened = Database::open(&self.settings.config).await;
@@ -187,6 +229,8 @@ impl Attempt {
         Ok(())
     }
 
+    /// Records an error that reports a damaged database, and turns it into `None`. A damaged database cannot start
+    /// without the bucket, so the deadline for the bucket is lifted.
     fn unless_damaged<T>(&mut self, result: Result<T, StartError>) -> Result<Option<T>, StartError> {
         match result {
             Err(StartError::Database(localdb::Error::Damaged { detail, .. })) => {
@@ -198,195 +242,272 @@ impl Attempt {
         }
     }
 
-    /// The cache names the cluster of a damaged database.
+    /// What the database records about its cluster. If it is damaged or not open, only the cached cluster identity is
+    /// known.
     fn binding(&self) -> ClusterBinding {
-        let recalled = || ClusterBinding {
-            uid: self.recalled.as_ref().and_then(|m| m.cluster_uid()),
-            ..ClusterBinding::default()
-        };
-        self.database.as_ref().map_or_else(recalled, |database| database.binding)
+        if let Some(database) = &self.database {
+            return database.binding;
+        }
+
+        let uid = self.recalled.as_ref().and_then(ClusterManifest::cluster_uid);
+        ClusterBinding { uid, ..ClusterBinding::default() }
     }
 
     fn inquiry<'a>(&'a self, access: &'a Access) -> Inquiry<'a> {
+        let database = self.database.as_ref();
         Inquiry {
             settings: &self.settings,
             store: &access.store,
             log: self.object_log(access),
             cache: self.cache.as_ref(),
-            identity: self.database.as_ref().map(|database| database.identity.clone()),
+            identity: database.map(|database| database.identity.clone()),
             binding: self.binding(),
-            term_starts: self.database.as_ref().map(|database| database.term_starts.all()).unwrap_or_default(),
+            term_starts: database.map(|database| database.term_starts.all()).unwrap_or_default(),
         }
     }
 
+    /// Establishes the facts of the start. If the bucket cannot be read, there is no view, and the facts come from the
+    /// disk.
     async fn gather(&mut self, access: &Access) -> Result<(Option<BucketView>, Findings), StartFailure> {
         let store = &access.store;
-        let limit = self.limit();
-        // A slow store, or one whose listings fail, still gets its say on whether the disk is a backup.
-        let unguarded = ManifestStore::new(self.buckets.control.clone());
-        let node = self.settings.config.node_id.clone();
-        let log = self.object_log(access);
-        let binding = self.binding();
-        let may_skip_bucket = self.deadline.is_some();
-        let may_lead = self.deadline.is_some() || binding.holds_delegation;
-        let is_own_cluster = || store.newest().is_some_and(|manifest| manifest.cluster_uid() == binding.uid);
-        // The log's end counts only beside this cluster's manifest, and requests for the log have a longer timeout.
-        let (log_end, reading_log) = abortable(limit.reads(may_lead, read_log_end(&log, binding.uploaded)));
-        let view = async {
-            let view = limit.all(async { Ok(BucketView::read(store).await?) }).await;
-            if !is_own_cluster() {
-                reading_log.abort();
-            }
-            view
-        };
-        let own = limit.reads(may_skip_bucket, async { unguarded.registration(&node).await.ok()? });
-        let (view, own, log_end) = tokio::join!(view, own, log_end);
-        if is_own_cluster() {
-            self.log_end = self.log_end.max(log_end.ok().flatten().unwrap_or_default());
-        }
+        let (view, registration) = self.read_bucket(access).await;
 
         let mut findings = Findings::new(Disk::Dependent);
-        let (view, failure) = match view {
+        let view = match view {
             Ok(view) => {
-                let failure = self.examine(access, &view, &mut findings).await.err();
-                (Some(view), failure)
+                if let Err(failure) = self.examine(access, &view, &mut findings).await {
+                    findings.record(failure, store)?;
+                }
+                Some(view)
             }
-            Err(failure) => (None, Some(failure)),
+            Err(failure) => {
+                findings.record(failure, store)?;
+                if let Err(refusal) = self.examine_disk(access, registration, &mut findings).await {
+                    findings.record(refusal, store)?;
+                }
+                None
+            }
         };
-        if let Some(failure) = failure {
-            findings.record(failure, store)?;
-        }
-        if view.is_none()
-            && let Err(refusal) = self.examine_disk(access, own.map(|(own, _)| own), &mut findings).await
-        {
-            findings.record(refusal, store)?;
-        }
+
+        // The disk is judged last, because the examination may have opened the database.
         findings.facts.disk = self.disk();
         Ok((view, findings))
     }
 
+    /// Concurrently reads the control objects, this node's registration by itself, and where the object log ends.
+    /// Returns the first two, and records the third.
+    async fn read_bucket(&mut self, access: &Access) -> (Result<BucketView, StartFailure>, Option<Registration>) {
+        let store = &access.store;
+        let limit = self.limit();
+        let binding = self.binding();
+        let may_skip_bucket = self.deadline.is_some();
+
+        // R25: a node that the voters may elect must not serve with a shorter log than the bucket's.
+        let voters_may_elect_this_node = may_skip_bucket || binding.holds_delegation;
+        let log = self.object_log(access);
+        let (log_end, reading_log) =
+            abortable(limit.reads(voters_may_elect_this_node, read_log_end(&log, binding.uploaded)));
+
+        // The log's end counts only beside this cluster's manifest. Otherwise its read, whose timeout is longer, is
+        // aborted.
+        let has_read_own_manifest = || store.newest().is_some_and(|manifest| manifest.cluster_uid() == binding.uid);
+        let view = async {
+            let view = limit.all(async { Ok(BucketView::read(store).await?) }).await;
+            if !has_read_own_manifest() {
+                reading_log.abort();
+            }
+            view
+        };
+
+        // A store that is slow, or whose listings fail, may still return the registration that exposes a backup.
+        let unguarded = ManifestStore::new(self.buckets.control.clone());
+        let node = self.settings.config.node_id.clone();
+        let registration = limit.reads(may_skip_bucket, async { unguarded.registration(&node).await.ok()? });
+
+        let (view, registration, log_end) = tokio::join!(view, registration, log_end);
+        if has_read_own_manifest()
+            && let Ok(Some(log_end)) = log_end
+        {
+            self.log_end = self.log_end.max(log_end);
+        }
+        (view, registration.map(|(registration, _)| registration))
+    }
+
+    /// Settles who this node is, opens its database, and checks the database against the bucket's control objects.
     async fn examine(
         &mut self,
         access: &Access,
         view: &BucketView,
         findings: &mut Findings,
     ) -> Result<(), StartFailure> {
-        if let Some(flags) = self.settings.member.clone().filter(|_| !self.is_rebuilt) {
+        // In etcd mode, the node ID follows from the flags and the members. After a rebuild, the ID is already settled.
+        if !self.is_rebuilt
+            && let Some(flags) = self.settings.member.clone()
+        {
             let config = &mut self.settings.config;
             let cache = self.cache.as_ref();
             flags.resolve(config, cache, view.manifest.as_ref(), &view.registrations, &self.buckets).await?;
         }
-        let own = &self.settings.config.cluster_id;
-        if let Some(found) = view.manifest.as_ref().map(|manifest| &manifest.cluster_id).filter(|found| *found != own) {
-            return Err(Refusal::OtherClusterName { found: found.clone(), own: own.clone() }.into());
+
+        let cluster_id = &self.settings.config.cluster_id;
+        if let Some(manifest) = &view.manifest
+            && manifest.cluster_id != *cluster_id
+        {
+            return Err(
+                Refusal::OtherClusterName { found: manifest.cluster_id.clone(), own: cluster_id.clone() }.into()
+            );
         }
+
         self.open_database().await?;
+
+        // Before the rebuild, this attempt has already found that no live process has the node's name.
         if self.is_rebuilt {
             findings.facts.owner = Owner::Absent;
         }
-        self.limit().all(self.inquiry(access).gather(view, &mut findings.facts)).await
+
+        let inquiry = self.inquiry(access);
+        self.limit().all(inquiry.gather(view, &mut findings.facts)).await
     }
 
-    /// Like [`examine`](Self::examine), with the cache and whatever the bucket has returned: a manifest, and `own`.
+    /// Checks the database when the bucket could not be read in full. Uses the cache, and whatever the bucket did
+    /// return: a manifest, or the `registration` under this node's name.
     async fn examine_disk(
         &mut self,
         access: &Access,
-        own: Option<Registration>,
+        registration: Option<Registration>,
         findings: &mut Findings,
     ) -> Result<(), StartFailure> {
         let Some(cache) = self.cache.as_ref() else { return Ok(()) };
+
+        // In etcd mode, the node ID follows from the flags and the cached members.
         if let Some(flags) = self.settings.member.clone() {
             flags.resolve_from_disk(&mut self.settings.config, cache).await?;
         }
+
         let inquiry = self.inquiry(access);
         let store = &access.store;
-        let manifest = store.newest();
-        inquiry.check_uid(manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
-        // A bucket that has changed can still show that this very database has run since.
-        let is_about_it = |own: &Registration| match store.guard.mismatch() {
+        let stored_manifest = store.newest();
+        inquiry.check_uid(stored_manifest.as_ref().and_then(ClusterManifest::cluster_uid))?;
+
+        let database = inquiry.identity.as_ref().map(|identity| identity.incarnation);
+        let is_evidence = |registration: &Registration| match store.guard.mismatch() {
             None => true,
-            Some(Mismatch::Emptied | Mismatch::RolledBack) if own.is_removed() => true,
-            Some(_) => inquiry.identity.as_ref().is_some_and(|identity| own.incarnation == identity.incarnation),
+            // A member's removal stays true although the bucket has lost other objects.
+            Some(Mismatch::Emptied | Mismatch::RolledBack) if registration.is_removed() => true,
+            // Otherwise a bucket that has changed can show only that this very database has run since.
+            Some(_) => database == Some(registration.incarnation),
         };
-        let voters = manifest.as_ref().unwrap_or(&cache.manifest);
-        findings.facts.registered = inquiry.judge(own.filter(is_about_it).as_ref(), Some(voters))?;
+        let registration = registration.filter(is_evidence);
+
+        let manifest = stored_manifest.as_ref().unwrap_or(&cache.manifest);
+        findings.facts.registered = inquiry.judge(registration.as_ref(), Some(manifest))?;
         Ok(())
     }
 
+    /// Gets rid of a damaged or superseded database, so that the attempt continues with a new database.
     async fn rebuild(&mut self, access: &Access) -> Result<(), StartFailure> {
         self.had_data = self.binding().has_entries;
         let config = &self.settings.config;
         let log = self.object_log(access);
+
         match self.damage.take() {
+            // The new database is damaged too, so another rebuild would not help.
             Some(detail) if self.is_rebuilt => {
                 return Err(localdb::Error::Damaged { path: config.data_dir.clone(), detail }.into());
             }
             Some(detail) => damaged::quarantine(config, &access.store, &log, &detail).await?,
             None => self.database.take().ok_or_else(not_open)?.discard(config).await?,
         }
+
         self.is_rebuilt = true;
         self.cache = None;
         self.deadline = None;
         Ok(())
     }
 
-    /// Returns all registrations, which are read before the slow load.
+    /// Makes the last checks, and writes this process's registration. Returns all registrations, which are read here
+    /// because loading the database is slow.
     async fn register(&mut self, access: &mut Access, view: &BucketView) -> Result<Vec<Registration>, StartFailure> {
         let settings = &self.settings;
-        let current = view.manifest.as_ref();
-        feature_level::admit(&mut access.store, &settings.config, current, &view.registrations)?;
+        let manifest = view.manifest.as_ref();
+        feature_level::admit(&mut access.store, &settings.config, manifest, &view.registrations)?;
+
         let store = &access.store;
-        let limit = self.limit();
-        encryption::check_level(store, current.is_none())?;
-        self.recalled.iter().for_each(|recalled| encryption::recall(store, recalled));
-        if self.binding().is_unused && !self.had_data {
+        let is_new_cluster = manifest.is_none();
+        encryption::check_level(store, is_new_cluster)?;
+        if let Some(cached_manifest) = &self.recalled {
+            encryption::recall(store, cached_manifest);
+        }
+
+        // A machine that has never held the cluster's data may be a reinstallation under other certificate authorities.
+        let came_with_empty_disk = self.binding().is_unused && !self.had_data;
+        if came_with_empty_disk {
             empty_disks::check_cas(settings, store, view).await?;
         }
+
         let mut database = self.database.take().ok_or_else(not_open)?;
         let identity = Some(database.identity.clone());
-        let binding = database.binding;
-        let inquiry = Inquiry { identity, binding, ..self.inquiry(access) };
+        let inquiry = Inquiry { identity, binding: database.binding, ..self.inquiry(access) };
         let registering = async {
-            encryption::admit(&store.keyring, current).await?;
-            Ok((inquiry.register(view, &mut database).await?, store.registrations().await?))
+            encryption::admit(&store.keyring, manifest).await?;
+            let registration = inquiry.register(view, &mut database).await?;
+            Ok((registration, store.registrations().await?))
         };
-        let registered = limit.all(registering).await;
+        let registered = self.limit().all(registering).await;
+
+        // The database goes back even after a failure, because the node may still start from it.
         self.database = Some(database);
-        let (own, mut registrations) = registered?;
-        // The bucket may have lost it by now.
-        if Authority::of(current, false) == Authority::Disks && add_lacking(&mut registrations, [own]) {
-            store.guard.suspected.notify_one();
+        let (registration, mut registrations) = registered?;
+
+        // The bucket may already have lost this node's registration. Where the voters elect, the node writes it again
+        // (R27).
+        let voters_elect = Authority::of(manifest, false) == Authority::Disks;
+        if voters_elect {
+            let was_lost = add_lacking(&mut registrations, [registration]);
+            if was_lost {
+                store.guard.suspected.notify_one();
+            }
         }
         Ok(registrations)
     }
 
+    /// Loads the database for a start without the bucket, with the cached manifest, registrations and data key. Returns
+    /// `None` if the database turns out to be damaged.
     async fn load_unregistered(&mut self, cause: &StartFailure) -> Result<Option<Opened>, StartError> {
         let access = self.access(None)?;
         let ClusterCache { manifest, registrations, .. } = self.cache.clone().ok_or_else(not_open)?;
+
         if let Some(key) = self.data_key.clone() {
             access.store.keyring.recall(key);
         }
         access.store.observe(&manifest);
-        self.binding().uid.into_iter().for_each(|uid| access.store.bind(uid));
+        if let Some(uid) = self.binding().uid {
+            access.store.bind(uid);
+        }
+
         let opened = self.load(access, Some(manifest), registrations).await?;
-        Ok(opened.inspect(|_| {
+        if opened.is_some() {
             tracing::warn!(
                 event = "start_without_bucket",
                 error = %cause,
                 "starting from the local database; this node registers once it can use object storage"
             );
-        }))
+        }
+        Ok(opened)
     }
 
-    /// `None` if the database turns out to be damaged.
+    /// Builds the in-memory state from the database. Returns `None` if the database turns out to be damaged.
     async fn load(
         &mut self,
         access: Access,
         current: Option<ClusterManifest>,
         registrations: Vec<Registration>,
     ) -> Result<Option<Opened>, StartError> {
-        let loaded = self.database.take().ok_or_else(not_open)?.load(&self.settings).await;
-        Ok(self.unless_damaged(loaded)?.map(|local| Opened {
+        let database = self.database.take().ok_or_else(not_open)?;
+        let loaded = database.load(&self.settings).await;
+        let Some(local) = self.unless_damaged(loaded)? else { return Ok(None) };
+
+        Ok(Some(Opened {
             settings: self.settings.clone(),
             bucket: access.data,
             unguarded: self.buckets.clone(),
@@ -407,15 +528,17 @@ impl Attempt {
     }
 }
 
-/// No plan asks for a step that needs the database without it.
+/// The error for a step that needs the database while it is not open. No plan leads to such a step.
 fn not_open() -> StartError {
     StartError::Local("the local database is not open".to_owned())
 }
 
 /// The last entry of the newest chunk after `uploaded`. `None` if there is none, or it cannot be read.
 async fn read_log_end(log: &ObjectLog, uploaded: ChunkSeq) -> Option<LogIndex> {
-    let newest = log.list_chunks(uploaded).await.ok()?.chunks.pop()?;
-    Some(log.read_chunk(newest.seq).await.ok()??.meta.last_index)
+    let mut listing = log.list_chunks(uploaded).await.ok()?;
+    let newest = listing.chunks.pop()?;
+    let chunk = log.read_chunk(newest.seq).await.ok()??;
+    Some(chunk.meta.last_index)
 }
 
 /// Ends requests at a deadline, or once the store keeps failing.
@@ -426,19 +549,26 @@ struct Limit {
 }
 
 impl Limit {
-    /// Fails as in an outage if the limit is reached.
+    /// Runs `step`. If there is a deadline, fails as in an outage once that passes or the store keeps failing requests.
     async fn all<T>(&self, step: impl Future<Output = Result<T, StartFailure>>) -> Result<T, StartFailure> {
         let Some(deadline) = self.deadline else { return step.await };
         let late = || {
             StoreError::unavailable("check", keys::CLUSTER, "the store is failing, or too slow for startup's checks")
         };
-        let result = self.buckets.metrics.outage.limit(deadline.saturating_duration_since(Instant::now()), step).await;
+
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let result = self.buckets.metrics.outage.limit(time_left, step).await;
         result.unwrap_or_else(|| Err(late().into()))
     }
 
-    /// Reads what a start can do without. Failing writes and listings do not end it.
+    /// Runs `reads` that a start can do without. Returns `None` if they are not needed, take too long, or the store
+    /// keeps failing to read objects. Failing writes and listings do not end the wait.
     async fn reads<T>(&self, is_needed: bool, reads: impl Future<Output = Option<T>>) -> Option<T> {
-        let left = self.deadline.map_or(self.wait, |deadline| deadline.saturating_duration_since(Instant::now()));
-        if is_needed { self.buckets.metrics.outage.limit_reads(left, reads).await? } else { None }
+        if !is_needed {
+            return None;
+        }
+
+        let time_left = self.deadline.map_or(self.wait, |deadline| deadline.saturating_duration_since(Instant::now()));
+        self.buckets.metrics.outage.limit_reads(time_left, reads).await?
     }
 }

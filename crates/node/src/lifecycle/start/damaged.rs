@@ -42,10 +42,14 @@ impl Node {
     /// Leaves the cluster gracefully if it still can, and closes the database. The next start quarantines it.
     pub async fn close_damaged(&self) -> Result<(), StartError> {
         log_damage(&self.damage().unwrap_or_default());
+
         self.0.driver.give_up_vote();
-        if let Err(reason) = self.drain().await.and(self.depart().await) {
+        let drained = self.drain().await;
+        let departed = self.depart().await;
+        if let Err(reason) = drained.and(departed) {
             tracing::debug!(%reason, "the damaged node did not leave gracefully");
         }
+
         self.finish().await;
         let readers = self.0.local.readers.clone();
         blocking(move || readers.close()).await
@@ -64,13 +68,17 @@ pub(crate) async fn quarantine(
     detail: &str,
 ) -> Result<(), StartError> {
     log_damage(detail);
+
+    // A voter's database becomes redundant once the Primary has removed the voter.
     let removal = Removal::new(config, manifest);
     let incarnation = loop {
         let reason = match prove_redundant(config, manifest, log).await? {
             Ok(incarnation) => break incarnation,
             Err(reason) => reason,
         };
-        if !removal.request(&config.node_id).await? {
+
+        let may_still_be_removed = removal.request(&config.node_id).await?;
+        if !may_still_be_removed {
             return Err(StartError::Local(format!(
                 "the local database in {} is damaged ({detail}) and was not rebuilt: {reason}. Keep the data directory, \
                  and see \"Damaged databases\" in docs/reference/integrity.md",
@@ -78,12 +86,14 @@ pub(crate) async fn quarantine(
             )));
         }
     };
+
     let text = format!(
         "The local database was damaged: {detail}\n\
          No acknowledged write depended on it. It was moved to set-aside-{incarnation} and the node rebuilt itself.\n\
          Check the disk. Then delete that directory, and this file to clear the alert.\n"
     );
     report_files::write(DAMAGE_REPORTS.path(&config.data_dir, incarnation), text).await?;
+
     quarantine_database(config, incarnation).await?;
     REBUILDS.fetch_add(1, Ordering::Relaxed);
     Ok(())
@@ -96,44 +106,58 @@ async fn prove_redundant(
     log: &ObjectLog,
 ) -> Result<Result<Incarnation, String>, StartError> {
     let me = &config.node_id;
-    let (Some((own, _)), Some(manifest)) = (store.registration(me).await?, store.read().await?) else {
+    let registration = store.registration(me).await?;
+    let manifest = store.read().await?;
+    let (Some((registration, _)), Some(manifest)) = (registration, manifest) else {
         return Ok(Err(format!(
             "the bucket has no cluster with a node {me}; check the bucket, the prefix and this node's name"
         )));
     };
     let manifest = from_stored(&manifest);
+    let database = registration.incarnation;
+
+    // Where only the bucket commits, a trial restore must reach the last entry that this node knew to be committed.
     if bucket_has_all(&manifest) {
-        let committed = CommitMark::read(&config.data_dir, own.incarnation).unwrap_or_default();
+        let committed = CommitMark::read(&config.data_dir, database).unwrap_or_default();
         if let Some(damage) = try_restore(log, committed).await? {
             return Ok(Err(format!("the bucket is damaged too: {damage}")));
         }
-    } else if manifest.election_participants().any(|voter| voter.node_id == *me || voter.incarnation == own.incarnation)
-    {
+        return Ok(Ok(database));
+    }
+
+    // The database may vote under a former name of this node.
+    let elections_need_this_node =
+        manifest.election_participants().any(|voter| voter.node_id == *me || voter.incarnation == database);
+    if elections_need_this_node {
         let reason = "it may hold the only copy of acknowledged writes, and no Primary has shown otherwise; start the \
                       other voters, if there are any";
         return Ok(Err(reason.to_owned()));
     }
-    Ok(Ok(own.incarnation))
+    Ok(Ok(database))
 }
 
 /// Reads everything that a restore needs. Returns what keeps it from reaching entry `committed`, if anything.
 async fn try_restore(log: &ObjectLog, committed: LogIndex) -> Result<Option<String>, StartError> {
-    match restore(log, &mut Discard { records: 0, next_report: Instant::now() }).await.map_err(StartError::from) {
+    let mut sink = Discard { records: 0, next_report: Instant::now() };
+    match restore(log, &mut sink).await.map_err(StartError::from) {
         Ok(restored) => {
             let end = restored.end.last_index;
             Ok((end < committed).then(|| format!("its log ends at entry {end}, but entry {committed} was committed")))
         }
+        // An outage shows nothing about the bucket's contents.
         Err(error) if error.storage_is_out() => Err(error),
         Err(error) => Ok(Some(error.to_string())),
     }
 }
 
+/// The sink of a trial restore, which only counts what it receives.
 struct Discard {
     records: usize,
     next_report: Instant,
 }
 
 impl Discard {
+    /// Counts restored records, and logs the total at most once per interval.
     fn count(&mut self, records: usize) -> Result<(), SinkError> {
         self.records += records;
         if Instant::now() >= self.next_report {

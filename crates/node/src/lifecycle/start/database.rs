@@ -25,30 +25,38 @@ const UID_NOTE: &str = "cluster_uid";
 pub(super) struct ClusterBinding {
     /// `None` in a database that is new, or that an older release wrote.
     pub(super) uid: Option<ClusterUid>,
-    /// It has never seen a log, so it belongs to no cluster yet.
+    /// The database has never seen a log, so it belongs to no cluster yet.
     pub(super) is_unused: bool,
     pub(super) has_entries: bool,
-    /// The last chunk that it knows to have been uploaded.
+    /// The last chunk that is known to have been uploaded, or 0.
     pub(super) uploaded: ChunkSeq,
-    /// The last entry that it knows to be committed, unless that was uploaded.
+    /// The last entry that is known to be committed, unless it is also known to be uploaded.
     pub(super) not_uploaded: Option<(LogIndex, Term)>,
-    /// Its newest record lets it vote without the bucket (R15).
+    /// The newest record from a Primary is a delegation, which lets the voters elect without the bucket (R15).
     pub(super) holds_delegation: bool,
 }
 
 impl ClusterBinding {
+    /// Reads what `db` records about its cluster.
     pub(super) fn of(db: &localdb::Writer) -> Result<Self, StartError> {
         let parse = |note: Vec<u8>| String::from_utf8_lossy(&note).parse();
         let uid = db.note(UID_NOTE)?.map(parse).transpose();
-        let uid = uid.map_err(|e| StartError::Local(format!("the note {UID_NOTE} in the local database: {e}")))?;
+        let uid =
+            uid.map_err(|error| StartError::Local(format!("the note {UID_NOTE} in the local database: {error}")))?;
+
+        // Even without entries, a database that knows of an uploaded chunk has seen a cluster's log.
         let has_entries = db.end() != localdb::LogEnd::EMPTY;
         let uploaded = db.progress().uploaded.seq;
+        let is_unused = !has_entries && uploaded == ChunkSeq(0);
+
+        // A Primary's record either delegates elections to the voters or revokes that delegation.
         let record = decode_record(&db.note(DELEGATION_NOTE)?.unwrap_or_default());
         let holds_delegation = record.is_ok_and(|record| record.delegation.is_some());
+
         let committed = db.progress().visible_index;
-        let not_uploaded =
-            db.term_at(committed).filter(|_| committed > db.progress().uploaded.index).map(|term| (committed, term));
-        let is_unused = !has_entries && uploaded.0 == 0;
+        let is_uploaded = committed <= db.progress().uploaded.index;
+        let not_uploaded = if is_uploaded { None } else { db.term_at(committed).map(|term| (committed, term)) };
+
         Ok(Self { uid, is_unused, has_entries, uploaded, not_uploaded, holds_delegation })
     }
 
@@ -75,29 +83,35 @@ pub(super) struct Local {
 }
 
 impl Database {
-    /// Creates the database if there is none.
+    /// Opens the database, or creates it if there is none.
     pub(super) async fn open(config: &NodeConfig) -> Result<Self, StartError> {
         let data_dir = config.data_dir.clone();
         let mut options = localdb::OpenOptions::new(config.cluster_id.clone());
         options.vfs.clone_from(&config.sqlite_vfs);
         let (mut db, readers, identity) = blocking(move || localdb::LocalDb::open(&data_dir, &options)).await??;
+
+        // A cache beside a new database describes an earlier database, which may have been another cluster's.
         if identity.created {
             ClusterCache::remove(&config.data_dir)?;
         }
+
         let commit_mark = localdb::CommitMark::recover(&config.data_dir, identity.incarnation, &mut db)?;
         let term_starts = TermStarts::read(&db, &readers)?;
         Ok(Self { binding: ClusterBinding::of(&db)?, db, readers, identity, commit_mark, term_starts })
     }
 
+    /// Builds the in-memory state from the database.
     pub(super) async fn load(self, settings: &NodeSettings) -> Result<Local, StartError> {
         let config = &settings.config;
         let quotas = &settings.prefix_quotas;
         let point = known_point(&self.db, &self.readers)?.unwrap_or(LogPoint::START);
-        let migrated = self.db.is_migration_unconfirmed();
+        let is_migration_unconfirmed = self.db.is_migration_unconfirmed();
+
         let loaded = load::load(self.db, self.readers.clone(), config, quotas).await;
         let (db, store) = loaded.map_err(|error| match error {
-            // A migration gives valid checksums to rows that were already damaged.
-            StartError::Local(detail) if migrated => {
+            // A migration gives valid checksums to rows that were already damaged, so such damage shows only as a
+            // failed load.
+            StartError::Local(detail) if is_migration_unconfirmed => {
                 localdb::Error::Damaged { path: config.data_dir.clone(), detail }.into()
             }
             other => other,
@@ -110,11 +124,13 @@ impl Database {
         let Self { db, readers, identity, commit_mark, binding, .. } = self;
         drop((db, commit_mark));
         blocking(move || readers.close()).await?;
+
         if binding.has_entries {
             report_backup();
             return quarantine_database(config, identity.incarnation).await;
         }
-        // Left by a start that exited before it registered, which may happen repeatedly. It holds nothing worth keeping.
+
+        // Every start that exits before it registers can leave an empty database, which is not worth a quarantine.
         tracing::debug!("recreating an empty local database");
         let data_dir = config.data_dir.clone();
         Ok(blocking(move || localdb::LocalDb::remove(&data_dir)).await??)
@@ -131,12 +147,14 @@ pub(super) fn report_backup() {
 pub(crate) async fn quarantine_database(config: &NodeConfig, incarnation: Incarnation) -> Result<(), StartError> {
     let data_dir = config.data_dir.clone();
     let mut aside = data_dir.join(format!("set-aside-{incarnation}"));
+
     // A backup has the same incarnation as its original, which may already be quarantined and must not be overwritten.
     let mut number = 1;
     while localdb::LocalDb::is_in(&aside) {
         number += 1;
         aside = data_dir.join(format!("set-aside-{incarnation}-{number}"));
     }
+
     tracing::warn!(
         event = "database_set_aside",
         folder = %aside.display(),
@@ -149,13 +167,21 @@ pub(crate) async fn quarantine_database(config: &NodeConfig, incarnation: Incarn
 /// behind does not count. Blocks.
 #[doc(hidden)]
 pub fn has_joined(data_dir: &Path, cluster_id: &str) -> bool {
-    // Opening a database takes long if it is large, so the cache is checked first.
-    let is_unused = || {
-        let (db, readers, _) = localdb::LocalDb::open(data_dir, &localdb::OpenOptions::new(cluster_id)).ok()?;
-        let binding = ClusterBinding::of(&db);
-        drop(db);
-        readers.close();
-        Some(binding.ok()?.is_unused)
-    };
-    localdb::LocalDb::is_in(data_dir) && (ClusterCache::read(data_dir).is_some() || is_unused() != Some(true))
+    if !localdb::LocalDb::is_in(data_dir) {
+        return false;
+    }
+
+    // Only a node that has run writes the cache. Reading it avoids opening a large database, which takes long.
+    if ClusterCache::read(data_dir).is_some() {
+        return true;
+    }
+
+    // A database that cannot be read may hold a cluster's data.
+    let options = localdb::OpenOptions::new(cluster_id);
+    let Ok((db, readers, _)) = localdb::LocalDb::open(data_dir, &options) else { return true };
+    let is_known_unused = ClusterBinding::of(&db).is_ok_and(|binding| binding.is_unused);
+
+    drop(db);
+    readers.close();
+    !is_known_unused
 }

@@ -23,12 +23,15 @@ pub async fn check_replaceable(
     leader_timeout: Duration,
 ) -> Result<(), StartError> {
     let store = ManifestStore::new(buckets.control.clone());
+
     // The lock is written at the manifest's feature level. A damaged manifest is a reason to restore, not to refuse.
     if let Err(error) = store.read().await {
         tracing::debug!(%error, "the manifest of the cluster to replace cannot be read");
     }
+
     let registrations = store.registrations().await?;
-    if !registrations.iter().any(|r| name_of(r) == name || share_a_url(&r.peer_urls, peer_urls)) {
+    let is_this_member = |member: &Registration| name_of(member) == name || share_a_url(&member.peer_urls, peer_urls);
+    if !registrations.iter().any(is_this_member) {
         return Err(StartError::Config(format!(
             "{} holds a cluster whose members ({:?}) have neither the name {name:?} nor the peer URL {:?}, so the restored \
              snapshot does not replace it: set NETSY_STORAGE_URL to an empty prefix, or to this cluster's own",
@@ -37,14 +40,24 @@ pub async fn check_replaceable(
             peer_urls.join(",")
         )));
     }
+
     if let Some(refusal) = survey_members(&store, &registrations, tls).await {
         return Err(refusal);
     }
+
+    // There is no Elector to challenge if the lock is missing or every node has announced its stop.
     let is_stopped = rules::is_cluster_stopped(&registrations, &store.voters());
-    let Some(lock) = store.read_lock().await?.filter(|_| !is_stopped) else { return Ok(()) };
-    tokio::time::sleep_until(challenge_lock(&store, &lock, &registrations, leader_timeout).await?).await;
+    let Some((lock, version)) = store.read_lock().await? else { return Ok(()) };
+    if is_stopped {
+        return Ok(());
+    }
+
+    // The cluster may be alive but unreachable from here. Its Elector then responds by raising the lock's counter.
+    let counter = lock.counter;
+    let deadline = challenge_lock(&store, &(lock, version), &registrations, leader_timeout).await?;
+    tokio::time::sleep_until(deadline).await;
     match store.read_lock().await? {
-        Some((renewed, _)) if renewed.counter != lock.0.counter => {
+        Some((renewed, _)) if renewed.counter != counter => {
             Err(refusal(&store, &format!("{} renews the elector lock", renewed.node_id)))
         }
         _ => Ok(()),
@@ -58,8 +71,9 @@ pub async fn refusal_if_running(buckets: &Buckets, tls: Option<&PeerTls>) -> Res
     Ok(survey_members(&store, &store.registrations().await?, tls).await)
 }
 
+/// The refusal to replace the cluster, if a member responds at its peer URL. Members that have never run are not asked.
 async fn survey_members(store: &ManifestStore, members: &[Registration], tls: Option<&PeerTls>) -> Option<StartError> {
-    let started = members.iter().filter(|r| r.incarnation != UNSTARTED).collect();
+    let started = members.iter().filter(|member| member.incarnation != UNSTARTED).collect();
     let member = survey(tls, started).await.first()?.registration;
     Some(refusal(store, &format!("{:?} responds at {}", name_of(member), member.peer_urls.join(","))))
 }

@@ -14,7 +14,7 @@ use crate::lifecycle::settings::NodeSettings;
 use crate::log::term_starts::TermStart;
 use crate::refusal::{Refusal, StartFailure};
 use futures::StreamExt;
-use netsy_api::ids::{ChunkSeq, ClusterUid};
+use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Term};
 use netsy_api::log::Entry;
 use netsy_localdb::Identity;
 use netsy_objects::manifest::{ClusterManifest, Registration};
@@ -37,10 +37,22 @@ pub(super) struct BucketView {
 
 impl BucketView {
     pub(super) async fn read(store: &ManifestStore) -> Result<Self, StartError> {
-        let head = async { Ok((store.read().await?, store.read_identity().await?)) };
-        let ((manifest, uid), registrations) = futures::try_join!(head, store.registrations())?;
+        let manifest_and_uid = async { Ok((store.read().await?, store.read_identity().await?)) };
+        let ((manifest, uid), registrations) = futures::try_join!(manifest_and_uid, store.registrations())?;
         Ok(Self { manifest, uid, registrations })
     }
+
+    /// Whether `database` is a voter, holds the log that a recovery kept, or is registered, under any node's name.
+    fn names_database(&self, database: Incarnation) -> bool {
+        let mut voters = self.manifest.iter().flat_map(|manifest| manifest.voters.iter().chain(&manifest.kept));
+        voters.any(|voter| voter.incarnation == database)
+            || self.registrations.iter().any(|registration| registration.incarnation == database)
+    }
+}
+
+/// The term that the cluster's last recovery from quorum loss began.
+fn recovery_term(manifest: &ClusterManifest) -> Option<Term> {
+    manifest.recovered.map(|recovered| recovered.term)
 }
 
 /// The facts of a start, and the failure that explains why they are not all in its favour.
@@ -55,32 +67,45 @@ impl Findings {
         Self { facts, obstacle: None }
     }
 
-    /// Turns the failure of a step on `store` into a fact. Returns one that is about neither the bucket nor a member.
+    /// Turns the failure of a step on `store` into a fact for the next plan. A failure that is about neither the bucket
+    /// nor a member, such as a disk error, is returned instead.
     pub(super) fn record(&mut self, failure: StartFailure, store: &ManifestStore) -> Result<(), StartFailure> {
         let facts = &mut self.facts;
-        match (&failure, store.guard.mismatch()) {
-            (StartFailure::Refused(refusal), _) => match **refusal {
+        let mismatch = store.guard.mismatch();
+
+        match &failure {
+            StartFailure::Refused(refusal) => match **refusal {
                 Refusal::Removed(_) => facts.registered = Registered::Removed,
                 _ if refusal.has_remote_owner() => facts.owner = Owner::Remote,
                 Refusal::NameInUse { .. } => facts.owner = Owner::Connected,
                 _ => facts.bucket = Bucket::Wrong,
             },
-            (StartFailure::Error(StartError::Behind), _) => facts.registered = Registered::Superseded,
-            (StartFailure::Error(error), _) if !error.storage_is_out() && !error.is_failed_request() => {
-                return Err(failure);
+            StartFailure::Error(StartError::Behind) => facts.registered = Registered::Superseded,
+            StartFailure::Error(error) => {
+                let is_about_bucket = error.storage_is_out() || error.is_failed_request();
+                if !is_about_bucket {
+                    return Err(failure);
+                }
+
+                // The guard fails all requests to a bucket that is not as this node left it, so a mismatch is the real
+                // cause.
+                facts.bucket = match mismatch {
+                    Some(restored @ Mismatch::Replaced) => {
+                        let refusal = Refusal::ClusterRestored(restored.explain(&store.describe()));
+                        return self.record(refusal.into(), store);
+                    }
+                    Some(_) => Bucket::Changed,
+                    None if failure.storage_is_out() => Bucket::Silent,
+                    None => Bucket::Refusing,
+                };
             }
-            (_, Some(restored @ Mismatch::Replaced)) => {
-                return self.record(Refusal::ClusterRestored(restored.explain(&store.describe())).into(), store);
-            }
-            (_, Some(_)) => facts.bucket = Bucket::Changed,
-            (_, None) if failure.storage_is_out() => facts.bucket = Bucket::Silent,
-            (_, None) => facts.bucket = Bucket::Refusing,
         }
+
         self.obstacle = Some(failure);
         Ok(())
     }
 
-    /// The newest failure. There is none while the only doubt is about the owner.
+    /// The newest failure. If no step has failed, the obstacle is the doubt whether a live process owns the prefix.
     pub(super) fn into_obstacle(self) -> StartFailure {
         let doubt = "this node has not run here before, and no registered node of its cluster responds";
         self.obstacle.unwrap_or_else(|| StartError::Local(doubt.to_owned()).into())
@@ -101,155 +126,240 @@ pub(super) struct Inquiry<'a> {
 }
 
 impl Inquiry<'_> {
-    /// Fills in `facts`, and fails at the first obstacle. The store is probed only once it is known to be the right one.
+    /// Checks the database against the bucket, fills in `facts`, and fails at the first obstacle.
     pub(super) async fn gather(&self, view: &BucketView, facts: &mut Facts) -> Result<(), StartFailure> {
-        let own = view.registrations.iter().find(|r| r.node_id == self.settings.config.node_id);
-        self.check_identity(view, own)?;
+        let node_id = &self.settings.config.node_id;
+        let registration = view.registrations.iter().find(|registration| registration.node_id == *node_id);
+        self.check_identity(view, registration)?;
         self.check_complete(view).await?;
-        facts.registered = self.judge(own, view.manifest.as_ref())?;
+
+        // A superseded database will be quarantined, which must lose no committed write.
+        facts.registered = self.judge(registration, view.manifest.as_ref())?;
         if facts.registered == Registered::Superseded {
             self.check_not_older().await?;
-            let deadline = Instant::now() + UPLOAD_WAIT;
-            while let Err(failure) = self.check_same_history(view).await {
-                if !matches!(failure.refusal(), Some(Refusal::OnlyCopy { .. })) || Instant::now() >= deadline {
-                    return Err(failure);
-                }
-                tokio::time::sleep(UPLOAD_WAIT / 10).await;
-            }
+            self.wait_for_same_history(view).await?;
         }
+
+        // A probe writes, so it follows the checks that this is the right store. Each store needs the slow, full probe
+        // once.
         let data = &**self.log.bucket();
-        if self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket)) {
-            probe::probe_conditions(data).await?
+        if self.last_registered_in_this_bucket() {
+            probe::probe_conditions(data).await?;
         } else {
-            drop(probe::probe(data).await?)
+            probe::probe(data).await?;
         }
+
+        // The owner is another live process that has this node's name or the bucket's prefix.
         if facts.owner == Owner::Unknown {
             facts.owner = OwnerCheck::of(self, view).ask(&view.registrations).await?;
         }
-        // Voters that were declared lost must not elect among themselves while they wait for a challenge (R12).
-        if facts.owner != Owner::Absent && self.binding.holds_delegation && self.was_declared_lost(view) {
+
+        // While an owner is not ruled out, a voter may run from its disk. Voters that a recovery has declared lost
+        // (R12) must not use that time to elect among themselves.
+        let may_elect_from_disk = facts.owner != Owner::Absent && self.binding.holds_delegation;
+        if may_elect_from_disk && self.was_declared_lost(view) {
             return Err(Refusal::DeclaredLost { store: self.store.location() }.into());
         }
         Ok(())
     }
 
-    fn was_declared_lost(&self, view: &BucketView) -> bool {
-        let recovered = |manifest: &ClusterManifest| manifest.recovered.map(|recovered| recovered.term);
-        let known = self.cache.and_then(|cache| recovered(&cache.manifest));
-        view.manifest.as_ref().and_then(recovered) > known && !self.holds_vote(view.manifest.as_ref())
+    fn last_registered_in_this_bucket(&self) -> bool {
+        self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket))
     }
 
-    /// R11: what the node's registration says about the database, given the voters in `manifest`.
-    ///
-    /// The boot counter is raised in the database first, so a database that is ahead of its registration only had an
-    /// interrupted start. Another database's registration carries the counters of those that it replaced.
+    /// Whether an operator has recovered the cluster from quorum loss since this node last ran, and left its database
+    /// no vote.
+    fn was_declared_lost(&self, view: &BucketView) -> bool {
+        let known_recovery = self.cache.and_then(|cache| recovery_term(&cache.manifest));
+        let newest_recovery = view.manifest.as_ref().and_then(recovery_term);
+        let has_missed_recovery = newest_recovery > known_recovery;
+        has_missed_recovery && !self.holds_vote(view.manifest.as_ref())
+    }
+
+    /// What the `registration` under this node's name shows about the local database, given the voters in `manifest`. A
+    /// restored backup, or a database that another has replaced, is superseded and must not vote again (R11).
     pub(super) fn judge(
         &self,
-        own: Option<&Registration>,
+        registration: Option<&Registration>,
         manifest: Option<&ClusterManifest>,
     ) -> Result<Registered, StartFailure> {
-        match (own, &self.identity) {
-            (Some(own), _) if own.is_removed() => Err(Refusal::Removed(name_of(own)).into()),
-            (Some(own), Some(identity)) if !identity.created => {
-                let is_predecessor = self.cache.and_then(ClusterCache::own).is_some_and(|r| r.has_replaced(own));
-                let is_backup = rules::is_backup(identity.incarnation, identity.boot_counter, own)
-                    || own.may_hide(identity.incarnation) && !is_predecessor;
-                let is_member = own.incarnation == identity.incarnation || self.holds_vote(manifest);
-                Ok(if is_member && !is_backup { Registered::Current } else { Registered::Superseded })
-            }
-            _ => Ok(Registered::Current),
+        let Some(registration) = registration else { return Ok(Registered::Current) };
+        if registration.is_removed() {
+            return Err(Refusal::Removed(name_of(registration)).into());
         }
+
+        // A damaged database has no identity to compare, and a database that this start created has no past.
+        let Some(identity) = &self.identity else { return Ok(Registered::Current) };
+        if identity.created {
+            return Ok(Registered::Current);
+        }
+
+        // The registration has a higher boot counter than a backup, even if another database wrote it.
+        if rules::is_backup(identity.incarnation, identity.boot_counter, registration) {
+            return Ok(Registered::Superseded);
+        }
+
+        // An older release does not record the database that it replaces, so its registration may hide a later start of
+        // this database. That is ruled out only if this database is known to have registered after the other.
+        let cached = self.cache.and_then(ClusterCache::own);
+        let is_from_predecessor = cached.is_some_and(|cached| cached.has_replaced(registration));
+        if registration.may_hide(identity.incarnation) && !is_from_predecessor {
+            return Ok(Registered::Superseded);
+        }
+
+        // R24: a voter keeps its name, even if another database has registered under that name.
+        let owns_name = registration.incarnation == identity.incarnation || self.holds_vote(manifest);
+        Ok(if owns_name { Registered::Current } else { Registered::Superseded })
     }
 
-    /// Whether the database keeps its name against any other.
+    /// Whether `manifest` gives this node's vote to the local database, which then keeps the name against any other
+    /// (R24).
     pub(super) fn holds_vote(&self, manifest: Option<&ClusterManifest>) -> bool {
-        let node = &self.settings.config.node_id;
-        manifest.zip(self.identity.as_ref()).is_some_and(|(manifest, own)| keeps_name(manifest, node, own.incarnation))
+        let (Some(manifest), Some(identity)) = (manifest, &self.identity) else { return false };
+        keeps_name(manifest, &self.settings.config.node_id, identity.incarnation)
     }
 
-    /// R13: whether the database may run on the cluster with identity `found`.
-    pub(super) fn check_uid(&self, found: Option<ClusterUid>) -> Result<(), StartFailure> {
-        let config = &self.settings.config;
-        match self.binding.uid.zip(found) {
-            Some((own, found)) if own != found && !rules::fits_any_cluster(self.binding.is_unused) => {
-                let data_dir = config.data_dir.clone();
-                let name = config.cluster_id.clone();
-                Err(Refusal::OtherCluster { data_dir, store: self.store.location(), name, own, found }.into())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// A database has entries only once it was registered. If the bucket does not know it, the entries of another cluster there
-    /// may have the same indexes and terms, and each would take the other's for its own (R7).
-    fn check_identity(&self, view: &BucketView, own: Option<&Registration>) -> Result<(), StartFailure> {
-        self.check_uid(view.uid)?;
-        let is_identified = self.binding.uid.is_some() && view.uid.is_some();
-        let Some(identity) = &self.identity else { return Ok(()) };
-        // The node may have had another name, or only its registration is gone.
-        let voters = view.manifest.iter().flat_map(|manifest| manifest.voters.iter().chain(&manifest.kept));
-        let mut named = voters.map(|voter| voter.incarnation).chain(view.registrations.iter().map(|r| r.incarnation));
-        // Where no Primary is left to write it again, the bucket's log is complete, and no vote depends on this database.
-        let is_stopped = view.manifest.as_ref().is_some_and(|manifest| manifest.voters.is_empty());
-        let is_member =
-            own.is_some() || is_stopped && self.cache.is_some_and(|cache| cache.is_from(&*self.store.bucket));
-        if !self.binding.has_entries || is_identified && is_member || named.any(|one| one == identity.incarnation) {
+    /// R13: refuses a database that has seen the log of another cluster than the bucket's. Passes if either side has no
+    /// cluster identity yet.
+    pub(super) fn check_uid(&self, bucket_uid: Option<ClusterUid>) -> Result<(), StartFailure> {
+        let (Some(database_uid), Some(bucket_uid)) = (self.binding.uid, bucket_uid) else { return Ok(()) };
+        if database_uid == bucket_uid || rules::fits_any_cluster(self.binding.is_unused) {
             return Ok(());
         }
+
+        let config = &self.settings.config;
+        let refusal = Refusal::OtherCluster {
+            data_dir: config.data_dir.clone(),
+            store: self.store.location(),
+            name: config.cluster_id.clone(),
+            own: database_uid,
+            found: bucket_uid,
+        };
+        Err(refusal.into())
+    }
+
+    /// Refuses a database with entries that the bucket does not know (R13). The bucket may hold another cluster's
+    /// entries with the same indexes and terms, and log matching would confuse the two. `registration` is stored under
+    /// this node's name.
+    fn check_identity(&self, view: &BucketView, registration: Option<&Registration>) -> Result<(), StartFailure> {
+        self.check_uid(view.uid)?;
+
+        // Neither a damaged database, which has no identity, nor an empty log can be confused with another cluster's.
+        let Some(identity) = &self.identity else { return Ok(()) };
+        if !self.binding.has_entries {
+            return Ok(());
+        }
+
+        // A stopped cluster has no Primary to write a lost registration again. But its log in the bucket is complete,
+        // and no vote depends on this database, so the node's own record of having registered there is enough.
+        let cluster_is_stopped = view.manifest.as_ref().is_some_and(|manifest| manifest.voters.is_empty());
+        let is_member_of_stopped_cluster = cluster_is_stopped && self.last_registered_in_this_bucket();
+        let is_member = registration.is_some() || is_member_of_stopped_cluster;
+
+        // `check_uid` has refused cluster identities that differ.
+        let is_same_cluster = self.binding.uid.is_some() && view.uid.is_some();
+        if is_same_cluster && is_member {
+            return Ok(());
+        }
+
+        // The node may have had another name, or only its registration is gone.
+        if view.names_database(identity.incarnation) {
+            return Ok(());
+        }
+
         let config = &self.settings.config;
         let data_dir = config.data_dir.clone();
         let name = config.cluster_id.clone();
         Err(Refusal::UnknownDatabase { data_dir, store: self.store.location(), name }.into())
     }
 
+    /// Refuses a bucket that is an incomplete or outdated copy. Only a database that has seen a log has anything to
+    /// compare.
     async fn check_complete(&self, view: &BucketView) -> Result<(), StartFailure> {
-        let store = self.store;
         if self.binding.is_unused {
-            // A bucket without a manifest is unused or has lost only that object, unless the lock is missing too. The lock is
-            // read last, because a cluster that is being created has its lock before its log.
-            let is_partial = view.manifest.is_none()
-                && (store.reach().is_some() || self.has_chunk(ChunkSeq(1)).await?)
-                && store.read_lock().await?.is_none();
-            return if is_partial { Err(Refusal::IncompleteCopy { store: store.location() }.into()) } else { Ok(()) };
+            self.check_not_partial_copy(view).await
+        } else {
+            self.check_not_moved_to_old_copy(view).await
         }
-        // R28: only the bucket at the database's own location is refilled. Any other must have all that it knows of.
-        let Some(cache) = self.cache.filter(|cache| !cache.is_from(&*store.bucket)) else { return Ok(()) };
-        let Some(before) = cache.own().and_then(Registration::probed_location) else { return Ok(()) };
-        let has_manifest = view.manifest.as_ref().is_some_and(|found| position(found) >= position(&cache.manifest));
-        if has_manifest && self.has_chunk(self.binding.uploaded).await? {
-            return Ok(());
-        }
-        Err(Refusal::MovedToOldCopy { store: store.location(), before }.into())
     }
 
-    /// An old copy of the bucket has old registrations too, and must not make a current database look like a backup.
+    /// Refuses a bucket that has held a log, but has neither a manifest nor an elector lock. A bucket that still has
+    /// the lock has merely lost its manifest.
+    async fn check_not_partial_copy(&self, view: &BucketView) -> Result<(), StartFailure> {
+        if view.manifest.is_some() {
+            return Ok(());
+        }
+
+        // The lock is read last, because a cluster that is being created writes its lock before its log.
+        let has_held_log = self.store.reach().is_some() || self.has_chunk(ChunkSeq(1)).await?;
+        if has_held_log && self.store.read_lock().await?.is_none() {
+            return Err(Refusal::IncompleteCopy { store: self.store.location() }.into());
+        }
+        Ok(())
+    }
+
+    /// Only the bucket in which the node last registered is refilled after a loss (R28). So a bucket at any other
+    /// location must have the newest manifest and the last chunk that the database knows.
+    async fn check_not_moved_to_old_copy(&self, view: &BucketView) -> Result<(), StartFailure> {
+        if self.last_registered_in_this_bucket() {
+            return Ok(());
+        }
+
+        // Without a record of the earlier location, nothing shows that the location has changed.
+        let Some(cache) = self.cache else { return Ok(()) };
+        let Some(before) = cache.own().and_then(Registration::probed_location) else { return Ok(()) };
+
+        let has_current_manifest =
+            view.manifest.as_ref().is_some_and(|stored| position(stored) >= position(&cache.manifest));
+        if has_current_manifest && self.has_chunk(self.binding.uploaded).await? {
+            return Ok(());
+        }
+        Err(Refusal::MovedToOldCopy { store: self.store.location(), before }.into())
+    }
+
+    /// Refuses a bucket that lacks the last chunk that the database knows to be uploaded. Such an old copy has old
+    /// registrations too, and must not make a current database look superseded.
     async fn check_not_older(&self) -> Result<(), StartFailure> {
-        let data_dir = self.settings.config.data_dir.clone();
         let uploaded = self.binding.uploaded;
         if self.has_chunk(uploaded).await? {
-            Ok(())
-        } else {
-            Err(Refusal::OldCopy { data_dir, store: self.store.location(), uploaded }.into())
+            return Ok(());
         }
+
+        let data_dir = self.settings.config.data_dir.clone();
+        Err(Refusal::OldCopy { data_dir, store: self.store.location(), uploaded }.into())
     }
 
-    /// R30: a database is quarantined only once the object log has the entries that it knows to be committed.
+    /// Checks that the object log has the database's committed entries. If they are merely missing, a running Primary
+    /// gets some time to upload them.
+    async fn wait_for_same_history(&self, view: &BucketView) -> Result<(), StartFailure> {
+        let deadline = Instant::now() + UPLOAD_WAIT;
+        while let Err(failure) = self.check_same_history(view).await {
+            let awaits_upload = matches!(failure.refusal(), Some(Refusal::OnlyCopy { .. }));
+            if !awaits_upload || Instant::now() >= deadline {
+                return Err(failure);
+            }
+            tokio::time::sleep(UPLOAD_WAIT / 10).await;
+        }
+        Ok(())
+    }
+
+    /// R30: a database is quarantined only once the object log has the entries that the database knows to be committed.
+    /// Fails if the object log has other entries in their place, or ends before them.
     async fn check_same_history(&self, view: &BucketView) -> Result<(), StartFailure> {
-        let recovered = view.manifest.as_ref().and_then(|manifest| manifest.recovered).map(|recovered| recovered.term);
-        let Some((committed, term)) = self.binding.not_uploaded.filter(|(_, term)| rules::must_keep(*term, recovered))
-        else {
+        // Nothing is at risk if the last committed entry is known to be uploaded.
+        let Some((committed, committed_term)) = self.binding.not_uploaded else { return Ok(()) };
+
+        // With a recovery in a later term, an operator has already chosen which history survives.
+        let recovered = view.manifest.as_ref().and_then(recovery_term);
+        if !rules::must_keep(committed_term, recovered) {
             return Ok(());
-        };
+        }
+
+        // If garbage collection has deleted the following chunks, nothing is left to compare an old backup with.
         let after = self.binding.uploaded;
-        // Garbage collection leaves nothing to compare an old backup with.
-        let Ok(sources) = self.log.list(after).await?.plan(after, &HashSet::new()) else { return Ok(()) };
-        // Terms never fall. The copies may also have elected the same terms as their originals (R22).
-        let differs = |entry: &Entry| {
-            let begins_otherwise = |own: &TermStart| own.index == entry.index && *own != TermStart::of(entry);
-            entry.term > term
-                || entry.index == committed && entry.term < term
-                || self.term_starts.iter().any(begins_otherwise)
-        };
+        let listing = self.log.list(after).await?;
+        let Ok(sources) = listing.plan(after, &HashSet::new()) else { return Ok(()) };
+
         let data_dir = self.settings.config.data_dir.clone();
         let store = self.store.location();
         let mut pieces = self.log.read(sources);
@@ -257,19 +367,41 @@ impl Inquiry<'_> {
             let piece = match piece {
                 Ok(piece) => piece,
                 Err(ReadError::Store(error)) => return Err(error.into()),
+                // A deleted or damaged chunk counts as no conflict.
                 Err(_) => return Ok(()),
             };
-            if let Some(other) = piece.entries.iter().find(|entry| entry.index <= committed && differs(entry)) {
-                return Err(Refusal::OtherHistory { data_dir, store, committed, differs: other.index }.into());
+
+            let conflict = piece.entries.iter().find(|entry| self.conflicts(entry, committed, committed_term));
+            if let Some(conflict) = conflict {
+                return Err(Refusal::OtherHistory { data_dir, store, committed, differs: conflict.index }.into());
             }
-            if piece.entries.last().is_some_and(|entry| entry.index >= committed) {
+
+            let reaches_committed = piece.entries.last().is_some_and(|entry| entry.index >= committed);
+            if reaches_committed {
                 return Ok(());
             }
         }
+
         Err(Refusal::OnlyCopy { data_dir, store, committed }.into())
     }
 
-    /// Whether the object log extends to this chunk.
+    /// Whether an `entry` of the object log contradicts the local log, whose last committed entry has this index and
+    /// term.
+    fn conflicts(&self, entry: &Entry, committed: LogIndex, committed_term: Term) -> bool {
+        if entry.index > committed {
+            return false;
+        }
+
+        // Terms never fall along a log, so no local entry up to `committed` has a later term.
+        let has_later_term = entry.term > committed_term;
+        let replaces_last_committed = entry.index == committed && entry.term < committed_term;
+
+        // Copies of the disks can elect a term's number again, so the first entries of the terms must match too (R22).
+        let starts_differently = |local: &TermStart| local.index == entry.index && *local != TermStart::of(entry);
+        has_later_term || replaces_last_committed || self.term_starts.iter().any(starts_differently)
+    }
+
+    /// Whether the object log extends to this chunk. Chunks count from 1, so every log extends to 0.
     async fn has_chunk(&self, seq: ChunkSeq) -> Result<bool, StartError> {
         Ok(seq.0 == 0 || self.log.anything_after(ChunkSeq(seq.0 - 1)).await?)
     }

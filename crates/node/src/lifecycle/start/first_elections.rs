@@ -13,15 +13,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Returns whether this node must run [`let_voters_elect`]. Warns if its user chose a setting that cannot apply.
 pub(super) fn check(opened: &Opened) -> bool {
     let wanted = opened.settings.initial_elections();
-    let current = opened.current.as_ref();
-    let is_new = !has_formed(current);
-    let actual = match current {
-        Some(manifest) if !is_new => elections_of(manifest),
-        Some(_) if opened.manifest.feature_level_max >= elections::LEVEL => wanted,
-        None if opened.manifest.initial_feature_level >= elections::LEVEL => wanted,
+    let manifest = opened.current.as_ref();
+    let has_had_primary = has_formed(manifest);
+
+    // Only a new cluster takes this node's setting, and only at a feature level that lets the voters elect.
+    let store = &opened.manifest;
+    let actual = match manifest {
+        Some(manifest) if has_had_primary => elections_of(manifest),
+        Some(_) if store.feature_level_max >= elections::LEVEL => wanted,
+        None if store.initial_feature_level >= elections::LEVEL => wanted,
         _ => Elections::Bucket,
     };
-    if actual != wanted && opened.settings.elections.is_some() {
+
+    let is_users_choice = opened.settings.elections.is_some();
+    if actual != wanted && is_users_choice {
         tracing::warn!(
             event = "elections_differ",
             "the cluster has elections {:?}, but this node's configuration has {:?}: the cluster's value applies; change it \
@@ -31,18 +36,25 @@ pub(super) fn check(opened: &Opened) -> bool {
             elections::LEVEL
         );
     }
-    is_new && current.is_some() && actual == Elections::Voters
+
+    // A node that creates the first manifest puts the setting there. After a restore or an import, a Primary must
+    // change it.
+    let is_restored_or_imported = manifest.is_some() && !has_had_primary;
+    is_restored_or_imported && actual == Elections::Voters
 }
 
-/// Every node that started before the cluster formed runs this, and whichever is Primary makes the change.
+/// Switches a restored or imported cluster to elections by the voters, once its feature level allows that. Every node
+/// that started before the cluster formed runs this, and whichever is Primary makes the change.
 pub(super) async fn let_voters_elect(node: Node) {
     while node.elections() != Elections::Voters {
-        if node.is_primary()
-            && node.feature_level() >= elections::LEVEL
-            && let Ok(Err(why)) = tokio::time::timeout(POLL_INTERVAL, node.set_elections(Elections::Voters)).await
-        {
-            tracing::debug!(%why, "could not set replication.elections; retrying");
+        let can_switch = node.is_primary() && node.feature_level() >= elections::LEVEL;
+        if can_switch {
+            let outcome = tokio::time::timeout(POLL_INTERVAL, node.set_elections(Elections::Voters)).await;
+            if let Ok(Err(why)) = outcome {
+                tracing::debug!(%why, "could not set replication.elections; retrying");
+            }
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -16,6 +16,7 @@ use crate::error::StartError;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::{Incarnation, NodeId};
+use netsy_objects::manifest::Registration;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::sync::Arc;
@@ -30,7 +31,10 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether every acknowledged write is in the bucket (R5), so that no election needs any disk.
 pub(crate) fn bucket_has_all(manifest: &Manifest) -> bool {
-    manifest.rule().election == 0 && manifest.kept.is_none()
+    // The election quorum is 0 where copies on disks never commit.
+    let only_bucket_commits = manifest.rule().election == 0;
+    let recovery_needs_a_disk = manifest.kept.is_some();
+    only_bucket_commits && !recovery_needs_a_disk
 }
 
 /// A starting node's wait for the Primary to remove a voter.
@@ -45,15 +49,19 @@ impl<'a> Removal<'a> {
         Self { config, store, deadline: Instant::now() + config.leader_timeout + REMOVAL_TIMEOUT }
     }
 
-    /// Requests the removal of `voter` and pauses. Returns false if the time is up or no other node could do it.
+    /// Marks the registration of `voter` as stopped, so that the Primary removes it, and pauses. Returns false if the
+    /// voter has no registration, no other node runs that could remove it, or the time is up.
     pub(crate) async fn request(&self, voter: &NodeId) -> Result<bool, StartError> {
         let registrations = self.store.registrations().await?;
-        let others =
-            registrations.iter().any(|r| !r.stopped && r.node_id != *voter && r.node_id != self.config.node_id);
-        let registered = registrations.iter().find(|r| r.node_id == *voter);
-        let Some(registered) = registered.filter(|_| others && Instant::now() < self.deadline) else {
+        let Some(registered) = registrations.iter().find(|node| node.node_id == *voter) else { return Ok(false) };
+
+        // After a rename, `voter` is this node's former name.
+        let is_other = |node: &Registration| node.node_id != *voter && node.node_id != self.config.node_id;
+        let another_node_runs = registrations.iter().any(|node| is_other(node) && !node.stopped);
+        if !another_node_runs || Instant::now() >= self.deadline {
             return Ok(false);
-        };
+        }
+
         mark_stopped(self.store, voter, registered.incarnation).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
         Ok(true)
@@ -69,20 +77,28 @@ pub(super) async fn check_renamed(
     let config = &settings.config;
     let mut removal = None;
     while let Some(manifest) = store.newest().as_ref().map(from_stored) {
-        let is_former = |voter: &&Voter| voter.incarnation == incarnation && voter.node_id != config.node_id;
-        let Some(former) = manifest.election_participants().find(is_former).filter(|_| !bucket_has_all(&manifest))
-        else {
+        // No election needs any disk if the bucket has every acknowledged write.
+        if bucket_has_all(&manifest) {
             break;
-        };
-        if removal.is_none() {
-            // The vote that it gives up must not be that of a running original.
+        }
+
+        let has_former_name = |voter: &&Voter| voter.incarnation == incarnation && voter.node_id != config.node_id;
+        let Some(former) = manifest.election_participants().find(has_former_name) else { break };
+
+        // This database may be a copy, and must not give up the vote of an original that still runs.
+        let is_first_round = removal.is_none();
+        if is_first_round {
             OwnerCheck::for_name(settings, store, &former.node_id, store.cluster_uid()).challenge().await?;
         }
-        if !removal.get_or_insert_with(|| Removal::new(config, store)).request(&former.node_id).await? {
+
+        let removal = removal.get_or_insert_with(|| Removal::new(config, store));
+        let may_still_be_removed = removal.request(&former.node_id).await?;
+        if !may_still_be_removed {
             let data_dir = config.data_dir.clone();
             let node = config.node_id.clone();
             return Err(Refusal::RenamedVoter { data_dir, former: former.node_id.clone(), node }.into());
         }
+
         store.read().await?;
     }
     Ok(())
@@ -91,32 +107,40 @@ pub(super) async fn check_renamed(
 /// On the Primary, removes disconnected voters whose registration is marked as stopped or removed.
 pub(crate) async fn remove_stopped_voters(registry: Arc<Registry>, peers: Arc<PeerLinks>, driver: Arc<Driver>) {
     let mut interval = POLL_INTERVAL;
-    let mut known = Vec::new();
+    let mut previously_absent = Vec::new();
     loop {
         tokio::time::sleep(interval).await;
+
+        // Each absent voter costs a read of the bucket, so the polling backs off while the same voters stay away.
         let absent = disconnected_voters(&registry, &peers, &driver);
-        let unchanged = !absent.is_empty() && absent == known;
-        interval = if unchanged { (interval + interval / 8).min(POLL_INTERVAL_MAX) } else { POLL_INTERVAL };
-        known = absent;
-        for voter in &known {
-            // The engine's own requests report a failing bucket.
+        let backs_off = !absent.is_empty() && absent == previously_absent;
+        interval = if backs_off { (interval + interval / 8).min(POLL_INTERVAL_MAX) } else { POLL_INTERVAL };
+
+        for voter in &absent {
+            // A failed read is not logged, because the engine's own requests report a failing bucket.
             let Ok(Some((registration, _))) = registry.store.registration(&voter.node_id).await else { continue };
             if registration.stopped || registration.is_removed() {
-                let removed = || registry.manifest().filter(|m| !m.is_voter(voter)).map(drop);
-                let removal = driver.operate(OperatorRequest::RemoveNode(voter.node_id.clone()), removed);
+                let is_done = || registry.manifest().is_some_and(|manifest| !manifest.is_voter(voter));
+                let request = OperatorRequest::RemoveNode(voter.node_id.clone());
+                let removal = driver.operate(request, || is_done().then_some(()));
                 let outcome = tokio::time::timeout(REMOVAL_TIMEOUT, removal).await;
                 tracing::debug!(voter = %voter.node_id, ?outcome, "requested the removal of a stopped voter");
             }
         }
+        previously_absent = absent;
     }
 }
 
+/// The other voters with which this Primary has no connection. Empty on a replica, and on a node without a peer
+/// listener.
 fn disconnected_voters(registry: &Registry, peers: &PeerLinks, driver: &Driver) -> Vec<Voter> {
-    let (true, Some(manifest), Some(peers)) = (driver.role().is_primary(), registry.manifest(), peers.get()) else {
+    if !driver.role().is_primary() {
         return Vec::new();
-    };
+    }
+    let (Some(manifest), Some(peers)) = (registry.manifest(), peers.get()) else { return Vec::new() };
+
     let connected = peers.connected();
-    let is_present =
-        |voter: &Voter| voter.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == voter.node_id);
-    manifest.voters.iter().filter(|voter| !is_present(voter)).cloned().collect()
+    let is_connected = |voter: &Voter| connected.iter().any(|peer| peer.node_id == voter.node_id);
+    let others = manifest.voters.iter().filter(|voter| voter.node_id != registry.me.node_id);
+    others.filter(|voter| !is_connected(voter)).cloned().collect()
 }

@@ -21,13 +21,14 @@ use std::sync::atomic::Ordering;
 
 pub(super) struct LateRegistration {
     pub(super) node: Node,
-    /// Unlike the node's own, these are not behind the gate.
+    /// Unlike the node's own handles, these bypass the gate that blocks an unregistered node's requests.
     pub(super) buckets: Buckets,
     pub(super) identity: localdb::Identity,
     pub(super) settings: NodeSettings,
 }
 
 impl LateRegistration {
+    /// Keeps trying to register a node that started without the bucket. Halts the node after a permanent failure.
     pub(super) async fn run(self) {
         // The node is serving, so it outlasts a store that refuses requests, as a registered node does.
         let is_transient = |failure: &StartFailure| match failure {
@@ -35,50 +36,70 @@ impl LateRegistration {
             StartFailure::Error(error) => error.storage_is_out() || error.is_failed_request(),
             StartFailure::Refused(_) => false,
         };
+
         while let Err(problem) = wait_for_storage(|| self.attempt(), is_transient).await {
-            if !problem.refusal().is_some_and(Refusal::has_remote_owner) {
+            // An unreachable live cluster that has this node's name or the prefix may yet stop or become reachable.
+            let has_remote_owner = problem.refusal().is_some_and(Refusal::has_remote_owner);
+            if !has_remote_owner {
                 return self.node.0.driver.halt(problem.to_string());
             }
+
             tracing::warn!(event = "prefix_in_use", %problem, "this node uploads nothing, and will try again");
             tokio::time::sleep(RETRY_PAUSE_MAX).await;
         }
     }
 
-    /// Succeeds once the node has registered or ended.
+    /// Makes the checks of a start for a node that already runs from its disk. Succeeds once the node has registered or
+    /// ended.
     async fn attempt(&self) -> Result<(), StartFailure> {
-        let Components { registry, log_thread, driver, cache, .. } = &*self.node.0;
-        let config = &self.settings.config;
-        let cache = cache.current().map(|file| file.cache);
-        // R28: at a new location, nothing is refilled, and a bucket that lacks anything is refused.
-        let has_stayed = cache.as_ref().is_some_and(|cache| cache.is_from(&*self.buckets.control));
-        let known = if has_stayed { registry.store.known() } else { None };
-        let session = registry.me.session;
-        let level = self.settings.feature_level_max;
-        let store = ManifestStore::for_process(self.buckets.control.clone(), session, level)
-            .guarded(registry.store.guard.clone(), known);
-        let log = ObjectLog::new(registry.store.keyring.attach(self.buckets.data.clone()), &config.cluster_id);
-        // It has followed its cluster from the cache, so it cannot change to another.
-        let binding = ClusterBinding { is_unused: false, ..log_thread.with(|db| ClusterBinding::of(db)).await?? };
-        // An earlier attempt may have raised the counter, and its write may have taken effect.
-        let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
+        let Components { registry, log_thread, local, cache, .. } = &*self.node.0;
         let settings = &self.settings;
+        let cache = cache.current().map(|file| file.cache);
         let cache = cache.as_ref();
-        let term_starts = self.node.0.local.term_starts.all();
-        let inquiry = Inquiry { settings, store: &store, log, cache, identity: Some(identity), binding, term_starts };
 
-        let view = BucketView::read(&store).await?;
+        // A mismatch with what is `known` leads to a refill, which R28 allows only where the node last registered. At a
+        // new location, the inquiry instead refuses a bucket that lacks anything.
+        let is_same_location = cache.is_some_and(|cache| cache.is_from(&*self.buckets.control));
+        let known = if is_same_location { registry.store.known() } else { None };
+        let control = self.buckets.control.clone();
+        let store = ManifestStore::for_process(control, registry.me.session, settings.feature_level_max)
+            .guarded(registry.store.guard.clone(), known);
+        let log = ObjectLog::new(registry.store.keyring.attach(self.buckets.data.clone()), &settings.config.cluster_id);
+
+        // The node has already followed its cluster, so even an empty database cannot change to another cluster.
+        let binding = ClusterBinding { is_unused: false, ..log_thread.with(|db| ClusterBinding::of(db)).await?? };
+
+        // An earlier attempt may have raised the boot counter, and its registration may have been stored.
+        let identity = localdb::Identity { boot_counter: registry.boot(), ..self.identity.clone() };
+
+        let term_starts = local.term_starts.all();
+        let inquiry = Inquiry { settings, store: &store, log, cache, identity: Some(identity), binding, term_starts };
+        self.follow_plan(&inquiry).await
+    }
+
+    /// Gathers the facts and follows their plan. A failed step becomes a fact for the next plan. Succeeds once the
+    /// running node has registered or ended, and fails if it stays unregistered.
+    async fn follow_plan(&self, inquiry: &Inquiry<'_>) -> Result<(), StartFailure> {
+        let driver = &self.node.0.driver;
+        let store = inquiry.store;
+
+        let view = BucketView::read(store).await?;
         let mut findings = Findings::new(Disk::Serving);
-        let mut step = inquiry.gather(&view, &mut findings.facts).await;
+        if let Err(failure) = inquiry.gather(&view, &mut findings.facts).await {
+            findings.record(failure, store)?;
+        }
+
         loop {
-            step.or_else(|failure| findings.record(failure, &store))?;
-            step = match findings.facts.plan() {
-                Plan::Register => match self.register(&inquiry, &view).await {
+            match findings.facts.plan() {
+                Plan::Register => match self.register(inquiry, &view).await {
                     Ok(()) => return Ok(()),
-                    failed => failed,
+                    Err(failure) => findings.record(failure, store)?,
                 },
-                Plan::Challenge => {
-                    OwnerCheck::of(&inquiry, &view).challenge().await.map(|()| findings.facts.owner = Owner::Absent)
-                }
+                // A challenge succeeds if no other live process has this node's name or the prefix.
+                Plan::Challenge => match OwnerCheck::of(inquiry, &view).challenge().await {
+                    Ok(()) => findings.facts.owner = Owner::Absent,
+                    Err(failure) => findings.record(failure, store)?,
+                },
                 Plan::FromDisk | Plan::Wait => return Err(findings.into_obstacle()),
                 Plan::Rebuild => {
                     report_backup();
@@ -90,16 +111,23 @@ impl LateRegistration {
                     driver.halt(findings.into_obstacle().to_string());
                     return Ok(());
                 }
-            };
+            }
         }
     }
 
+    /// Writes the registration, and lets the running node use the bucket.
     async fn register(&self, inquiry: &Inquiry<'_>, view: &BucketView) -> Result<(), StartFailure> {
         let Components { registry, driver, .. } = &*self.node.0;
-        // After the identity was checked, so that a keyring in use never loads another cluster's key.
+
+        // The cluster's identity has been checked by now, so the keyring in use never loads another cluster's key.
         encryption::admit(&registry.store.keyring, view.manifest.as_ref()).await?;
+
+        // Even a failed registration may have settled the cluster's identity, which the running node must then share.
         let registered = inquiry.register(view, &mut self.node.clone()).await;
-        inquiry.store.cluster_uid().into_iter().for_each(|uid| registry.store.bind(uid));
+        if let Some(uid) = inquiry.store.cluster_uid() {
+            registry.store.bind(uid);
+        }
+
         registry.observe_start(registered?);
         driver.registered();
         tracing::info!(event = "registered_late", "this node has registered, and now uses object storage");

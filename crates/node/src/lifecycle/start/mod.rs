@@ -47,9 +47,11 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 pub struct Opened {
     pub(crate) settings: NodeSettings,
     bucket: Arc<dyn Bucket>,
-    /// Unlike `bucket` and `manifest`, these are not behind the gate.
+    /// Unlike `bucket` and `manifest`, these bypass the gate that blocks requests before registration and during a
+    /// mismatch.
     unguarded: Buckets,
     manifest: ManifestStore,
+    /// The cluster's manifest, from the bucket or else the cache. `None` if the cluster does not exist yet.
     current: Option<ClusterManifest>,
     registrations: Vec<Registration>,
     local: database::Local,
@@ -61,7 +63,8 @@ pub struct Opened {
 impl Opened {
     /// Makes one attempt to open. If the failure is [`StartFailure::storage_is_out`], it is safe to retry.
     pub fn attempt(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartFailure>> {
-        Box::pin(async move { Attempt::new(settings, buckets, true).await?.run().await })
+        let may_run_unregistered = true;
+        Box::pin(async move { Attempt::new(settings, buckets, may_run_unregistered).await?.run().await })
     }
 
     /// Like [`attempt`](Self::attempt), with the released error type.
@@ -79,7 +82,8 @@ impl Opened {
         settings: &NodeSettings,
         buckets: Buckets,
     ) -> BoxFuture<'_, Result<Self, StartError>> {
-        let opening = async move { Attempt::new(settings, buckets, false).await?.run().await };
+        let may_run_unregistered = false;
+        let opening = async move { Attempt::new(settings, buckets, may_run_unregistered).await?.run().await };
         Box::pin(opening.map_err(StartFailure::into_error))
     }
 }
@@ -101,6 +105,7 @@ pub async fn wait_for_storage<T, E: Display, F: Future<Output = Result<T, E>>>(
             }
             done => return done,
         }
+
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(RETRY_PAUSE_MAX);
     }

@@ -39,6 +39,7 @@ pub(super) fn place(data_dir: &Path) -> Option<u64> {
         // The file system's reuse of inodes is not deterministic.
         return Some(fnv1a(data_dir.as_os_str().as_encoded_bytes()) ^ simulator.boot_id());
     }
+
     let lock = netsy_localdb::LocalDb::lock_file(data_dir).metadata().ok()?;
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
     let boot = boot.unwrap_or_else(|_| rustix::system::uname().nodename().to_string_lossy().into_owned());
@@ -54,41 +55,55 @@ pub(super) struct OwnerCheck<'a> {
     place: Option<u64>,
     /// The database is unused, so even a stopped member keeps its name while its cluster runs.
     is_new: bool,
-    /// The database, if it holds a vote. A process with another one yields to it.
+    /// The local database, if it holds the node's vote. A process with another database then yields the name (R24).
     voter: Option<Incarnation>,
     /// Where the voters elect, a majority of copies serves by itself, and a second installation never joins. So a process
     /// that has not run here before must hear from the cluster, whatever its own registration says.
     must_hear_cluster: bool,
-    /// For the nodes whose registrations the bucket has lost.
+    /// The cached registrations, by which nodes are found whose registrations the bucket has lost.
     cached: &'a [Registration],
+}
+
+/// A write of the elector lock, to which a live Elector responds by renewing the lock.
+#[derive(Clone, Copy)]
+struct Challenge {
+    /// The lock's renewal counter at the time of the write.
+    counter: u64,
+    /// When a live Elector will have responded.
+    deadline: Instant,
 }
 
 /// The outcome of one survey of the nodes.
 enum Survey {
+    /// Nothing suggests a live owner.
     Clear,
     /// A node is connected with the earlier process, or has not noticed its end yet.
     Connected(Refusal),
-    /// No registered node responds. The lock may show whether one is alive.
+    /// No registered node responds. A challenge of this lock can show whether an Elector is alive.
     Silent(ElectorLock, Version),
 }
 
 impl<'a> OwnerCheck<'a> {
+    /// Prepares the check that no live process has the starting node's name or the bucket's prefix.
     pub(super) fn of(inquiry: &Inquiry<'a>, view: &BucketView) -> Self {
         let mut check = Self::for_name(inquiry.settings, inquiry.store, &inquiry.settings.config.node_id, view.uid);
-        let stored = view.registrations.iter().find(|r| r.node_id == *check.node);
-        let has_run_here =
-            stored.into_iter().chain(inquiry.cache.and_then(ClusterCache::own)).any(|r| check.is_here(r));
-        let voters_elect = Authority::of(view.manifest.as_ref(), false) != Authority::Bucket;
         check.is_new = inquiry.binding.is_unused;
+        check.cached = inquiry.cache.map_or(&[], |cache| &cache.registrations);
         if inquiry.holds_vote(view.manifest.as_ref()) {
             check.voter = inquiry.identity.as_ref().map(|identity| identity.incarnation);
         }
+
+        // "Here" is this data directory, since the machine last booted. A process anywhere else may run on a copied
+        // disk, and where the voters elect, a majority of copies could serve by itself.
+        let stored = view.registrations.iter().find(|registration| registration.node_id == *check.node);
+        let cached = inquiry.cache.and_then(ClusterCache::own);
+        let has_run_here = stored.into_iter().chain(cached).any(|registration| check.is_here(registration));
+        let voters_elect = Authority::of(view.manifest.as_ref(), false) != Authority::Bucket;
         check.must_hear_cluster = rules::must_hear_cluster(voters_elect, has_run_here);
-        check.cached = inquiry.cache.map_or(&[], |cache| &cache.registrations);
         check
     }
 
-    /// Checks the name alone.
+    /// Prepares only the check that no live process has the name `node`.
     pub(super) fn for_name(
         settings: &'a NodeSettings,
         store: &'a ManifestStore,
@@ -99,7 +114,8 @@ impl<'a> OwnerCheck<'a> {
         Self { settings, store, node, uid, place, is_new: false, voter: None, must_hear_cluster: false, cached: &[] }
     }
 
-    /// Asks the nodes once, and writes nothing.
+    /// Asks the nodes once whether a live process has this node's name or the prefix, and writes nothing. If no
+    /// registered node responds, only a [challenge](Self::challenge) can tell.
     pub(super) async fn ask(&self, registrations: &[Registration]) -> Result<Owner, StartFailure> {
         Ok(match self.survey(registrations).await? {
             Survey::Clear => Owner::Absent,
@@ -108,13 +124,17 @@ impl<'a> OwnerCheck<'a> {
         })
     }
 
-    /// Asks the nodes, and challenges the Elector, until the outcome is certain. Fails if there is an owner.
+    /// Fails if a live process has this node's name or the bucket's prefix (R23). Polls the nodes until that is
+    /// certain.
+    ///
+    /// If no registered node responds, this process rewrites the elector lock once. A live Elector responds by renewing
+    /// it.
     pub(super) async fn challenge(&self) -> Result<(), StartFailure> {
-        let mut challenge = None;
-        let mut first_evidence = None;
+        let mut pending_challenge = None;
+        let mut first_evidence_at = None;
         loop {
             let registrations = self.store.registrations().await?;
-            let evidence = match (self.survey(&registrations).await?, challenge) {
+            let evidence = match (self.survey(&registrations).await?, pending_challenge) {
                 (Survey::Clear, _) => return Ok(()),
                 (Survey::Connected(refusal), _) => Some(refusal),
                 (Survey::Silent(lock, version), None) => {
@@ -122,70 +142,116 @@ impl<'a> OwnerCheck<'a> {
                     let counter = lock.counter;
                     let timeout = self.settings.config.leader_timeout;
                     let deadline = challenge_lock(self.store, &(lock, version), &registrations, timeout).await?;
-                    challenge = Some((counter, deadline));
+                    pending_challenge = Some(Challenge { counter, deadline });
                     None
                 }
-                (Survey::Silent(lock, _), Some((counter, _)))
-                    if lock.counter != counter && rules::holds_prefix(&lock, self.voter.is_some()) =>
-                {
-                    Some(self.refusal_by_lock(&registrations, lock))
+                (Survey::Silent(lock, _), Some(Challenge { counter, deadline })) => {
+                    // A voter disregards the renewal of an Elector that knows no Primary.
+                    let is_renewed = lock.counter != counter;
+                    let holds_vote = self.voter.is_some();
+                    if is_renewed && rules::holds_prefix(&lock, holds_vote) {
+                        Some(self.refusal_by_lock(&registrations, lock))
+                    } else if Instant::now() >= deadline {
+                        return Ok(());
+                    } else {
+                        None
+                    }
                 }
-                (Survey::Silent(..), Some((_, deadline))) if Instant::now() >= deadline => return Ok(()),
-                (Survey::Silent(..), Some(_)) => None,
             };
-            if let Some(refusal) = evidence
-                && first_evidence.get_or_insert_with(Instant::now).elapsed() >= EVIDENCE_TIMEOUT
-            {
-                return Err(refusal.into());
+
+            // Evidence of an owner must last, because peers take seconds to notice that a process is gone.
+            if let Some(refusal) = evidence {
+                let since = first_evidence_at.get_or_insert_with(Instant::now);
+                if since.elapsed() >= EVIDENCE_TIMEOUT {
+                    return Err(refusal.into());
+                }
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
+    /// Asks the nodes once for signs of a live process that has this node's name, or of a live cluster that this
+    /// process cannot reach (R23). Fails if a process with the name responds itself.
     async fn survey(&self, registrations: &[Registration]) -> Result<Survey, StartFailure> {
+        // A process in a new place may have to hear from the cluster even if no other process has registered its name.
         let earlier = self.earlier(registrations);
-        let is_stopped = rules::is_cluster_stopped(registrations, &self.store.voters());
-        if !rules::must_check_for_live_member() || earlier.is_none() && !self.must_hear_cluster || is_stopped {
+        let has_reason_to_ask = earlier.is_some() || self.must_hear_cluster;
+        let cluster_is_stopped = rules::is_cluster_stopped(registrations, &self.store.voters());
+        if !rules::must_check_for_live_member() || !has_reason_to_ask || cluster_is_stopped {
             return Ok(Survey::Clear);
         }
-        let lost = self.cached.iter().filter(|known| registrations.iter().all(|r| r.node_id != known.node_id));
-        let nodes: Vec<_> = registrations.iter().chain(lost).cloned().collect();
+
+        // The cache supplies the nodes whose registrations the bucket has lost.
+        let is_lost = |cached: &&Registration| registrations.iter().all(|stored| stored.node_id != cached.node_id);
+        let mut nodes = registrations.to_vec();
+        nodes.extend(self.cached.iter().filter(is_lost).cloned());
         let mut responses = survey_cluster(self.settings, self.uid, &nodes).await;
-        // A node that is already running may be found at one of its earlier URLs.
-        responses.retain(|response| response.description.as_ref().is_none_or(|d| d.session != self.store.session));
+
+        // If this process already runs from its disk, it may have responded to itself at one of its earlier URLs.
+        responses.retain(|response| {
+            response.description.as_ref().is_none_or(|responder| responder.session != self.store.session)
+        });
+
         if let Some(earlier) = earlier {
             if responses.iter().any(|response| response.is_from(self.node)) {
                 return Err(self.name_in_use(earlier, "it responds at its peer address", false).into());
             }
-            if let Some(peer) = responses.iter().find(|peer| !earlier.stopped && peer.is_connected_with(earlier)) {
+
+            // A leftover connection with a process that has announced its stop proves nothing.
+            if !earlier.stopped
+                && let Some(peer) = responses.iter().find(|peer| peer.is_connected_with(earlier))
+            {
                 let evidence = format!("{} is connected with it", peer.registration.node_id);
                 return Ok(Survey::Connected(self.name_in_use(earlier, &evidence, false)));
             }
         }
-        if responses.iter().any(|response| rules::vouches(response.description.as_ref())) {
+
+        let reaches_registered_node = responses.iter().any(|response| rules::vouches(response.description.as_ref()));
+        if reaches_registered_node {
             return Ok(Survey::Clear);
         }
-        Ok(match self.store.read_lock().await? {
-            // Without certificates, the other nodes may have been unreachable for that reason alone.
-            Some((lock, version)) if self.settings.peer_tls.is_some() || lock.node_id == *self.node => {
-                Survey::Silent(lock, version)
-            }
-            _ => Survey::Clear,
-        })
+
+        // Without a lock, there is no Elector to challenge.
+        let Some((lock, version)) = self.store.read_lock().await? else { return Ok(Survey::Clear) };
+
+        // A process that does not know its TLS settings yet may have reached nobody for that reason alone. It
+        // challenges only an Elector that has its own name.
+        let knows_tls_settings = self.settings.peer_tls.is_some();
+        let elector_has_this_name = lock.node_id == *self.node;
+        Ok(if knows_tls_settings || elector_has_this_name { Survey::Silent(lock, version) } else { Survey::Clear })
     }
 
     /// The registration of another process that may still have this name.
     fn earlier<'r>(&self, registrations: &'r [Registration]) -> Option<&'r Registration> {
-        let found = registrations.iter().find(|r| r.node_id == *self.node)?;
-        let is_taken = !found.stopped || self.is_new && found.incarnation != UNSTARTED;
-        let yields = self.voter.is_some_and(|voter| voter != found.incarnation);
-        (is_taken && !yields && !self.is_here(found)).then_some(found)
+        let stored = registrations.iter().find(|registration| registration.node_id == *self.node)?;
+
+        // Against a new database, even a stopped member keeps its name, unless it was only added and has never run.
+        let is_kept_from_new_database = self.is_new && stored.incarnation != UNSTARTED;
+        if stored.stopped && !is_kept_from_new_database {
+            return None;
+        }
+
+        // R24: if the local database holds the node's vote, any other database yields the name.
+        let yields_to_local_database = self.voter.is_some_and(|local| local != stored.incarnation);
+        if yields_to_local_database {
+            return None;
+        }
+
+        // A process that ran in this data directory has exited, because this process now holds the directory's lock.
+        if self.is_here(stored) {
+            return None;
+        }
+        Some(stored)
     }
 
+    /// Whether `registration` was written from this very data directory, since the machine last booted.
     fn is_here(&self, registration: &Registration) -> bool {
         self.place.is_some_and(|place| registration.is_at(place))
     }
 
+    /// The refusal after an unreachable Elector has renewed `lock`. It blames the name if another process has
+    /// registered that name and the local database holds no vote, and otherwise the prefix.
     fn refusal_by_lock(&self, registrations: &[Registration], lock: ElectorLock) -> Refusal {
         let holder = lock.node_id;
         match self.earlier(registrations) {
@@ -198,6 +264,8 @@ impl<'a> OwnerCheck<'a> {
         }
     }
 
+    /// The refusal because the `earlier` process keeps this node's name. It `is_remote` if only the bucket shows signs
+    /// of life.
     fn name_in_use(&self, earlier: &Registration, evidence: &str, is_remote: bool) -> Refusal {
         let config = &self.settings.config;
         let addresses: Vec<_> = earlier.peer_urls.iter().chain(&earlier.client_urls).collect();
@@ -222,8 +290,11 @@ pub(super) async fn challenge_lock(
 ) -> Result<Instant, StartError> {
     // If the swap is lost, the holder has renewed the lock or another node has challenged it.
     store.swap_lock(Some(version), &ElectorLock { nonce: nonce()?, ..lock.clone() }).await?;
-    let running = registrations.iter().filter(|r| !r.stopped).count();
-    let next_read = if running == 1 && store.voters().len() <= 1 { LOCK_READ_ALONE } else { leader_timeout / 2 };
+
+    // An Elector without peers reads its lock at a fixed interval, and any other twice per `leader_timeout`.
+    let running = registrations.iter().filter(|registration| !registration.stopped).count();
+    let elector_is_alone = running == 1 && store.voters().len() <= 1;
+    let next_read = if elector_is_alone { LOCK_READ_ALONE } else { leader_timeout / 2 };
     Ok(Instant::now() + next_read + CHALLENGE_RESPONSE)
 }
 
@@ -235,17 +306,26 @@ pub(super) async fn survey_cluster<'a>(
 ) -> Vec<Response<'a>> {
     // This process listens at its own address, but does not respond yet.
     let own_url = settings.config.advertise_peer.first();
-    let others = registrations.iter().filter(|r| !r.stopped && r.peer_urls.first() != own_url);
+    let others = registrations.iter().filter(|node| !node.stopped && node.peer_urls.first() != own_url);
     let mut responses = survey(settings.tls(), others.collect()).await;
-    responses.retain(|r| r.description.as_ref().and_then(|d| d.cluster_uid).is_none_or(|other| Some(other) == uid));
+
+    // Another cluster may have reused an address. A responder that reports no identity, like an older release, still
+    // counts.
+    responses.retain(|response| {
+        let responder_uid = response.description.as_ref().and_then(|description| description.cluster_uid);
+        responder_uid.is_none() || responder_uid == uid
+    });
     responses
 }
 
 impl Response<'_> {
+    /// Whether `node` responded. An older release sends no description, and is taken for the node registered at its
+    /// address.
     fn is_from(&self, node: &NodeId) -> bool {
         self.description.as_ref().map_or(&self.registration.node_id, |description| &description.node_id) == node
     }
 
+    /// Whether the responder reports a connection with the very process that wrote the registration `other`.
     fn is_connected_with(&self, other: &Registration) -> bool {
         let mut connected = self.description.iter().flat_map(|description| &description.connected);
         connected.any(|(node, session)| *node == other.node_id && other.names_process(other.incarnation, *session))

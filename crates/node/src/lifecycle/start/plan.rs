@@ -3,32 +3,32 @@
 /// What the local database can do without the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disk {
-    /// It cannot be opened or loaded.
+    /// The database cannot be opened or loaded.
     Damaged,
-    /// It is new, or has no record of its cluster.
+    /// The database is new, or has no record of its cluster.
     Dependent,
-    /// It knows its cluster, and can follow a Primary during an outage.
+    /// The database knows its cluster, and can follow a Primary during an outage.
     Follower,
-    /// It belongs to a cluster that elects without the bucket, and has used this bucket before.
+    /// The database belongs to a cluster that elects without the bucket, and has used this bucket before.
     Voter,
-    /// The node is already running from it.
+    /// The node is already running from the database, unregistered.
     Serving,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bucket {
     Usable,
-    /// It is unreachable or too slow.
+    /// The bucket is unreachable or too slow.
     Silent,
-    /// It rejects requests, or its key service does.
+    /// The bucket or its key service rejects requests.
     Refusing,
-    /// It has lost the manifest that a voter knows, or another cluster has taken it (R19).
+    /// The bucket has lost the manifest that a voter knows, or holds another cluster (R19).
     Changed,
-    /// It does not fit the database or the settings.
+    /// The bucket does not fit the database or the settings.
     Wrong,
 }
 
-/// What the node's registration says about the database. One that is missing or unreadable says nothing.
+/// What the node's registration shows about the database. A missing or unreadable registration counts as `Current`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Registered {
     Current,
@@ -40,15 +40,15 @@ pub(super) enum Registered {
 /// Whether the node's name, or the whole prefix, belongs to a live process (R23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// There is none, or this process reaches that cluster.
+    /// There is no owner, or this process reaches the cluster that owns the prefix.
     Absent,
     /// Only a challenge through the bucket can tell.
     Unknown,
     /// A member is connected with an earlier process, or has not noticed its end yet.
     Suspected,
-    /// It responds to a challenge, and is out of reach.
+    /// The owner responds to a challenge through the bucket, but is out of reach.
     Remote,
-    /// It responds at its peer URL, or a member stays connected with it.
+    /// The owner responds at its peer URL, or a member stays connected with the owner.
     Connected,
 }
 
@@ -75,23 +75,36 @@ pub(super) enum Plan {
 }
 
 impl Facts {
+    /// What a starting process does next, given what it knows about its database and the bucket.
     pub(super) fn plan(self) -> Plan {
+        if self.registered == Registered::Removed {
+            return Plan::Refuse;
+        }
+
+        // A database that is a backup, or that another database has replaced, never runs without the bucket.
         let is_current = self.registered == Registered::Current;
         match (self.bucket, self.disk) {
-            _ if self.registered == Registered::Removed => Plan::Refuse,
             (Bucket::Wrong, _) => Plan::Refuse,
             (Bucket::Usable, _) => self.plan_with_bucket(is_current),
-            (_, Disk::Voter | Disk::Serving) | (Bucket::Silent, Disk::Follower) if is_current => Plan::FromDisk,
-            // For a node that depends on the bucket, this is most likely a mistake in its settings.
+            // A voter, or a node that already serves, outlasts any other trouble with the bucket.
+            (_, Disk::Voter | Disk::Serving) if is_current => Plan::FromDisk,
+            // A follower outlasts only an outage.
+            (Bucket::Silent, Disk::Follower) if is_current => Plan::FromDisk,
+            // For a node that depends on the bucket, rejected requests most likely mean a mistake in its settings.
             (Bucket::Refusing, _) => Plan::Refuse,
             (Bucket::Silent | Bucket::Changed, _) => Plan::Wait,
         }
     }
 
+    /// The plan with a usable bucket. An *owner* is another live process that has this node's name or the bucket's
+    /// prefix, and a challenge finds out whether there is any. The database `is_current` unless it is a backup or has
+    /// been replaced.
     fn plan_with_bucket(self, is_current: bool) -> Plan {
         match (self.owner, self.disk) {
-            // A challenge takes seconds. It delays the first upload, but not service from the disks.
-            (Owner::Unknown, Disk::Voter) | (Owner::Remote, Disk::Serving) if is_current => Plan::FromDisk,
+            // A challenge takes seconds, so a voter serves from its disk first, and challenges in the background.
+            (Owner::Unknown, Disk::Voter) if is_current => Plan::FromDisk,
+            // While an unreachable owner has the prefix, a node that already serves continues without the bucket.
+            (Owner::Remote, Disk::Serving) if is_current => Plan::FromDisk,
             (Owner::Unknown | Owner::Suspected, _) => Plan::Challenge,
             (Owner::Remote | Owner::Connected, _) => Plan::Refuse,
             (Owner::Absent, disk) if disk == Disk::Damaged || !is_current => Plan::Rebuild,

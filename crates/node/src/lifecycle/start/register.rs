@@ -28,7 +28,9 @@ pub(super) trait LocalWrites: Send {
 #[async_trait]
 impl LocalWrites for Database {
     async fn record_uid(&mut self, uid: ClusterUid) -> Result<(), StartError> {
-        ClusterBinding::record(&mut self.db, uid).map(|()| self.binding.uid = Some(uid))
+        ClusterBinding::record(&mut self.db, uid)?;
+        self.binding.uid = Some(uid);
+        Ok(())
     }
 
     async fn count_start(&mut self) -> Result<u64, StartError> {
@@ -48,28 +50,39 @@ impl Inquiry<'_> {
         let store = self.store;
         let config = &self.settings.config;
         let identity = self.identity.clone().ok_or(StartError::Behind)?;
+
         let uid = self.settle_uid(view.uid).await?;
         if self.binding.uid != Some(uid) {
             database.record_uid(uid).await?;
         }
-        let mut counted = None;
+
         former_vote::check_renamed(self.settings, store, identity.incarnation).await?;
         let wrapping_keys = self.settings.keys.stored_names().await;
+
+        let mut counted_boot = None;
         loop {
-            let (found, version) = store.registration(&config.node_id).await?.unzip();
-            // An earlier attempt may have succeeded without a response, and been changed before it was read back.
-            let is_own = found
-                .as_ref()
-                .is_some_and(|r| rules::is_own_registration(r, counted, identity.incarnation, store.session));
-            if self.judge(found.as_ref(), view.manifest.as_ref())? == Registered::Superseded && !is_own {
+            let (stored, version) = store.registration(&config.node_id).await?.unzip();
+
+            // An earlier round's write may have succeeded without a response, and been changed before it was read back.
+            // Its raised boot counter must not make this database look like a backup.
+            let is_own_write = stored.as_ref().is_some_and(|stored| {
+                rules::is_own_registration(stored, counted_boot, identity.incarnation, store.session)
+            });
+            let looks_superseded = self.judge(stored.as_ref(), view.manifest.as_ref())? == Registered::Superseded;
+            if looks_superseded && !is_own_write {
                 return Err(StartError::Behind.into());
             }
-            let boot = match counted {
+
+            // The counter rises once, and in the database first: an interrupted start then leaves the database ahead of
+            // its registration, whereas a backup is behind.
+            let boot = match counted_boot {
                 Some(boot) => boot,
-                None => *counted.insert(database.count_start().await?),
+                None => database.count_start().await?,
             };
+            counted_boot = Some(boot);
             failpoint::hit("start.counted");
-            let mut registration = self.registration(&identity, boot, found.as_ref())?;
+
+            let mut registration = self.registration(&identity, boot, stored.as_ref())?;
             registration.set_wrapping_keys(wrapping_keys.clone());
             if let Swapped::Won(_) = store.swap_registration(version.as_ref(), &registration).await? {
                 failpoint::hit("start.registered");
@@ -78,44 +91,55 @@ impl Inquiry<'_> {
         }
     }
 
-    /// R13: the identity to run with. It is the one that was `found`, or else the first that any node proposes.
-    async fn settle_uid(&self, mut found: Option<ClusterUid>) -> Result<ClusterUid, StartError> {
+    /// The cluster identity to run with (R13): the identity `stored` in the bucket, or else the first that any node
+    /// proposes.
+    async fn settle_uid(&self, mut stored: Option<ClusterUid>) -> Result<ClusterUid, StartError> {
         loop {
-            if let Some(uid) = found {
+            if let Some(uid) = stored {
                 self.store.bind(uid);
                 return Ok(uid);
             }
-            // A bucket that knows this database has merely lost the identity.
-            let uid = self.binding.uid.filter(|_| self.binding.has_entries).unwrap_or(ClusterUid(random_128()?));
-            found = match self.store.propose_identity(uid).await? {
-                Swapped::Won(_) => Some(uid),
+
+            // A database with entries gets here only if the bucket knows it, so the bucket has merely lost the
+            // identity.
+            let random_uid = ClusterUid(random_128()?);
+            let proposed = match self.binding.uid {
+                Some(database_uid) if self.binding.has_entries => database_uid,
+                _ => random_uid,
+            };
+
+            stored = match self.store.propose_identity(proposed).await? {
+                Swapped::Won(_) => Some(proposed),
                 Swapped::Lost => self.store.read_identity().await?,
             };
         }
     }
 
-    /// The registration that replaces `found`.
+    /// Builds this process's registration, which replaces what is `stored` under the node's name.
     fn registration(
         &self,
-        own: &Identity,
+        identity: &Identity,
         boot: u64,
-        found: Option<&Registration>,
+        stored: Option<&Registration>,
     ) -> Result<Registration, StartError> {
         let settings = self.settings;
-        let config = &self.settings.config;
+        let config = &settings.config;
         let store = self.store;
-        let cached = self.cache.and_then(ClusterCache::own).filter(|own| own.node_id == config.node_id);
-        // The bucket may have lost it, but a database with entries is still the same member.
-        let earlier = match (found, cached) {
-            (Some(found), Some(cached)) if is_outdated(found, cached) => Some(cached),
+
+        // The extra fields, such as the member's role, carry over from the newest earlier registration.
+        let cached = self.cache.and_then(ClusterCache::own).filter(|cached| cached.node_id == config.node_id);
+        let earlier = match (stored, cached) {
+            (Some(stored), Some(cached)) if is_outdated(stored, cached) => Some(cached),
+            // The bucket has lost the registration, but a database with entries is still the same member.
             (None, _) if self.binding.has_entries => cached,
-            _ => found,
+            _ => stored,
         };
+
         let mut registration = Registration {
             schema_version: SCHEMA_VERSION,
             cluster_id: config.cluster_id.clone(),
             node_id: config.node_id.clone(),
-            incarnation: own.incarnation,
+            incarnation: identity.incarnation,
             boot,
             stopped: false,
             client_urls: config.advertise_client.clone(),
@@ -124,9 +148,12 @@ impl Inquiry<'_> {
             nonce: nonce()?,
             extra: earlier.map(|earlier| earlier.extra.clone()).unwrap_or_default(),
         };
-        if let Some(found) = found {
-            registration.set_replaced(found, &store.voters());
+
+        // A replaced database's boot counter is kept, so that a backup of that database is still exposed (R24).
+        if let Some(stored) = stored {
+            registration.set_replaced(stored, &store.voters());
         }
+
         registration.set_feature_level_max(store.feature_level_max);
         registration.set_session(store.session);
         registration.set_probed(&store.describe());
@@ -135,7 +162,11 @@ impl Inquiry<'_> {
         if let Some(place) = owner::place(&config.data_dir) {
             registration.set_place(place);
         }
-        if let (Some(flags), Some(_)) = (&settings.member, earlier) {
+
+        // In etcd mode, an existing member takes its name from this process's flags.
+        if let Some(flags) = &settings.member
+            && earlier.is_some()
+        {
             flags.join.rename(&mut registration);
         }
         Ok(registration)

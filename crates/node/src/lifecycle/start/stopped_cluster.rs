@@ -20,53 +20,72 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Polls without a Primary before the node says what it is waiting for.
 const POLLS_BEFORE_REPORT: u32 = 6;
 
-/// Runs on a node that started without the bucket, until it has registered.
+/// Runs on a node that started without the bucket, until it has registered. The last Primary of a gracefully stopped
+/// cluster resumes the cluster once every member agrees (R21). While there is no Primary, every node logs what an
+/// operator can do.
 pub(super) async fn run(Node(node): Node) {
-    let Some(manifest) = node.registry.manifest().filter(|_| node.registry.store.authority() != Authority::Bucket)
-    else {
+    let Some(manifest) = node.registry.manifest() else { return };
+    let elects_through_bucket = node.registry.store.authority() == Authority::Bucket;
+    if elects_through_bucket {
         return;
-    };
-    let was_last = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
-    let mut resumes = node.keeps_vote && was_last && manifest.kept.is_none();
-    *node.registry.resumes_from.lock() = resumes.then_some(manifest.config_version);
-    let mut polls = 0;
+    }
+
+    // The last Primary empties the voters when it stops.
+    let was_last_primary = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
+    let recovery_is_pending = manifest.kept.is_some();
+    let mut may_resume = node.keeps_vote && was_last_primary && !recovery_is_pending;
+
+    // While `resumes_from` is set, other nodes hold back from resuming the cluster through the bucket.
+    *node.registry.resumes_from.lock() = may_resume.then_some(manifest.config_version);
+
+    let mut leaderless_polls = 0;
     let mut reported = String::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
+
+        // A resumption is complete only once its Primary has delegated elections to the voters.
         let is_registered = node.registry.is_registered();
-        let is_delegated = node.driver.is_delegated();
+        let voters_can_elect = node.driver.is_delegated();
         let leads = node.driver.leads_from_disks().is_some();
-        if is_registered && (is_delegated || !leads) {
+        let is_resuming = leads && !voters_can_elect;
+        if is_registered && !is_resuming {
             *node.registry.resumes_from.lock() = None;
             return;
         }
-        if is_delegated || leads || node.driver.role().has_leader() {
-            polls = 0;
+
+        if voters_can_elect || leads || node.driver.role().has_leader() {
+            leaderless_polls = 0;
             continue;
         }
-        polls += 1;
-        let remedy = match (node.keeps_vote, resumes) {
-            (_, true) => match gather(&node, &manifest).await {
+        leaderless_polls += 1;
+
+        let remedy = if may_resume {
+            let has_promised_since_stop = || node.driver.disk_state().promised > manifest.term;
+            match gather(&node, &manifest).await {
                 Ok((delegation, promised)) => {
                     tracing::warn!(event = "resuming_from_disks", "starting the stopped cluster without the bucket");
                     node.driver.resume(delegation, promised);
                     continue;
                 }
-                // That member resumes the cluster through the bucket, once this node no longer holds it back.
-                Err(Obstacle::Registered(_)) if node.driver.disk_state().promised <= manifest.term => {
-                    resumes = false;
+                // A member reaches the bucket, and can resume the cluster there. This node makes way, unless it may
+                // already have begun a term that the bucket does not show.
+                Err(Obstacle::Registered(_)) if !has_promised_since_stop() => {
+                    may_resume = false;
                     *node.registry.resumes_from.lock() = None;
                     continue;
                 }
                 Err(obstacle) => obstacle.to_string(),
-            },
-            (true, false) => "if it was stopped gracefully, the member that stopped last starts it".to_owned(),
-            (false, _) => "if it was stopped gracefully and has not run on other disks since, set \
-                           replication.keep_vote_on_stop on every member, in its cluster file, and restart them. If \
-                           there is no such file, create one and name it in NETSY_CONFIG"
-                .to_owned(),
+            }
+        } else if node.keeps_vote {
+            "if it was stopped gracefully, the member that stopped last starts it".to_owned()
+        } else {
+            "if it was stopped gracefully and has not run on other disks since, set \
+             replication.keep_vote_on_stop on every member, in its cluster file, and restart them. If \
+             there is no such file, create one and name it in NETSY_CONFIG"
+                .to_owned()
         };
-        if polls >= POLLS_BEFORE_REPORT && remedy != reported {
+
+        if leaderless_polls >= POLLS_BEFORE_REPORT && remedy != reported {
             tracing::warn!(
                 event = "start_needs_bucket",
                 remedy,
@@ -89,40 +108,60 @@ enum Obstacle {
     NoQuorum,
 }
 
-/// The voters to resume with and their greatest promise, once every member agrees.
+/// On the last Primary of a stopped cluster, returns the voters to resume with and the greatest term that a member has
+/// promised.
+///
+/// R21: every member must respond that it is unregistered, has `keep_vote_on_stop`, and has not served since the stop.
 async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), Obstacle> {
     let me = &node.registry.me;
-    let own = node.driver.disk_state();
+    let own_disk = node.driver.disk_state();
     let registrations = node.registry.registrations();
-    let has_run = |r: &&Registration| r.incarnation != UNSTARTED && !r.is_removed() && !r.is_lost();
-    let others: Vec<_> = registrations.iter().filter(has_run).filter(|r| r.node_id != me.node_id).collect();
+
+    // A member has no say if it has never run, was removed, or was declared lost by a recovery.
+    let must_agree =
+        |member: &Registration| member.incarnation != UNSTARTED && !member.is_removed() && !member.is_lost();
+    let others: Vec<_> =
+        registrations.iter().filter(|member| must_agree(member) && member.node_id != me.node_id).collect();
     let responses = describe_nodes(&node.peers, &others).await;
-    let is_current = |disk: &DiskState| rules::is_still_stopped(disk, &own, manifest.term);
-    if !is_current(&own) {
+
+    let is_still_stopped = |disk: &DiskState| rules::is_still_stopped(disk, &own_disk, manifest.term);
+    if !is_still_stopped(&own_disk) {
         return Err(Obstacle::Later("this database".to_owned()));
     }
-    let is_registered =
-        |found: &&Description| !found.unregistered && found.cluster_uid == node.registry.store.cluster_uid();
-    if let Some(found) = responses.iter().find(is_registered) {
-        return Err(Obstacle::Registered(found.node_id.to_string()));
+
+    // A registered member reaches the bucket, and could resume the cluster there at the same time.
+    let is_registered_member =
+        |peer: &&Description| !peer.unregistered && peer.cluster_uid == node.registry.store.cluster_uid();
+    if let Some(peer) = responses.iter().find(is_registered_member) {
+        return Err(Obstacle::Registered(peer.node_id.to_string()));
     }
+
     let mut voters = vec![me.voter()];
-    let mut promised = own.promised;
+    let mut promised = own_disk.promised;
     for other in others {
-        let found = responses.iter().find(|found| found.incarnation == other.incarnation);
-        let disk = found.and_then(|found| found.disk).ok_or_else(|| Obstacle::Missing(name_of(other)))?;
-        if !is_current(&disk) {
+        // A member reports its disk only if it is unregistered and has `keep_vote_on_stop`.
+        let response = responses.iter().find(|peer| peer.incarnation == other.incarnation);
+        let Some(disk) = response.and_then(|peer| peer.disk) else {
+            return Err(Obstacle::Missing(name_of(other)));
+        };
+        if !is_still_stopped(&disk) {
             return Err(Obstacle::Later(name_of(other)));
         }
+
         promised = promised.max(disk.promised);
-        if !other.membership().is_some_and(|member| member.learner) {
+        let is_learner = other.membership().is_some_and(|member| member.learner);
+        if !is_learner {
             voters.push(Voter { node_id: other.node_id.clone(), incarnation: other.incarnation });
         }
     }
-    let by_quorum = usize::try_from(manifest.quorum).ok().map_or(usize::MAX, |receipts| 2 * receipts + 1);
-    voters.truncate(node.config.voters_max.min(by_quorum));
+
+    // A `quorum` of N receipts allows 2N + 1 voters. A negative value means a majority, and sets no limit.
+    let voters_allowed = usize::try_from(manifest.quorum).map_or(usize::MAX, |receipts| 2 * receipts + 1);
+    voters.truncate(node.config.voters_max.min(voters_allowed));
+
     let Manifest { quorum, copies_min, recovered, config_version, .. } = *manifest;
-    if QuorumRule::new(voters.len(), quorum, copies_min).commit.is_none() {
+    let voters_can_commit = QuorumRule::new(voters.len(), quorum, copies_min).commit.is_some();
+    if !voters_can_commit {
         return Err(Obstacle::NoQuorum);
     }
     Ok((Delegation { voters, quorum, copies_min, recovered, config_version }, promised))

@@ -66,7 +66,9 @@ impl Machine {
     /// Replaces the data directory with a copy of `from`, or with none.
     fn mount(&self, from: Option<&str>) {
         std::fs::remove_dir_all(self.path("node")).expect("removed");
-        from.into_iter().for_each(|from| copy_files(&self.path(from), &self.path("node")));
+        if let Some(from) = from {
+            copy_files(&self.path(from), &self.path("node"));
+        }
     }
 
     fn has_quarantined(&self) -> bool {
@@ -310,7 +312,8 @@ async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
     let mut other = Machine::new().await;
     let node = alone(other.directory.path(), |_| ()).await;
     let name = NodeId::new("other").expect("a name");
-    (other.settings.config.node_id, other.settings.config.data_dir) = (name.clone(), other.path("other"));
+    other.settings.config.node_id = name.clone();
+    other.settings.config.data_dir = other.path("other");
     other.settings.config.advertise_peer = vec!["http://127.0.0.1:1".to_string()];
     other.register().await.expect("it registers");
     // Makes the engine read the registrations.

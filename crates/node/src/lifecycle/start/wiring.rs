@@ -77,14 +77,19 @@ impl Node {
     pub fn start_on(opened: Opened, peers: Option<PeerEndpoint>) -> Result<Self, StartError> {
         let settings = opened.settings.clone();
         let buckets = opened.unguarded.clone();
-        let unregistered = (!opened.is_registered()).then(|| opened.local.database.identity.clone());
-        let resumes = opened.current.is_some() && opened.local.database.binding.is_unused;
-        let is_alone = opened.registrations.iter().all(|r| r.stopped || r.node_id == settings.config.node_id);
-        let sets_elections = first_elections::check(&opened);
+
+        // These facts decide which tasks run, and `assemble` consumes their source.
+        let database = &opened.local.database;
+        let identity_to_register = if opened.is_registered() { None } else { Some(database.identity.clone()) };
+        let has_empty_disk_in_existing_cluster = opened.current.is_some() && database.binding.is_unused;
+        let is_alone = opened.registrations.iter().all(|node| node.stopped || node.node_id == settings.config.node_id);
+        let must_switch_elections_to_voters = first_elections::check(&opened);
+
         let node = Self(Arc::new(assemble(opened)?));
         if let Some(listen) = peers {
             handler::listen(&node, listen)?;
         }
+
         let Components { host, registry, object_log, peers, driver, .. } = &*node.0;
         tracing::info!(
             event = "node_started",
@@ -95,36 +100,44 @@ impl Node {
         );
         driver.start();
         spawn_tasks(&node.0, &settings);
-        if !registry.store.keyring.settings().is_empty() {
+
+        let has_encryption_keys = !registry.store.keyring.settings().is_empty();
+        if has_encryption_keys {
             host.spawn_until_stop("plaintext check", node.clone().check_plaintext_repeatedly());
             host.spawn_until_stop("wrapping key check", node.0.bucket_checker.clone().check_keys_repeatedly());
         }
         if settings.clears_nospace {
             host.spawn_until_stop("clearing NOSPACE", nospace::clear_repeatedly(node.clone()));
         }
-        if resumes {
+        if has_empty_disk_in_existing_cluster {
             host.spawn_until_stop("resumption notice", empty_disks::announce(node.clone(), is_alone));
         }
-        if sets_elections {
+        if must_switch_elections_to_voters {
             host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
         }
+
         let stable_peer_urls = settings.stable_peer_urls();
         if !stable_peer_urls.is_empty() {
             let discovery = discovery::run(stable_peer_urls, registry.clone(), peers.clone(), driver.clone());
             host.spawn_until_stop("discovery of peers", discovery);
         }
+
         host.spawn_until_stop("member list", driver.clone().follow_member_list());
         host.spawn_until_stop("recording starts", node.clone().record_starts());
         host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets: buckets.clone() }.run());
-        if let Some(identity) = unregistered {
+
+        // A node that starts from its disk alone registers once it can use the bucket.
+        if let Some(identity) = identity_to_register {
             host.spawn_until_stop("start from the disks", stopped_cluster::run(node.clone()));
             let registration = LateRegistration { node: node.clone(), buckets, identity, settings };
             host.spawn_until_stop("registration", registration.run());
         }
-        // The node keeps serving its peers if the caller drops its handle.
+
+        // This task holds a handle, so that the node keeps serving its peers if the caller drops its own.
         let running = node.clone();
         node.0.host.spawn("node", async move {
             let ended = running.ended().await;
+            // A panic ends the host without passing through the driver, which must still fail the waiting requests.
             if running.0.host.has_panicked() {
                 running.0.driver.end(Unavailable::Stopped, ended);
             }
@@ -142,35 +155,19 @@ macro_rules! wire {
 
 /// Builds the components in the order of their dependencies, and starts the log and apply threads.
 fn assemble(opened: Opened) -> Result<Components, StartError> {
-    let is_registered = opened.is_registered();
-    let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, log_end } = opened;
-    manifest.expected = Expected::Newest;
-    let alone_after = Instant::now() + if is_registered { settings.claim_wait() } else { Duration::ZERO };
-    let founders = Founders { named: settings.peers.len(), alone_after, has_reported_wait: Default::default() };
-    let config = settings.config.clone();
-    let Local { database: Database { db, readers, identity, commit_mark, term_starts, .. }, point, store } = local;
-    let me =
-        ProcessId { node_id: config.node_id.clone(), incarnation: identity.incarnation, session: manifest.session };
-    // The engine also dials the members whose registrations the bucket has lost. The driver reports a list that is invalid.
-    let mut nodes = registrations.clone();
-    MemberList::decode(store.records().members.clone()).unwrap_or_default().correct(&mut nodes);
-    let boot = Boot {
-        initial_elections: if manifest.initial_feature_level >= elections::LEVEL {
-            settings.initial_elections()
-        } else {
-            Elections::Bucket
-        },
-        keeps_vote: settings.keep_vote_on_stop,
-        may_rest: registrations.iter().any(|r| r.node_id == me.node_id && r.membership().is_some()),
-        tests_bucket: true,
-        applies_unstored: true,
-        log_end,
-        unregistered: (!is_registered).then_some(identity.boot_counter),
-        ..stored_boot(&config, me.clone(), &db, store.visible_index(), &nodes)?
+    let me = ProcessId {
+        node_id: opened.settings.config.node_id.clone(),
+        incarnation: opened.local.database.identity.incarnation,
+        session: opened.manifest.session,
     };
-    let engine = Engine::boot(boot_millis(), boot);
+    let founders = founders(&opened);
+    let engine = boot_engine(&opened, &me)?;
 
-    let config = Arc::new(config);
+    let Opened { settings, bucket, unguarded, mut manifest, current, registrations, local, .. } = opened;
+    let Local { database: Database { db, readers, identity, commit_mark, term_starts, .. }, point, store } = local;
+    manifest.expected = Expected::Newest;
+
+    let config = Arc::new(settings.config.clone());
     let host = Arc::new(Host::new(settings.contains_panics));
     let health = Arc::new(BucketHealth::new());
     let metrics = Arc::new(Metrics::with(unguarded.metrics));
@@ -233,11 +230,13 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let events = driver.clone();
     host.spawn_thread("netsy-show", "showing", async move { applier.run(&*events).await })?;
 
+    // The node begins with what the start has read. A cluster that is yet to be created has no manifest.
     if let Some(current) = &current {
         registry.observe_manifest(&from_stored(current));
     }
     driver.member_list();
     driver.observe_registrations(Instant::now(), registrations);
+
     Ok(wire!(Components {
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, latency, row_deleter, integrity, bucket_checker;
@@ -248,12 +247,51 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     }))
 }
 
+/// What this node waits for before it founds a cluster.
+fn founders(opened: &Opened) -> Founders {
+    // The wait lets an existing cluster claim this node. A node that starts unregistered, from its disk, has a cluster
+    // already.
+    let claim_wait = if opened.is_registered() { opened.settings.claim_wait() } else { Duration::ZERO };
+    Founders {
+        named: opened.settings.peers.len(),
+        alone_after: Instant::now() + claim_wait,
+        has_reported_wait: Default::default(),
+    }
+}
+
+/// Starts the protocol engine of the process `me` from the database and the registrations.
+fn boot_engine(opened: &Opened, me: &ProcessId) -> Result<Engine, StartError> {
+    let Opened { settings, registrations, local: Local { database, store, .. }, .. } = opened;
+
+    // The engine also dials the members whose registrations the bucket has lost. The driver reports a list that is invalid.
+    let mut nodes = registrations.clone();
+    let member_list = MemberList::decode(store.records().members.clone()).unwrap_or_default();
+    member_list.correct(&mut nodes);
+
+    let level_lets_voters_elect = opened.manifest.initial_feature_level >= elections::LEVEL;
+    let is_etcd_member = registrations.iter().any(|node| node.node_id == me.node_id && node.membership().is_some());
+    let boot = Boot {
+        initial_elections: if level_lets_voters_elect { settings.initial_elections() } else { Elections::Bucket },
+        keeps_vote: settings.keep_vote_on_stop,
+        // In etcd mode, a member that stops keeps its vote while the other voters form a quorum.
+        may_rest: is_etcd_member,
+        tests_bucket: true,
+        applies_unstored: true,
+        log_end: opened.log_end,
+        unregistered: if opened.is_registered() { None } else { Some(database.identity.boot_counter) },
+        ..stored_boot(&settings.config, me.clone(), &database.db, store.visible_index(), &nodes)?
+    };
+    Ok(Engine::boot(boot_millis(), boot))
+}
+
+/// Starts the background tasks that need only components, and no handle of the whole node.
 fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     let Components {
         config, host, metrics, health, local, registry, peers, state, log_thread, driver, proposer, ..
     } = node;
     let integrity = node.integrity.clone();
     let checker = node.bucket_checker.clone();
+
     let compactor = wire!(AutoCompactor { state, driver, proposer;
         interval: config.compaction_interval, retention: config.compaction_retention });
     host.spawn_until_stop("automatic compaction", compactor.run());
@@ -263,16 +301,20 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
         host.spawn_until_stop("compaction by revision", compactor.run());
     }
     host.spawn_until_stop("free pages", free_pages::run(local.clone(), log_thread.clone(), config.db_bytes_max));
+
     let stalls = stall::run(state.clone(), log_thread.clone(), driver.clone(), registry.clone(), metrics.clone());
     host.spawn_until_stop("stalls", stalls);
+
     host.spawn("physical compaction", node.row_deleter.clone().run());
     host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));
     host.spawn_until_stop("terms", run_terms(driver.clone(), proposer.clone(), node.leases.clone(), checker.clone()));
     host.spawn_until_stop("scrub", integrity.clone().scrub());
     host.spawn_until_stop("digest comparison", async move { integrity.compare(|| checker.repair_or_log()).await });
+
     host.spawn_until_stop("feature level", feature_level::run(registry.clone(), driver.clone()));
     let removal = former_vote::remove_stopped_voters(registry.clone(), peers.clone(), driver.clone());
     host.spawn_until_stop("removal of stopped voters", removal);
+
     host.spawn_until_stop(
         "sizes",
         housekeeping::measure_sizes(local.clone(), metrics.clone(), config.data_dir.clone()),
@@ -280,14 +322,18 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
     host.spawn_until_stop("index cache", housekeeping::update_index_cache(local.clone()));
+
     let complete_until = complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
     host.spawn_until_stop("completeness of the bucket", complete_until);
     host.spawn_until_stop("cluster cache", node.cache.clone().save_changes());
+
     let missing = housekeeping::ask_missing_voters(registry.clone(), peers.clone(), driver.clone());
     host.spawn_until_stop("missing voters", missing);
+
     let founding = founding::watch(registry.clone(), peers.clone(), settings.peers.clone());
     let halted = driver.clone();
     host.spawn_until_stop("founding", async move { founding.await.unwrap_or_else(|why| halted.halt(why)) });
+
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("latencies", node.latency.clone().run());
     host.spawn_until_stop("clock skew", clock_skew::watch(peers.clone()));
@@ -300,7 +346,8 @@ async fn run_terms(driver: Arc<Driver>, proposer: Arc<Proposer>, leases: Arc<Lea
     loop {
         let primary = driver.role().wait_primary().await;
         let bump = async {
-            // A no-op write, so that the revision bump does not wait for a client's write.
+            // The first write after a recovery bumps the revision. This empty write spares the bump a wait for a
+            // client.
             if primary.needs_bump()
                 && let Err(error) = proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![], now_ms: 0 }).await
             {
@@ -311,7 +358,8 @@ async fn run_terms(driver: Arc<Driver>, proposer: Arc<Proposer>, leases: Arc<Lea
     }
 }
 
-/// Writes the entry that a delegation needs (R15), if no client does.
+/// Before a Primary delegates elections to the voters, its log must end in an entry of its own term (R15). Writes a
+/// no-op for that purpose on request, until the term ends.
 async fn write_no_ops(primary: &Primary, driver: &Driver, proposer: &Proposer) {
     loop {
         tokio::select! {
@@ -319,6 +367,8 @@ async fn write_no_ops(primary: &Primary, driver: &Driver, proposer: &Proposer) {
             () = primary.ended() => return,
             () = primary.needs_entry.notified() => {}
         }
+
+        // A client's write may have supplied the entry meanwhile.
         if driver.needs_entry()
             && let Err(error) = proposer.no_op().await
         {
@@ -327,6 +377,7 @@ async fn write_no_ops(primary: &Primary, driver: &Driver, proposer: &Proposer) {
     }
 }
 
+/// The part of the engine's initial state that comes from the configuration and the database.
 fn stored_boot(
     config: &NodeConfig,
     me: ProcessId,
@@ -344,11 +395,16 @@ fn stored_boot(
         seed: random_128()?,
         nodes: registrations.iter().map(registered).collect(),
     };
+
     let invalid = |note, error| StartError::Local(format!("the note {note} in the local database: {error}"));
+    let stamps_note = db.note(STAMPS_NOTE)?.unwrap_or_default();
+    let stamps = decode_stamps(&stamps_note).map_err(|error| invalid(STAMPS_NOTE, error))?;
+    let delegation_note = db.note(DELEGATION_NOTE)?.unwrap_or_default();
+    let delegation = decode_record(&delegation_note).map_err(|error| invalid(DELEGATION_NOTE, error))?;
+
     Ok(Boot {
-        stamps: decode_stamps(&db.note(STAMPS_NOTE)?.unwrap_or_default()).map_err(|e| invalid(STAMPS_NOTE, e))?,
-        delegation: decode_record(&db.note(DELEGATION_NOTE)?.unwrap_or_default())
-            .map_err(|e| invalid(DELEGATION_NOTE, e))?,
+        stamps,
+        delegation,
         #[cfg(feature = "simulation")]
         mutant: netsy_runtime::simulation::current()
             .and_then(|simulator| netsy_protocol::mutant::Mutant::named(simulator.mutant()?)),
@@ -357,7 +413,7 @@ fn stored_boot(
 }
 
 fn settings(config: &NodeConfig) -> Settings {
-    let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Settings {
         quorum: config.quorum,
         copies_min: config.copies_min,
@@ -373,13 +429,18 @@ fn settings(config: &NodeConfig) -> Settings {
     }
 }
 
+/// The last process that served as Primary on this database, and its term. A direct successor on the same database need
+/// not wait for that Primary's read lease to expire (R9).
 fn last_led_term(db: &localdb::Writer) -> Result<Option<(Session, Term)>, StartError> {
-    let bad = |e: &dyn std::fmt::Display| StartError::Local(format!("the note {LED_NOTE} in the local database: {e}"));
+    let invalid = |error: &dyn std::fmt::Display| {
+        StartError::Local(format!("the note {LED_NOTE} in the local database: {error}"))
+    };
     let Some(note) = db.note(LED_NOTE)? else { return Ok(None) };
-    let text = std::str::from_utf8(&note).map_err(|e| bad(&e))?;
-    // The older format has no term and proves nothing, so this node then waits for leases to expire.
+    let text = std::str::from_utf8(&note).map_err(|error| invalid(&error))?;
+
+    // The older format has no term and proves nothing, so this node then waits for the read lease to expire.
     let Some((session, term)) = text.split_once(' ') else { return Ok(None) };
-    let session = session.parse::<Session>().map_err(|e| bad(&e))?;
-    let term = term.parse::<u64>().map_err(|e| bad(&e))?;
+    let session = session.parse::<Session>().map_err(|error| invalid(&error))?;
+    let term = term.parse::<u64>().map_err(|error| invalid(&error))?;
     Ok(Some((session, Term(term))))
 }
