@@ -30,135 +30,237 @@ const BOOT_TIMEOUT: Duration = Duration::from_millis(250);
 pub(crate) struct Admission(Mutex<HashMap<NodeId, Session>>);
 
 impl Admission {
+    /// Fails unless the peer process `remote` may connect. Only a process that a registration has confirmed is
+    /// remembered; any other is checked again whenever it reconnects.
     pub(crate) async fn check(&self, node: &Components, remote: &Remote) -> Result<(), String> {
-        if self.0.lock().get(&remote.node_id) == Some(&remote.session) {
+        let was_confirmed = self.0.lock().get(&remote.node_id) == Some(&remote.session);
+        if was_confirmed {
             return Ok(());
         }
+
         let voter = Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation };
         let known = node.registry.registration(&voter.node_id);
-        let is_delegated = node.driver.is_delegated_voter(&voter);
-        if (Applicant { node, remote, known, is_delegated }).check().await? {
+        let is_delegated_voter = node.driver.is_delegated_voter(&voter);
+        let applicant = Applicant { node, remote, known, is_delegated_voter };
+
+        if applicant.admit().await? == Admitted::ByRegistration {
             self.0.lock().insert(voter.node_id, remote.session);
         }
         Ok(())
     }
 }
 
+/// The grounds on which a peer is admitted.
+#[derive(PartialEq, Eq)]
+enum Admitted {
+    /// A registration names this very process.
+    ByRegistration,
+    /// No registration confirms the process, but this node knows its database.
+    AsKnownDatabase,
+}
+
 /// A process that has connected.
 struct Applicant<'a> {
     node: &'a Components,
     remote: &'a Remote,
-    /// The last registration that this node has seen under its name.
+    /// The last registration that this node has seen under the peer's name.
     known: Option<Registration>,
-    /// The voters' delegation names it, which this node's manifest may not show yet.
-    is_delegated: bool,
+    /// The peer is among the voters that may elect without the bucket, which this node's manifest may not show yet.
+    is_delegated_voter: bool,
 }
 
 impl Applicant<'_> {
-    /// Fails unless it is admitted. Returns whether a registration names this very process.
-    async fn check(&self) -> Result<bool, String> {
-        let Components { registry, driver, .. } = self.node;
-        let known = self.known.as_ref();
+    /// Fails unless the connecting peer belongs to this cluster. Normally the registration under its name must name its
+    /// very process. A known database can also be admitted if it runs without the bucket, or if the bucket cannot
+    /// confirm it.
+    async fn admit(&self) -> Result<Admitted, String> {
+        let registry = &self.node.registry;
         let name = &self.remote.node_id;
         let database = self.remote.incarnation;
-        let me = &registry.me.node_id;
-        let names_it = |registration: &Registration| registration.names_process(database, self.remote.session);
-        if known.is_some_and(names_it) {
-            return Ok(true);
+        let names_peer_process =
+            |registration: &Registration| registration.names_process(database, self.remote.session);
+
+        // The registration that this node has seen last may spare a read of the bucket.
+        if let Some(known) = &self.known {
+            if names_peer_process(known) {
+                return Ok(Admitted::ByRegistration);
+            }
+            if known.is_removed() {
+                return Err(format!("{name} has been permanently removed from the cluster"));
+            }
         }
-        if known.is_some_and(Registration::is_removed) {
-            return Err(format!("{name} has been permanently removed from the cluster"));
-        }
-        let timeout = if self.is_delegated && driver.lacks_bucket() { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
-        let (read, described) = tokio::select! {
-            biased;
-            read = tokio::time::timeout(timeout, registry.store.registration(name)) => (read.ok(), None),
-            Some(peer) = self.reports_outage(), if self.is_delegated => (None, Some(peer)),
+
+        let (stored, description) = self.read_registration().await;
+        let voters_elect = registry.store.authority() == Authority::Disks;
+        let peer_holds_vote =
+            voters_elect && registry.store.newest().is_some_and(|manifest| keeps_name(&manifest, name, database));
+
+        let Some(stored) = stored else {
+            // The bucket is unavailable, or has no registration under the peer's name.
+            return self.admit_unconfirmed(None, description).await;
         };
-        let rests_on_disks = registry.store.authority() == Authority::Disks;
-        // R24: another database's registration says nothing against a voter, apart from the boot counter that it carries.
-        let holds_vote = rests_on_disks && registry.store.newest().is_some_and(|m| keeps_name(&m, name, database));
-        match read.and_then(Result::ok).flatten().map(|(stored, _)| stored) {
-            Some(stored) if names_it(&stored) => {
-                // A bucket that was rolled back too lets an older disk register, with the counter after its own.
-                self.check_boot(rests_on_disks.then(|| stored.boot.saturating_sub(1)), None)?;
-                registry.observe_start(stored);
-                return Ok(true);
+
+        if names_peer_process(&stored) {
+            // A backup can register if the bucket was rolled back too. So the boot counter that the peer had before it
+            // registered is compared with what this node remembers.
+            if voters_elect {
+                let boot_before_registering = stored.boot.saturating_sub(1);
+                self.check_boot(Some(boot_before_registering), None)?;
             }
-            Some(stored) if stored.incarnation == database || stored.is_removed() || !holds_vote => {
-                let Some(peer) = self.describe(&stored).await.filter(|peer| peer.unregistered) else {
-                    return Err(format!(
-                        "this process of {name} is not registered in {}, the bucket of {me}: it uses another bucket or a \
-                         copy, or a newer process has replaced it",
-                        registry.store.describe()
-                    ));
-                };
-                self.check_boot(peer.boot, Some(&stored))?;
-                self.check_known(Some(&stored))?;
-            }
-            other => {
-                let other = other.filter(|stored| stored.names_database(database));
-                let peer = match (described, known.or(other.as_ref())) {
-                    (None, Some(at)) => tokio::time::timeout(BOOT_TIMEOUT, self.describe(at)).await.ok().flatten(),
-                    (described, _) => described,
-                };
-                let boot = peer.and_then(|peer| peer.boot);
-                if other.is_some() && boot.is_none() {
-                    return Err(format!(
-                        "another database has registered as {name}, and this process does not respond at the registered \
-                         address: let it reach the bucket"
-                    ));
-                }
-                self.check_boot(boot, other.as_ref())?;
-                self.check_known(known)?;
-            }
+            registry.observe_start(stored);
+            return Ok(Admitted::ByRegistration);
         }
-        Ok(false)
+
+        // R24: a voter keeps its name although another database has registered under it, unless the member was removed.
+        let is_from_rival_database = stored.incarnation != database && !stored.is_removed();
+        if peer_holds_vote && is_from_rival_database {
+            return self.admit_unconfirmed(Some(stored), description).await;
+        }
+
+        self.admit_unregistered(&stored).await
     }
 
-    /// An idle node may not have noticed an outage, and no read can confirm a peer that has started unregistered.
+    /// Reads the registration under the peer's name, which is `None` if it is missing or the read fails or times out.
+    /// If a voter reports first that it runs without the bucket, the read is abandoned and the voter's description is
+    /// returned instead.
+    async fn read_registration(&self) -> (Option<Registration>, Option<Description>) {
+        let Components { registry, driver, .. } = self.node;
+
+        // The voters keep serving during a bucket outage, so a restarted voter must not wait long for a hopeless read.
+        let is_voter_during_outage = self.is_delegated_voter && driver.lacks_bucket();
+        let timeout = if is_voter_during_outage { OUTAGE_READ_TIMEOUT } else { READ_TIMEOUT };
+
+        tokio::select! {
+            biased;
+            read = tokio::time::timeout(timeout, registry.store.registration(&self.remote.node_id)) => match read {
+                Ok(Ok(Some((stored, _)))) => (Some(stored), None),
+                _ => (None, None),
+            },
+            Some(description) = self.reports_outage(), if self.is_delegated_voter => (None, Some(description)),
+        }
+    }
+
+    /// Checks a peer under whose name the bucket has `stored` another process. The peer must report that it started
+    /// without the bucket: if it has registered, it did so in another bucket or has been replaced since.
+    async fn admit_unregistered(&self, stored: &Registration) -> Result<Admitted, String> {
+        let registry = &self.node.registry;
+        let Some(peer) = self.describe(stored).await.filter(|peer| peer.unregistered) else {
+            let name = &self.remote.node_id;
+            let me = &registry.me.node_id;
+            return Err(format!(
+                "this process of {name} is not registered in {}, the bucket of {me}: it uses another bucket or a \
+                 copy, or a newer process has replaced it",
+                registry.store.describe()
+            ));
+        };
+
+        self.check_boot(peer.boot, Some(stored))?;
+        self.check_known(Some(stored))?;
+        Ok(Admitted::AsKnownDatabase)
+    }
+
+    /// Checks a peer that the bucket can neither confirm nor refute. Either no registration could be read, or the peer
+    /// is a voter under whose name a `rival` database has registered. `description` is the peer's, if it has been
+    /// fetched already.
+    async fn admit_unconfirmed(
+        &self,
+        rival: Option<Registration>,
+        mut description: Option<Description>,
+    ) -> Result<Admitted, String> {
+        // A rival's registration matters only if it replaced the peer's, because it then carries the peer's boot
+        // counter.
+        let replacement = rival.filter(|rival| rival.names_database(self.remote.incarnation));
+        let known = self.known.as_ref();
+
+        // Either registration has an address at which to ask the peer for its boot counter.
+        if description.is_none()
+            && let Some(registration) = known.or(replacement.as_ref())
+        {
+            description = tokio::time::timeout(BOOT_TIMEOUT, self.describe(registration)).await.ok().flatten();
+        }
+
+        // A database that was replaced must show by its boot counter that it is no backup.
+        let boot = description.and_then(|peer| peer.boot);
+        if replacement.is_some() && boot.is_none() {
+            let name = &self.remote.node_id;
+            return Err(format!(
+                "another database has registered as {name}, and this process does not respond at the registered \
+                 address: let it reach the bucket"
+            ));
+        }
+
+        self.check_boot(boot, replacement.as_ref())?;
+        self.check_known(known)?;
+        Ok(Admitted::AsKnownDatabase)
+    }
+
+    /// Gives a read of the bucket some time, and then returns the peer's description if the peer started without the
+    /// bucket. No read can confirm such a peer, and this node may not have noticed the outage if it is idle.
     async fn reports_outage(&self) -> Option<Description> {
         tokio::time::sleep(SLOW_READ).await;
         self.describe(self.known.as_ref()?).await.filter(|peer| peer.unregistered)
     }
 
-    /// Its description, if its database has registered before and the voters elect. The cluster may need the vote of a
-    /// process that runs without its bucket. One on a copy of the bucket has registered there, and says so.
-    async fn describe(&self, at: &Registration) -> Option<Description> {
-        if self.node.registry.store.authority() == Authority::Bucket || !at.names_database(self.remote.incarnation) {
+    /// Asks the connecting process for its description, at the addresses in `registration`. A process on a copy of the
+    /// bucket reports that it has registered, which tells it apart from a process that runs without the bucket.
+    async fn describe(&self, registration: &Registration) -> Option<Description> {
+        // Only where the voters elect can the cluster need the vote of a process that has not registered.
+        let elects_through_bucket = self.node.registry.store.authority() == Authority::Bucket;
+        if elects_through_bucket {
             return None;
         }
-        describe_nodes(&self.node.peers, &[at]).await.into_iter().find(|own| own.session == self.remote.session)
-    }
 
-    /// R11: the members expose a backup that the bucket cannot, by the known registration or the `stored` one.
-    fn check_boot(&self, boot: Option<u64>, stored: Option<&Registration>) -> Result<(), String> {
-        let is_older =
-            |boot| self.known.iter().chain(stored).any(|r| rules::is_older_disk(self.remote.incarnation, boot, r));
-        match boot {
-            Some(boot) if is_older(boot) => Err(format!(
-                "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of more. Start it \
-                 on its current disk, or move the data directory away so that it rebuilds once the bucket works",
-                self.remote.node_id, self.node.registry.me.node_id
-            )),
-            _ => Ok(()),
+        let database_has_registered_before = registration.names_database(self.remote.incarnation);
+        if !database_has_registered_before {
+            return None;
         }
+
+        // Another process may listen at the registered address.
+        let responses = describe_nodes(&self.node.peers, &[registration]).await;
+        responses.into_iter().find(|responder| responder.session == self.remote.session)
     }
 
-    /// A known database must be able to rejoin while the bucket is unreachable or has lost its registration.
-    fn check_known(&self, known: Option<&Registration>) -> Result<(), String> {
-        let Components { registry, peers, .. } = self.node;
-        let remote = self.remote;
-        let has_namesake =
-            peers.connected().iter().any(|to| to.node_id == remote.node_id && to.session != remote.session);
-        let in_manifest = registry.manifest().is_some_and(|manifest| {
-            manifest.primary.session == remote.session
-                || manifest.election_participants().any(|voter| voter.incarnation == remote.incarnation)
-        });
-        let is_known = known.is_some_and(|known| known.incarnation == remote.incarnation && !known.is_removed());
-        if (in_manifest || is_known || self.is_delegated) && !has_namesake {
+    /// Refuses a peer that runs on a restored backup, which has forgotten its promises (R11). A backup's `boot` counter
+    /// is lower than that in the registration that this node remembers, or in the bucket's, which is `stored`. An
+    /// unknown counter passes.
+    fn check_boot(&self, boot: Option<u64>, stored: Option<&Registration>) -> Result<(), String> {
+        let Some(boot) = boot else { return Ok(()) };
+        let mut registrations = self.known.iter().chain(stored);
+        let is_backup =
+            registrations.any(|registration| rules::is_older_disk(self.remote.incarnation, boot, registration));
+        if !is_backup {
             return Ok(());
         }
+
+        Err(format!(
+            "{} runs on an older copy of its data directory: that has had {boot} starts, but {} knows of more. Start it \
+             on its current disk, or move the data directory away so that it rebuilds once the bucket works",
+            self.remote.node_id, self.node.registry.me.node_id
+        ))
+    }
+
+    /// Accepts a peer that this node knows from the manifest, from an earlier `registration`, or as a voter to which
+    /// elections are delegated. Such a peer must be able to rejoin while the bucket is unreachable or has lost its
+    /// registration.
+    fn check_known(&self, registration: Option<&Registration>) -> Result<(), String> {
+        let Components { registry, peers, .. } = self.node;
+        let remote = self.remote;
+
+        // An unconfirmed process may be a copy, and must not displace a connected process of the same node.
+        let has_namesake =
+            peers.connected().iter().any(|peer| peer.node_id == remote.node_id && peer.session != remote.session);
+
+        let is_in_manifest = registry.manifest().is_some_and(|manifest| {
+            let is_primary = manifest.primary.session == remote.session;
+            is_primary || manifest.election_participants().any(|voter| voter.incarnation == remote.incarnation)
+        });
+        let has_registered_before =
+            registration.is_some_and(|earlier| earlier.incarnation == remote.incarnation && !earlier.is_removed());
+        let is_known = is_in_manifest || has_registered_before || self.is_delegated_voter;
+        if is_known && !has_namesake {
+            return Ok(());
+        }
+
         Err(format!(
             "{} cannot read a registration of {} in {}: that node uses another bucket, or the bucket is unavailable",
             registry.me.node_id,

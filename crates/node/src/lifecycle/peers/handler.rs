@@ -12,7 +12,7 @@ use crate::host::open_files::ConnectionCaps;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use netsy_api::ids::ClusterUid;
+use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_api::peer::{NotRun, not_run};
 use netsy_peer::net::Listeners;
 use netsy_peer::tls::PeerTls;
@@ -62,24 +62,82 @@ pub(crate) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), Star
     let handler = Arc::new(PeerHandler { node: Arc::downgrade(node), admission: Arc::default() });
     let mut config = PeerConfig::default();
     config.connections_max = config.connections_max.min(ConnectionCaps::current().peers);
-    let peers = Peers::start_with(config, local, listen.listeners, listen.tls, handler);
-    if !node.peers.set(peers.map_err(|error| StartError::Peers(error.to_string()))?) {
+
+    let peers = Peers::start_with(config, local, listen.listeners, listen.tls, handler)
+        .map_err(|error| StartError::Peers(error.to_string()))?;
+    let is_first_start = node.peers.set(peers);
+    if !is_first_start {
         return Err(StartError::Local("peers were started twice".to_string()));
     }
+
     node.driver.dial_peers();
     Ok(())
 }
 
+/// Passes a forwarded request to the client-facing service, which is absent while the node starts and after it stops.
 fn run_in_service(node: &Components, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
     let service = node.forwarded.read().clone();
-    service.map_or_else(|| not_primary(node), |service| service.run(from.clone(), request))
+    match service {
+        Some(service) => service.run(from.clone(), request),
+        None => not_primary(node),
+    }
 }
 
+/// The response that a request was not run, with the Primary that this node knows, if any.
 fn not_primary(node: &Components) -> BoxFuture<'static, ForwardReply> {
     let role = node.driver.role();
-    let primary = role.leader().map(|primary| primary.as_str().to_owned()).unwrap_or_default();
+    let primary = match role.leader() {
+        Some(primary) => primary.as_str().to_owned(),
+        None => String::new(),
+    };
     let not_run = NotRun { reason: not_run::Reason::NotPrimary as i32, primary, term: role.term().0 };
     ready(ForwardReply::NotRun(not_run)).boxed()
+}
+
+/// This node's description, for a process that may not be in its cluster yet.
+fn describe_node(node: &Components) -> Description {
+    // The caller may be starting on a bucket that has lost objects without this node having noticed (R20). Where the
+    // voters elect, the node can refill the bucket, so it compares the bucket now.
+    if node.registry.store.authority() == Authority::Disks {
+        node.registry.store.guard.suspected.notify_one();
+    }
+
+    // By reporting its disk, a node with `keep_vote_on_stop` agrees to resume a stopped cluster without the bucket
+    // (R21).
+    let disk = node.keeps_vote.then(|| node.driver.disk_state());
+    Description::of(&node.registry, &node.peers, disk)
+}
+
+/// Replicates the log to `replica` until its stream ends.
+async fn serve_replica(node: Arc<Components>, replica: Arc<Remote>, stream: FollowerStream) {
+    // This call brings the registrations up to date with the applied member list.
+    node.driver.member_list();
+
+    // In etcd mode, an unknown replica may have been added as a learner. The engine must know that before the replica
+    // catches up and would get a vote, so the registrations are read again.
+    let is_unknown = node.registry.registrations().iter().all(|known| known.node_id != replica.node_id);
+    let is_etcd_mode = || node.registry.membership().is_some();
+    if is_unknown && is_etcd_mode() {
+        node.driver.registrations(Duration::ZERO).await;
+    }
+
+    node.streams.serve_replica(&*node.driver, &replica, stream).await;
+}
+
+/// Brings the keys that sign auth tokens up to date with a `peer` that has just connected.
+fn sync_token_keys(node: Arc<Components>, peer: NodeId) {
+    // The stored key is in use only while some member runs an older release. If the peer was the last to be upgraded,
+    // it already refuses tokens under that key, which this node learns from the peer's registration.
+    if node.state.store.records().is_auth_enabled() && Node(node.clone()).uses_stored_token_key() {
+        let driver = node.driver.clone();
+        node.host.spawn_until_stop("registrations", async move { drop(driver.refresh_registrations().await) });
+    }
+
+    // The other keys are kept only in memory, so a peer that has restarted has none.
+    if !node.token_keys.is_empty() {
+        let host = node.host.clone();
+        host.spawn_until_stop("token keys", async move { node.token_keys.exchange(&peer).await });
+    }
 }
 
 impl Handler for PeerHandler {
@@ -95,21 +153,17 @@ impl Handler for PeerHandler {
         self.node.upgrade()?.registry.store.cluster_uid()
     }
 
+    /// Another cluster expects this node as its member. The node halts if it is alone in a cluster without data (R13).
     fn claimed(&self, by: &Remote, cluster_uid: ClusterUid) {
         let Some(node) = self.node.upgrade() else { return };
-        if let Some(why) = founding::yield_to_claim(&node.registry, node.driver.status().end.0 > 0, by, cluster_uid) {
+        let has_entries = node.driver.status().end.0 > 0;
+        if let Some(why) = founding::yield_to_claim(&node.registry, has_entries, by, cluster_uid) {
             node.driver.halt(why);
         }
     }
 
     fn describe(&self) -> Bytes {
-        let description = self.node.upgrade().map(|node| {
-            // The caller may be starting, and about to miss an object that no read of this node has missed yet (R20).
-            if node.registry.store.authority() == Authority::Disks {
-                node.registry.store.guard.suspected.notify_one();
-            }
-            Description::of(&node.registry, &node.peers, node.keeps_vote.then(|| node.driver.disk_state()))
-        });
+        let description = self.node.upgrade().map(|node| describe_node(&node));
         serde_json::to_vec(&description).unwrap_or_default().into()
     }
 
@@ -131,10 +185,13 @@ impl Handler for PeerHandler {
         }
     }
 
+    /// Serves a peer's request: an internal call, which any node accepts, or a client's request that a replica has
+    /// forwarded.
     fn forward(&self, from: &Arc<Remote>, request: ForwardRequest) -> BoxFuture<'static, ForwardReply> {
         let Some(node) = self.node.upgrade() else {
             return ready(ForwardReply::NotRun(NotRun::default())).boxed();
         };
+
         match PeerCall::of_path(&request.path) {
             Some(PeerCall::Clock) => ready(clock_skew::serve()).boxed(),
             Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
@@ -156,6 +213,7 @@ impl Handler for PeerHandler {
             }
             Some(PeerCall::TokenKeys) => ready(node.token_keys.serve(request.body)).boxed(),
             Some(PeerCall::CheckEtcd) => run_in_service(&node, from, request),
+            // Any other path is a client's request, which only the Primary runs.
             None if node.driver.role().is_primary() => run_in_service(&node, from, request),
             None => not_primary(&node),
         }
@@ -163,22 +221,17 @@ impl Handler for PeerHandler {
 
     fn replicate(&self, from: &Arc<Remote>, stream: FollowerStream) -> BoxFuture<'static, ()> {
         let Some(node) = self.node.upgrade() else { return ready(()).boxed() };
-        // Not the connection's future: the engine must learn of the stream's end even if the connection closes first.
-        let from = from.clone();
-        node.host.clone().spawn_inline("a follower's stream", async move {
-            // An unknown replica may be a learner, which the engine must know before it catches up.
-            node.driver.member_list();
-            let is_unknown = node.registry.registrations().iter().all(|r| r.node_id != from.node_id);
-            if is_unknown && node.registry.membership().is_some() {
-                node.driver.registrations(Duration::ZERO).await;
-            }
-            node.streams.serve_replica(&*node.driver, &from, stream).await;
-        });
+
+        // The stream gets its own task, because the engine must learn of its end even if the connection closes first.
+        let host = node.host.clone();
+        host.spawn_inline("a follower's stream", serve_replica(node, from.clone(), stream));
         ready(()).boxed()
     }
 
+    /// Reports a change in a peer's connections to the node's components.
     fn event(&self, event: PeerEvent) {
         let Some(node) = self.node.upgrade() else { return };
+
         match event {
             PeerEvent::RoundTrip { node_id, took } => node.metrics.round_trips(&node_id).observe_duration(took),
             PeerEvent::Up { remote, direction } => {
@@ -186,30 +239,29 @@ impl Handler for PeerHandler {
                 node.peers.peer_up(&remote.node_id);
                 node.registry.changed.notify_one();
                 node.driver.peer_up(remote.node_id.clone());
-                // If it is the last node to be upgraded, it already refuses tokens under the stored key.
-                if node.state.store.records().is_auth_enabled() && Node(node.clone()).uses_stored_token_key() {
-                    let driver = node.driver.clone();
-                    node.host
-                        .spawn_until_stop("registrations", async move { drop(driver.refresh_registrations().await) });
-                }
-                // The peer may have restarted, and then has no keys.
-                if !node.token_keys.is_empty() {
-                    let host = node.host.clone();
-                    host.spawn_until_stop("token keys", async move { node.token_keys.exchange(&remote.node_id).await });
-                }
+                sync_token_keys(node, remote.node_id.clone());
             }
             PeerEvent::Down { remote, lost, last, .. } => {
                 tracing::info!(event = "peer_down", peer = %remote.node_id, %lost, last, "connection lost");
-                if last {
-                    node.peers.peer_down(&remote.node_id);
-                    node.registry.changed.notify_one();
+                if !last {
+                    // Another connection with the peer remains.
+                    return;
                 }
-                if last && matches!(lost, Lost::Broken(_) | Lost::Goodbye(_)) {
+
+                node.peers.peer_down(&remote.node_id);
+                node.registry.changed.notify_one();
+
+                // The engine learns at once of what looks like a crash or a shutdown. Otherwise missed heartbeats
+                // decide.
+                let seems_to_have_exited = matches!(lost, Lost::Broken(_) | Lost::Goodbye(_));
+                if seems_to_have_exited {
                     node.driver.peer_down(remote.node_id.clone());
                 }
             }
             PeerEvent::Unreachable { node_id, error, connected } => {
                 tracing::debug!(peer = %node_id, %error, connected, "not reachable");
+
+                // A refused dial shows that the process is gone, unless a connection that the peer opened is still up.
                 if !connected && matches!(error, DialError::ConnectionRefused { .. }) {
                     node.driver.peer_down(node_id);
                 }

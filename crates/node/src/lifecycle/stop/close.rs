@@ -29,7 +29,8 @@ impl Node {
 
     /// Whether the node has ended with an error or needs a rebuild, so that its state cannot be trusted.
     pub fn has_failed(&self) -> bool {
-        self.0.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped)) || self.damage().is_some()
+        let ended_abnormally = self.0.host.ended().is_some_and(|ended| !matches!(ended, Ended::Stopped));
+        ended_abnormally || self.damage().is_some()
     }
 
     /// Whether the node is reading the object log or building its state from it.
@@ -52,6 +53,7 @@ impl Node {
             self.closing_damaged().await?;
             return Ok(Exit::Restart);
         }
+
         Ok(match self.0.host.ended() {
             None => self.stop_gracefully(stop_serving).await,
             Some(Ended::Stopped) => Exit::Stopped,
@@ -66,6 +68,8 @@ impl Node {
         })
     }
 
+    /// Leaves the cluster, turns clients away through `stop_serving`, and logs whether the data directory is still
+    /// needed.
     async fn stop_gracefully(&self, stop_serving: impl Future<Output = ()>) -> Exit {
         let has_peers = self.has_connected_peers();
         let how = if has_peers {
@@ -74,28 +78,36 @@ impl Node {
             "in-flight requests finish, then everything is uploaded to object storage"
         };
         tracing::info!(event = "drain_begun", "stopping: {how}");
+
         let drained = if has_peers {
+            // Other nodes take over first. Until its last response, this node still follows them or is the last
+            // Primary.
             let drained = self.draining().await;
-            // Until the last response this node still follows, or is the last Primary.
             stop_serving.await;
             drained
         } else {
+            // Nobody can take over, so the writes must end before the final upload.
             stop_serving.await;
             self.draining().await
         };
+
         let departed = self.departing().await;
         if let Err(undone) = drained.and(departed) {
             tracing::error!(event = "drain_incomplete", %undone, "shutdown incomplete");
             return Exit::Incomplete(undone);
         }
+
         if self.0.driver.stops_as_voter() {
             tracing::info!(event = "drain_vote_kept", "stopped: this node keeps its vote, so keep its data directory");
             return Exit::Stopped;
         }
+
+        // The bucket can be a local directory, which deleting the data directory would then destroy.
         if self.is_store_in_data_dir() {
             tracing::info!(event = "drain_store_kept", "stopped: the store is inside the data directory, so keep that");
             return Exit::Stopped;
         }
+
         let what = if has_peers { "the cluster no longer needs this node" } else { "object storage has everything" };
         tracing::info!(event = "drain_done", "stopped: {what}");
         Exit::Stopped
@@ -130,6 +142,7 @@ impl Node {
     /// runtime, and never happens while the disk is stalled. The returned future completes when it has.
     pub fn abandon(&self) -> impl Future<Output = ()> + use<> {
         self.0.driver.end(Unavailable::Stopped, Ended::Stopped);
+
         let node = self.clone();
         let (done, released) = tokio::sync::oneshot::channel::<()>();
         // Without a thread the directory stays locked, which is safe.

@@ -20,13 +20,22 @@ impl Node {
     /// Returns once the cluster no longer needs it. The error describes what is unfinished.
     pub async fn drain(&self) -> Result<(), String> {
         let node = &self.0;
-        let alone = !self.has_connected_peers();
+        let had_peers = self.has_connected_peers();
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
         self.leave().await?;
-        if !alone || node.driver.role().is_primary() || node.driver.stops_as_voter() || node.driver.lacks_bucket() {
+
+        // The last node to leave verifies that the cluster can be restored from the bucket. A Primary has done so while
+        // it left.
+        if had_peers || node.driver.role().is_primary() {
             return Ok(());
         }
-        // The last node is not Primary, so the engine requested no check. It can detect damage but not repair it.
+
+        // A node that keeps its vote also keeps its disk, and a node that cannot reach the bucket cannot verify it.
+        if node.driver.stops_as_voter() || node.driver.lacks_bucket() {
+            return Ok(());
+        }
+
+        // A replica can detect damage in the bucket, but cannot repair it.
         let verified = tokio::time::timeout_at(deadline, node.bucket_checker.verify()).await;
         let undone = "the bucket could not be verified within drain_timeout: keep the data directory";
         verified.map_err(|_| node.bucket_checker.explain(undone.to_owned()))?
@@ -37,14 +46,15 @@ impl Node {
     pub async fn depart(&self) -> Result<(), String> {
         let Components { host, driver, .. } = &*self.0;
         if host.is_ended() || !driver.has_left() {
-            // `drain` has reported why.
+            // The node has ended, or could not leave the cluster. `drain` has already reported any failure.
             return Ok(());
         }
+
         tokio::select! {
-        biased;
-        stopped = driver.deregister() => stopped,
-        () = host.wait_ended() => Ok(()),
-        () = tokio::time::sleep(STOP_GRACE) => Err("the registration is not marked as stopped".to_string()),
+            biased;
+            stopped = driver.deregister() => stopped,
+            () = host.wait_ended() => Ok(()),
+            () = tokio::time::sleep(STOP_GRACE) => Err("the registration is not marked as stopped".to_string()),
         }
     }
 
@@ -56,14 +66,18 @@ impl Node {
             peers.stop("stopping").await;
         }
         node.forwarded.write().take();
-        // The last node has just emptied the voters. A start from the disks needs that manifest (R21).
+
+        // If this node was the last to leave, it has just emptied the voters. It needs that manifest in its cache to
+        // resume the cluster without the bucket (R21).
         if node.driver.has_left()
             && let Err(error) = node.cache.save().await
         {
             tracing::debug!(%error, "could not write cluster-cache.json");
         }
+
+        // The next start continues from the saved progress. There is no database to save it in if the log thread ended
+        // earlier.
         let Some(mut db) = node.log_thread.stop().await else { return };
-        // The next start continues from here.
         let point = node.local.uploaded();
         let applied = node.state.applied_index();
         if let Err(error) = blocking(move || Ok(save_progress(&mut db, &point, applied)?)).await.flatten() {
@@ -100,9 +114,13 @@ impl Node {
     /// stopping, the last node has already stopped, or this node has ended and cannot learn of a new Primary.
     pub fn is_over(&self) -> bool {
         let node = &self.0;
-        let left = node.driver.has_left();
-        let empty = || node.registry.manifest().is_some_and(|manifest| manifest.voters.is_empty());
-        left && (node.driver.role().is_primary() || empty()) || node.driver.has_stopped() || node.host.is_ended()
+
+        // A node that has left is still Primary only if nobody could take over. The last node empties the voters as it
+        // stops.
+        let has_no_voters = || node.registry.manifest().is_some_and(|manifest| manifest.voters.is_empty());
+        let cluster_is_stopping = node.driver.has_left() && (node.driver.role().is_primary() || has_no_voters());
+
+        cluster_is_stopping || node.driver.has_stopped() || node.host.is_ended()
     }
 
     /// Whether any peer is connected.
@@ -110,23 +128,27 @@ impl Node {
         self.0.peers.any_connected()
     }
 
+    /// Waits until the cluster no longer needs this node. The error describes what is unfinished.
     async fn leave(&self) -> Result<(), String> {
         let Components { config, host, driver, bucket_checker, .. } = &*self.0;
         if host.is_ended() {
-            // Acknowledged writes may be only on this node's disk.
+            // After a failure, acknowledged writes may be only on this node's disk, so the stop is incomplete.
             return host.failure().map_or(Ok(()), Err);
         }
+
         let limit = config.drain_timeout + STOP_GRACE;
         let left = tokio::select! {
             biased;
             left = driver.leave() => left,
             () = host.wait_ended() => host.failure().map_or(Ok(()), Err),
+            // The last voter must not give up its vote if the cluster could not be restored from the bucket.
             unrepaired = bucket_checker.guard_last_vote() => return Err(unrepaired),
             () = tokio::time::sleep(limit) => Err(format!(
                 "this node could not leave the cluster within {limit:?}; writes that were not uploaded are safe in {}",
                 config.data_dir.display()
             )),
         };
+
         failpoint::hit("stop.drained");
         left.map_err(|reason| bucket_checker.explain(reason))
     }
