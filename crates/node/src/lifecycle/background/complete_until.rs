@@ -14,8 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// On the Elector, keeps finding a recent time until which the bucket has every acknowledged write.
 ///
-/// A read index covers every write that was acknowledged before the index was requested. So once that index is uploaded,
-/// the object log is complete until the time of the request.
+/// A read index covers every write that was acknowledged before the index was requested. So once that index is
+/// uploaded, the object log is complete until the time of the request.
 pub(crate) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local: Arc<LocalLog>, driver: Arc<Driver>) {
     loop {
         tokio::time::sleep(INTERVAL).await;

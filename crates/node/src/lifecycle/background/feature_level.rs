@@ -23,8 +23,8 @@ fn common_level<'a>(store: &ManifestStore, members: impl Iterator<Item = &'a Reg
     members.map(Registration::feature_level_max).fold(store.feature_level_max, Ord::min)
 }
 
-/// Before a starting node registers, checks that the feature level allows its node ID, and chooses the level of a cluster
-/// that it may create. `manifest` is `None` if the cluster does not exist yet.
+/// Before a starting node registers, checks that the feature level allows its node ID, and chooses the level of a
+/// cluster that it may create. `manifest` is `None` if the cluster does not exist yet.
 pub(crate) fn admit(
     store: &mut ManifestStore,
     config: &NodeConfig,
@@ -67,8 +67,8 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// Raises the cluster's feature level when the members allow it, and rewrites this node's registration in each new level's
-/// format. Returns once the cluster and the registration are at this node's maximum.
+/// Raises the cluster's feature level when the members allow it, and rewrites this node's registration in each new
+/// level's format. Returns once the cluster and the registration are at this node's maximum.
 pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
     let mut level = registry.store.feature_level();
     let mut active_ready_since: Option<Instant> = None;
@@ -103,8 +103,8 @@ pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
 
 /// The level that this node may raise the cluster to now, or else the current level. Only the Primary raises the level.
 ///
-/// A member is *active* if it runs or an election may need it. `active_ready_since` records, between calls, since when all
-/// active members have accepted a higher level.
+/// A member is *active* if it runs or an election may need it. `active_ready_since` records, between calls, since when
+/// all active members have accepted a higher level.
 async fn accepted_level(
     registry: &Registry,
     driver: &Driver,
@@ -150,8 +150,8 @@ async fn accepted_level(
     Ok(accepted)
 }
 
-/// Writes this node's registration in the current level's format, unless the stored registration is another process's or is
-/// already marked as stopped.
+/// Writes this node's registration in the current level's format, unless the stored registration is another process's
+/// or is already marked as stopped.
 async fn rewrite_registration(registry: &Registry) -> Result<(), StartError> {
     let rewrite = |stored: &mut Registration| {
         if registry.is_this_start(stored) && !stored.stopped {

@@ -61,8 +61,8 @@ pub(crate) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, d
 
 /// Saves the applied index while the log is idle. Normally the index is saved together with the next entry.
 ///
-/// A replica applies only what it knows to be committed (R8). Without this task, a replica that is killed after loading a
-/// snapshot or much of the log would restart behind everything that it loaded.
+/// A replica applies only what it knows to be committed (R8). Without this task, a replica that is killed after loading
+/// a snapshot or much of the log would restart behind everything that it loaded.
 pub(crate) async fn save_idle_progress(
     state: Arc<AppliedState>,
     local: Arc<LocalLog>,

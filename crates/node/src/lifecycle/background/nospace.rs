@@ -9,8 +9,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Proposes to clear each NOSPACE alarm whose cause has gone.
 ///
-/// Replicas run this too, although their proposals fail: a node that becomes Primary clears only an alarm that it has seen
-/// together with a full database.
+/// Replicas run this too, although their proposals fail: a node that becomes Primary clears only an alarm that it has
+/// seen together with a full database.
 pub(crate) async fn clear_repeatedly(node: Node) {
     loop {
         tokio::time::sleep(INTERVAL).await;

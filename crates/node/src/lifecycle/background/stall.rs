@@ -52,7 +52,8 @@ struct Detector {
 }
 
 impl Detector {
-    /// Records a sample, and returns why the node is stalled, if it is. A stalled node sends its clients to other nodes.
+    /// Records a sample, and returns why the node is stalled, if it is. A stalled node sends its clients to other
+    /// nodes.
     fn observe(&mut self, now: Sample) -> Option<&'static str> {
         let previous = std::mem::replace(&mut self.previous, now);
 
