@@ -352,10 +352,7 @@ fn run_one(name: &str, args: &RunArgs, isolation: net::Isolation) -> Result<RunO
 
 impl Machine {
     fn isolation(&self) -> net::Isolation {
-        match self.no_namespaces {
-            true => net::Isolation::None("--no-namespaces".into()),
-            false => net::isolate(),
-        }
+        if self.no_namespaces { net::Isolation::None("--no-namespaces".into()) } else { net::isolate() }
     }
 
     /// By default netsy is next to this binary, where cargo puts both.
