@@ -58,7 +58,9 @@ impl Migration {
     /// committed record, it is true for every later one, so a deposed Primary may act on it.
     pub fn has_abandoned(&self, member_id: u64) -> bool {
         let latest_may_complete = matches!(self.state(), State::Fencing | State::Done);
-        self.owns(member_id) && (member_id < self.fence() || member_id == self.fence() && !latest_may_complete)
+        let is_earlier_attempt = member_id < self.fence();
+        let is_abandoned_latest_attempt = member_id == self.fence() && !latest_may_complete;
+        self.owns(member_id) && (is_earlier_attempt || is_abandoned_latest_attempt)
     }
 }
 

@@ -342,7 +342,9 @@ mod tests {
                 longest = last;
                 last = writer.wal_frames();
                 // SQLite does not rewrite an unchanged page.
-                value.iter_mut().for_each(|byte| *byte = !*byte);
+                for byte in value.iter_mut() {
+                    *byte = !*byte;
+                }
             }
             over.store(true, Ordering::Release);
             (longest, last)

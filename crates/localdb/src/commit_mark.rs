@@ -112,7 +112,9 @@ mod tests {
         db.commit(&Batch { entries: &entries, ..Batch::default() }).expect("commit");
         let mut mark = CommitMark::recover(dir.path(), Incarnation(incarnation), &mut db).expect("create");
         mark.set(LogIndex(index), Term(term));
-        damaged_bytes.iter().for_each(|&at| mark.map[at] ^= 1);
+        for &at in damaged_bytes {
+            mark.map[at] ^= 1;
+        }
         drop(mark);
         CommitMark::recover(dir.path(), Incarnation(7), &mut db).expect("recover");
         db.progress().visible_index.0

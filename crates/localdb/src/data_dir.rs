@@ -135,9 +135,13 @@ impl DataDir {
     pub(crate) fn move_database(&self, to: &Path) -> Result<(), Error> {
         for suffix in SUFFIXES {
             let from = Self::companion(&self.database, suffix);
-            let Some(name) = from.file_name().filter(|_| from.exists()) else { continue };
-            std::fs::rename(&from, to.join(name)).map_err(|e| Error::io(&from, "moving", e))?;
+            if let Some(name) = from.file_name()
+                && from.exists()
+            {
+                std::fs::rename(&from, to.join(name)).map_err(|e| Error::io(&from, "moving", e))?;
+            }
         }
+
         files::sync_dir(to).map_err(|e| Error::io(to, "syncing the directory", e))?;
         self.sync()
     }

@@ -235,6 +235,7 @@ impl Readers {
         if lowest < 0 || highest == i64::MAX {
             return Err(self.damaged(format!("rows at positions {lowest} to {highest}")));
         }
+
         let mut low = 1;
         let mut high = end.0 + 1;
         let mut found = None;
@@ -245,9 +246,13 @@ impl Readers {
                 probed = Some(row.head);
                 Ok(false)
             })?;
+
             match probed {
                 Some(row) if !reached(&row) => low = row.position.0 + 1,
-                _ => (high, found) = (middle, probed),
+                _ => {
+                    high = middle;
+                    found = probed;
+                }
             }
         }
         Ok(found)

@@ -165,18 +165,25 @@ impl Readers {
         each: &mut impl FnMut(RowMeta<'_>) -> Result<(), E>,
     ) -> Result<Position, E> {
         let wants_all_keys = options.after == Position(0) && options.values_after.is_none();
-        let reader = wants_all_keys.then(|| self.shared().index_cache.lock().reader()).flatten();
+        if !wants_all_keys {
+            return Ok(options.after);
+        }
+        let reader = self.shared().index_cache.lock().reader();
         let Some(mut reader) = reader else { return Ok(options.after) };
-        let (positions, mut batch) = (self.shared().inventory.read().positions().clone(), Batch::preallocated());
+
+        let positions = self.shared().inventory.read().positions().clone();
+        let mut batch = Batch::preallocated();
         reader.for_each(|row, _| {
             if !positions.contains(row.head.position.0) {
                 return Ok(());
             }
+
             batch.bytes.clear();
             batch.push(row, None).map_err(|detail| self.damaged(detail))?;
             if let Some(after_row) = options.after_row {
                 after_row();
             }
+
             *end = ScanEnd { rows: end.rows + 1, last: row.head.position };
             batch.rows.pop().map_or(Ok(()), |stored| each(stored.view(&batch.bytes)))
         })

@@ -176,6 +176,7 @@ impl Writer {
         if index >= self.state.end.index {
             return Ok(());
         }
+
         let progress = self.state.progress;
         if index < progress.visible_index {
             return Err(Error::TruncatesVisible { index, visible: progress.visible_index });
@@ -183,11 +184,13 @@ impl Writer {
         if index < progress.partial_through {
             return Err(Error::Compacted { asked: index.next(), first_whole: progress.partial_through.next() });
         }
+
         let shared = Arc::clone(&self.shared);
         let Some(first) = self.readers.first_of_index(index.next())? else {
             let detail = format!("no row after entry {index}, but the log ends at {}", self.state.end.index);
             return Err(shared.record_if_damage(Error::damaged(self.path(), detail)));
         };
+
         let mut revision = self.state.end.revision;
         let mut row_digest = self.state.row_digest;
         let mut footprint = self.state.footprint;
@@ -195,13 +198,16 @@ impl Writer {
         let mut compaction: Option<(LogIndex, i64)> = None;
         let walked = self.readers.walk(&self.conn, tail, false, |row, checksum| {
             // The first of two compactions in one entry is the revision before a bump.
-            let this = row.create_revision.filter(|_| row.kind == crate::row_codec::COMPACT);
-            if let (Some((index, from)), Some(_)) = (compaction, this)
+            let is_compaction = row.kind == crate::row_codec::COMPACT;
+            let compacts_to = if is_compaction { row.create_revision } else { None };
+            if compacts_to.is_some()
+                && let Some((index, from)) = compaction
                 && index == row.head.index
             {
                 revision = revision.min(Revision(from));
             }
-            compaction = this.map(|to| (row.head.index, to));
+            compaction = compacts_to.map(|to| (row.head.index, to));
+
             // The first key change has advanced the revision by one.
             revision = revision.min(Revision(row.head.revision.0 - i64::from(row.is_key_change())));
             row_digest = row_digest.wrapping_sub(checksum);
@@ -209,6 +215,7 @@ impl Writer {
             Ok(true)
         });
         walked.map_err(|error| shared.record_if_damage(error))?;
+
         let term = self.term_at(index).unwrap_or_default();
         let _deleting = shared.deleting.lock();
         self.change("truncating", |conn, state, _| {

@@ -110,8 +110,11 @@ impl<'a> Effects<'a> {
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Error> {
-        let left = self.bytes_left.checked_sub(bytes).filter(|_| self.mutations.len() < MUTATIONS_MAX);
-        self.bytes_left = left.ok_or(Error::RequestTooLarge)?;
+        if self.mutations.len() >= MUTATIONS_MAX {
+            return Err(Error::RequestTooLarge);
+        }
+
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(Error::RequestTooLarge)?;
         Ok(())
     }
 

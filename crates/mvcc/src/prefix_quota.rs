@@ -175,7 +175,10 @@ impl Store {
     pub fn waiving_quotas<T>(&mut self, refused: &[RefusedPut], evaluate: impl FnOnce(&mut Self) -> T) -> T {
         let has_refused =
             |account: &&mut Account| refused.first().is_some_and(|put| put.pattern == account.quota.pattern);
-        self.ledger.accounts.iter_mut().filter(has_refused).take(1).for_each(|account| account.refusals -= 1);
+        if let Some(account) = self.ledger.accounts.iter_mut().find(has_refused) {
+            account.refusals -= 1;
+        }
+
         self.ledger.is_waived = true;
         let result = evaluate(self);
         self.ledger.is_waived = false;
@@ -211,19 +214,23 @@ impl Store {
         {
             return Ok(());
         }
+
         self.ledger.refused.clear();
         for (position, mutation) in (first.0..).zip(mutations) {
             let Mutation::Put { key, version, .. } = mutation else { continue };
             let Some(charge) = self.ledger.charges.get(&Position(position)) else { continue };
             let account = &mut self.ledger.accounts[charge.account as usize];
+
             // Updates get a margin, because Kubernetes deletes many objects by first updating them.
-            let margin = if *version > 1 { account.quota.bytes_max / 4 } else { 0 };
+            let is_update = *version > 1;
+            let margin = if is_update { account.quota.bytes_max / 4 } else { 0 };
             let limit = account.quota.bytes_max.saturating_add(margin);
             let excess_bytes = account.counters.get(&charge.prefix).map_or(0, |bytes| bytes.saturating_sub(limit));
+
             if excess_bytes > 0 {
                 account.refusals += u64::from(self.ledger.refused.is_empty());
                 let replaced =
-                    self.index.get(key).and_then(|all| all.before(Position(position))).filter(|_| *version > 1);
+                    if is_update { self.index.get(key).and_then(|all| all.before(Position(position))) } else { None };
                 let replaced_bytes =
                     replaced.and_then(|old| self.ledger.charges.get(&old.position)).map(|old| old.bytes);
                 let pattern = account.quota.pattern.clone();
@@ -232,6 +239,7 @@ impl Store {
                 self.ledger.refused.push(RefusedPut { pattern, key, bytes, replaced_bytes, excess_bytes });
             }
         }
+
         if self.ledger.refused.is_empty() { Ok(()) } else { Err(Error::NoSpace) }
     }
 }

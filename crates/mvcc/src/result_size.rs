@@ -91,10 +91,13 @@ impl ResultEstimate {
                     ControlFlow::Continue(())
                 }
             });
-            if let Some(key) = stopped_at.filter(|_| scan.limit > 0) {
+
+            let wants_more_keys = scan.limit > 0;
+            if wants_more_keys && let Some(key) = stopped_at {
                 self.pending.push(Scan { after: Some(key.to_vec()), ..scan });
             }
         }
+
         self.pending.is_empty() || self.scanned_keys > store.config.txn_scan_keys_max
     }
 

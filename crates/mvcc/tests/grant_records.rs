@@ -41,7 +41,9 @@ fn reload(h: &Harness) -> Store {
 
 fn delete_superseded(h: &mut Harness, rows_max: usize) -> usize {
     let rows = h.store.take_superseded_rows(rows_max, LogIndex(u64::MAX));
-    rows.iter().for_each(|row| assert!(h.db.rows.remove(row).is_some(), "row {row} was released twice"));
+    for row in &rows {
+        assert!(h.db.rows.remove(row).is_some(), "row {row} was released twice");
+    }
     rows.len()
 }
 

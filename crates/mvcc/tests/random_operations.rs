@@ -296,7 +296,7 @@ impl World {
         for event in events {
             let kv = self.h.kv(&event.kv);
             let first_of_life = event.kind == EventKind::Put && kv.create == kv.modified;
-            let prev = before.keys().get(&kv.key).filter(|_| !first_of_life);
+            let prev = if first_of_life { None } else { before.keys().get(&kv.key) };
             assert_eq!(event.prev.as_ref().map(|prev| self.h.kv(prev)).as_ref(), prev);
             assert_eq!(kv.modified, after.revision());
             match event.kind {

@@ -502,10 +502,10 @@ mod hex64 {
 
     pub fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<u64, D::Error> {
         let text = String::deserialize(d)?;
-        let digits = text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        u64::from_str_radix(&text, 16)
-            .ok()
-            .filter(|_| digits)
-            .ok_or_else(|| serde::de::Error::custom(format!("{text:?} is not 16 hexadecimal digits")))
+        let is_16_hex_digits = text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
+        match u64::from_str_radix(&text, 16) {
+            Ok(number) if is_16_hex_digits => Ok(number),
+            _ => Err(serde::de::Error::custom(format!("{text:?} is not 16 hexadecimal digits"))),
+        }
     }
 }

@@ -20,7 +20,8 @@ const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
 /// A compaction to revision 1, then a bump that claims to follow `from`.
 fn entries(from: i64) -> [Arc<Entry>; 2] {
-    let (revision, mutations) = (Revision(1), vec![Mutation::Compact { revision: Revision(1) }]);
+    let revision = Revision(1);
+    let mutations = vec![Mutation::Compact { revision }];
     let compaction = Entry { index: LogIndex(1), term: Term(1), time: TIME, revision, mutations };
     [compaction, Entry::bump(LogIndex(2), Term(1), TIME, Revision(from), Revision(900))].map(Arc::new)
 }

@@ -75,7 +75,9 @@ async fn a_listing_page_with_an_error_body_is_retried() {
         let (fake, buckets) = start(dialect).await;
         fake.set_page_size(2);
         let expected: Vec<String> = (1..=5).map(|seq| keys::chunk(ChunkSeq(seq))).collect();
-        expected.iter().for_each(|key| fake.put_object(key, "x"));
+        for key in &expected {
+            fake.put_object(key, "x");
+        }
         for page in 0..3 {
             let fault = Fault::new(Calls::new(Op::List, keys::LOG), FaultKind::ErrorInside).skip(page).once();
             let hit = fake.inject(fault);

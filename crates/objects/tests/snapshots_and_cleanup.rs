@@ -206,12 +206,14 @@ async fn parts_from_two_writers_of_one_snapshot_do_not_mix() {
         let bucket = w.bucket.copy_of();
         for (number, part) in later.parts.iter().enumerate() {
             // With numbered names, the first writer's part would win.
-            let taken = earlier.parts.get(number).filter(|_| by_number);
+            let taken = if by_number { earlier.parts.get(number) } else { None };
             let bytes = taken.map_or_else(|| late.bytes(&part.key), |first| early.bytes(&first.key));
             bucket.put(&part.key, bytes);
         }
-        for part in earlier.parts.iter().filter(|_| !by_number) {
-            bucket.put(&part.key, early.bytes(&part.key));
+        if !by_number {
+            for part in &earlier.parts {
+                bucket.put(&part.key, early.bytes(&part.key));
+            }
         }
         let manifest = keys::snapshot_manifest(later.last_index);
         bucket.put(&manifest, late.bytes(&manifest));

@@ -309,19 +309,23 @@ async fn connect_first<T, F: Future<Output = io::Result<T>>>(
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     let mut left = found.len() as u32;
-    let mut silent = false;
-    let mut last = None;
+    let mut any_timed_out = false;
+    let mut last_error = None;
     for addr in found {
         let share = deadline.saturating_duration_since(Instant::now()) / left;
         left -= 1;
         match timeout(share, connect(addr)).await {
             Ok(Ok(connected)) => return Ok(connected),
-            Ok(Err(error)) => last = Some(error),
-            Err(_) => silent = true,
+            Ok(Err(error)) => last_error = Some(error),
+            Err(_) => any_timed_out = true,
         }
     }
+
     // A refusal does not show that the node is gone if it may be at an address that timed out.
-    Err(last.filter(|_| !silent).unwrap_or_else(|| io::ErrorKind::TimedOut.into()))
+    match last_error {
+        Some(error) if !any_timed_out => Err(error),
+        _ => Err(io::ErrorKind::TimedOut.into()),
+    }
 }
 
 /// Extracts HOST:PORT, ignoring any scheme.

@@ -443,7 +443,9 @@ mod tests {
             messages.iter().map(hex).filter(|line| !text.lines().any(|known| known == line)).collect()
         };
         if std::env::var_os("NETSY_WRITE_FIXTURES").is_some() {
-            missing(&text).iter().for_each(|line| text += &format!("{line}\n"));
+            for line in missing(&text) {
+                text += &format!("{line}\n");
+            }
             std::fs::write(&path, &text).expect("written");
         }
         assert_eq!(missing(&text), Vec::<String>::new(), "every encoding is unchanged");
@@ -460,7 +462,8 @@ mod tests {
         let election = 3;
         let process = process("a");
         for number in [u64::MAX, i64::MAX as u64] {
-            let (term, end) = (Term(number), Run { term: Term(1), last_index: LogIndex(number) });
+            let term = Term(number);
+            let end = Run { term: Term(1), last_index: LogIndex(number) };
             for message in [
                 Message::PromiseAsk { election, term },
                 Message::PromiseRefused { election, promised: term },

@@ -332,11 +332,15 @@ mod tests {
         for (next_ends_first, events) in [(false, ["one less", "gone"]), (true, ["gone", "gone"])] {
             let (hub, slot, notes, _begins) = hub();
             let mut links = [link(&hub, 1, Direction::Outgoing), link(&hub, 2, Direction::Incoming)];
-            links.iter().for_each(|link| hub.up(&slot, link));
+            for link in &links {
+                hub.up(&slot, link);
+            }
             if next_ends_first {
                 links.reverse();
             }
-            links.iter().for_each(|link| hub.down(link, broken()));
+            for link in &links {
+                hub.down(link, broken());
+            }
             assert_eq!(notes.events.lock()[2..], events);
         }
     }

@@ -67,10 +67,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Wire<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let inner = &mut *self.0.lock();
         let before = buf.filled().len();
-        match inner.first.take_if(|_| buf.remaining() > 0) {
-            Some(first) => buf.put_slice(&[first]),
-            None => ready!(Pin::new(&mut inner.socket.socket).poll_read(cx, buf))?,
+        if buf.remaining() > 0
+            && let Some(first) = inner.first.take()
+        {
+            buf.put_slice(&[first]);
+        } else {
+            ready!(Pin::new(&mut inner.socket.socket).poll_read(cx, buf))?;
         }
+
         inner.reads += 1;
         inner.counted.received(buf.filled().len() - before);
         Poll::Ready(Ok(()))

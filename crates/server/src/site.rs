@@ -75,11 +75,13 @@ impl Routes for Site {
             *response.status_mut() = StatusCode::MISDIRECTED_REQUEST;
             return std::future::ready(response).boxed();
         }
-        if let Some(response) =
-            gateway::redirect(&exchange.head.uri).filter(|_| exchange.head.method != Method::OPTIONS)
+
+        if exchange.head.method != Method::OPTIONS
+            && let Some(response) = gateway::redirect(&exchange.head.uri)
         {
             return std::future::ready(response.map(Content::Whole)).boxed();
         }
+
         if gateway::handles(exchange.head.uri.path()) {
             return gateway::serve(self, exchange).boxed();
         }

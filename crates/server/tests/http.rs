@@ -211,10 +211,14 @@ fn fields(value: &Value, name: &str, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(members) => {
             let dot = if name.is_empty() { "" } else { "." };
-            members.iter().for_each(|(key, member)| fields(member, &format!("{name}{dot}{key}"), found));
+            for (key, member) in members {
+                fields(member, &format!("{name}{dot}{key}"), found);
+            }
         }
         Value::Array(items) if items.iter().any(Value::is_object) => {
-            items.iter().for_each(|item| fields(item, &format!("{name}[]"), found));
+            for item in items {
+                fields(item, &format!("{name}[]"), found);
+            }
         }
         _ => {
             found.insert(name.to_owned());

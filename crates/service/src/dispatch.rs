@@ -101,7 +101,10 @@ impl Service {
         let token = metadata.token.take();
         let mut cx = self.context(metadata, rpc)?;
         cx.origin = origin;
-        if let Some(token) = token.filter(|_| !Access::is_public(rpc)) {
+
+        if let Some(token) = token
+            && !Access::is_public(rpc)
+        {
             cx.caller = self.authenticate(&cx, &token).await?;
         }
         Ok(cx)
@@ -140,10 +143,10 @@ impl Service {
     /// Validates a request, then runs it here or on the Primary.
     pub(crate) async fn route(&self, cx: &RequestContext, envelope: Envelope) -> Result<Body, Status> {
         self.validate(&envelope)?;
+
         // During a migration, only etcd knows all leases.
-        if envelope.request.needs_primary()
-            || matches!(envelope.request, Request::LeaseLeases(_)) && self.node.is_migrating()
-        {
+        let lists_etcd_leases = matches!(envelope.request, Request::LeaseLeases(_)) && self.node.is_migrating();
+        if envelope.request.needs_primary() || lists_etcd_leases {
             forward::on_primary(self, cx, envelope).await
         } else {
             self.run(cx, envelope.request).await

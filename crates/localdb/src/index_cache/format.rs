@@ -43,7 +43,7 @@ impl FrameWriter {
         let frame = [&length.to_le_bytes()[..], &xxh3_64_with_seed(payload, VERSION).to_le_bytes(), payload].concat();
         self.file.write_all_at(&frame, self.end)?;
         self.last_start = self.end;
-        self.end = self.end + frame.len() as u64;
+        self.end += frame.len() as u64;
         Ok(())
     }
 
@@ -160,7 +160,9 @@ impl RowCodec {
 pub(super) fn encode_deletion(commits: u64, positions: &[Position]) -> Vec<u8> {
     let mut out = Vec::new();
     encode_varint(commits, &mut out);
-    positions.iter().for_each(|position| encode_varint(position.0, &mut out));
+    for position in positions {
+        encode_varint(position.0, &mut out);
+    }
     out
 }
 

@@ -100,7 +100,7 @@ pub(crate) struct Frame {
 impl Frame {
     pub(crate) fn push(&mut self, row: &Columns<'_>, checksum: u64) {
         self.codec.encode(row, checksum, &mut self.bytes);
-        self.rows = self.rows + 1;
+        self.rows += 1;
         self.last = row.head.position;
     }
 
@@ -179,8 +179,12 @@ impl IndexCache {
 
     /// Appends `frame`, unless the file has changed since `cursor`.
     pub(crate) fn append(&mut self, cursor: Cursor, frame: &Frame) -> Result<(), Error> {
-        let fits = self.cursor() == Some(cursor) && frame.rows > 0;
-        let Some(open) = self.open.as_mut().filter(|_| fits) else { return Ok(()) };
+        let file_has_changed = self.cursor() != Some(cursor);
+        if file_has_changed || frame.rows == 0 {
+            return Ok(());
+        }
+
+        let Some(open) = self.open.as_mut() else { return Ok(()) };
         open.last = frame.last;
         open.rows.append(&frame.bytes).map_err(|error| self.failed(error))
     }

@@ -44,13 +44,18 @@ impl AuthState {
         if format == RecordFormat::Inline && !has_grant_records {
             return vec![own_record(new)];
         }
+
         let old = self.user(name).ok();
-        let recorded = old.filter(|_| has_grant_records).map_or(&[][..], |user| &user.roles);
+        let recorded = match old {
+            Some(user) if has_grant_records => &user.roles[..],
+            _ => &[],
+        };
         let wanted = new.map_or(&[][..], |user| &user.roles);
         let grants = |roles: &[String], except: &[String], value: &[u8]| -> Records {
             let roles = roles.iter().filter(|role| except.binary_search(role).is_err());
             roles.map(|role| (grant_name::user_role(name, role), value.to_vec())).collect()
         };
+
         let mut records = grants(recorded, wanted, &[]);
         let stored = if has_grant_records { old.map(without_roles) } else { old.cloned() };
         let to_store = new.map(without_roles);

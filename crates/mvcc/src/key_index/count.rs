@@ -80,17 +80,20 @@ impl KeyIndex {
         else {
             return step;
         };
+
         loop {
             let leaves = &self.branches[place.branch].leaves;
             let is_whole_branch = (place.leaf, start) == (0, 0) && place.branch < last.branch;
-            if let Some(live) = leaves.tally.at(revision).filter(|_| is_whole_branch) {
+            if is_whole_branch && let Some(live) = leaves.tally.at(revision) {
                 step.keys += live;
                 place.branch += 1;
                 continue;
             }
+
             let leaf = &leaves.items()[place.leaf];
             let versions = &leaf.items()[start..if place == last { last_stop } else { leaf.len() }];
-            if let Some(live) = leaf.tally.at(revision).filter(|_| versions.len() == leaf.len()) {
+            let is_whole_leaf = versions.len() == leaf.len();
+            if is_whole_leaf && let Some(live) = leaf.tally.at(revision) {
                 step.keys += live;
                 step.cost += 1;
             } else {
@@ -98,7 +101,11 @@ impl KeyIndex {
                 step.keys += versions.iter().filter_map(|newest| Versions { newest, histories }.at(revision)).count();
                 step.cost += versions.len();
             }
-            let Some(next) = self.next_leaf(place).filter(|_| place < last) else { return step };
+
+            if place >= last {
+                return step;
+            }
+            let Some(next) = self.next_leaf(place) else { return step };
             if step.cost >= budget.max(1) {
                 step.stopped_at = Some(leaf.key(leaf.len() - 1));
                 return step;

@@ -187,7 +187,9 @@ fn range(keys: &Keys, r: &RangeRequest, header: i64) -> RangeOut {
     let more = kvs.len() > limit;
     kvs.truncate(limit);
     if r.keys_only {
-        kvs.iter_mut().for_each(|kv| kv.value.clear());
+        for kv in kvs.iter_mut() {
+            kv.value.clear();
+        }
     }
     RangeOut { kvs, more, count, header }
 }
@@ -397,7 +399,8 @@ impl Run<'_> {
             }
         }
         self.keys.insert(kv.key.clone(), kv);
-        Ok(OpOut::Put(prev.filter(|_| put.prev_kv), new))
+        let prev_kv = if put.prev_kv { prev } else { None };
+        Ok(OpOut::Put(prev_kv, new))
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) -> OpOut {

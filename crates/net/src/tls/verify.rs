@@ -107,7 +107,11 @@ impl IncomingVerifier {
     }
 
     fn plain_for(&self, certificate: &CertificateDer<'_>) -> Option<&dyn ClientCertVerifier> {
-        Some(self.plain.as_ref().filter(|_| !claims_identity(certificate))?)
+        let plain = self.plain.as_ref()?;
+        if claims_identity(certificate) {
+            return None;
+        }
+        Some(plain)
     }
 }
 

@@ -49,9 +49,12 @@ fn property<'a>(text: &'a str, section: &[&str], under: Option<&str>, wanted: &s
     let mut found = None;
     for (_, line) in lines(text) {
         match line {
-            Line::Section(name) => (is_inside, parent) = (name.split_whitespace().eq(section.iter().copied()), None),
+            Line::Section(name) => {
+                is_inside = name.split_whitespace().eq(section.iter().copied());
+                parent = None;
+            }
             Line::Property { name, value, is_indented } if is_inside => {
-                let nested_in = parent.filter(|_| is_indented);
+                let nested_in = if is_indented { parent } else { None };
                 if name == wanted && nested_in == under {
                     found = value.split_whitespace().next();
                 }
@@ -68,11 +71,12 @@ pub(super) fn s3_endpoint<'a>(config: &'a str, credentials: &'a str, profile: &s
     let of_profile = |name| {
         property(credentials, &[profile], None, name)
             .or_else(|| property(config, &["profile", profile], None, name))
-            .or_else(|| property(config, &["default"], None, name).filter(|_| profile == "default"))
+            .or_else(|| if profile == "default" { property(config, &["default"], None, name) } else { None })
     };
     if of_profile("ignore_configured_endpoint_urls").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         return None;
     }
+
     let of_service =
         of_profile("services").and_then(|name| property(config, &["services", name], Some("s3"), "endpoint_url"));
     of_service.or_else(|| of_profile("endpoint_url"))

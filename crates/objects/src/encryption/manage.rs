@@ -28,7 +28,10 @@ pub async fn create(
     others: Others,
 ) -> Result<KeyObject> {
     let object = Keyring::new(settings.clone(), bucket.clone()).generate().await?;
-    if let Some(previous) = previous.filter(|_| others == Others::Keep) {
+
+    if others == Others::Keep
+        && let Some(previous) = previous
+    {
         let (previous, _) = KeyObject::read(&**bucket, previous).await?;
         if let Some(left_out) = previous.wrapped_by().iter().find(|name| !object.wrapped_by().contains(name)) {
             let reason = format!(
@@ -38,6 +41,7 @@ pub async fn create(
             return Err(StoreError::refused("wrap", keys::data_key(previous.id), reason));
         }
     }
+
     object.write(&**bucket, None).await?;
     Ok(object)
 }
@@ -100,6 +104,7 @@ pub async fn rewrap_below(
 ) -> Result<Rewrapped> {
     let (stored, version) = KeyObject::read_below(bucket, prefix, id).await?;
     let key = settings.unwrap(&stored).await?;
+
     let mut new = Vec::<Wrapping>::new();
     let mut kept = Vec::<Wrapping>::new();
     let mut not_renewed: Vec<StoreError> = vec![];
@@ -112,6 +117,7 @@ pub async fn rewrap_below(
             Err(error) if error.is_retryable() => return Err(error),
             Err(error) => error,
         };
+
         let known = kept.len();
         for wrapping in &stored.wrappings {
             let single = KeyObject { wrappings: vec![wrapping.clone()], ..stored.clone() };
@@ -126,9 +132,12 @@ pub async fn rewrap_below(
         }
         not_renewed.push(refusal);
     }
-    if let Some(refusal) = not_renewed.first().filter(|_| new.is_empty()) {
+
+    let no_key_wrapped = new.is_empty();
+    if no_key_wrapped && let Some(refusal) = not_renewed.first() {
         return Err(refusal.clone());
     }
+
     let mut object = stored.clone();
     object
         .wrappings
@@ -137,6 +146,7 @@ pub async fn rewrap_below(
     if !object.write_below(bucket, prefix, Some(&version)).await? {
         return Err(changed_meanwhile(id));
     }
+
     let has_access = |name: &str| object.wrappings.iter().any(|wrapping| wrapping.key == name);
     let dropped = stored.wrapped_by().into_iter().filter(|name| !has_access(name)).map(str::to_owned).collect();
     Ok(Rewrapped { object, dropped, not_renewed })

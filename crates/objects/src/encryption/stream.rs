@@ -54,7 +54,12 @@ pub(crate) fn encrypt(
 /// Appends the plaintext to `out`, which must be discarded after an error.
 pub(crate) fn decrypt(key: &[u8; 32], associated: &[u8], stored: &[u8], out: &mut Vec<u8>) -> Result<(), NotAuthentic> {
     let (header, ciphertext) = stored.split_first_chunk::<HEADER_BYTES>().ok_or(NotAuthentic)?;
-    let cipher = cipher(key, associated, header).filter(|_| header[0] == HEADER_BYTES as u8).ok_or(NotAuthentic)?;
+    let declares_header_length = header[0] == HEADER_BYTES as u8;
+    if !declares_header_length {
+        return Err(NotAuthentic);
+    }
+
+    let cipher = cipher(key, associated, header).ok_or(NotAuthentic)?;
     for (piece, nonce) in pieces(ciphertext, PIECE_BYTES, header) {
         let start = out.len();
         out.extend_from_slice(piece);

@@ -43,8 +43,8 @@ pub fn by_key<'a>(
             progress(bytes as usize);
             if protection != Protection::Empty {
                 let usage = usage.entry(protection.key_id()).or_default();
-                usage.objects = usage.objects + 1;
-                usage.bytes = usage.bytes + bytes;
+                usage.objects += 1;
+                usage.bytes += bytes;
             }
         }
         Ok(usage)

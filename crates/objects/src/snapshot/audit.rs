@@ -36,7 +36,8 @@ pub struct ScrubBudget {
 impl ScrubBudget {
     fn spend(&mut self, bytes: u64) -> bool {
         let available = self.objects > 0 && self.bytes > 0;
-        (self.objects, self.bytes) = (self.objects.saturating_sub(1), self.bytes.saturating_sub(bytes));
+        self.objects = self.objects.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
         available
     }
 }

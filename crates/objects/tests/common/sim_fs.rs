@@ -222,8 +222,9 @@ impl FsOps for SimFs {
         // The provider creates its temporary directory on the real disk, so create it here on demand.
         let mut above: Vec<PathBuf> = path.ancestors().skip(1).map(Path::to_path_buf).collect();
         above.reverse();
-        for dir in above.iter().skip(1).filter(|_| path.to_string_lossy().contains("/.netsy/")) {
-            if disk.find(dir).is_err() {
+        let is_temporary = path.to_string_lossy().contains("/.netsy/");
+        for dir in above.iter().skip(1) {
+            if is_temporary && disk.find(dir).is_err() {
                 disk.add(dir, Inode { bytes: None, synced: None, modified_ns: 0, pending: false })?;
             }
         }

@@ -73,13 +73,14 @@ fn admit(site: &Site, Exchange { head, .. }: &Exchange) -> Result<Option<(Rpc, T
     if head.method == Method::OPTIONS {
         return site.gateway.admit_origin(head).map(|()| None);
     }
-    let route = routes::rpc_of(head.uri.path())
-        .filter(|_| site.gateway.enabled)
-        .and_then(|rpc| Some((rpc, Transcoder::of(rpc)?)));
+
+    let rpc = if site.gateway.enabled { routes::rpc_of(head.uri.path()) } else { None };
+    let route = rpc.and_then(|rpc| Some((rpc, Transcoder::of(rpc)?)));
     let route = route.ok_or((StatusCode::NOT_FOUND, Status::new(Code::NotFound, "Not Found")))?;
     if head.method != Method::POST {
         return Err((StatusCode::NOT_IMPLEMENTED, Status::unimplemented("Method Not Allowed")));
     }
+
     site.gateway.admit_origin(head)?;
     Ok(Some(route))
 }

@@ -44,6 +44,7 @@ pub(super) fn plain_strings(message: &MessageDescriptor, json: &mut Value) -> bo
             Value::Array(items) => &mut items[..],
             value => std::slice::from_mut(value),
         };
+
         for item in items {
             match (field.kind(), item) {
                 (Kind::Message(inner), item) => changed |= plain_strings(&inner, item),
@@ -52,7 +53,8 @@ pub(super) fn plain_strings(message: &MessageDescriptor, json: &mut Value) -> bo
                     changed = true;
                 }
                 (Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64, Value::String(text)) => {
-                    if let Some(integer) = integer(text).filter(|_| text.contains(['.', 'e', 'E'])) {
+                    let is_spelled_as_float = text.contains(['.', 'e', 'E']);
+                    if is_spelled_as_float && let Some(integer) = integer(text) {
                         *text = integer.to_string();
                         changed = true;
                     }

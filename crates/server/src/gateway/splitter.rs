@@ -55,6 +55,7 @@ impl Splitter {
                 let message = format!("netsy: the JSON request is larger than {} bytes", self.bytes_max);
                 return Err(Status::new(Code::ResourceExhausted, message));
             }
+
             match byte {
                 _ if self.escaped => self.escaped = false,
                 b'\\' if self.in_string => self.escaped = true,
@@ -71,7 +72,10 @@ impl Splitter {
                     let message = format!("netsy: the JSON request holds more than {} values", self.values_max);
                     return Err(Status::new(Code::ResourceExhausted, message));
                 }
-                b'{' | b'[' => (self.depth, self.values) = (self.depth + 1, self.values + 1),
+                b'{' | b'[' => {
+                    self.depth += 1;
+                    self.values += 1;
+                }
                 b',' => self.values += 1,
                 b'}' | b']' => {
                     self.depth -= 1;

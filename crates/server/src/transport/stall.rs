@@ -19,9 +19,12 @@ const NEGLIGIBLE_BYTES: usize = 4 << 10;
 
 /// Completes when a response of `length` bytes, blocked since the first poll, must be dropped.
 pub(crate) async fn stream_evicted(connection: &ConnShared, reservation: &mut Reservation, length: usize) {
-    let Some(budget) = connection.budget.as_ref().filter(|_| length.max(reservation.bytes()) > NEGLIGIBLE_BYTES) else {
+    let Some(budget) = &connection.budget else { return pending().await };
+    let is_negligible = length.max(reservation.bytes()) <= NEGLIGIBLE_BYTES;
+    if is_negligible {
         return pending().await;
-    };
+    }
+
     tokio::time::sleep(STALL_AFTER).await;
     // From here on the whole response counts: it keeps cached values alive after the cache has evicted them.
     if budget.try_charge(reservation, length) {

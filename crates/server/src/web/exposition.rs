@@ -97,8 +97,9 @@ impl Page {
     /// 1 for the current state and 0 for the others, or no samples if there is none.
     pub(super) fn state(&mut self, name: &str, help: &str, label: &str, all: &[&str], now: Option<&str>) {
         self.head(MetricType::GAUGE, name, help);
-        for state in all.iter().copied().filter(|_| now.is_some()) {
-            self.sample(&[(label, state)], u8::from(now == Some(state)));
+        let Some(now) = now else { return };
+        for &state in all {
+            self.sample(&[(label, state)], u8::from(state == now));
         }
     }
 

@@ -54,12 +54,17 @@ pub(crate) async fn health_port(service: Arc<Service>, request: Request<()>) -> 
     let path = request.uri().path();
     let query = Query(request.uri().query().unwrap_or(""));
     let is_probe = |root: &str| path == root || path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'));
-    if !(matches!(path, "/" | "/status" | "/metrics" | "/health") || is_probe("/livez") || is_probe("/readyz")) {
+    let is_page = matches!(path, "/" | "/status" | "/metrics" | "/health");
+    let is_known_path = is_page || is_probe("/livez") || is_probe("/readyz");
+    if !is_known_path {
         return respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
     }
-    if let Some(refusal) = get(&request).filter(|_| path != "/metrics") {
+
+    let requires_get = path != "/metrics";
+    if requires_get && let Some(refusal) = get(&request) {
         return refusal;
     }
+
     match path {
         "/" => page::page(),
         "/status" => status::status(&service, query.has("history")).await,

@@ -295,23 +295,28 @@ fn writes(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     page.histogram("netsy_write_batch_entries", help, &metrics.batches);
     let now = primary.map(|primary| PATHS[primary.path as usize]);
     page.state("netsy_primary_write_path", "The current commit path.", "path", &PATHS, now);
-    let paths = || WritePath::ALL.into_iter().zip(PATHS).filter(move |_| primary.is_some());
+
+    let reported_paths: &[WritePath] = if primary.is_some() { &WritePath::ALL } else { &[] };
+    let paths = || reported_paths.iter().copied().zip(PATHS);
     let name = "netsy_primary_write_path_switches_total";
     page.head(MetricType::COUNTER, name, "Switches to this path.");
     for (path, label) in paths() {
         page.sample(&[("path", label)], metrics.path(path).switches.load(Ordering::Relaxed));
     }
+
     let name = "netsy_primary_write_duration_seconds";
     page.head(MetricType::HISTOGRAM, name, "Time from a write's arrival at the Primary to its commit.");
     for (path, label) in paths() {
         page.buckets(&[("path", label), ("result", "success")], &metrics.path(path).committed);
         page.buckets(&[("path", label), ("result", "failure")], &metrics.path(path).failed);
     }
+
     let name = "netsy_primary_late_quorums_total";
     page.head(MetricType::COUNTER, name, "Quorum timeouts that moved writes to the object log.");
     if primary.is_some() {
         page.sample(&[], metrics.late_quorums.load(Ordering::Relaxed));
     }
+
     let archived = primary.map(|primary| primary.archived.0);
     page.gauge_if("netsy_primary_object_storage_revision", "The newest revision that is in the bucket.", archived);
     let unarchived = primary.map(|primary| primary.unarchived);
@@ -327,6 +332,7 @@ fn replication(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let primary = stats.primary.as_ref();
     let name = "netsy_primary_required_receipts";
     page.gauge_if(name, "Replica receipts that a write needs.", primary.map(|p| p.required_receipts));
+
     let replicas = || primary.into_iter().flat_map(|primary| &primary.replicas);
     let follow = || replicas().filter(|replica| replica.silent_for.is_some());
     let count = |count: usize| primary.map(|_| count);
@@ -336,29 +342,37 @@ fn replication(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let receipted = follow().filter(|replica| replica.lag.is_some_and(|lag| !lag.behind));
     let help = "Replicas that have every committed entry.";
     page.gauge_if("netsy_primary_receipted_replicas", help, count(receipted.count()));
+
     let name = "netsy_primary_replica_lag_entries";
     page.head(MetricType::GAUGE, name, "Entries that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
         page.sample(&[("node_id", replica.node_id.as_str())], lag.entries);
     }
+
     let name = "netsy_primary_replica_lag_bytes";
     page.head(MetricType::GAUGE, name, "Bytes that the replica has not acknowledged.");
     for (replica, lag) in replicas().filter_map(|replica| Some((replica, replica.lag?))) {
         page.sample(&[("node_id", replica.node_id.as_str())], lag.bytes);
     }
+
     let name = "netsy_primary_replica_receipt_age_seconds";
     page.head(MetricType::GAUGE, name, "Time since the replica's last receipt or heartbeat.");
     for (replica, silent) in replicas().filter_map(|replica| Some((replica, replica.silent_for?))) {
         page.sample(&[("node_id", replica.node_id.as_str())], silent.as_secs_f64());
     }
+
     let age = stats.receipt_age.as_ref().map(Duration::as_secs_f64);
     page.gauge_if("netsy_replica_receipt_age_seconds", "Time since this replica sent a receipt or heartbeat.", age);
+
     let name = "netsy_replica_proxy_request_duration_seconds";
     page.head(MetricType::HISTOGRAM, name, "Latency of requests forwarded to the Primary.");
     let passed_on = &metrics.passed_on;
     let results = [("success", &passed_on.answered), ("not_run", &passed_on.not_run), ("unknown", &passed_on.unknown)];
-    for (label, took) in results.into_iter().filter(|_| age.is_some()) {
-        page.buckets(&[("result", label)], took);
+    let is_replica = age.is_some();
+    if is_replica {
+        for (label, took) in results {
+            page.buckets(&[("result", label)], took);
+        }
     }
 }
 
@@ -405,33 +419,41 @@ fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     let elector = stats.elector;
     // A successor runs the election of a leadership transfer without being the Elector.
     let elects = elector.is_some() || ELECTION_ENDS.iter().any(|(end, _)| elections.ended(*end).count() > 0);
-    let ends = || ELECTION_ENDS.into_iter().filter(move |_| elects);
+    let ends: &[_] = if elects { &ELECTION_ENDS } else { &[] };
+
     let name = "netsy_elector_primary_elections_total";
     page.head(MetricType::COUNTER, name, "Finished Primary elections.");
-    for (end, label) in ends() {
+    for &(end, label) in ends {
         page.sample(&[("result", label)], elections.ended(end).count());
     }
+
     let name = "netsy_elector_primary_election_duration_seconds";
     page.head(MetricType::HISTOGRAM, name, "Election duration.");
-    for (end, label) in ends() {
+    for &(end, label) in ends {
         page.buckets(&[("result", label)], elections.ended(end));
     }
+
     let name = "netsy_elector_primary_election_contacts_total";
     page.head(MetricType::COUNTER, name, "Promise requests sent to nodes.");
     let contacts = [("success", &elections.promised), ("refused", &elections.refused), ("failure", &elections.silent)];
-    for (label, count) in contacts.into_iter().filter(|_| elects) {
-        page.sample(&[("result", label)], count.load(Ordering::Relaxed));
+    if elects {
+        for (label, count) in contacts {
+            page.sample(&[("result", label)], count.load(Ordering::Relaxed));
+        }
     }
+
     let name = "netsy_elector_auto_deregistrations_total";
     page.head(MetricType::COUNTER, name, "Nodes removed after the deregistration timeout.");
     if elector.is_some() {
         page.sample(&[], elections.deregistered.load(Ordering::Relaxed));
     }
+
     let name = "netsy_elector_registered_nodes";
     page.gauge_if(name, "Registered nodes that have not shut down.", elector.map(|e| e.registered));
     page.gauge_if("netsy_elector_healthy_nodes", "Responsive registered nodes.", elector.map(|e| e.healthy));
     let degraded = elector.map(|e| e.registered - e.healthy);
     page.gauge_if("netsy_elector_degraded_nodes", "Unresponsive registered nodes.", degraded);
+
     let name = "netsy_primary_take_over_duration_seconds";
     page.head(MetricType::HISTOGRAM, name, "Time from election to serving requests.");
     if stats.primary.is_some() {

@@ -141,13 +141,16 @@ async fn change_of(service: &Service, request: Request) -> Result<AuthChange, St
             AuthChange::Enable { token_key: token_key.into() }
         }
         Request::AuthDisable(_) => AuthChange::Disable,
+
         Request::UserAdd(add) => {
-            let password_hash = match add.options.is_some_and(|options| options.no_password) {
-                true => None,
-                false if add.password.is_empty() && !add.hashed_password.is_empty() => {
-                    Some(passwords.import(&add.hashed_password)?)
-                }
-                false => Some(passwords.hash(add.password).await?),
+            let has_no_password = add.options.is_some_and(|options| options.no_password);
+            let gives_only_hash = add.password.is_empty() && !add.hashed_password.is_empty();
+            let password_hash = if has_no_password {
+                None
+            } else if gives_only_hash {
+                Some(passwords.import(&add.hashed_password)?)
+            } else {
+                Some(passwords.hash(add.password).await?)
             };
             AuthChange::AddUser { name: add.name, password_hash }
         }
@@ -163,6 +166,7 @@ async fn change_of(service: &Service, request: Request) -> Result<AuthChange, St
         Request::UserDelete(delete) => AuthChange::DeleteUser { name: delete.name },
         Request::UserGrantRole(grant) => AuthChange::GrantRole { user: grant.user, role: grant.role },
         Request::UserRevokeRole(revoke) => AuthChange::RevokeRole { user: revoke.name, role: revoke.role },
+
         Request::RoleAdd(add) => AuthChange::AddRole { name: add.name },
         Request::RoleDelete(delete) => AuthChange::DeleteRole { name: delete.role },
         Request::RoleGrantPermission(grant) => {

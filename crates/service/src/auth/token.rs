@@ -96,19 +96,35 @@ impl Tokens {
         let extend =
             |expires: u64| if self.jwt.is_some() { expires } else { now.saturating_add(self.simple_ttl.as_secs()) };
         if let Some(known) = self.verified.lock().get_mut(token) {
-            (now <= known.expires && (!known.by_stored_key || trust.uses_stored_key())).then_some(())?;
+            let has_expired = now > known.expires;
+            if has_expired {
+                return None;
+            }
+            let key_is_distrusted = known.by_stored_key && !trust.uses_stored_key();
+            if key_is_distrusted {
+                return None;
+            }
             known.expires = extend(known.expires);
             return Some(known.caller.clone());
         }
+
         // Without authentication the stored key is empty, and would accept a token that anybody can sign.
-        let text = text(token).filter(|_| auth.is_enabled())?;
+        if !auth.is_enabled() {
+            return None;
+        }
+
+        let text = text(token)?;
         let (claims, by_stored_key) = match (&self.jwt, signer::named_key(text)) {
             (Some(jwt), _) => (jwt.verify(text)?, false),
             (None, Some(key)) if trust.is_published(&key) => (signer::verify(text, &key)?, false),
             (None, None) if trust.uses_stored_key() => (self.stored_key(auth).verify(text)?, true),
             (None, _) => return None,
         };
-        let expires = Some(claims.exp.unwrap_or(u64::MAX)).filter(|expires| now <= *expires)?;
+        let expires = claims.exp.unwrap_or(u64::MAX);
+        if now > expires {
+            return None;
+        }
+
         let caller = Caller::Token { user: claims.username.into(), revision: claims.revision };
         let mut verified = self.verified.lock();
         if verified.len() >= REMEMBERED_MAX {

@@ -77,6 +77,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             Some(Admission::Queued(ticket)) => Some(until(cx.deadline, timed_out, ticket).await?.map_err(unavailable)?),
             None => None,
         };
+
         let estimate = match decoded.take() {
             Some(Request::Txn(txn)) => ResultEstimate::new(&WriteRequest::Txn(txn), service.node.config().txn_ops_max),
             _ => None,
@@ -85,15 +86,20 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             result_bytes = until(cx.deadline, timed_out, service.node.estimate_result(estimate)).await?;
         }
     }
-    if let Some(permit) = permit.as_mut().filter(|_| result_bytes > SHORT_BYTES_MAX) {
+
+    let expects_long_result = result_bytes > SHORT_BYTES_MAX;
+    if expects_long_result && let Some(permit) = &mut permit {
         permit.leave_window();
     }
+
     let mut forwarded: Option<ForwardedWrite<'_>> = None;
     loop {
         let mut before: Option<NodeId>;
         if service.node.is_primary() {
             // Local execution records its own metrics.
-            forwarded.take().into_iter().for_each(ForwardedWrite::forget);
+            if let Some(forwarded) = forwarded.take() {
+                forwarded.forget();
+            }
             let request = decoded.take().map_or_else(|| Request::decode(rpc, body.clone()), Ok)?;
             match service.run(cx, request).await {
                 Err(status) if Cause::of(&status) == Cause::NotPrimary || is_transient(rpc, &status) => {
@@ -118,17 +124,20 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             before = Some(service.node.identity().node_id.clone());
         }
         forwarded = forwarded.or_else(|| ForwardedWrite::begin(service, cx, rpc));
+
         if cx.require_leader && !service.has_leader() {
             return Err(no_leader());
         }
         if Instant::now() >= cx.deadline {
             return Err(if is_operator_rpc(rpc) && !service.has_leader() { no_primary(service) } else { timed_out() });
         }
+
         // This node is stopping and has no Primary to forward to, so fail now rather than at the deadline.
         let draining = service.is_draining();
         if draining && service.node.other_primary().is_none() && service.node.is_over() {
             return Err(server_stopped());
         }
+
         // Not `has_leader`, which is the clients' view: a stopped node still knows of a Primary, and would retry it
         // without a pause.
         let has_leader = service.node.knows_primary();
@@ -136,6 +145,7 @@ pub(crate) async fn on_primary(service: &Service, cx: &RequestContext, envelope:
             // The next Primary may be the same node again.
             before = None;
         }
+
         // A change of Primary ends the pause early.
         let pause = match (has_leader, draining) {
             (true, _) => RETRY_PAUSE,

@@ -73,12 +73,14 @@ pub(super) async fn forward_to_primary(
         _ => (body, None),
     };
     let attempt = send(service, cx, rpc, body, primary, result_bytes).await;
+
     let compacted = match &attempt {
         ForwardOutcome::Done(Ok(_)) => true,
         ForwardOutcome::Done(Err(status)) => Cause::of(status) == Cause::Compacted,
         ForwardOutcome::Retry => false,
     };
-    if let Some(revision) = physical.filter(|_| compacted)
+    if compacted
+        && let Some(revision) = physical
         && let Err(error) = service.node.compact_wait(revision).await
     {
         return ForwardOutcome::Done(Err(status(error)));

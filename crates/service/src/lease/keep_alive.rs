@@ -38,13 +38,16 @@ pub(crate) async fn keep_alive(
     let mut sending = Bytes::new();
     // How the stream ends, once the pending renewals have their responses.
     let mut end = None;
+
     loop {
-        if let Some(end) = end.take_if(|_| renewals.is_empty() && sending.is_empty()) {
+        let all_responses_sent = renewals.is_empty() && sending.is_empty();
+        if all_responses_sent && let Some(end) = end.take() {
             return end;
         }
         if end.is_some() {
             requests.close();
         }
+
         tokio::select! {
             biased;
             sent = poll_fn(|cx| sink.poll_send(cx, &mut sending)), if !sending.is_empty() => {

@@ -117,7 +117,9 @@ impl Follower<'_> {
         }
         // Before the fence, whose commits would wait for it.
         file.free().await;
-        leases.into_iter().for_each(|(id, ttl_seconds)| self.shared.grants.note(id, ttl_seconds));
+        for (id, ttl_seconds) in leases {
+            self.shared.grants.note(id, ttl_seconds);
+        }
         self.commit(vec![Step::Auth(records)]).await?;
         self.shared.auth_is_stale.store(false, Ordering::Relaxed);
         Ok(())

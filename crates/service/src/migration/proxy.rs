@@ -244,9 +244,13 @@ impl Proxy<'_> {
     async fn compact(&self, revision: Revision) -> Result<Option<Body>, Status> {
         let node = &self.service.node;
         catch_up(self.service, 0).await?;
+
         let request = pb::CompactionRequest { revision: revision.0, physical: false };
         let response = self.write::<pb::CompactionResponse>(&request, WriteRequest::Compact { revision }).await?;
-        if let Some((term, _)) = node.leadership().filter(|_| response.is_some()) {
+
+        if let Some((term, _)) = node.leadership()
+            && response.is_some()
+        {
             // If this fails, the next poll finds the compaction.
             drop(node.mirror(term, vec![Step::Compact(revision)]).await);
         }

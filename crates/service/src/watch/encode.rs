@@ -173,8 +173,9 @@ fn encode_events(events: &[Event], with_prev: bool) -> Encoded {
                 EventKind::Delete => EventType::Delete as i32,
             },
             kv: Some(key_value(&event.kv)),
-            prev_kv: event.prev.as_ref().filter(|_| with_prev).map(key_value),
+            prev_kv: if with_prev { event.prev.as_ref().map(key_value) } else { None },
         };
+
         bytes.reserve(wire.encoded_len() + 8);
         prost::encoding::message::encode(EVENTS_FIELD, &wire, &mut bytes);
         ends.push(bytes.len());

@@ -53,6 +53,7 @@ impl<'a> Guard<'a> {
     ) -> Poll<Result<Result<(), Status>, Status>> {
         let service = self.service;
         let key = if create.key.is_empty() { Bytes::from_static(&[0]) } else { create.key.clone() };
+
         if service.node.is_auth_enabled() || self.checking.is_some() {
             let checking = self.checking.get_or_insert_with(|| {
                 let mut request = self.cx.nested(service.request_timeout);
@@ -65,23 +66,26 @@ impl<'a> Guard<'a> {
                 };
                 identify.boxed()
             });
+
             let identified = ready!(checking.poll_unpin(cx));
             self.checking = None;
             match identified {
-                Ok(caller @ Caller::Token { .. }) => (self.cx.caller, self.token) = (caller, None),
+                Ok(caller @ Caller::Token { .. }) => {
+                    self.cx.caller = caller;
+                    self.token = None;
+                }
                 Ok(_) => {}
                 // The client tries another node.
                 Err(status) if status.code == Code::Unavailable => return Poll::Ready(Err(status)),
                 Err(status) => return Poll::Ready(Ok(Err(status))),
             }
         }
+
         self.recheck()?;
         self.check_migration(&self.permitted_by.1)?;
-        Poll::Ready(Ok(Access::read(&key, &create.range_end).check(
-            &service.node,
-            &self.permitted_by.1.auth,
-            &self.cx.caller,
-        )))
+        let access = Access::read(&key, &create.range_end);
+        let verdict = access.check(&service.node, &self.permitted_by.1.auth, &self.cx.caller);
+        Poll::Ready(Ok(verdict))
     }
 
     /// The events of a copy from etcd are incomplete.

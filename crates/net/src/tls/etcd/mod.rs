@@ -81,12 +81,17 @@ impl EtcdTls {
             Stream::Tcp(tcp) if self.config.checks_remote_address => Some(tcp.peer_addr()?.ip()),
             _ => None,
         };
+
         let stream = TlsAcceptor::from(self.loaded.get().server.clone()).accept(stream).await.map_err(with_remedy)?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         if let (Some(certificate), Some(remote)) = (certificate, remote) {
             remote_address::check(certificate, remote).await?;
         }
-        let presented = certificate.filter(|_| self.config.identifies).map(Presented::plain).transpose()?;
+
+        let presented = match certificate {
+            Some(certificate) if self.config.identifies => Some(Presented::plain(certificate)?),
+            _ => None,
+        };
         Ok((Socket::tls(stream), presented))
     }
 

@@ -69,11 +69,16 @@ fn exempts(entry: &str, host: &str, port: u16) -> bool {
         let parsed = address.zip(network.parse().ok()).zip(bits.parse().ok());
         return parsed.is_some_and(|((address, network), bits)| is_in_network(address, network, bits));
     }
-    let name = match entry.rsplit_once(':').filter(|_| entry.parse::<IpAddr>().is_err() && !entry.ends_with(']')) {
+
+    // The colons of an IPv6 address do not introduce a port.
+    let is_bare_address = entry.parse::<IpAddr>().is_ok() || entry.ends_with(']');
+    let name_and_port = if is_bare_address { None } else { entry.rsplit_once(':') };
+    let name = match name_and_port {
         Some((name, only)) if only.parse() == Ok(port) => name,
         Some(_) => return false,
         None => entry,
     };
+
     match (address, name.strip_prefix("*.").or(name.strip_prefix('.'))) {
         _ if entry == "*" => true,
         (Some(address), _) => name.trim_matches(['[', ']']).parse() == Ok(address),

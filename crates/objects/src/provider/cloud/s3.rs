@@ -112,17 +112,22 @@ struct Setup<'a> {
 impl<'a> Setup<'a> {
     fn new(config: &'a StorageConfig) -> Result<Setup<'a>> {
         require_bucket(config)?;
+
         let allow_http = config.allow_http || env("AWS_ALLOW_HTTP").is_some_and(|v| v == "true" || v == "1");
         let mut endpoint = configured_endpoint(config);
         if let Some(endpoint) = &endpoint {
             check_endpoint(endpoint, allow_http)?;
-        } else if let Some(of_profile) = credentials::aws::profile_endpoint().filter(|_| uses_profile()) {
+        } else if let Some(of_profile) = credentials::aws::profile_endpoint()
+            && uses_profile()
+        {
             check_endpoint_of("the AWS profile's endpoint_url", &of_profile, allow_http)?;
             endpoint = Some(of_profile);
         }
+
         if let Some(region) = config.region.as_ref().filter(|region| region.contains(char::is_control)) {
             return Err(invalid(format!("storage.region {region:?} has a control character: remove it")));
         }
+
         // A bucket name with a dot matches no wildcard certificate.
         let path_style = config.path_style.unwrap_or(endpoint.is_some() || config.bucket.contains('.'));
         let dialect = if config.bucket.ends_with("--x-s3") {
@@ -130,6 +135,7 @@ impl<'a> Setup<'a> {
         } else {
             Dialect::S3 { unquoted_etags: Arc::default() }
         };
+
         let class = match config.class.as_deref() {
             None | Some(STANDARD) => None,
             Some("EXPRESS_ONEZONE") if matches!(dialect, Dialect::S3Express) => None,
@@ -147,6 +153,7 @@ impl<'a> Setup<'a> {
                 )));
             }
         };
+
         Ok(Setup {
             config,
             prefix: prefix_of(config)?,
@@ -371,7 +378,9 @@ mod tests {
     async fn a_long_unordered_listing_is_read_once() {
         let fake = FakeStore::start(netsy_fakestore::Dialect::S3).await.unwrap();
         let expected: Vec<String> = (1..=2_500).map(|seq| keys::chunk(ChunkSeq(seq))).collect();
-        expected.iter().for_each(|key| fake.put_object(key, "x"));
+        for key in &expected {
+            fake.put_object(key, "x");
+        }
         let bucket = express(&fake);
         let listed = list_all(&bucket, keys::LOG, None).await.unwrap();
         assert_eq!(listed.into_iter().map(|listed| listed.key).collect::<Vec<_>>(), expected);

@@ -167,12 +167,14 @@ impl HttpService for Wire {
                 budget.record(&target, status, text);
             }
         };
+
         if let Some(budget) = &self.budget
             && let Err(withheld) = budget.admit(&target).await
         {
             set(Outcome::NotSent);
             return Err(HttpError::new(HttpErrorKind::Connect, withheld));
         }
+
         let length = body.content_length() as u64;
         let url =
             parts.uri.to_string().parse::<reqwest::Url>().map_err(|e| HttpError::new(HttpErrorKind::Unknown, e))?;
@@ -180,6 +182,7 @@ impl HttpService for Wire {
         if let Some(metrics) = &self.metrics {
             note_route(metrics, &url, &proxy);
         }
+
         let mut request = reqwest::Request::new(parts.method.clone(), url);
         *request.headers_mut() = parts.headers;
         if creates_object(&parts.method, parts.uri.query().unwrap_or_default()) {
@@ -215,6 +218,7 @@ impl HttpService for Wire {
         };
         ended(Some(response.status()));
         set(Outcome::Responded(response.status()));
+
         let response: http::Response<reqwest::Body> = response.into();
         let (mut parts_back, body) = response.into_parts();
         // Error bodies are sanitized below. `object_store` would otherwise report an oversized or non-text body instead
@@ -222,10 +226,12 @@ impl HttpService for Wire {
         let plain = parts_back.status.is_success() || parts.method == Method::HEAD;
         if plain {
             record(parts_back.status, "");
-            if let Some(metrics) = self.metrics.as_ref().filter(|_| parts.extensions.get::<OfProbe>().is_some()) {
+            let is_probe = parts.extensions.get::<OfProbe>().is_some();
+            if is_probe && let Some(metrics) = &self.metrics {
                 metrics.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).observe(&parts_back.headers);
             }
         }
+
         let body = IdleTimeoutBody { body, idle: Box::pin(tokio::time::sleep(self.timeout)), timeout: self.timeout };
         let lists = parts.method == Method::GET && parts.uri.query().is_some_and(is_list_query);
         if plain && lists {
@@ -241,6 +247,7 @@ impl HttpService for Wire {
         if plain {
             return Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::new(body)));
         }
+
         let mut text = error_text(body).await;
         if self.metrics.is_some() && parts_back.status == StatusCode::NOT_FOUND && !is_stores_404(&text) {
             // Proxies such as Traefik respond with 404 while they have no healthy backend. As a 502 it is retried, and
@@ -249,6 +256,7 @@ impl HttpService for Wire {
             set(Outcome::Responded(parts_back.status));
             text = format!("{FOREIGN_404}: {text}");
         }
+
         if let Some(region) = parts_back.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok())
             && parts_back.status == StatusCode::MOVED_PERMANENTLY
         {
@@ -259,6 +267,7 @@ impl HttpService for Wire {
             );
             parts_back.status = StatusCode::BAD_REQUEST;
         }
+
         let is_other_4xx = parts_back.status.is_client_error() && parts_back.status != StatusCode::TOO_MANY_REQUESTS;
         if self.metrics.is_some() && is_other_4xx && has_throttling_code(&text) {
             // Some stores throttle with a 400 or a 403, which `object_store` would not retry.
@@ -266,6 +275,7 @@ impl HttpService for Wire {
             parts_back.status = StatusCode::TOO_MANY_REQUESTS;
             set(Outcome::Responded(parts_back.status));
         }
+
         record(parts_back.status, &text);
         Ok(HttpResponse::from_parts(parts_back, HttpResponseBody::from(text)))
     }

@@ -45,14 +45,16 @@ impl Account {
             ));
         }
         check_endpoint(endpoint, allow_http)?;
+
         let refuse = |why: &str| invalid(format!("storage.endpoint {endpoint:?}: {why}"));
         let url = Url::parse(endpoint).map_err(|e| refuse(&e.to_string()))?;
         let host = url.host_str().unwrap_or_default();
         if host.contains(".dfs.core.") {
             return Err(refuse("this is a Data Lake endpoint: use the account's blob endpoint"));
         }
-        let in_host = host.split('.').next().filter(|_| host.contains(".blob."));
-        let name = match (in_host, url.path().trim_matches('/')) {
+
+        let account_in_host = if host.contains(".blob.") { host.split('.').next() } else { None };
+        let name = match (account_in_host, url.path().trim_matches('/')) {
             (Some(account), "") => account.into(),
             (None, "") => name.ok_or_else(|| refuse("it names no account: set AZURE_STORAGE_ACCOUNT_NAME"))?,
             // Emulators have the account in the path.
