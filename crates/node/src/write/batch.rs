@@ -15,14 +15,14 @@ use crate::telemetry::quota;
 use crate::telemetry::trace::Span;
 use crate::write::evaluator::Evaluator;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Change, Proposal, Response, Written};
+use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
 use crate::write::publisher::{PendingEvents, PendingResponse};
 use crate::write::queue::{Op, OwnEntries};
 use crate::write::worker::sending_if;
 use netsy_api::ids::{LogIndex, Position, Revision, Term};
 use netsy_api::log::{AlarmKind, Entry, Mutation, Record};
 use netsy_api::writer::Writer;
-use netsy_mvcc::auth::RecordFormat;
+use netsy_mvcc::auth::{AuthError, RecordFormat};
 use netsy_mvcc::mirror::{Mirror, Step};
 use netsy_mvcc::plan::Plan;
 use netsy_mvcc::{Applied, Evaluated, Outcome, TxnResult, WriteRequest};
@@ -52,6 +52,7 @@ struct Batch {
     waiting: Vec<PendingResponse>,
     events: Vec<PendingEvents>,
     bytes: usize,
+    /// False after the state was loaded, until the node knows how much of the database compaction has released.
     enforces_quota: bool,
     /// What the quota had accepted before this batch.
     accepted_before: quota::Accepted,
@@ -60,8 +61,8 @@ struct Batch {
 }
 
 impl Evaluator {
-    /// Evaluates one batch of the waiting proposals. Returns its last index if it has entries, which the log thread must
-    /// then store.
+    /// Evaluates one batch of the waiting proposals, if this node may create entries. Returns the index of the last
+    /// entry that the batch created, if any. The log thread must then store the entries.
     pub(super) async fn next_batch(&mut self) -> Option<LogIndex> {
         self.take_proposals(BATCH_REQUESTS_MAX);
         if self.taken.is_empty() {
@@ -70,36 +71,31 @@ impl Evaluator {
         let primary = self.creating_primary()?;
         self.handle.spacing.lock().record(Instant::now(), self.taken.len(), CpuTimes::read);
         let mut requests = std::mem::take(&mut self.taken);
-        // Read before measuring, so that the measurement leaves out all released rows.
+
+        // Rows that compaction has released do not count against the quota, so it is only enforced once they are known.
+        // Read that flag before measuring, so that the measurement leaves out all of them.
         let enforces_quota = self.metrics.usage.knows_released();
         let accepted_before = self.metrics.usage.accepted();
         let mut batch = Batch { enforces_quota, accepted_before, ..Batch::default() };
-        // Never reject a write on an estimate alone.
-        if self.is_full(requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum()) {
+
+        // The usage is an estimate, and no write may be rejected on an estimate alone.
+        let requested_bytes = requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum();
+        if self.would_reach_quota(requested_bytes) {
             self.measure();
         }
+
+        // After a recovery, the term's first entry skips the revisions that lost writes may have used.
         if let Some(to) = self.revision_bump.take() {
             self.bump_revision(&primary, &mut batch, to);
         }
+
+        // Each round releases the store's lock, so that readers do not wait for the whole batch.
         while batch.bytes < BATCH_BYTES_MAX && !requests.is_empty() {
             let began = Instant::now();
             let mut store = self.state.store.write();
-            for (request, reply) in std::iter::from_fn(|| requests.pop_front()).take(LOCKED_REQUESTS_MAX) {
-                if !reply.begin() {
-                    continue; // Cancelled before evaluation.
-                }
-                let result = self.evaluate(&primary, &mut batch, &mut store, request).map(|written| {
-                    let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
-                    Response { written, epoch }
-                });
-                if let (Some(span), Ok(Response { written, .. })) = (&reply.span, &result)
-                    && written.created_entry
-                {
-                    let index = ("netsy.index", (store.last_index().0 as i64).into());
-                    span.event("evaluated", [index, ("netsy.revision", written.revision.0.into())]);
-                    batch.traced.push(span.clone());
-                }
-                batch.waiting.push(PendingResponse { index: store.last_index(), reply, result });
+            for _ in 0..LOCKED_REQUESTS_MAX {
+                let Some((request, reply)) = requests.pop_front() else { break };
+                self.add_proposal(&primary, &mut batch, &mut store, request, reply);
                 if batch.bytes >= BATCH_BYTES_MAX {
                     break;
                 }
@@ -107,11 +103,46 @@ impl Evaluator {
             drop(store);
             self.metrics.etcd.applied(began.elapsed());
         }
+
+        // The requests that did not fit start the next batch.
         self.taken = requests;
         self.finish(&primary, batch).await
     }
 
-    /// Takes proposals from the channel until `count` are waiting.
+    /// Evaluates a proposal, unless its caller has cancelled it, and adds its response to the batch.
+    fn add_proposal(
+        &self,
+        primary: &Primary,
+        batch: &mut Batch,
+        store: &mut LockedStore,
+        proposal: Proposal,
+        reply: Responder,
+    ) {
+        let is_cancelled = !reply.begin();
+        if is_cancelled {
+            return;
+        }
+
+        let result = self.evaluate(primary, batch, store, proposal).map(|written| {
+            // If the response has yet to read values from the database, the epoch keeps their rows from deletion.
+            let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
+            Response { written, epoch }
+        });
+
+        if let Some(span) = &reply.span
+            && let Ok(Response { written, .. }) = &result
+            && written.created_entry
+        {
+            let index = ("netsy.index", (store.last_index().0 as i64).into());
+            span.event("evaluated", [index, ("netsy.revision", written.revision.0.into())]);
+            batch.traced.push(span.clone());
+        }
+
+        // Even an error may depend on uncommitted entries, so every response waits for the newest entry to commit.
+        batch.waiting.push(PendingResponse { index: store.last_index(), reply, result });
+    }
+
+    /// Takes proposals from the channel until `count` are waiting or the channel is empty.
     fn take_proposals(&mut self, count: usize) {
         while self.taken.len() < count
             && let Ok(proposal) = self.proposals.try_recv()
@@ -121,24 +152,28 @@ impl Evaluator {
         }
     }
 
-    /// The term in which entries may be created now. Without one, the proposals are rejected or keep waiting.
+    /// The Primary, if this node may create entries now. Otherwise the proposals are rejected or keep waiting.
     fn creating_primary(&mut self) -> Option<Arc<Primary>> {
         let creating = self.leading.as_ref().map_or(Creating::No, |primary| self.driver.may_create(primary.term));
         self.handle.paused.store(creating == Creating::Paused, Ordering::Release);
-        let (kept, reason) = match creating {
+
+        let (kept_max, reason) = match creating {
             Creating::Yes => return self.leading.clone(),
-            // They wait until this node resumes or steps down.
+            // During a leadership transfer or a stop, proposals wait until this node resumes or steps down.
             Creating::Paused => (PAUSED_REQUESTS_MAX, Unavailable::TooManyRequests),
-            // They were not evaluated, so the callers may forward them to the Primary.
+            // The proposals were not evaluated, so their callers may forward them to the Primary.
             Creating::No => (0, Unavailable::NotPrimary),
         };
-        self.take_proposals(kept + BATCH_REQUESTS_MAX);
-        for (_, reply) in self.taken.drain(kept.min(self.taken.len())..) {
+
+        self.take_proposals(kept_max + BATCH_REQUESTS_MAX);
+        let kept = kept_max.min(self.taken.len());
+        for (_, reply) in self.taken.drain(kept..) {
             reply.send(Err(reason.clone().into()));
         }
         None
     }
 
+    /// Adds the entry that, after a recovery, raises the revision to `to` and compacts all history before it.
     fn bump_revision(&self, primary: &Primary, batch: &mut Batch, to: Revision) {
         let applied = super::revision_bump::apply(&mut self.state.store.write(), primary.term, to);
         match applied {
@@ -158,70 +193,102 @@ impl Evaluator {
         store: &mut LockedStore,
         Proposal { caller, writer, change }: Proposal,
     ) -> Result<Written, NodeError> {
+        let is_alarm = matches!(change, Change::Write(WriteRequest::Alarm { .. }));
         let evaluated = match change {
-            Change::NoOp => Ok(append_records(store, primary.term, vec![Record::NO_OP.into()])?),
-            Change::Members(expected, _) if *store.head_members() != *expected => {
-                return Err(NodeError::Storage("another change of the member list is in progress".to_owned()));
+            Change::NoOp => append_records(store, primary.term, vec![Record::NO_OP.into()])?,
+            Change::Members(expected, records) => {
+                let list_changed_since_proposal = *store.head_members() != *expected;
+                if list_changed_since_proposal {
+                    return Err(NodeError::Storage("another change of the member list is in progress".to_owned()));
+                }
+                append_records(store, primary.term, records)?
             }
-            Change::Members(_, records) => Ok(append_records(store, primary.term, records)?),
-            Change::Mirror(term, steps) if term == primary.term => return self.mirror(primary, batch, store, steps),
-            Change::Mirror(..) => return Err(Unavailable::NotPrimary.into()),
-            // The request raced with the start of a migration. Its caller tries again, and then finds that.
-            _ if store.is_migrating() && !matches!(change, Change::Write(WriteRequest::Alarm { .. })) => {
-                return Err(Unavailable::NotPrimary.into());
+            Change::Mirror(observed_in, steps) => {
+                // A migration copies these steps from etcd. They only continue the log of the term that observed them.
+                if observed_in != primary.term {
+                    return Err(Unavailable::NotPrimary.into());
+                }
+                return self.mirror(primary, batch, store, steps);
             }
-            Change::Plan(plan) => match store.authorize_plan(&caller, &plan.request.writes) {
-                Err(refusal) => Err(refusal),
-                Ok(()) => return self.plan(primary, batch, store, &writer, &plan),
-            },
+
+            // During a migration from etcd, clients may change nothing here but alarms. This request raced with the
+            // migration's start. The error makes its caller retry, and the retry sees the migration.
+            _ if store.is_migrating() && !is_alarm => return Err(Unavailable::NotPrimary.into()),
+
+            Change::Plan(plan) => {
+                if let Err(refusal) = store.authorize_plan(&caller, &plan.request.writes) {
+                    return Ok(refused(store, primary.term, refusal));
+                }
+                return self.evaluate_plan(primary, batch, store, &writer, &plan);
+            }
             Change::Auth(change) => {
+                // The cluster's feature level limits the log to formats that every member can read.
                 let has_grant_records = self.registry.store.feature_level() >= GRANT_RECORDS;
                 let format = if has_grant_records { RecordFormat::PerGrant } else { RecordFormat::Inline };
-                store.evaluate_auth_as(primary.term, unix_millis(), &caller, &change, format)
-            }
-            Change::Write(mut request) => match store.authorize(&caller, &request) {
-                Err(refusal) => Err(refusal),
-                Ok(()) => {
-                    let bytes = quota::request_bytes(&request);
-                    if bytes > 0 && batch.enforces_quota && self.is_full(bytes) {
-                        self.raise_nospace(primary, batch, store);
-                    }
-                    if let WriteRequest::LeaseGrant { now_ms, .. } = &mut request {
-                        *now_ms = boot_millis();
-                    }
-                    // An earlier Primary may have known of the level before this node does.
-                    let has_writers = store.has_writer() || self.registry.store.feature_level() >= WRITERS;
-                    let writer = match &request {
-                        _ if !has_writers => Writer::Unknown,
-                        WriteRequest::LeaseExpire { id, .. } => Writer::Expiry(*id),
-                        _ => writer,
-                    };
-                    let evaluated = self.with_overdraft(store, &request, |store| {
-                        store.evaluate_by(&writer, primary.term, unix_millis(), &request, &self.values())
-                    })?;
-                    self.metrics.etcd.operations.evaluated(&request, &evaluated);
-                    if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = request {
-                        self.metrics.alarm_causes.record(store, member_id, Cause::Request);
-                    }
-                    Ok(evaluated)
+                match store.evaluate_auth_as(primary.term, unix_millis(), &caller, &change, format) {
+                    Ok(evaluated) => evaluated,
+                    Err(refusal) => return Ok(refused(store, primary.term, refusal)),
                 }
-            },
+            }
+            Change::Write(request) => {
+                if let Err(refusal) = store.authorize(&caller, &request) {
+                    return Ok(refused(store, primary.term, refusal));
+                }
+                self.evaluate_write(primary, batch, store, writer, request)?
+            }
         };
-        Ok(match evaluated {
-            Ok(evaluated) => self.take(primary, batch, evaluated),
-            Err(refusal) => Written {
-                outcome: Outcome::Txn(TxnResult::default()),
-                revision: store.head_revision(),
-                term: primary.term,
-                created_entry: false,
-                refusal: Some(refusal),
-                conflicts: Box::default(),
-            },
-        })
+
+        Ok(self.add_evaluated(primary, batch, evaluated))
     }
 
-    /// A plan that does not fit is refused without an alarm, which would stop the writes that still fit.
-    fn plan(
+    /// Evaluates an authorized write of etcd's API. The caller adds the write's entry to the batch.
+    fn evaluate_write(
+        &self,
+        primary: &Primary,
+        batch: &mut Batch,
+        store: &mut LockedStore,
+        writer: Writer,
+        mut request: WriteRequest,
+    ) -> Result<Evaluated, NodeError> {
+        if self.exceeds_quota(batch, quota::request_bytes(&request)) {
+            // The evaluation below then finds the alarm, which refuses writes that add data.
+            self.raise_nospace(primary, batch, store);
+        }
+
+        // A lease's TTL starts now, however long the grant was queued.
+        if let WriteRequest::LeaseGrant { now_ms, .. } = &mut request {
+            *now_ms = boot_millis();
+        }
+
+        let writer = self.writer_to_record(store, &request, writer);
+        let evaluated = self.with_overdraft(store, &request, |store| {
+            store.evaluate_by(&writer, primary.term, unix_millis(), &request, &self.values())
+        })?;
+
+        self.metrics.etcd.operations.evaluated(&request, &evaluated);
+        if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = request {
+            self.metrics.alarm_causes.record(store, member_id, Cause::Request);
+        }
+        Ok(evaluated)
+    }
+
+    /// Whom the log names as the author of `request`. It names nobody until the cluster's feature level allows that.
+    fn writer_to_record(&self, store: &LockedStore, request: &WriteRequest, proposer: Writer) -> Writer {
+        // If the log already names a writer, an earlier Primary saw the level, even if this node has not yet.
+        let log_names_writers = store.has_writer() || self.registry.store.feature_level() >= WRITERS;
+        if !log_names_writers {
+            return Writer::Unknown;
+        }
+
+        match request {
+            WriteRequest::LeaseExpire { id, .. } => Writer::Expiry(*id),
+            _ => proposer,
+        }
+    }
+
+    /// Evaluates a plan: the writes of an undelete or a revert, as one entry. A plan that exceeds the database's quota
+    /// is refused without the NOSPACE alarm, which would stop the smaller writes that still fit.
+    fn evaluate_plan(
         &self,
         primary: &Primary,
         batch: &mut Batch,
@@ -230,19 +297,25 @@ impl Evaluator {
         plan: &Plan,
     ) -> Result<Written, NodeError> {
         let bytes = quota::plan_bytes(plan.request.writes.iter().filter(|write| !write.delete));
-        if bytes > 0 && batch.enforces_quota && self.is_full(bytes) {
+        if self.exceeds_quota(batch, bytes) {
             return Err(netsy_mvcc::Error::NoSpace.into());
         }
+
         let result = store.evaluate_plan(writer, primary.term, unix_millis(), plan);
         if let Some(put) = store.take_refused_puts().first() {
+            // The quota of a key prefix has refused the plan.
             self.handle.overdraft.note_refusal(put);
         }
         let (evaluated, conflicts) = result?;
-        evaluated.entry.iter().for_each(|entry| self.metrics.etcd.operations.applied(entry));
-        Ok(Written { conflicts: conflicts.into(), ..self.take(primary, batch, evaluated) })
+
+        if let Some(entry) = &evaluated.entry {
+            self.metrics.etcd.operations.applied(entry);
+        }
+        Ok(Written { conflicts: conflicts.into(), ..self.add_evaluated(primary, batch, evaluated) })
     }
 
-    /// The quota does not apply, because etcd has already acknowledged these writes.
+    /// During a migration, adds entries that repeat etcd's `steps`. The quota does not apply, because etcd has already
+    /// acknowledged these writes.
     fn mirror(
         &self,
         primary: &Primary,
@@ -251,46 +324,59 @@ impl Evaluator {
         steps: Vec<Step>,
     ) -> Result<Written, NodeError> {
         let term = primary.term;
-        let before = store.last_index();
+        let last_index_before = store.last_index();
         let outcome = || Outcome::Txn(TxnResult::default());
+
         let appended = &mut |entry: Arc<Entry>, Applied { first_position, events }| {
             let revision = entry.revision;
             let entry = Some(entry);
-            self.take(primary, batch, Evaluated { entry, first_position, outcome: outcome(), events, revision });
+            self.add_evaluated(
+                primary,
+                batch,
+                Evaluated { entry, first_position, outcome: outcome(), events, revision },
+            );
         };
         let mut mirror = Mirror { store, term, time: unix_millis(), now_ms: boot_millis(), appended };
-        steps
-            .into_iter()
-            .try_for_each(|step| mirror.step(step))
-            .map_err(|error| NodeError::Storage(error.to_string()))?;
+        for step in steps {
+            mirror.step(step).map_err(|error| NodeError::Storage(error.to_string()))?;
+        }
+
         let revision = store.head_revision();
-        let created_entry = store.last_index() > before;
+        let created_entry = store.last_index() > last_index_before;
         Ok(Written { outcome: outcome(), revision, term, created_entry, refusal: None, conflicts: Box::default() })
     }
 
+    /// Queues an evaluated batch for the local disk, the replicas and the bucket. The publisher holds its responses
+    /// until they are committed. Returns the last index, or `None` if the batch has no entries or was rolled back.
     async fn finish(&mut self, primary: &Primary, batch: Batch) -> Option<LogIndex> {
         failpoint::hit("write.evaluated");
         simulation::delay(Work::Preemption).await;
+
         let Batch { entries, waiting, events, traced, accepted_before, .. } = batch;
         let Some(last) = entries.last().map(|(_, entry)| entry.index) else {
             primary.publisher.enqueue(waiting, events);
             return None;
         };
-        let store = OwnEntries { entries: entries.clone(), accepted: self.metrics.usage.accepted(), traced };
-        if self.driver.appended(primary.term, last, Op::StoreOwn(store)).is_err() {
+
+        let to_store = OwnEntries { entries: entries.clone(), accepted: self.metrics.usage.accepted(), traced };
+        let lost_leadership = self.driver.appended(primary.term, last, Op::StoreOwn(to_store)).is_err();
+        if lost_leadership {
             self.metrics.usage.roll_back(accepted_before);
             self.drop_batch(&entries, waiting);
             return None;
         }
+
         simulation::delay(Work::Preemption).await;
         primary.publisher.enqueue(waiting, events);
+
         // Replicate in parallel with the local sync.
         sending_if(self.handle.is_light(&entries), || primary.append(&entries));
         failpoint::hit("write.handed-to-uploader");
         Some(last)
     }
 
-    /// Rolls back a batch because this process may no longer create entries (R2). None of it was stored or observed.
+    /// Rolls back a batch because this process may no longer create entries, as after it promised a later term (R2). No
+    /// entry was stored or observed, so the callers can safely retry on the next Primary.
     fn drop_batch(&self, entries: &[(Position, Arc<Entry>)], waiting: Vec<PendingResponse>) {
         if let Some((_, first)) = entries.first() {
             let before = LogIndex(first.index.0 - 1);
@@ -300,19 +386,24 @@ impl Evaluator {
             }
             self.state.compactions.roll_back(before);
         }
-        for w in waiting {
-            w.reply.send(Err(Unavailable::NotPrimary.into()));
+
+        for pending in waiting {
+            pending.reply.send(Err(Unavailable::NotPrimary.into()));
         }
     }
 
-    fn take(&self, primary: &Primary, batch: &mut Batch, evaluated: Evaluated) -> Written {
+    /// Adds an evaluated request's entry and watch events to the batch, and returns the request's result. A request
+    /// that changed nothing has no entry.
+    fn add_evaluated(&self, primary: &Primary, batch: &mut Batch, evaluated: Evaluated) -> Written {
         let Evaluated { entry, first_position, outcome, events, revision } = evaluated;
         let created_entry = entry.is_some();
+
         if let Some(entry) = entry {
             log_alarm(&entry);
             self.metrics.lease(&outcome);
             batch.bytes += entry_cost(&entry);
             self.metrics.usage.accept(quota::entry_bytes(&entry));
+
             if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
                 self.state.compactions.push(entry.index, revision);
             }
@@ -321,11 +412,19 @@ impl Evaluator {
             }
             batch.entries.push((first_position, entry));
         }
+
         Written { outcome, revision, term: primary.term, created_entry, refusal: None, conflicts: Box::default() }
     }
 
+    /// Whether the database's quota forbids a request that adds `bytes`. Requests that add nothing, such as deletes,
+    /// always pass. A batch enforces no quota while the node is still finding out how much space is in use.
+    fn exceeds_quota(&self, batch: &Batch, bytes: u64) -> bool {
+        let adds_data = bytes > 0;
+        adds_data && batch.enforces_quota && self.would_reach_quota(bytes)
+    }
+
     /// Whether `bytes` more would bring the database to its quota.
-    fn is_full(&self, bytes: u64) -> bool {
+    fn would_reach_quota(&self, bytes: u64) -> bool {
         self.metrics.usage.bytes().saturating_add(bytes) >= self.db_bytes_max
     }
 
@@ -346,14 +445,16 @@ impl Evaluator {
     /// As in etcd, a request that would reach the quota raises the NOSPACE alarm. The state machine then rejects it,
     /// and every request that adds data, until the alarm is cleared.
     fn raise_nospace(&self, primary: &Primary, batch: &mut Batch, store: &mut LockedStore) {
-        if store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace) {
+        let is_already_raised = store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
+        if is_already_raised {
             return;
         }
+
         let member_id = self.registry.identity.member_id();
         let request = WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true };
         match store.evaluate(primary.term, unix_millis(), &request, &self.values()) {
             Ok(evaluated) => {
-                self.take(primary, batch, evaluated);
+                self.add_evaluated(primary, batch, evaluated);
                 self.metrics.alarm_causes.record(store, member_id, Cause::Quota(self.metrics.usage.bytes()));
                 self.report_nospace();
             }
@@ -366,11 +467,24 @@ impl Evaluator {
     }
 }
 
+/// The result of a request that the authorization state has refused.
+fn refused(store: &LockedStore, term: Term, refusal: AuthError) -> Written {
+    Written {
+        outcome: Outcome::Txn(TxnResult::default()),
+        revision: store.head_revision(),
+        term,
+        created_entry: false,
+        refusal: Some(refusal),
+        conflicts: Box::default(),
+    }
+}
+
 /// Appends an entry of system records that need no evaluation.
 fn append_records(store: &mut LockedStore, term: Term, mutations: Vec<Mutation>) -> Result<Evaluated, NodeError> {
     let revision = store.head_revision();
     let entry = Arc::new(Entry { index: store.last_index().next(), term, time: unix_millis(), revision, mutations });
     let applied = store.apply(entry.clone()).map_err(|error| NodeError::Storage(error.to_string()))?;
+
     let first_position = applied.first_position;
     let outcome = Outcome::Txn(TxnResult::default());
     Ok(Evaluated { entry: Some(entry), first_position, outcome, events: vec![], revision })
@@ -384,6 +498,7 @@ fn log_alarm(entry: &Entry) {
         AlarmKind::NoSpace => "NOSPACE",
         AlarmKind::Corrupt => "CORRUPT",
     };
+
     if *active {
         tracing::warn!(
             event = "alarm_raised",

@@ -25,7 +25,7 @@ impl DiskPace {
         self.0.lock().busy_since = Some(Instant::now());
     }
 
-    /// Ends the work, and returns how long it took.
+    /// Ends the current disk work, and returns how long it took. Long work marks the disk as slow for a while.
     pub(super) fn end(&self) -> Duration {
         let now = Instant::now();
         let mut state = self.0.lock();
@@ -57,7 +57,9 @@ impl DiskPace {
     pub(crate) fn sample(&self) -> Option<Duration> {
         let mut state = self.0.lock();
         let (count, total) = std::mem::take(&mut state.commits);
-        total.checked_div(count).max(state.busy_since.map(|since| since.elapsed()))
+        let mean_commit_time = total.checked_div(count);
+        let current_work_age = state.busy_since.map(|since| since.elapsed());
+        mean_commit_time.max(current_work_age)
     }
 }
 

@@ -38,34 +38,43 @@ impl Evaluator {
         StoredValues(&self.local.readers)
     }
 
-    /// Whether proposals wait that the next batch could take.
+    /// Whether another batch would have proposals to evaluate or to reject.
     pub(super) fn has_more(&self) -> bool {
-        !self.proposals.is_empty() || !self.taken.is_empty() && !self.handle.is_paused()
+        if !self.proposals.is_empty() {
+            return true;
+        }
+
+        // While a leadership transfer or a stop pauses writes, a batch would not touch the proposals in `taken`.
+        !self.taken.is_empty() && !self.handle.is_paused()
     }
 }
 
-/// The second thread. It ends with the log thread, which owns the evaluator.
+/// The second thread, which evaluates proposals while the log thread is *overtaken*: its disk is slow, and the other
+/// voters can commit without it. This thread exits with the log thread, which owns the evaluator.
 pub(crate) async fn overtake(evaluator: Weak<Mutex<Evaluator>>, handle: Arc<LogThread>) {
     while let Some(shared) = evaluator.upgrade() {
-        if !handle.is_overtaken() || handle.queue.is_full() {
+        // The queue bounds how far evaluation can run ahead of the disk.
+        let may_evaluate = handle.is_overtaken() && !handle.queue.is_full();
+        if !may_evaluate {
             drop(shared);
             handle.overtaking.wait(None).await;
             continue;
         }
+
         handle.wait_for_larger_batch().await;
-        let (appended, has_more, state, local) = {
-            let mut evaluator = shared.lock_owned().await;
-            let appended = evaluator.next_batch().await;
-            (
-                appended.zip(evaluator.leading.clone()),
-                evaluator.has_more(),
-                evaluator.state.clone(),
-                evaluator.local.clone(),
-            )
-        };
+        let mut evaluator = shared.lock_owned().await;
+        let last_created = evaluator.next_batch().await;
+        let appended = last_created.zip(evaluator.leading.clone());
+        let has_more = evaluator.has_more();
+        let state = evaluator.state.clone();
+        let local = evaluator.local.clone();
+        drop(evaluator);
+
         if let Some((last, primary)) = appended {
             handle.wake_for_queue();
-            // Proposals that arrive meanwhile form one batch. An error means that the node has ended.
+
+            // Proposals that arrive while this batch is in flight form the next batch. A wait fails only if the node
+            // has ended.
             tokio::select! {
                 biased;
                 _ = state.wait_applied(last) => {}

@@ -47,7 +47,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-/// Further senders wait.
+/// The capacity of the command channel and of the proposal channel. Further senders wait.
 const QUEUE_COMMANDS_MAX: usize = 8192;
 
 /// What the log thread needs from the driver.
@@ -89,7 +89,7 @@ pub(crate) struct LogThread {
     proposals: mpsc::Sender<(Proposal, Responder)>,
     /// The second thread evaluates the proposals.
     is_overtaken: AtomicBool,
-    /// Wakes that thread.
+    /// Wakes the second thread.
     overtaking: Signal,
     /// Incremented when a task starts and when it ends, so it is odd while one runs.
     tasks: AtomicU64,
@@ -124,7 +124,7 @@ impl LogThread {
     /// Proposes a write and waits for it to commit. If `cancelled` resolves before evaluation begins, the write fails
     /// with that reason and never takes effect; otherwise it could wait forever behind a full or stalled disk.
     ///
-    /// Thousands of these futures may exist at once, so keep this one small.
+    /// Thousands of these futures may exist at once, so keep the future small.
     pub(crate) async fn write<F: Future<Output = Unavailable>>(
         &self,
         request: Proposal,
@@ -135,6 +135,7 @@ impl LogThread {
         let claim = Claim::default();
         let reply = Responder { to, claim: claim.clone(), permit, span: trace::child_span("write") };
         let mut cancelled = pin!(cancelled());
+
         match self.proposals.try_send((request, reply)) {
             Ok(()) => {}
             Err(TrySendError::Closed(_)) => return Err(LogStopped.into()),
@@ -142,20 +143,25 @@ impl LogThread {
                 tokio::select! {
                     biased;
                     sent = Box::pin(self.proposals.send(proposal)) => sent.map_err(|_| LogStopped)?,
-                    // Never queued, so never evaluated.
+                    // The proposal was never queued, so it cannot take effect.
                     why = &mut cancelled => return Err(why.into()),
                 }
             }
         }
         self.wake_evaluator();
+
         let why = tokio::select! {
             biased;
             response = &mut response => return response.map_err(|_| NodeError::from(LogStopped))?,
             why = cancelled => why,
         };
-        if claim.take() {
+
+        // The evaluator takes the same claim before it evaluates the write, and only the first taker wins.
+        let cancelled_before_evaluation = claim.take();
+        if cancelled_before_evaluation {
             return Err(why.into());
         }
+
         // Evaluation has begun, so the write may take effect. The end of the term also produces a response.
         response.await.map_err(|_| NodeError::from(LogStopped))?
     }
@@ -170,6 +176,7 @@ impl LogThread {
             // The caller may have dropped the receiver.
             let _ = done.send(f(db));
         };
+
         self.send(Command::Run(Box::new(task))).await?;
         result.await.map_err(|_| LogStopped)
     }
@@ -181,16 +188,18 @@ impl LogThread {
 
     /// Like [`wake`](Self::wake), unless the thread has been woken already.
     fn wake_for_queue(&self) {
-        if !self.queue.notified.swap(true, Ordering::AcqRel) {
+        let was_woken = self.queue.notified.swap(true, Ordering::AcqRel);
+        if !was_woken {
             self.wake();
         }
     }
 
+    /// Wakes the thread that evaluates proposals: the log thread, unless a second thread has overtaken its slow disk.
     fn wake_evaluator(&self) {
         if self.is_overtaken() { self.overtaking.raise() } else { self.wake_for_queue() }
     }
 
-    /// Lets paused proposals check whether they can proceed.
+    /// Lets proposals that wait for a leadership transfer or a stop check whether they can proceed.
     pub(crate) fn wake_if_paused(&self) {
         if self.is_paused() {
             self.wake_evaluator();
@@ -201,25 +210,31 @@ impl LogThread {
         self.paused.load(Ordering::Acquire)
     }
 
+    /// Whether a second thread evaluates the proposals, because the log thread's disk is slow.
     fn is_overtaken(&self) -> bool {
         self.is_overtaken.load(Ordering::SeqCst)
     }
 
-    /// Chooses the thread that evaluates proposals. `others_commit`: this node is the Primary, and the other voters can
-    /// commit without its disk. Otherwise writes wait unevaluated, so that they can still be cancelled or forwarded.
+    /// Lets a second thread overtake the log thread, and evaluate the proposals, while the disk is slow and
+    /// `others_commit`: this node is the Primary, and the other voters can commit without its disk. If they cannot,
+    /// writes wait unevaluated, so that they can still be cancelled or forwarded.
     pub(crate) fn choose_evaluator(&self, others_commit: bool) {
         let is_overtaken = others_commit && self.disk.is_slow();
-        if self.is_overtaken.swap(is_overtaken, Ordering::SeqCst) != is_overtaken {
+        let was_overtaken = self.is_overtaken.swap(is_overtaken, Ordering::SeqCst);
+        if was_overtaken != is_overtaken {
             self.wake_evaluator();
         }
     }
 
-    /// The number of waiting proposals, or else of waiting commands.
+    /// The number of waiting proposals or of waiting commands, whichever is greater.
     pub(crate) fn queued(&self) -> usize {
-        self.waiting_proposals().max(self.commands.max_capacity() - self.commands.capacity())
+        let proposals = self.waiting_proposals();
+        let commands = self.commands.max_capacity() - self.commands.capacity();
+        proposals.max(commands)
     }
 
-    /// See [`spacing`]. Call it without the evaluator's lock.
+    /// While the CPU is saturated, pauses so that more proposals join the next batch ([`spacing`]). The caller must not
+    /// hold the evaluator's lock.
     async fn wait_for_larger_batch(&self) {
         let pause = self.spacing.lock().pause(Instant::now(), self.waiting_proposals());
         if !pause.is_zero() {
@@ -231,9 +246,11 @@ impl LogThread {
         self.proposals.max_capacity() - self.proposals.capacity()
     }
 
-    /// Identifies the task that is running, so that a stalled one can be detected.
+    /// Identifies the task that is running, so that a stall can be detected.
     pub(crate) fn running_task(&self) -> Option<u64> {
-        Some(self.tasks.load(Ordering::Acquire)).filter(|count| !count.is_multiple_of(2))
+        let starts_and_ends = self.tasks.load(Ordering::Acquire);
+        let is_running = !starts_and_ends.is_multiple_of(2);
+        is_running.then_some(starts_and_ends)
     }
 
     /// Waits until the engine's operation `seq` is durable.

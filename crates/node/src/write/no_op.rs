@@ -1,4 +1,5 @@
-//! Entries that change nothing. One in a Primary's own term commits those before it (R17), and lets it delegate (R15).
+//! No-op entries. As in Raft, a no-op in the Primary's own term commits the entries before it (R17). The Primary also
+//! needs an entry of its term before it can delegate elections to the voters (R15).
 
 use crate::host::clock::unix_millis;
 use crate::host::observation::Observation;
@@ -19,11 +20,17 @@ impl LogWorker {
         let entry = Arc::new(Entry { index, term, time: unix_millis(), revision: end.revision, mutations });
         let positioned = [(end.position.next(), entry.clone())];
         observe(|| Observation::Created(positioned.to_vec()));
+
         // Replicate in parallel with the local sync.
         primary.window.push(&positioned);
-        let backlog = self.local.readers.entries_from(self.local.uploaded().last_index.next(), 1).unwrap_or_default();
-        primary.uploads.set_oldest(backlog.first().map_or(entry.time, |(_, oldest)| oldest.time));
+
+        // The upload backlog is as old as its first entry, which an earlier Primary may have left behind.
+        let first_to_upload = self.local.uploaded().last_index.next();
+        let backlog = self.local.readers.entries_from(first_to_upload, 1).unwrap_or_default();
+        let oldest_time = backlog.first().map_or(entry.time, |(_, oldest)| oldest.time);
+        primary.uploads.set_oldest(oldest_time);
         primary.uploads.push(&positioned);
+
         self.store(vec![entry], no_op.seq).await
     }
 }

@@ -10,7 +10,8 @@ const SCAN_TIMEOUT: Duration = Duration::from_secs(20);
 const UNKNOWN: &str = "unknown: run `netsy usage`";
 
 impl Evaluator {
-    /// Runs `evaluate`, and once more without the quotas if they refuse a request that the overdraft allows.
+    /// Runs `evaluate`, and once more without the quotas if they refuse a request that the overdraft allows. The
+    /// overdraft is a small allowance for the writes that Kubernetes needs in order to free space.
     pub(super) fn with_overdraft(
         &self,
         store: &mut Store,
@@ -21,37 +22,45 @@ impl Evaluator {
         if !matches!(result, Err(Error::NoSpace)) {
             return result;
         }
+
         let overdraft = &self.handle.overdraft;
         let refused = store.take_refused_puts();
         let compacted = store.compact_revision();
         let free_bytes = self.db_bytes_max.saturating_sub(self.metrics.usage.bytes());
-        match refused.first() {
-            Some(_) if overdraft.allows_updates(&refused, compacted, free_bytes) => {
-                store.waiving_quotas(&refused, evaluate)
+
+        // Only the quotas of key prefixes list the puts that they refuse.
+        if let Some(first_refused) = refused.first() {
+            if overdraft.allows_updates(&refused, compacted, free_bytes) {
+                return store.waiving_quotas(&refused, evaluate);
             }
-            Some(put) => {
-                overdraft.note_refusal(put);
-                result
-            }
-            None if overdraft.allows_compaction_record(request, compacted) => {
-                let result = store.waiving_quotas(&[], evaluate);
-                if result.as_ref().is_ok_and(|evaluated| evaluated.entry.is_some()) {
-                    overdraft.note_compaction_record();
-                }
-                result
-            }
-            None => result,
+            overdraft.note_refusal(first_refused);
+            return result;
         }
+
+        // The NOSPACE alarm refused the request. Only the write that kube-apiserver makes before it compacts may pass.
+        if !overdraft.allows_compaction_record(request, compacted) {
+            return result;
+        }
+
+        let evaluated = store.waiving_quotas(&[], evaluate)?;
+        let wrote_record = evaluated.entry.is_some();
+        if wrote_record {
+            overdraft.note_compaction_record();
+        }
+        Ok(evaluated)
     }
 
-    /// The scan runs in the background, because the deletes and compactions that free space must not wait for it.
+    /// Logs the NOSPACE alarm with the largest key prefixes. The scan for them runs in the background, because the
+    /// deletes and compactions that free space must not wait.
     pub(super) fn report_nospace(&self) {
         let used = self.metrics.usage.bytes();
         let limit = self.db_bytes_max;
+
         // The scan starts a thread, which the simulator cannot schedule.
         if netsy_runtime::simulation::is_active() {
             return log(used, limit, UNKNOWN);
         }
+
         let host = self.handle.host.clone();
         let state = self.state.clone();
         let local = self.local.clone();

@@ -23,14 +23,14 @@ const KEYS_MAX: usize = 1 << 18;
 const REFUSING_FOR: Duration = Duration::from_secs(60);
 
 const KUBERNETES_COMPACTION_KEY: &[u8] = b"compact_rev_key";
-/// Its value is a revision in decimal.
+/// The value of the compaction key is a revision in decimal.
 const REVISION_DIGITS_MAX: usize = 19;
 
-/// Only the Primary draws on it, so a new Primary starts with a full one.
+/// The allowance for writes beyond a quota. It is not replicated, so a new Primary starts with a full allowance.
 #[derive(Debug, Default)]
 pub(crate) struct Overdraft {
     drawn: Mutex<Drawn>,
-    /// The least excess seen under each configured pattern. A quota that was lowered starts with a large one.
+    /// The least excess seen under each configured pattern. A quota that was lowered starts with a large excess.
     least_excess: Mutex<BTreeMap<String, u64>>,
     /// The last refusal of each configured pattern.
     refused_at: Mutex<BTreeMap<String, Instant>>,
@@ -42,12 +42,36 @@ pub(crate) struct Overdraft {
 struct Drawn {
     compacted: Revision,
     bytes: u64,
-    /// Updates and growth in bytes, by the hash of the key.
-    keys: BTreeMap<u64, (u32, u64)>,
+    /// Indexed by the hash of the key.
+    keys: BTreeMap<u64, DrawnByKey>,
     compaction_records: u32,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+struct DrawnByKey {
+    updates: u32,
+    growth_bytes: u64,
+}
+
 impl Drawn {
+    /// The hash of `put`'s key, and what that key would have drawn from the overdraft after `put`. `None` if `put`
+    /// creates the key, or exceeds the limits for one key.
+    fn after_update(&self, put: &RefusedPut) -> Option<(u64, DrawnByKey)> {
+        let replaced_bytes = put.replaced_bytes?;
+
+        let mut hasher = DefaultHasher::new();
+        put.key.hash(&mut hasher);
+        let key_hash = hasher.finish();
+
+        let mut drawn = self.keys.get(&key_hash).copied().unwrap_or_default();
+        drawn.updates += 1;
+        drawn.growth_bytes += u64::from(put.bytes.saturating_sub(replaced_bytes));
+
+        let is_within_limits = drawn.updates <= UPDATES_PER_KEY_MAX && drawn.growth_bytes <= GROWTH_BYTES_MAX;
+        is_within_limits.then_some((key_hash, drawn))
+    }
+
+    /// What was drawn since the compaction at `compacted`. Each new compaction renews the overdraft.
     fn since(&mut self, compacted: Revision) -> &mut Self {
         if compacted != self.compacted {
             *self = Self { compacted, ..Self::default() };
@@ -57,32 +81,28 @@ impl Drawn {
 }
 
 impl Overdraft {
-    /// Whether the `puts` of one request may exceed their quotas. The overdraft never exceeds the database's `free_bytes`, so it
-    /// takes at most half of the space that was free.
+    /// Whether the `puts` of one request may exceed the quotas of their key prefixes. If so, charges them to the
+    /// overdraft, which each compaction renews. The overdraft never exceeds the database's remaining `free_bytes`, so
+    /// it takes at most half of the space that was free.
     pub(crate) fn allows_updates(&self, puts: &[RefusedPut], compacted: Revision, free_bytes: u64) -> bool {
-        // A compaction that frees nothing must not renew it.
-        let has_grown_too_far = |put: &RefusedPut| {
-            let mut least_excess = self.least_excess.lock();
-            let least = least_excess.entry(put.pattern.clone()).or_insert(put.excess_bytes);
-            *least = put.excess_bytes.min(*least);
-            put.excess_bytes - *least > free_bytes
-        };
-        if puts.iter().any(has_grown_too_far) {
+        if puts.iter().any(|put| self.has_grown_too_far(put, free_bytes)) {
             return false;
         }
+
         let mut drawn = self.drawn.lock();
         let drawn = drawn.since(compacted);
-        let after = |put: &RefusedPut| {
-            let mut hasher = DefaultHasher::new();
-            put.key.hash(&mut hasher);
-            let (updates, growth) = drawn.keys.get(&hasher.finish()).copied().unwrap_or_default();
-            let growth = growth + u64::from(put.bytes.saturating_sub(put.replaced_bytes?));
-            (updates < UPDATES_PER_KEY_MAX && growth <= GROWTH_BYTES_MAX)
-                .then_some((hasher.finish(), (updates + 1, growth)))
-        };
-        let Some(keys) = puts.iter().map(after).collect::<Option<Vec<_>>>() else { return false };
+        let mut keys = Vec::new();
+        for put in puts {
+            let Some(key) = drawn.after_update(put) else {
+                // The put creates a key, or its key has used up its own allowance.
+                return false;
+            };
+            keys.push(key);
+        }
+
         let bytes = drawn.bytes + puts.iter().map(|put| u64::from(put.bytes)).sum::<u64>();
-        let is_allowed = bytes <= free_bytes && drawn.keys.len() < KEYS_MAX;
+        let can_track_more_keys = drawn.keys.len() < KEYS_MAX;
+        let is_allowed = bytes <= free_bytes && can_track_more_keys;
         if is_allowed {
             drawn.bytes = bytes;
             drawn.keys.extend(keys);
@@ -90,25 +110,35 @@ impl Overdraft {
         is_allowed
     }
 
-    /// Whether `request` is kube-apiserver's record of a compaction, and may pass the NOSPACE alarm.
-    pub(crate) fn allows_compaction_record(&self, request: &WriteRequest, compacted: Revision) -> bool {
-        let WriteRequest::Txn(txn) = request else { return false };
-        let is_harmless = |op: &RequestOp| match &op.request {
-            Some(Request::RequestPut(put)) => {
-                put.key == KUBERNETES_COMPACTION_KEY && put.value.len() <= REVISION_DIGITS_MAX
-            }
-            other => matches!(other, Some(Request::RequestRange(_))),
-        };
-        txn.success.iter().chain(&txn.failure).all(is_harmless)
-            && self.drawn.lock().since(compacted).compaction_records < UPDATES_PER_KEY_MAX
+    /// Whether the excess over `put`'s quota has grown by more than the database's `free_bytes` since its lowest point.
+    /// Without this limit, compactions that free nothing would renew the overdraft forever.
+    fn has_grown_too_far(&self, put: &RefusedPut, free_bytes: u64) -> bool {
+        let mut least_excess = self.least_excess.lock();
+        let least = least_excess.entry(put.pattern.clone()).or_insert(put.excess_bytes);
+        *least = put.excess_bytes.min(*least);
+        put.excess_bytes - *least > free_bytes
     }
 
-    /// Counts such a record once it is written. With several API servers, most attempts lose their compare and write nothing.
+    /// Whether `request` is kube-apiserver's record of a compaction, and may pass the NOSPACE alarm. Only a few records
+    /// pass between two compactions.
+    pub(crate) fn allows_compaction_record(&self, request: &WriteRequest, compacted: Revision) -> bool {
+        let WriteRequest::Txn(txn) = request else { return false };
+        let mut operations = txn.success.iter().chain(&txn.failure);
+        if !operations.all(reads_or_records_compaction) {
+            return false;
+        }
+
+        self.drawn.lock().since(compacted).compaction_records < UPDATES_PER_KEY_MAX
+    }
+
+    /// Counts a compaction record once it is written. With several API servers, most attempts lose their compare and
+    /// write nothing.
     pub(crate) fn note_compaction_record(&self) {
         self.drawn.lock().compaction_records += 1;
     }
 
-    /// The client gets etcd's error, which names no quota.
+    /// Records which quota refused `put`, and logs it at a limited rate. The client gets etcd's error, which names no
+    /// quota.
     pub(crate) fn note_refusal(&self, put: &RefusedPut) {
         self.refused_at.lock().insert(put.pattern.clone(), Instant::now());
         if let Some(not_logged) = self.log.allow() {
@@ -124,7 +154,19 @@ impl Overdraft {
     /// The patterns of the quotas that have lately refused a write.
     pub(crate) fn refusing(&self) -> Vec<String> {
         let refused_at = self.refused_at.lock();
-        refused_at.iter().filter(|(_, at)| at.elapsed() < REFUSING_FOR).map(|(pattern, _)| pattern.clone()).collect()
+        let recent = refused_at.iter().filter(|(_, at)| at.elapsed() < REFUSING_FOR);
+        recent.map(|(pattern, _)| pattern.clone()).collect()
+    }
+}
+
+/// Whether `op` only reads, or puts a value no longer than a revision into kube-apiserver's compaction key.
+fn reads_or_records_compaction(op: &RequestOp) -> bool {
+    match &op.request {
+        Some(Request::RequestRange(_)) => true,
+        Some(Request::RequestPut(put)) => {
+            put.key == KUBERNETES_COMPACTION_KEY && put.value.len() <= REVISION_DIGITS_MAX
+        }
+        _ => false,
     }
 }
 
@@ -145,8 +187,8 @@ mod tests {
             assert!(!overdraft.allows_updates(&put(0, 1, None), Revision(1), free));
             for n in 0..50_000 {
                 if overdraft.allows_updates(&put(n % keys, size + growth, Some(size)), Revision(1), free) {
-                    free = free - u64::from(size + growth);
-                    passed = passed + 1;
+                    free -= u64::from(size + growth);
+                    passed += 1;
                 }
             }
             assert!(free >= (1 << 19) - u64::from(size + growth), "{keys} keys left {free} bytes");
@@ -164,8 +206,8 @@ mod tests {
         for round in 0..5_000 {
             let [update] = put(round, 1_000, Some(1_000));
             if overdraft.allows_updates(&[RefusedPut { excess_bytes, ..update }], Revision(round as i64), free) {
-                free = free - 1_000;
-                excess_bytes = excess_bytes + 1_000;
+                free -= 1_000;
+                excess_bytes += 1_000;
             }
         }
         assert!(free.abs_diff(1 << 19) <= 1_000, "{free} bytes are left");
@@ -175,7 +217,13 @@ mod tests {
     fn a_flood_on_one_key_does_not_block_another() {
         let overdraft = Overdraft::default();
         let allows = |key| overdraft.allows_updates(&put(key, 1_020, Some(1_000)), Revision(0), 1 << 20);
-        assert_eq!((0..10_000).filter(|_| allows(0)).count(), UPDATES_PER_KEY_MAX as usize);
+        let mut passed = 0;
+        for _ in 0..10_000 {
+            if allows(0) {
+                passed += 1;
+            }
+        }
+        assert_eq!(passed, UPDATES_PER_KEY_MAX);
         assert!(allows(1));
     }
 }

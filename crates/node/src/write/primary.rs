@@ -15,15 +15,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
 
-/// Created with the term's seal, or with its no-op if the voters elected it. It leads once its whole log is committed.
+/// A Primary is created with its term's seal, or with the term's no-op if the voters elected it. It leads once its
+/// whole log is committed.
 pub(crate) struct Primary {
     pub(crate) term: Term,
     pub(crate) publisher: Publisher,
     pub(crate) uploads: UploadBuffer,
     pub(crate) window: Window,
-    /// Raised while the engine needs an entry of this term (R15).
+    /// Raised while the engine needs an entry of this term in order to delegate elections (R15).
     pub(crate) needs_entry: Notify,
-    /// Set when it starts to lead, with the index by which the term has an entry.
+    /// Set when the Primary starts to lead, with the index by which the term has an entry.
     pub(crate) lease_timers: OnceLock<(LeaseTimers, LogIndex)>,
     leads: AtomicBool,
     /// The term's first entry must be a revision bump.

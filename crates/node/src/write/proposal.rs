@@ -27,17 +27,21 @@ pub struct Written {
     pub revision: Revision,
     /// The term it was written in.
     pub term: Term,
-    /// Whether it created an entry. If not, it is treated as a read (R9).
+    /// Whether the write created an entry. If not, it needs leadership confirmation like a read (R9).
     pub(crate) created_entry: bool,
     /// A refusal depends on the log like any other result, and is released the same way.
     pub(super) refusal: Option<AuthError>,
-    /// Those of a plan.
+    /// The conflicts of a plan. Empty for other changes.
     pub(crate) conflicts: Box<[PlanConflict]>,
 }
 
 impl Written {
+    /// Turns a refusal by the authorization state into an error.
     pub(crate) fn permitted(self) -> Result<Self, AuthError> {
-        self.refusal.map_or(Ok(self), Err)
+        match self.refusal {
+            Some(refusal) => Err(refusal),
+            None => Ok(self),
+        }
     }
 }
 
@@ -118,6 +122,7 @@ impl Responder {
 
     /// Claims the write for evaluation. Returns false if it was cancelled and must not be evaluated.
     pub(crate) fn begin(&self) -> bool {
-        !self.to.is_closed() && self.claim.take()
+        let caller_still_waits = !self.to.is_closed();
+        caller_still_waits && self.claim.take()
     }
 }

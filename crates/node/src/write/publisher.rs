@@ -36,7 +36,7 @@ struct State {
     closed: Option<Unavailable>,
 }
 
-/// One per term.
+/// Holds the responses and watch events of one term until their entries are committed.
 pub(crate) struct Publisher {
     state: Mutex<State>,
     applied: Arc<AppliedState>,
@@ -52,6 +52,7 @@ impl Publisher {
     pub(super) fn enqueue(&self, waiting: Vec<PendingResponse>, events: Vec<PendingEvents>) {
         let mut state = self.state.lock();
         if let Some(reason) = &state.closed {
+            // The term has ended, so this node may acknowledge nothing more.
             let reason = reason.clone();
             drop(state);
             for pending in waiting {
@@ -59,10 +60,12 @@ impl Publisher {
             }
             return;
         }
+
         state.events.extend(events);
         let committed = state.committed;
         for pending in waiting {
-            if rules::may_respond(&pending, committed, state.waiting.is_empty()) {
+            let is_next_in_order = state.waiting.is_empty();
+            if rules::may_respond(&pending, committed, is_next_in_order) {
                 pending.reply.send(pending.result);
             } else {
                 state.waiting.push_back(pending);
@@ -73,9 +76,12 @@ impl Publisher {
     /// Applies entries through `committed`. Holds the lock throughout, so that events and responses stay in log order.
     pub(super) fn advance(&self, committed: LogIndex, path: WritePath) {
         let mut state = self.state.lock();
-        if state.closed.is_some() || committed <= state.committed {
+        let term_has_ended = state.closed.is_some();
+        let is_already_applied = committed <= state.committed;
+        if term_has_ended || is_already_applied {
             return;
         }
+
         failpoint::hit("write.before-publish");
         observe(|| Observation::Published(committed));
         state.committed = committed;
@@ -84,20 +90,22 @@ impl Publisher {
             store.set_visible(committed);
             store.compact_revision()
         };
-        let ready = state.events.partition_point(|e| e.index <= committed);
+
+        let ready = state.events.partition_point(|pending| pending.index <= committed);
         if ready > 0 {
-            let events: Vec<Vec<Event>> = state.events.drain(..ready).map(|e| e.events).collect();
+            let events: Vec<Vec<Event>> = state.events.drain(..ready).map(|pending| pending.events).collect();
             self.applied.hub.publish(events);
         }
         self.applied.publish(committed, compacted);
         failpoint::hit("write.after-publish");
+
+        // Respond last, so that a client can read its write as soon as it has the response.
         while state.waiting.front().is_some_and(|pending| pending.index <= committed) {
-            if let Some(pending) = state.waiting.pop_front() {
-                if let Some(span) = &pending.reply.span {
-                    span.event("committed", [("netsy.write_path", path.name().into())]);
-                }
-                pending.reply.send(pending.result);
+            let Some(pending) = state.waiting.pop_front() else { break };
+            if let Some(span) = &pending.reply.span {
+                span.event("committed", [("netsy.write_path", path.name().into())]);
             }
+            pending.reply.send(pending.result);
         }
         failpoint::hit("write.answered");
     }

@@ -59,7 +59,7 @@ pub(crate) enum QueueItem {
 
 pub(crate) enum Op {
     Promise(Term),
-    /// With the current promise.
+    /// Metadata to store, with the term that this node has promised by now.
     Note(Term, Note),
     Truncate(LogIndex),
     Led(netsy_api::ids::Session, Term),
@@ -99,33 +99,40 @@ impl Op {
 }
 
 impl Payload {
-    /// Adds the data that `op` refers to.
+    /// Adds the data that `op` refers to, because the engine only knows indexes. Missing data halts the log thread.
     pub(crate) fn complete(&mut self, op: LocalOp) -> Op {
         match op {
             LocalOp::Promise(term) => Op::Promise(term),
             LocalOp::Truncate { after } => Op::Truncate(after),
             LocalOp::Led(session, term) => Op::Led(session, term),
-            LocalOp::Store { from, through } => {
-                let found = self.entries.first().map_or(LogIndex(0), |e| e.index);
-                let skip = from.0.checked_sub(found.0).filter(|_| found.0 > 0).map(|skip| skip as usize);
-                let count = (through.0 + 1).saturating_sub(from.0) as usize;
-                match skip.and_then(|skip| self.entries.get(skip..skip + count)) {
-                    Some(entries) => Op::Store(entries.to_vec()),
-                    None => {
-                        Op::Missing(format!("entries {from} to {through} cannot be stored: they were not received"))
-                    }
-                }
-            }
+            LocalOp::Store { from, through } => match self.entries_in(from, through) {
+                Some(entries) => Op::Store(entries.to_vec()),
+                None => Op::Missing(format!("entries {from} to {through} cannot be stored: they were not received")),
+            },
             LocalOp::InstallSnapshot { index } => match self.snapshot.take() {
                 Some(snapshot) => Op::Install(snapshot),
                 None => Op::Missing(format!("snapshot {index} cannot be installed: it was not read")),
             },
         }
     }
+
+    /// The entries `from..=through`, if the payload has all of them.
+    fn entries_in(&self, from: LogIndex, through: LogIndex) -> Option<&[Arc<Entry>]> {
+        let first = self.entries.first()?.index;
+        // The log starts at index 1.
+        if first == LogIndex(0) {
+            return None;
+        }
+
+        let skip = from.0.checked_sub(first.0)? as usize;
+        let count = (through.0 + 1).saturating_sub(from.0) as usize;
+        self.entries.get(skip..skip + count)
+    }
 }
 
 impl OpQueue {
-    /// Call it under the engine's lock, to preserve the engine's order. Returns whether to wake the log thread.
+    /// Queues an operation. The caller holds the engine's lock, to preserve the engine's order. Returns whether the
+    /// caller must wake the log thread, because nobody else has.
     pub(crate) fn push(&self, seq: LocalSeq, op: Op) -> bool {
         self.push_quietly(seq, op);
         !self.notified.swap(true, Ordering::AcqRel)
@@ -138,6 +145,7 @@ impl OpQueue {
         state.items.push_back(QueueItem::Op { seq, op });
     }
 
+    /// Queues a change of role. Returns whether the caller must wake the log thread, because nobody else has.
     pub(crate) fn push_item(&self, item: QueueItem) -> bool {
         self.state.lock().items.push_back(item);
         !self.notified.swap(true, Ordering::AcqRel)
@@ -147,6 +155,7 @@ impl OpQueue {
         self.state.lock().items.len()
     }
 
+    /// Takes the oldest item. If it held entries, wakes the producers that wait for space.
     pub(super) fn pop(&self) -> Option<QueueItem> {
         let mut state = self.state.lock();
         let item = state.items.pop_front()?;
@@ -173,10 +182,12 @@ impl OpQueue {
     /// Waits until the queue has space for more entries.
     pub(crate) async fn wait_for_space(&self) {
         loop {
+            // Subscribe before the check, so that no notification is missed.
             let freed = self.space.notified();
             if !self.is_full() {
                 return;
             }
+
             // The queue drains at the latest when the log thread can write again.
             let _ = tokio::time::timeout(std::time::Duration::from_millis(100), freed).await;
         }

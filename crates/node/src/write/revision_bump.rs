@@ -5,7 +5,7 @@
 
 use crate::host::clock::unix_millis;
 use crate::write::worker::LogWorker;
-use netsy_api::ids::{Position, Revision, Term};
+use netsy_api::ids::{Position, Revision, Term, UnixMillis};
 use netsy_api::log::Entry;
 use netsy_api::revision_bump::unreachable_revision;
 use netsy_mvcc::{ApplyError, Store};
@@ -13,10 +13,19 @@ use netsy_objects::feature_level::FeatureLevel;
 use std::sync::Arc;
 
 impl LogWorker {
-    /// The revision that a new Primary must jump to before its first write, if any.
+    /// The revision that a new Primary must jump to before its first write, if any. A recovery from the loss of a
+    /// quorum can lose acknowledged writes, whose revisions must not be issued again.
     pub(super) fn due_revision_bump(&self) -> Option<Revision> {
         let end = self.db.end();
-        self.registry.manifest()?.recovered.filter(|recovered| end.term < recovered.term)?;
+        let recovery = self.registry.manifest()?.recovered?;
+
+        // Only the first entry after the recovery bumps the revision.
+        let has_entry_since_recovery = end.term >= recovery.term;
+        if has_entry_since_recovery {
+            return None;
+        }
+
+        // At a lower feature level, some members may run a release that cannot apply a bump.
         if self.registry.store.feature_level() < FeatureLevel::REVISION_BUMPS {
             tracing::warn!(
                 event = "revision_not_bumped",
@@ -24,14 +33,24 @@ impl LogWorker {
             );
             return None;
         }
+
         let now = unix_millis();
-        // Compaction may have removed the last rows. An earlier row's time only makes the bump larger.
-        let row_within = |distance: u64| {
-            let after = Position(end.position.0.saturating_sub(distance));
-            self.local.readers.rows_after(after, 1, 1).ok()?.pop()
-        };
-        let last = (0..u64::BITS).find_map(|power| row_within(1 << power));
-        Some(unreachable_revision(end.revision, last.map_or(now, |row| row.time), now))
+        let last_write_time = self.time_of_row_near(end.position).unwrap_or(now);
+        Some(unreachable_revision(end.revision, last_write_time, now))
+    }
+
+    /// The time of a readable row at or shortly before `end`. Compaction may have removed the last rows, so the search
+    /// doubles its distance until it finds a row. An earlier row's time only makes the revision bump larger.
+    fn time_of_row_near(&self, end: Position) -> Option<UnixMillis> {
+        for power in 0..u64::BITS {
+            let after = Position(end.0.saturating_sub(1 << power));
+            if let Ok(rows) = self.local.readers.rows_after(after, 1, 1)
+                && let Some(row) = rows.last()
+            {
+                return Some(row.time);
+            }
+        }
+        None
     }
 }
 
@@ -40,6 +59,7 @@ pub(super) fn apply(store: &mut Store, term: Term, to: Revision) -> Result<(Posi
     let from = store.head_revision();
     let entry = Arc::new(Entry::bump(store.last_index().next(), term, unix_millis(), from, to));
     let applied = store.apply(entry.clone())?;
+
     tracing::warn!(
         event = "revision_bumped",
         from = from.0,

@@ -1,4 +1,6 @@
 //! When a write may be acknowledged or reported as durable (R5, R8, R9).
+//!
+//! `is_mutant` is true only in simulator runs that break a rule on purpose, to show that the checks notice.
 
 use super::proposal::Written;
 use super::publisher::{PendingResponse, Publisher};
@@ -29,17 +31,27 @@ pub(super) fn apply_before_rollback(committed: LogIndex) -> Option<LogIndex> {
     Some(committed)
 }
 
-/// R8: a response is sent in log order, once everything that it depends on is committed.
+/// R8: a response is sent in log order, once everything that it depends on is committed. `is_next` means that no
+/// earlier response is waiting.
 pub(super) fn may_respond(pending: &PendingResponse, committed: LogIndex, is_next: bool) -> bool {
+    // The simulator's deliberate bug: a result without an entry does not wait for the entries that it has read.
+    let created_entry = pending.result.as_ref().is_ok_and(|response| response.written.created_entry);
+    if is_mutant("ProofAlone") && !created_entry {
+        return true;
+    }
+
     pending.index <= committed && is_next
-        || is_mutant("ProofAlone") && !pending.result.as_ref().is_ok_and(|response| response.written.created_entry)
 }
 
-/// R9: whether the result of a request that arrives now needs leadership confirmation, having created no entry.
+/// R9: returns the test for whether the result of a request that arrives now needs leadership confirmation. An entry's
+/// commit confirms leadership. A result without an entry, including an error from the state machine, is a read of state
+/// that may be stale.
 pub(crate) fn confirmation_rule(publisher: &Publisher) -> fn(&Result<Written, NodeError>) -> bool {
-    if is_mutant("UnprovenAnswers") || is_mutant("CommitBeforeProves") && publisher.waiting() > 0 {
+    // The simulator's deliberate bugs: never confirm, or rely on the commit of an earlier write that still waits.
+    if is_mutant("UnprovenAnswers") || (is_mutant("CommitBeforeProves") && publisher.waiting() > 0) {
         return |_| false;
     }
+
     |result| match result {
         Ok(written) => !written.created_entry,
         Err(error) => matches!(error, NodeError::Mvcc(_)),

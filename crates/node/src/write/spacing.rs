@@ -18,7 +18,7 @@ const BATCH_WRITES_MIN: u32 = 4;
 const RATE_SHARE_MIN: f64 = 0.8;
 /// Periods without gaps after they have lowered the rate.
 const BACKOFF_PERIODS: u32 = 5;
-/// After this many periods with gaps follows one without. The gaps themselves make batches large, even of few writers.
+/// The most consecutive periods with gaps.
 const SPACED_PERIODS_MAX: u32 = 25;
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(super) struct Spacing {
     last_batch: Option<Instant>,
     period: Period,
     /// Writes a second in the last period without gaps.
-    free_rate: f64,
+    rate_without_gaps: f64,
     backoff_periods: u32,
     spaced_periods: u32,
 }
@@ -43,38 +43,61 @@ struct Period {
 impl Spacing {
     /// How long `waiting` writes should wait for more.
     pub(super) fn pause(&self, now: Instant, waiting: usize) -> Duration {
-        match self.last_batch {
-            Some(last) if (1..BATCH_WRITES as usize).contains(&waiting) => (last + self.gap).duration_since(now),
-            _ => Duration::ZERO,
+        let Some(last_batch) = self.last_batch else { return Duration::ZERO };
+        let batch_is_large_enough = waiting >= BATCH_WRITES as usize;
+        if waiting == 0 || batch_is_large_enough {
+            return Duration::ZERO;
         }
+
+        (last_batch + self.gap).duration_since(now)
     }
 
-    /// Records a batch. `read_cpu` is called at most once a period, and only beside many writers.
+    /// Records a batch, and chooses the gap between batches again once a period has passed. `read_cpu` is called at
+    /// most once a period.
     pub(super) fn record(&mut self, now: Instant, writes: usize, read_cpu: impl FnOnce() -> Option<CpuTimes>) {
-        let period = &mut self.period;
-        period.batches = period.batches + 1;
-        period.writes = period.writes + writes as u32;
+        self.period.batches += 1;
+        self.period.writes += writes as u32;
         self.last_batch = Some(now);
-        let elapsed = now - *period.began.get_or_insert(now);
+
+        let elapsed = now - *self.period.began.get_or_insert(now);
         if elapsed < PERIOD {
             return;
         }
-        let cpu = if period.writes >= period.batches * BATCH_WRITES_MIN { read_cpu() } else { None };
-        let is_saturated = cpu.zip(period.cpu).is_some_and(|(cpu, before)| cpu.was_saturated_since(before));
-        let rate = f64::from(period.writes) / elapsed.as_secs_f64();
+
+        // Few writers cannot fill a larger batch, so the CPU's load does not matter then.
+        let has_many_writers = self.period.writes >= self.period.batches * BATCH_WRITES_MIN;
+        let cpu = if has_many_writers { read_cpu() } else { None };
+        let is_saturated = cpu.zip(self.period.cpu).is_some_and(|(cpu, before)| cpu.was_saturated_since(before));
+
+        self.choose_gap(elapsed, is_saturated);
+        self.period = Period { began: Some(now), cpu, ..Period::default() };
+    }
+
+    /// Chooses the next period's gap between batches. Gaps make batches larger and so save CPU time, which is only worth
+    /// the delay while the CPU `is_saturated`.
+    fn choose_gap(&mut self, elapsed: Duration, is_saturated: bool) {
+        let rate = f64::from(self.period.writes) / elapsed.as_secs_f64();
         self.backoff_periods = self.backoff_periods.saturating_sub(1);
         if self.gap.is_zero() {
-            self.free_rate = rate;
-        } else if rate < self.free_rate * RATE_SHARE_MIN {
-            self.backoff_periods = BACKOFF_PERIODS;
+            self.rate_without_gaps = rate;
+            self.spaced_periods = 0;
+        } else {
+            let gaps_cost_throughput = rate < self.rate_without_gaps * RATE_SHARE_MIN;
+            if gaps_cost_throughput {
+                self.backoff_periods = BACKOFF_PERIODS;
+            }
+            self.spaced_periods += 1;
         }
-        self.spaced_periods = if self.gap.is_zero() { 0 } else { self.spaced_periods + 1 };
-        self.gap = if is_saturated && self.backoff_periods == 0 && self.spaced_periods < SPACED_PERIODS_MAX {
-            GAP_MAX.min(elapsed * BATCH_WRITES / period.writes)
+
+        // Gaps make even the batches of few writers large, so only a period without gaps shows the real load.
+        let must_measure_without_gaps = self.spaced_periods >= SPACED_PERIODS_MAX;
+        let is_backing_off = self.backoff_periods > 0;
+        self.gap = if is_saturated && !is_backing_off && !must_measure_without_gaps {
+            let time_to_fill_batch = elapsed * BATCH_WRITES / self.period.writes;
+            time_to_fill_batch.min(GAP_MAX)
         } else {
             Duration::ZERO
         };
-        *period = Period { began: Some(now), cpu, ..Period::default() };
     }
 }
 
@@ -94,8 +117,8 @@ mod tests {
             let pause = spacing.pause(now, writes as usize);
             // The CPU serves the clients during the pause too, so more of them join the batch.
             writes = clients.min((pause + Duration::from_millis(2)).as_micros() as u32 / cost_us).max(1);
-            now = now + pause;
-            paused = paused + pause;
+            now += pause;
+            paused += pause;
             let total = (now - began).as_millis() as u64;
             spacing.record(now, writes as usize, || Some(CpuTimes { total, idle: total * idle_percent / 100 }));
             now += Duration::from_millis(2);

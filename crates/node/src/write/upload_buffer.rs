@@ -59,8 +59,8 @@ struct InFlight {
     oldest: UnixMillis,
     last: LogIndex,
     bytes: usize,
-    /// Its entries were evicted, and count in `evicted_bytes` until the upload completes.
-    stored: bool,
+    /// The entries were read back from the database, and count in `evicted_bytes` until the upload completes.
+    is_read_back: bool,
 }
 
 /// The part of the Primary's log that is not in the object log yet.
@@ -87,34 +87,59 @@ pub(crate) enum Due {
 
 impl Buffer {
     /// Records the chunk in flight, which counts for `bytes` in the backlog.
-    fn begin_upload(&mut self, entries: &[(Position, Arc<Entry>)], bytes: usize, stored: bool) {
+    fn begin_upload(&mut self, entries: &[(Position, Arc<Entry>)], bytes: usize, is_read_back: bool) {
         self.oldest = None;
         let ends = entries.first().zip(entries.last());
         self.in_flight =
-            ends.map(|((_, first), (_, last))| InFlight { oldest: first.time, last: last.index, bytes, stored });
+            ends.map(|((_, first), (_, last))| InFlight { oldest: first.time, last: last.index, bytes, is_read_back });
     }
 
+    /// Removes the chunk in flight from the backlog. Only a chunk that was read back from the database holds entries
+    /// that were evicted from memory.
     fn finish_upload(&mut self) {
-        let Some(chunk) = self.in_flight.take().filter(|chunk| chunk.stored) else { return };
-        let in_memory = self.entries.front().map(|(_, e)| e.index);
-        // If the chunk reaches the entries in memory, no evicted entry remains.
-        let reaches = in_memory.is_none_or(|next| next <= chunk.last.next());
-        self.evicted_bytes = if reaches { 0 } else { self.evicted_bytes.saturating_sub(chunk.bytes) };
+        let Some(chunk) = self.in_flight.take() else { return };
+        if !chunk.is_read_back {
+            return;
+        }
+
+        let evicted_entries_remain = self.first_in_memory().is_some_and(|first| first > chunk.last.next());
+        self.evicted_bytes = if evicted_entries_remain { self.evicted_bytes.saturating_sub(chunk.bytes) } else { 0 };
     }
 
-    fn unarchived(&self, tail: LogIndex, now: UnixMillis) -> Unarchived {
-        let entries = self.last.0.saturating_sub(tail.0);
+    fn first_in_memory(&self) -> Option<LogIndex> {
+        self.entries.front().map(|(_, entry)| entry.index)
+    }
+
+    /// Drops the oldest entry from memory, and returns the bytes that this frees.
+    fn drop_oldest(&mut self) -> usize {
+        let Some((_, entry)) = self.entries.pop_front() else { return 0 };
+        let bytes = entry_cost(&entry);
+        self.bytes -= bytes;
+        bytes
+    }
+
+    /// The size and age of the backlog: the entries after `uploaded`, which the bucket lacks.
+    fn unarchived(&self, uploaded: LogIndex, now: UnixMillis) -> Unarchived {
+        let entries = self.last.0.saturating_sub(uploaded.0);
         if entries == 0 {
             return Unarchived::default();
         }
-        let in_flight = self.in_flight.as_ref();
-        let taken = in_flight.filter(|chunk| !chunk.stored).map_or(0, |chunk| chunk.bytes);
-        let oldest =
-            in_flight.map(|chunk| chunk.oldest).or(self.oldest).or_else(|| self.entries.front().map(|(_, e)| e.time));
-        let millis = oldest.map_or(0, |made| now.0.saturating_sub(made.0).max(0));
+
+        // A chunk that was read back from the database already counts in `evicted_bytes`.
+        let in_flight_bytes = match &self.in_flight {
+            Some(chunk) if !chunk.is_read_back => chunk.bytes,
+            _ => 0,
+        };
+
+        // `self.oldest` is only set before the term's first chunk, and covers the entries of earlier terms.
+        let oldest_in_flight = self.in_flight.as_ref().map(|chunk| chunk.oldest);
+        let oldest_in_memory = self.entries.front().map(|(_, entry)| entry.time);
+        let oldest = oldest_in_flight.or(self.oldest).or(oldest_in_memory);
+        let millis = oldest.map_or(0, |created| now.0.saturating_sub(created.0).max(0));
+
         Unarchived {
             entries,
-            bytes: (self.bytes + self.evicted_bytes + taken) as u64,
+            bytes: (self.bytes + self.evicted_bytes + in_flight_bytes) as u64,
             age: Duration::from_millis(millis as u64),
         }
     }
@@ -154,37 +179,41 @@ impl UploadBuffer {
 
     /// Sets whether entries are uploaded without waiting for size or age.
     pub(crate) fn set_immediate(&self, immediate: bool) {
-        if self.immediate.swap(immediate, Ordering::AcqRel) != immediate {
+        let was_immediate = self.immediate.swap(immediate, Ordering::AcqRel);
+        if was_immediate != immediate {
             self.wake.notify_one();
         }
     }
 
-    /// Appends entries, which must be in log order.
+    /// Appends entries for upload to the bucket. They must be in log order.
     pub(crate) fn push(&self, entries: &[(Position, Arc<Entry>)]) {
         let mut state = self.state.lock();
         let now = Instant::now();
-        let first = state.since.is_none();
+        let starts_backlog = state.since.is_none();
         state.since.get_or_insert(now);
         state.arrived = Some(now);
         if state.first.is_none() {
             state.first = entries.first().map(|(_, entry)| entry.index);
         }
-        for (first, entry) in entries {
+
+        for (position, entry) in entries {
             state.bytes += entry_cost(entry);
             state.last = entry.index;
-            state.entries.push_back((*first, entry.clone()));
+            state.entries.push_back((*position, entry.clone()));
         }
-        // Evict the oldest first: the local database has had them the longest.
+
+        // Evicted entries are read back from the local database. Evict the oldest first, and never the new entries,
+        // which are not stored yet. The smaller limit is for the simulator.
         while state.bytes > limit(BUFFER_BYTES_MAX, 2 << 10) && state.entries.len() > entries.len() {
-            if let Some((_, entry)) = state.entries.pop_front() {
-                state.bytes -= entry_cost(&entry);
-                state.evicted_bytes += entry_cost(&entry);
-            }
+            let freed = state.drop_oldest();
+            state.evicted_bytes += freed;
         }
-        // Otherwise the uploader sleeps until the oldest entry is due. Waking it would slow down the next commit.
-        let due = first || self.immediate.load(Ordering::Acquire) || state.bytes >= self.full_bytes;
+
+        // The uploader must start its timer for a new backlog, and upload now if writes wait for it or a chunk is full.
+        // Waking it in any other case would only slow down the next commit.
+        let wakes_uploader = starts_backlog || self.is_immediate() || state.bytes >= self.full_bytes;
         drop(state);
-        if due {
+        if wakes_uploader {
             self.wake.notify_one();
         }
     }
@@ -202,8 +231,9 @@ impl UploadBuffer {
         self.wake.notified().await;
     }
 
-    /// Takes the chunk after entry `uploaded` if one is due, with no entry after `limit`. While writes wait for their upload,
-    /// `delay` may postpone it; it gets the time, the number of waiting entries and the arrival of the last.
+    /// Takes the chunk after entry `uploaded` if it is due for upload. Entries after `limit` may not be uploaded yet.
+    /// While writes wait for their upload, `delay` may postpone the chunk so that more writes join. Its arguments are
+    /// the time, the number of waiting entries and the last entry's arrival.
     pub(crate) fn next_chunk(
         &self,
         uploaded: LogIndex,
@@ -212,58 +242,66 @@ impl UploadBuffer {
         delay: impl FnOnce(Instant, usize, Option<Instant>) -> Option<Duration>,
     ) -> Due {
         let mut state = self.state.lock();
-        while state.entries.front().is_some_and(|(_, e)| e.index <= uploaded) {
-            if let Some((_, entry)) = state.entries.pop_front() {
-                state.bytes -= entry_cost(&entry);
-            }
+        while state.first_in_memory().is_some_and(|first| first <= uploaded) {
+            state.drop_oldest();
         }
         if state.last <= uploaded {
             state.since = None;
             return Due::Nothing;
         }
+
         let now = Instant::now();
         let age = state.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
-        let due = state.bytes >= self.full_bytes || age >= age_max || state.flush_to > uploaded;
-        if !due {
-            if !self.immediate.load(Ordering::Acquire) {
+        let is_full = state.bytes >= self.full_bytes;
+        let flush_is_requested = state.flush_to > uploaded;
+        let is_due = is_full || age >= age_max || flush_is_requested;
+        if !is_due {
+            let writes_wait_for_upload = self.is_immediate();
+            if !writes_wait_for_upload {
                 return Due::After(age_max.saturating_sub(age));
             }
             if let Some(pause) = delay(now, state.entries.len(), state.arrived) {
                 return Due::After(pause);
             }
         }
+
         let next = uploaded.next();
         if next > limit {
             return Due::After(LIMIT_PAUSE);
         }
-        if state.entries.front().is_some_and(|(_, e)| e.index == next) {
-            let before = state.bytes;
-            let taken = take(&mut state, limit);
-            let bytes = before - state.bytes;
-            state.begin_upload(&taken, bytes, false);
-            if state.entries.front().is_none_or(|(_, entry)| entry.index > limit) {
-                // Entries that did not fit into this chunk keep their age.
-                state.since = Some(now);
-            }
-            Due::Entries(taken)
-        } else {
-            Due::Stored(next)
+        if state.first_in_memory() != Some(next) {
+            // The entry was evicted or predates this term, so the caller must read it from the local database.
+            return Due::Stored(next);
         }
+
+        let bytes_before = state.bytes;
+        let chunk = take(&mut state, limit);
+        let chunk_bytes = bytes_before - state.bytes;
+        state.begin_upload(&chunk, chunk_bytes, false);
+
+        // Entries that did not fit into this chunk keep their age. Otherwise the timer starts again.
+        let took_all_allowed = state.first_in_memory().is_none_or(|first| first > limit);
+        if took_all_allowed {
+            state.since = Some(now);
+        }
+        Due::Entries(chunk)
     }
 
     /// Starts the next chunk with as many of the read-back entries as fit, and returns them.
     pub(crate) fn begin_stored(&self, read: Vec<(Position, Entry)>) -> Vec<(Position, Arc<Entry>)> {
         let (count, _) = chunk_prefix(read.iter().map(|(_, entry)| entry));
-        let read: Vec<_> = read.into_iter().take(count).map(|(first, entry)| (first, Arc::new(entry))).collect();
-        self.begin_stored_upload(&read);
-        read
+        let fitting = read.into_iter().take(count);
+        let chunk: Vec<_> = fitting.map(|(position, entry)| (position, Arc::new(entry))).collect();
+        self.begin_stored_upload(&chunk);
+        chunk
     }
 
     /// Records read-back entries as the chunk in flight.
     fn begin_stored_upload(&self, entries: &[(Position, Arc<Entry>)]) {
-        let first = self.state.lock().first;
-        let counted = entries.iter().filter(|(_, e)| first.is_some_and(|first| e.index >= first));
-        let bytes = counted.map(|(_, e)| entry_cost(e)).sum();
+        // Entries from before this term's first push were never added to the backlog's bytes.
+        let first_pushed = self.state.lock().first;
+        let counted = entries.iter().filter(|(_, entry)| first_pushed.is_some_and(|first| entry.index >= first));
+        let bytes = counted.map(|(_, entry)| entry_cost(entry)).sum();
         self.state.lock().begin_upload(entries, bytes, true);
     }
 
@@ -304,6 +342,7 @@ fn chunk_prefix<'a>(entries: impl Iterator<Item = &'a Entry>) -> (usize, usize) 
     (count, bytes)
 }
 
+/// Removes the oldest entries that fit into one chunk, but none after `limit`.
 fn take(state: &mut Buffer, limit: LogIndex) -> Vec<(Position, Arc<Entry>)> {
     let allowed = state.entries.iter().map(|(_, entry)| &**entry).take_while(|entry| entry.index <= limit);
     let (count, bytes) = chunk_prefix(allowed);

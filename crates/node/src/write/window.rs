@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 /// The most bytes of keys and values kept. Replicas further behind are served from the local database.
 pub(crate) const WINDOW_BYTES_MAX: usize = 64 << 20;
-/// The same while every stream is past the oldest entries, which then only serve a replica that reconnects.
+/// The most bytes kept while every stream is past the oldest entries, which then only serve a replica that reconnects.
 const SENT_BYTES_MAX: usize = 8 << 20;
 
 /// Entries of this size are encoded and decoded on a blocking thread: they may have millions of keys, which takes
@@ -49,11 +49,11 @@ impl EntryBatch {
     }
 
     fn first(&self) -> LogIndex {
-        self.entries.first().map_or(LogIndex(0), |e| e.index)
+        self.entries.first().map_or(LogIndex(0), |entry| entry.index)
     }
 
     fn last(&self) -> LogIndex {
-        self.entries.last().map_or(LogIndex(0), |e| e.index)
+        self.entries.last().map_or(LogIndex(0), |entry| entry.index)
     }
 
     /// Whether [`encoded`](Self::encoded) may take seconds, because the batch is large and not encoded yet.
@@ -63,7 +63,7 @@ impl EntryBatch {
 
     /// The entries in wire format, encoded on first use.
     pub(crate) fn encoded(&self) -> &EncodedEntries {
-        self.encoded.get_or_init(|| EncodedEntries::encode(self.entries.iter().map(|e| &**e)))
+        self.encoded.get_or_init(|| EncodedEntries::encode(self.entries.iter().map(|entry| &**entry)))
     }
 }
 
@@ -89,34 +89,56 @@ struct State {
 }
 
 impl State {
-    /// The index of the first batch with an entry after `durable`.
-    ///
-    /// Replicas are usually close behind, so the newest batches are scanned first. A binary search on every write would
-    /// cause cache misses.
+    /// The position in `batches` of the first batch with an entry after `durable`, or their number if there is none.
     fn after(&self, durable: LogIndex) -> usize {
-        let newer = self.batches.iter().rev().take(BATCHES_CLOSE).take_while(|batch| batch.last() > durable).count();
-        match newer {
-            BATCHES_CLOSE => self.batches.partition_point(|batch| batch.last() <= durable),
-            _ => self.batches.len() - newer,
+        // Replicas are usually close behind, so scan the newest batches first. A binary search on every write would
+        // cause cache misses.
+        let newest = self.batches.iter().rev().take(BATCHES_CLOSE);
+        let lacking = newest.take_while(|batch| batch.last() > durable).count();
+        if lacking < BATCHES_CLOSE {
+            return self.batches.len() - lacking;
         }
+
+        self.batches.partition_point(|batch| batch.last() <= durable)
     }
 
+    /// Whether the oldest batch must leave memory. Replicas that still need it then read from the local database.
     fn is_too_large(&self) -> bool {
-        let Some(oldest) = self.batches.front().filter(|_| self.batches.len() > 1) else { return false };
-        let mut cursors = self.cursors.iter().filter_map(Weak::upgrade);
-        self.bytes > limit(WINDOW_BYTES_MAX, 1 << 10)
-            || self.bytes > SENT_BYTES_MAX && cursors.all(|next| next.load(Ordering::Relaxed) > oldest.last().0)
+        // The newest batch stays, whatever its size.
+        if self.batches.len() <= 1 {
+            return false;
+        }
+
+        // The smaller limit is for the simulator.
+        if self.bytes > limit(WINDOW_BYTES_MAX, 1 << 10) {
+            return true;
+        }
+
+        // Entries that were sent only serve a replica that reconnects, so fewer of them are kept.
+        self.bytes > SENT_BYTES_MAX && self.every_stream_has_sent(self.batches[0].last())
     }
 
-    /// Evicts the oldest batch.
+    /// Whether every open replication stream is past `index`. A cursor holds the index that its stream sends next.
+    fn every_stream_has_sent(&self, index: LogIndex) -> bool {
+        let mut cursors = self.cursors.iter().filter_map(Weak::upgrade);
+        cursors.all(|next| next.load(Ordering::Relaxed) > index.0)
+    }
+
+    /// Evicts the oldest batch. Every `mark_every` bytes it leaves a mark, an index with its byte offset in the term's
+    /// log, from which the lag of a replica behind the window is estimated.
     fn evict_oldest(&mut self) {
         let Some(batch) = self.batches.pop_front() else { return };
         self.bytes -= batch.bytes;
+
         self.mark_every = self.mark_every.max(MARK_EVERY_BYTES);
-        if batch.through() < self.marks.last().map_or(0, |(_, pushed)| *pushed) + self.mark_every {
+        let last_mark_offset = self.marks.last().map_or(0, |(_, offset)| *offset);
+        let mark_is_due = batch.through() >= last_mark_offset + self.mark_every;
+        if !mark_is_due {
             return;
         }
         self.marks.push((batch.last(), batch.through()));
+
+        // Bound the marks' memory by halving their resolution.
         if self.marks.len() > MARKS_MAX {
             let mut number = 0;
             self.marks.retain(|_| {
@@ -148,6 +170,7 @@ impl Window {
     pub(crate) fn push(&self, entries: &[(Position, Arc<Entry>)]) {
         let Some((_, last)) = entries.last() else { return };
         let mut batch = EntryBatch::new(entries.iter().map(|(_, entry)| entry.clone()).collect());
+
         let mut state = self.state.lock();
         batch.before = state.batches.back().map_or(0, |batch| batch.through());
         state.bytes += batch.bytes;
@@ -156,10 +179,11 @@ impl Window {
             state.evict_oldest();
         }
         drop(state);
+
         self.end.send_replace(last.index);
     }
 
-    /// Registers a stream until the cursor is dropped.
+    /// Registers a replication stream until its cursor is dropped, and forgets the streams that have closed.
     pub(crate) fn cursor(&self) -> Cursor {
         let next = Arc::default();
         let mut state = self.state.lock();
@@ -168,46 +192,47 @@ impl Window {
         Cursor(next)
     }
 
-    /// Moves `cursor` to `next`, and returns one batch of entries that starts there.
+    /// Moves a replication stream's `cursor` to `next`, and returns one batch of entries that starts there.
     pub(crate) fn after(&self, cursor: &Cursor, next: LogIndex) -> Next {
         cursor.0.store(next.0, Ordering::Relaxed);
         if next > *self.end.borrow() {
             return Next::Nothing;
         }
+
         let state = self.state.lock();
         let at = state.after(LogIndex(next.0.saturating_sub(1)));
         let Some(batch) = state.batches.get(at).filter(|batch| batch.first() <= next) else {
+            // The entry was evicted or predates this term, so the caller must read it from the local database.
             return Next::Stored;
         };
+
+        // Streams share a whole batch, so that it is encoded only once.
         if batch.first() == next {
             return Next::Entries(batch.clone());
         }
-        let rest = batch.entries.iter().filter(|e| e.index >= next).cloned().collect();
-        Next::Entries(Arc::new(EntryBatch::new(rest)))
+
+        let rest = batch.entries.iter().filter(|entry| entry.index >= next);
+        Next::Entries(Arc::new(EntryBatch::new(rest.cloned().collect())))
     }
 
-    /// The bytes of this term's entries after `durable`. For evicted entries, it is estimated from the marks.
+    /// The lag of a replica whose log ends at `durable`: the bytes of this term's later entries.
     pub(crate) fn bytes_after(&self, durable: LogIndex) -> u64 {
         let state = self.state.lock();
         let pushed = state.batches.back().map_or(0, |batch| batch.through());
-        let next = state.after(durable);
-        let before = match state.batches.get(next) {
-            None => pushed,
-            Some(batch) if batch.first() <= durable.next() => {
-                batch.before
-                    + batch
-                        .entries
-                        .iter()
-                        .take_while(|e| e.index <= durable)
-                        .map(|entry| entry_cost(entry))
-                        .sum::<usize>() as u64
-            }
-            Some(_) => {
-                let after = state.marks.partition_point(|(last, _)| *last <= durable);
-                after.checked_sub(1).and_then(|at| state.marks.get(at)).map_or(0, |(_, pushed)| *pushed)
-            }
+        let Some(first_lacking) = state.batches.get(state.after(durable)) else { return 0 };
+
+        let next_entry_is_in_memory = first_lacking.first() <= durable.next();
+        let durable_bytes = if next_entry_is_in_memory {
+            let durable_entries = first_lacking.entries.iter().take_while(|entry| entry.index <= durable);
+            let bytes_in_batch: usize = durable_entries.map(|entry| entry_cost(entry)).sum();
+            first_lacking.before + bytes_in_batch as u64
+        } else {
+            // Only some evicted entries leave a mark with their byte offset, so this overestimates the lag.
+            let marks_reached = state.marks.partition_point(|(index, _)| *index <= durable);
+            state.marks[..marks_reached].last().map_or(0, |(_, offset)| *offset)
         };
-        pushed - before
+
+        pushed - durable_bytes
     }
 
     /// Subscribes to the last index.
@@ -244,7 +269,7 @@ mod tests {
     /// Its cursor is not registered, so it keeps nothing in the window.
     fn indexes(window: &Window, next: LogIndex) -> Vec<u64> {
         match window.after(&Cursor(Arc::default()), next) {
-            Next::Entries(batch) => batch.entries.iter().map(|e| e.index.0).collect(),
+            Next::Entries(batch) => batch.entries.iter().map(|entry| entry.index.0).collect(),
             Next::Nothing => vec![],
             Next::Stored => vec![0],
         }

@@ -1,0 +1,110 @@
+use super::*;
+use crate::error::Unavailable;
+use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
+use crate::write::queue::Payload;
+use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
+use netsy_api::ids::{Revision, UnixMillis};
+use netsy_mvcc::WriteRequest;
+use netsy_protocol::command::LocalOp;
+
+#[tokio::test]
+async fn nothing_is_stored_after_a_failed_operation() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |_| ()).await;
+    // Queue an entry that leaves a gap in the log, then a promise.
+    let index = LogIndex(1 << 40);
+    let seq = LocalSeq(1 << 40);
+    let entry = Entry { index, term: Term(1), time: UnixMillis(0), revision: Revision(1 << 40), mutations: vec![] };
+    let mut payload = Payload { entries: vec![Arc::new(entry)], ..Payload::default() };
+    let queue = &node.0.log_thread.queue;
+    queue.push(seq, payload.complete(LocalOp::Store { from: index, through: index }));
+    queue.push(LocalSeq(seq.0 + 1), Op::Promise(Term(1 << 40)));
+    let promised = node.0.log_thread.with(|db| db.promised_term()).await;
+    assert!(promised.is_err(), "{promised:?}");
+    assert!(node.0.host.is_ended());
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn writes_commit_and_are_applied_everywhere_while_any_one_disk_hangs() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut nodes = vec![];
+    for name in ["a", "b", "c"] {
+        nodes.push(member(directory.path(), name, buckets(directory.path()).await, |_| ()).await);
+    }
+    eventually("three voters", || nodes[0].0.driver.status().manifest.is_some_and(|m| m.voters.len() == 3)).await;
+    for (number, slow) in nodes.iter().enumerate().rev() {
+        let disk = HungDisk::of(slow).await;
+        let put = PutRequest { key: "k".into(), value: number.to_string().into(), ..PutRequest::default() };
+        let revision = nodes[0].write(WriteRequest::Put(put)).await.expect("a write").revision;
+        slow.wait_revision(revision).await.expect("applied");
+        assert!(slow.0.local.durable_index() < slow.0.state.applied_index());
+        disk.resume().await;
+        slow.0.local.wait_durable(slow.0.state.applied_index()).await.expect("stored afterwards");
+    }
+    for node in nodes.into_iter().rev() {
+        node.finish().await;
+    }
+}
+
+/// The engine did not request the maintenance task, and does not see the writes queued behind it.
+#[tokio::test]
+async fn a_primary_whose_disk_hangs_in_maintenance_is_replaced() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+    let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
+    let voters = || a.0.driver.status().manifest.map_or(0, |known| known.voters.len());
+    let began = Instant::now();
+    while voters() < 2 {
+        assert!(began.elapsed() < Duration::from_secs(60), "it gets no vote");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let disk = HungDisk::of(&a).await;
+    let began = Instant::now();
+    while b.0.driver.role().primary().is_none() {
+        assert!(began.elapsed() < Duration::from_secs(60), "nobody takes its place");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    disk.resume().await;
+    for node in [a, b] {
+        node.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_write_waits_for_another_process_that_locks_the_database() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |_| ()).await;
+    let other = rusqlite::Connection::open(node.0.config.data_dir.join("db.sqlite3")).expect("open");
+    other.execute_batch("BEGIN IMMEDIATE").expect("begin");
+    let ends = async {
+        // SQLite's busy timeout is 5 s.
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        other.execute_batch("COMMIT").expect("end");
+    };
+    let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+    let (written, ()) = tokio::join!(node.write(WriteRequest::Put(put)), ends);
+    written.expect("a write");
+    node.0.log_thread.with(|_| ()).await.expect("the log thread goes on");
+    assert!(!node.0.host.is_ended());
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_write_queued_behind_a_hung_disk_is_abandoned_when_the_term_ends() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = alone(directory.path(), |_| ()).await;
+    let disk = HungDisk::of(&node).await;
+    let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
+    let mut written = Box::pin(node.write(WriteRequest::Put(put)));
+    assert!(futures::poll!(&mut written).is_pending());
+    let term = node.term();
+    node.0.driver.depose(term);
+    let result = tokio::time::timeout(Duration::from_secs(5), written).await;
+    assert_eq!(result, Ok(Err(Unavailable::NotPrimary.into())), "it is forwarded to the next Primary");
+    disk.resume().await;
+    node.serving().await.expect("serves again");
+    let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+    assert_eq!(node.range(&key).await.expect("a read").count, 0, "it is not done later either");
+    node.finish().await;
+}
