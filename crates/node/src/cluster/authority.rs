@@ -20,17 +20,26 @@ pub(crate) enum Authority {
 }
 
 impl Authority {
-    /// A node that `holds_delegation` may have missed the manifest that it was made from.
+    /// Who is in charge according to `manifest`, which is `None` before the cluster exists.
     pub(crate) fn of(manifest: Option<&ClusterManifest>, holds_delegation: bool) -> Self {
-        match manifest {
-            Some(_) if holds_delegation => Self::Disks,
-            Some(manifest) if manifest.voters_elect() => match manifest.voters.len() {
-                0 => Self::Stopped,
-                voters if manifest.quorum != 0 && voters >= manifest.copies_min as usize => Self::Disks,
-                _ => Self::Suspended,
-            },
-            _ => Self::Bucket,
+        let Some(manifest) = manifest else { return Self::Bucket };
+
+        // A delegation lets the voters elect without the bucket. It may stem from a later manifest that this node missed.
+        if holds_delegation {
+            return Self::Disks;
         }
+        if !manifest.voters_elect() {
+            return Self::Bucket;
+        }
+
+        // The last node to stop empties the voter set.
+        if manifest.voters.is_empty() {
+            return Self::Stopped;
+        }
+
+        let always_commits_through_bucket = manifest.quorum == 0;
+        let has_too_few_voters = manifest.voters.len() < manifest.copies_min as usize;
+        if always_commits_through_bucket || has_too_few_voters { Self::Suspended } else { Self::Disks }
     }
 }
 

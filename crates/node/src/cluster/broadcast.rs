@@ -15,27 +15,36 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 const CONNECT_WAIT: Duration = Duration::from_secs(3);
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Sends `request` to every other voter and connected peer, while `own` looks for this node's problem. A response
-/// that is not empty describes a problem. The error names each node that has one.
+/// Sends `request` to every other voter and connected peer, while `own_check` looks for a problem on this node. A response
+/// that is not empty describes a problem. The error names each node that has a problem.
 pub(crate) async fn call_everywhere(
     registry: &Registry,
     peers: &PeerLinks,
     call: PeerCall,
     request: Bytes,
-    own: impl Future<Output = Option<String>>,
+    own_check: impl Future<Output = Option<String>>,
 ) -> Result<(), ChangeError> {
     let voters = registry.manifest().map(|manifest| manifest.voters.clone()).unwrap_or_default();
     let connected = peers.connected().into_iter().map(|remote| remote.node_id.clone());
-    let mut nodes: BTreeSet<_> = voters.into_iter().map(|voter| voter.node_id).chain(connected).collect();
+    let mut nodes: BTreeSet<_> = voters.into_iter().map(|voter| voter.node_id).collect();
+    nodes.extend(connected);
     nodes.remove(&registry.me.node_id);
+
     let calls = nodes.into_iter().map(|node| problem_of(peers, node, call, request.clone()));
-    let (own, others) = join(own, join_all(calls)).await;
-    let own = own.map(|problem| format!("node {}: {problem}", registry.me.node_id));
-    let problems: Vec<_> = own.into_iter().chain(others.into_iter().flatten()).collect();
+    let (own_problem, peer_problems) = join(own_check, join_all(calls)).await;
+
+    let mut problems = Vec::new();
+    if let Some(problem) = own_problem {
+        problems.push(format!("node {}: {problem}", registry.me.node_id));
+    }
+    problems.extend(peer_problems.into_iter().flatten());
     if problems.is_empty() { Ok(()) } else { Err(ChangeError::Nodes(problems)) }
 }
 
-/// A node that has just restarted may follow this one before this one has dialed it.
+/// Sends `request` to `node`, and returns its problem, or `None` for the empty response that means success.
+///
+/// A request without a response is retried briefly, because a peer that has just restarted may follow this node before this
+/// node has dialed the peer.
 async fn problem_of(peers: &PeerLinks, node: NodeId, call: PeerCall, request: Bytes) -> Option<String> {
     let give_up_at = Instant::now() + CONNECT_WAIT;
     loop {

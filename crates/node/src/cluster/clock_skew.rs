@@ -19,12 +19,13 @@ pub(crate) fn serve() -> ForwardReply {
     ForwardReply::Answer(Bytes::copy_from_slice(&unix_millis().0.to_be_bytes()))
 }
 
+/// Periodically warns of each connected peer whose clock is too far ahead of this node's, or behind it.
 pub(crate) async fn watch(peers: Arc<PeerLinks>) {
     tokio::time::sleep(FIRST_CHECK).await;
     loop {
         for remote in peers.connected() {
-            if let Some(ahead_ms) = measure(&peers, &remote.node_id).await.filter(|ms| ms.unsigned_abs() > SKEW_MS_MAX)
-            {
+            let Some(ahead_ms) = measure(&peers, &remote.node_id).await else { continue };
+            if ahead_ms.unsigned_abs() > SKEW_MS_MAX {
                 tracing::warn!(
                     event = "clock_skew",
                     peer = %remote.node_id,
@@ -37,16 +38,21 @@ pub(crate) async fn watch(peers: Arc<PeerLinks>) {
     }
 }
 
-/// `None` if the peer is unreachable or runs an older release.
+/// By how many milliseconds the peer's clock is ahead. `None` if the peer is unreachable or runs an older release.
 async fn measure(peers: &PeerLinks, peer: &NodeId) -> Option<i64> {
     let sent = unix_millis().0;
     let response = peers.call(peer, PeerCall::Clock, Bytes::new(), TIMEOUT).await?;
-    Some(least_skew(sent, i64::from_be_bytes(response.as_ref().try_into().ok()?), unix_millis().0))
+    let theirs = i64::from_be_bytes(response.as_ref().try_into().ok()?);
+    let received = unix_millis().0;
+    Some(least_skew(sent, theirs, received))
 }
 
 /// The smallest offset that explains the peer's reading, so that a slow response is not taken for skew.
 fn least_skew(sent: i64, theirs: i64, received: i64) -> i64 {
-    theirs.saturating_sub(theirs.clamp(sent.min(received), received.max(sent)))
+    // This node's clock may have been set back during the request.
+    let earliest = sent.min(received);
+    let latest = sent.max(received);
+    theirs.saturating_sub(theirs.clamp(earliest, latest))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::host::random::nonce;
 use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, settle};
 use futures::TryFutureExt;
-use netsy_api::ids::{Incarnation, NodeId, Nonce};
+use netsy_api::ids::{ChunkSeq, Incarnation, NodeId, Nonce};
 use netsy_objects::bootstrap::LogStart;
 use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
@@ -32,7 +32,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Versions to cache. The engine swaps from the one that it last read or wrote.
+/// Versions to cache. The engine swaps from the version that it last read or wrote.
 const CACHED_VERSIONS_MAX: usize = 8;
 
 /// What [`ControlCalls`] needs from the driver.
@@ -66,17 +66,20 @@ impl<T> Default for Remembered<T> {
 }
 
 impl<T: Clone> Remembered<T> {
+    /// Caches `object` as the newest entry, and evicts the oldest entry if the cache is full.
     fn put(&self, nonce: Nonce, object: T, version: Version) {
-        let mut all = self.0.lock();
-        all.retain(|(known, _, _)| *known != nonce);
-        all.push_back((nonce, object, version));
-        if all.len() > CACHED_VERSIONS_MAX {
-            all.pop_front();
+        let mut entries = self.0.lock();
+        entries.retain(|(known, _, _)| *known != nonce);
+        entries.push_back((nonce, object, version));
+        if entries.len() > CACHED_VERSIONS_MAX {
+            entries.pop_front();
         }
     }
 
     fn get(&self, nonce: Nonce) -> Option<(T, Version)> {
-        self.0.lock().iter().find(|(known, _, _)| *known == nonce).map(|(_, o, v)| (o.clone(), v.clone()))
+        let entries = self.0.lock();
+        let (_, object, version) = entries.iter().find(|(known, _, _)| *known == nonce)?;
+        Some((object.clone(), version.clone()))
     }
 }
 
@@ -97,24 +100,27 @@ impl ControlCalls {
     /// Executes a coordination request. `elections` is the setting that a swap of the manifest writes.
     pub(crate) async fn call(
         &self,
-        what: StoreCall,
+        request: StoreCall,
         elections: Option<Elections>,
         driver: &dyn ControlEvents,
     ) -> Response {
-        if let StoreCall::SwapManifest { manifest, .. } = &what
+        if let StoreCall::SwapManifest { manifest, .. } = &request
             && !self.may_elect(manifest, driver).await
         {
-            // The engine reads the manifest and tries again.
+            // An election that must wait is reported as a lost compare-and-swap, so the engine reads again and retries.
             return Response::Other(StoreResult::Lost);
         }
+
+        // The outage detector tracks the request until `settle` reports its outcome.
         let mut waiting = self.health.control.call();
-        let result = match what {
+        let result = match request {
             StoreCall::ReadManifest => match self.read_manifest(driver).await {
                 Ok(Some(state)) => {
                     settle(&mut waiting, None);
                     return Response::Manifest(state);
                 }
-                absent => absent.map(|_| StoreResult::Manifest(None)),
+                Ok(None) => Ok(StoreResult::Manifest(None)),
+                Err(error) => Err(error),
             },
             StoreCall::SwapManifest { expected, manifest } => self.swap_manifest(expected, *manifest, elections).await,
             StoreCall::ReadLock => self.read_lock().await,
@@ -128,60 +134,93 @@ impl ControlCalls {
                 return Response::Other(StoreResult::Refused(why.to_string()));
             }
         };
+
         settle(&mut waiting, result.as_ref().err());
         Response::Other(result.unwrap_or_else(crate::cluster::convert::failed_call))
     }
 
-    /// R16: whether the bucket takes writes, and has what a Primary that the Elector chooses will need.
+    /// Whether the bucket takes writes, and has the manifest and the newest chunk. A Primary tests this before it revokes
+    /// the voters' right to elect (R16), because its successor will then depend on the bucket.
     pub(crate) async fn test_bucket(&self) -> Result<bool, StartError> {
-        let store = &self.registry.store;
-        let me = &self.registry.me;
-        let tail = self.local.uploaded().seq;
-        let has_tail = async {
-            let has_tail = self.object_log.list_chunks(listed_after(tail)).await?.end() >= tail;
-            if !has_tail {
-                store.guard.damaged.notify_one();
-            }
-            Ok::<_, StartError>(has_tail)
-        };
-        let takes_writes = async {
-            let own = store.registration(&me.node_id).await?.filter(|(own, _)| own.incarnation == me.incarnation);
-            let Some((own, version)) = own else {
-                store.guard.suspected.notify_one();
-                return Ok(false);
-            };
-            let swapped = store.swap_registration(Some(&version), &Registration { nonce: nonce()?, ..own }).await?;
-            Ok(matches!(swapped, Swapped::Won(_)))
-        };
-        let (manifest, has_tail, takes_writes) = futures::try_join!(store.read().err_into(), has_tail, takes_writes)?;
-        Ok(manifest.is_some() && has_tail && takes_writes)
+        let newest_chunk = self.local.uploaded().seq;
+        let (manifest, has_newest_chunk, takes_writes) = futures::try_join!(
+            self.registry.store.read().err_into(),
+            self.object_log_reaches(newest_chunk),
+            self.rewrite_own_registration()
+        )?;
+        Ok(manifest.is_some() && has_newest_chunk && takes_writes)
     }
 
-    /// R13: holds back an election that no voter takes part in.
+    /// Whether the object log still extends to the chunk that is known to be `uploaded`. If not, the bucket has lost
+    /// chunks, so this wakes the task that checks the bucket.
+    async fn object_log_reaches(&self, uploaded: ChunkSeq) -> Result<bool, StartError> {
+        let listing = self.object_log.list_chunks(listed_after(uploaded)).await?;
+        let reaches_chunk = listing.end() >= uploaded;
+        if !reaches_chunk {
+            self.registry.store.guard.damaged.notify_one();
+        }
+        Ok(reaches_chunk)
+    }
+
+    /// Tests that the bucket takes writes, by giving this node's registration a new nonce. Returns whether it wrote.
+    async fn rewrite_own_registration(&self) -> Result<bool, StartError> {
+        let Registry { me, store, .. } = &*self.registry;
+        let stored = store.registration(&me.node_id).await?;
+        let of_this_database = stored.filter(|(registration, _)| registration.incarnation == me.incarnation);
+        let Some((registration, version)) = of_this_database else {
+            // The registration is missing or names another database. Wake the task that repairs registrations.
+            store.guard.suspected.notify_one();
+            return Ok(false);
+        };
+
+        let rewritten = Registration { nonce: nonce()?, ..registration };
+        let swapped = store.swap_registration(Some(&version), &rewritten).await?;
+        Ok(matches!(swapped, Swapped::Won(_)))
+    }
+
+    /// Whether the engine may write the manifest `wanted` now.
+    ///
+    /// No voter takes part in the first election of a new or a stopped cluster, so no quorum keeps that election from
+    /// happening in two buckets. R13 holds it back until the other nodes were consulted. Every other write may proceed.
     async fn may_elect(&self, wanted: &Manifest, driver: &dyn ControlEvents) -> bool {
         let Self { registry, peers, .. } = self;
-        let current = self.registry.store.newest();
-        if !founding::has_formed(current.as_ref()) {
-            return self.founders.are_present(registry, peers, true).await;
+        let current = registry.store.newest();
+        let is_new_cluster = !founding::has_formed(current.as_ref());
+        if is_new_cluster {
+            return self.founders.are_present(registry, peers, is_new_cluster).await;
         }
-        // A term that was resumed from the disks brings its voters (R21).
-        if !wanted.voters.is_empty()
-            || !current.is_some_and(|current| current.voters.is_empty() && wanted.term > current.term)
-        {
+
+        // A stopped cluster has no voters. If its new term has voters, the members have already agreed to resume from their
+        // disks (R21), and this write only records that term.
+        let resumes_stopped_cluster =
+            current.is_some_and(|current| current.voters.is_empty() && wanted.term > current.term);
+        let brings_voters = !wanted.voters.is_empty();
+        if !resumes_stopped_cluster || brings_voters {
             return true;
         }
-        if !driver.has_entries() && !self.founders.are_present(registry, peers, false).await {
+
+        // A node without data cannot tell whether this is the right bucket, so it needs a majority of its configured peers.
+        if !driver.has_entries() && !self.founders.are_present(registry, peers, is_new_cluster).await {
             return false;
         }
-        let may_resume = founding::may_resume(registry, peers, self.keeps_vote && driver.has_entries()).await;
-        may_resume.map_err(|why| driver.displaced(why)).unwrap_or(false)
+
+        // With `keep_vote_on_stop` and data, an earlier process of this node may have agreed to resume from the disks.
+        let may_have_agreed = self.keeps_vote && driver.has_entries();
+        match founding::may_resume(registry, peers, may_have_agreed).await {
+            Ok(may_resume) => may_resume,
+            Err(why) => {
+                driver.displaced(why);
+                false
+            }
+        }
     }
 
+    /// Reads and caches the manifest. `None` means that no cluster exists yet, so the engine may create it.
     async fn read_manifest(&self, driver: &dyn ControlEvents) -> Result<Option<ClusterState>, StartError> {
         // Check before the read, because a cluster may be created during it.
         let cluster_exists = self.registry.manifest().is_some() || driver.has_entries();
-        let found = self.registry.store.read_versioned().await?;
-        if found.is_none() && cluster_exists {
+        let stored = self.registry.store.read_versioned().await?;
+        if stored.is_none() && cluster_exists {
             // If the manifest were reported as absent, the Elector would create a new cluster with itself as the only
             // voter, and could lead without the writes that the others acknowledged.
             return Err(StartError::Config(format!(
@@ -190,15 +229,17 @@ impl ControlCalls {
                 keys::CLUSTER
             )));
         }
-        Ok(found.map(|(manifest, version)| {
-            let known = from_stored(&manifest);
-            let elections = elections_of(&manifest);
-            self.registry.observe_manifest(&known);
-            self.manifests.put(manifest.nonce, manifest, version);
-            ClusterState { manifest: known, elections }
-        }))
+
+        let Some((manifest, version)) = stored else { return Ok(None) };
+        let converted = from_stored(&manifest);
+        let elections = elections_of(&manifest);
+        self.registry.observe_manifest(&converted);
+        self.manifests.put(manifest.nonce, manifest, version);
+        Ok(Some(ClusterState { manifest: converted, elections }))
     }
 
+    /// Replaces the manifest whose nonce is `expected` with `wanted`, or creates the cluster if `expected` is `None`.
+    /// Returns `Lost` if another write came first. Without `elections`, that setting stays as it is.
     async fn swap_manifest(
         &self,
         expected: Option<Nonce>,
@@ -206,98 +247,128 @@ impl ControlCalls {
         elections: Option<Elections>,
     ) -> Result<StoreResult, StartError> {
         let store = &self.registry.store;
-        let mut before = None;
+        let mut replaced = None;
         let mut encryption = None;
-        let mut beginning = None;
+        let mut new_log = None;
         if let Some(nonce) = expected {
-            before = match self.manifests.get(nonce) {
-                None => store.read_versioned().await?.filter(|(manifest, _)| manifest.nonce == nonce),
-                remembered => remembered,
-            };
-            if before.is_none() {
+            replaced = self.manifest_with_nonce(nonce).await?;
+            if replaced.is_none() {
                 return Ok(StoreResult::Lost);
             }
         } else {
-            // Before the first chunk is written.
+            // The data key is chosen first, because the bootstrap file becomes the first chunk and may need encrypting.
             encryption = encryption::begin(store, &**self.object_log.bucket()).await?;
-            let begun = bootstrap::begin(&self.object_log).await;
-            if begun.is_err() && matches!(store.read().await, Ok(Some(_))) {
+            let bootstrapped = bootstrap::begin(&self.object_log).await;
+            if bootstrapped.is_err() && matches!(store.read().await, Ok(Some(_))) {
                 // Another node has created the cluster in the meantime, so the bootstrap file no longer matters.
                 return Ok(StoreResult::Lost);
             }
-            beginning = Some(begun?);
+            new_log = Some(bootstrapped?);
         }
-        let mut next = to_stored(&wanted, self.with_reach(before.as_ref().map(|(manifest, _)| &manifest.extra)));
+
+        let extra = self.with_reach(replaced.as_ref().map(|(manifest, _)| &manifest.extra));
+        let mut next = to_stored(&wanted, extra);
         if let Some(elections) = elections {
             netsy_objects::elections::record(elections == Elections::Voters, &mut next.extra);
         }
         if let Some(state) = encryption {
             next.set_encryption(state);
         }
-        let Swapped::Won(version) = store.swap(before.as_ref().map(|(_, version)| version), &next).await? else {
+
+        let expected_version = replaced.as_ref().map(|(_, version)| version);
+        let Swapped::Won(version) = store.swap(expected_version, &next).await? else {
             return Ok(StoreResult::Lost);
         };
         self.registry.observe_manifest(&wanted);
         self.manifests.put(next.nonce, next, version);
-        if let Some(beginning) = beginning {
+
+        if let Some(new_log) = new_log {
             tracing::info!(
                 event = "cluster_created",
                 cluster_uid = store.cluster_uid().map(tracing::field::display),
                 store = store.describe(),
                 "the bucket had no cluster; created one"
             );
-            log_bootstrap(beginning);
+            log_bootstrap(new_log);
         }
         Ok(StoreResult::Done)
     }
 
-    /// The additional fields of the object that a write replaces, with the log's reach brought up to date.
-    fn with_reach(&self, before: Option<&stored::Extra>) -> stored::Extra {
-        let mut fields = before.cloned().unwrap_or_default();
-        let uploaded = Some(LogReach::from(&self.local.uploaded())).filter(|reach| reach.last_index.0 > 0);
-        if let Some(reach) = uploaded.max(self.registry.store.reach()) {
+    /// The additional fields of the object that a write replaces, with the *reach* brought up to date. R14: each write
+    /// records how far the object log is known to extend, so that a later Primary notices missing chunks.
+    fn with_reach(&self, replaced: Option<&stored::Extra>) -> stored::Extra {
+        let mut fields = replaced.cloned().unwrap_or_default();
+        let uploaded = LogReach::from(&self.local.uploaded());
+        let has_uploaded_entries = uploaded.last_index.0 > 0;
+        let local_reach = has_uploaded_entries.then_some(uploaded);
+
+        // The reach never falls below what another node has recorded.
+        if let Some(reach) = local_reach.max(self.registry.store.reach()) {
             reach.record(&mut fields);
         }
         fields
     }
 
-    async fn read_lock(&self) -> Result<StoreResult, StartError> {
-        let found = self.registry.store.read_lock().await?;
-        Ok(StoreResult::Lock(found.map(|(lock, version)| {
-            let known = ElectorLock {
-                node_id: lock.node_id.clone(),
-                session: lock.session,
-                address: lock.address.clone(),
-                counter: lock.counter,
-                nonce: lock.nonce,
-            };
-            self.locks.put(lock.nonce, lock, version);
-            known
-        })))
+    /// The manifest with this nonce, from the cache or else the bucket. `None` if the bucket no longer has that manifest.
+    async fn manifest_with_nonce(
+        &self,
+        nonce: Nonce,
+    ) -> Result<Option<(stored::ClusterManifest, Version)>, StartError> {
+        if let Some(cached) = self.manifests.get(nonce) {
+            return Ok(Some(cached));
+        }
+        let stored = self.registry.store.read_versioned().await?;
+        Ok(stored.filter(|(manifest, _)| manifest.nonce == nonce))
     }
 
+    /// The elector lock with this nonce, from the cache or else the bucket. `None` if the bucket no longer has that lock.
+    async fn lock_with_nonce(&self, nonce: Nonce) -> Result<Option<(stored::ElectorLock, Version)>, StartError> {
+        if let Some(cached) = self.locks.get(nonce) {
+            return Ok(Some(cached));
+        }
+        let stored = self.registry.store.read_lock().await?;
+        Ok(stored.filter(|(lock, _)| lock.nonce == nonce))
+    }
+
+    /// Reads the elector lock, and caches its version for a later compare-and-swap.
+    async fn read_lock(&self) -> Result<StoreResult, StartError> {
+        let Some((lock, version)) = self.registry.store.read_lock().await? else {
+            return Ok(StoreResult::Lock(None));
+        };
+
+        let converted = ElectorLock {
+            node_id: lock.node_id.clone(),
+            session: lock.session,
+            address: lock.address.clone(),
+            counter: lock.counter,
+            nonce: lock.nonce,
+        };
+        self.locks.put(lock.nonce, lock, version);
+        Ok(StoreResult::Lock(Some(converted)))
+    }
+
+    /// Replaces the elector lock whose nonce is `expected` with `wanted`, or creates the lock if `expected` is `None`.
+    /// Returns `Lost` if another write came first.
     async fn swap_lock(
         &self,
         expected: Option<Nonce>,
         wanted: ElectorLock,
         driver: &dyn ControlEvents,
     ) -> Result<StoreResult, StartError> {
-        let remembered = &self.locks;
-        let before = match expected {
-            None => self.check_own_prefix().await.map(|()| None)?,
-            Some(nonce) => match remembered.get(nonce) {
-                Some(found) => Some(found),
-                None => match self.registry.store.read_lock().await? {
-                    Some((lock, version)) if lock.nonce == nonce => Some((lock, version)),
-                    _ => return Ok(StoreResult::Lost),
-                },
-            },
+        let store = &self.registry.store;
+        let replaced = if let Some(nonce) = expected {
+            let Some(current) = self.lock_with_nonce(nonce).await? else { return Ok(StoreResult::Lost) };
+            Some(current)
+        } else {
+            self.check_own_prefix().await?;
+            None
         };
-        let mut extra = self.with_reach(before.as_ref().map(|(lock, _)| &lock.extra));
+
+        // The lock also records the index and the time up to which the object log is complete.
+        let mut extra = self.with_reach(replaced.as_ref().map(|(lock, _)| &lock.extra));
         if let Some(complete_until) = self.registry.complete_until.lock().take() {
             complete_until.record(&mut extra);
         }
-        let is_renewal = wanted.session == self.registry.me.session;
         let mut next = stored::ElectorLock {
             schema_version: stored::SCHEMA_VERSION,
             cluster_id: self.registry.identity.cluster_name.clone(),
@@ -308,25 +379,36 @@ impl ControlCalls {
             nonce: wanted.nonce,
             extra,
         };
-        if is_renewal {
-            next.set_leaderless(self.registry.store.authority() != Authority::Bucket && driver.is_leaderless());
+
+        // A node that challenges the holder writes the lock too, but leaves the holder's session in it.
+        let is_holder = next.session == self.registry.me.session;
+        if is_holder {
+            // R23: a starting voter disregards a holder that knows no Primary, because an election may need that voter.
+            let voters_elect = store.authority() != Authority::Bucket;
+            next.set_leaderless(voters_elect && driver.is_leaderless());
         }
-        Ok(match self.registry.store.swap_lock(before.as_ref().map(|(_, version)| version), &next).await? {
-            Swapped::Won(version) => {
-                remembered.put(next.nonce, next, version);
-                StoreResult::Done
-            }
-            Swapped::Lost => StoreResult::Lost,
-        })
+
+        let expected_version = replaced.as_ref().map(|(_, version)| version);
+        let Swapped::Won(version) = store.swap_lock(expected_version, &next).await? else {
+            return Ok(StoreResult::Lost);
+        };
+        self.locks.put(next.nonce, next, version);
+        Ok(StoreResult::Done)
     }
 
-    /// R23: a missing lock may mean that the prefix was emptied for a restore, which a lock of this cluster would spoil.
+    /// R23: a node creates a missing elector lock only while the bucket has its cluster's manifest. The prefix may have been
+    /// emptied for a restore, which a lock of this cluster would spoil.
     async fn check_own_prefix(&self) -> Result<(), StartError> {
         let store = &self.registry.store;
+
+        // A new cluster gets its lock before its first manifest.
         let Some(known) = store.newest() else { return Ok(()) };
-        if store.read().await?.is_some_and(|found| position(&found) >= position(&known)) {
+
+        let is_bucket_current = store.read().await?.is_some_and(|stored| position(&stored) >= position(&known));
+        if is_bucket_current {
             return Ok(());
         }
+
         Err(StartError::Config(format!(
             "objects {} and {} are missing or were replaced, but this node has a cluster's data: restore the bucket's objects, \
              or correct the bucket and prefix",
@@ -335,48 +417,61 @@ impl ControlCalls {
         )))
     }
 
+    /// Lists the registrations for the engine, and checks this node's own registration on the way.
     async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
         let began = Instant::now();
         let registry = &self.registry;
         let Registry { me, store, .. } = &*self.registry;
-        let mut found = store.registrations().await?;
-        if let Some(own) = registry.own_registration()
-            && !found.iter().any(|r| registry.is_own(r))
+        let mut listing = store.registrations().await?;
+
+        // R24: if this database's registration was lost or overwritten, it is written again, provided that the database
+        // holds the node's vote.
+        if let Some(own_registration) = registry.own_registration()
+            && !listing.iter().any(|listed| registry.is_own(listed))
         {
-            restore(store, &own, Claim::Vote).await?;
-            found = store.registrations().await?;
+            restore(store, &own_registration, Claim::Vote).await?;
+            listing = store.registrations().await?;
         }
-        let nodes = found.iter().map(registered).collect();
-        let stored = found.iter().find(|r| r.node_id == me.node_id).cloned();
-        driver.registrations_read(began, found);
-        let Some(stored) = stored else { return Ok(StoreResult::Nodes(nodes)) };
-        // What a rollback has brought back does not become the known registration.
-        if registry.registration(&me.node_id).is_some_and(|known| is_same_start(&known, &stored))
-            && let Some(why) = displaced(me.incarnation, registry.boot(), &stored)
-        {
+
+        let nodes = listing.iter().map(registered).collect();
+        let under_own_name = listing.iter().find(|listed| listed.node_id == me.node_id).cloned();
+        driver.registrations_read(began, listing);
+        let Some(stored) = under_own_name else { return Ok(StoreResult::Nodes(nodes)) };
+
+        // The registry has just adopted the listing, except for old registrations that a rollback of the bucket brought
+        // back. Those must not stop this node.
+        let is_adopted = registry.registration(&me.node_id).is_some_and(|known| is_same_start(&known, &stored));
+        if is_adopted && let Some(why) = displaced(me.incarnation, registry.boot(), &stored) {
             driver.displaced(why);
         }
-        // Do not register again while cut off from all peers: they would deregister this node again.
+
+        // Peers mark a node that they cannot reach as stopped. While this node is cut off from all of them, they would only
+        // mark it again. A node that is shutting down keeps the mark.
         if stored.stopped && self.peers.any_connected() && !driver.is_leaving() {
-            let register_again = |found: &mut Registration| {
-                if registry.is_this_start(found) && found.stopped && !driver.is_leaving() {
-                    tracing::info!(event = "registered_again", "this node was deregistered; registering again");
-                    found.set_lost(false);
-                }
-            };
-            store.amend(&me.node_id, register_again).await?;
+            store.amend(&me.node_id, |current| self.clear_stopped_mark(current, driver)).await?;
         }
         Ok(StoreResult::Nodes(nodes))
     }
+
+    /// Marks `registration` as running again, unless it belongs to another process or this node has begun to shut down.
+    fn clear_stopped_mark(&self, registration: &mut Registration, driver: &dyn ControlEvents) {
+        let is_deregistered = self.registry.is_this_start(registration) && registration.stopped;
+        if is_deregistered && !driver.is_leaving() {
+            tracing::info!(event = "registered_again", "this node was deregistered; registering again");
+            // This clears `stopped` too.
+            registration.set_lost(false);
+        }
+    }
 }
 
-/// Call it only once the cluster is created; until then the outcome may change.
-fn log_bootstrap(beginning: LogStart) {
-    match beginning {
-        LogStart::Keys(begun) => tracing::info!(
+/// Logs whether a new cluster used the bootstrap file. Call this only once the cluster is created, because the outcome may
+/// change until then.
+fn log_bootstrap(start: LogStart) {
+    match start {
+        LogStart::Keys(initial) => tracing::info!(
             event = "bootstrapped",
-            entries = begun.entries,
-            revision = begun.revision.0,
+            entries = initial.entries,
+            revision = initial.revision.0,
             "bootstrapping a new cluster from {}",
             keys::BOOTSTRAP
         ),
@@ -389,37 +484,48 @@ fn log_bootstrap(beginning: LogStart) {
     }
 }
 
-/// Detects that another process has since registered under this node's name. Unless this one holds the vote (R24), the newer
-/// registration wins. If both kept running, they would take the lock and leadership from each other forever, and on copies of
-/// one database they would vote twice.
-fn displaced(own: Incarnation, boot: u64, other: &Registration) -> Option<String> {
-    let how = match other.incarnation == own {
-        true if other.boot > boot => "on a copy of this database",
-        true => return None,
-        false => "with another database",
-    };
+/// The reason to stop, if `other`, the registration under this node's name, is from a newer process. `incarnation` and `boot`
+/// are this process's database and boot counter.
+///
+/// The newer process wins, unless this process holds the vote and has written its registration again (R24). If both kept
+/// running, they would take the lock and leadership from each other forever, and on copies of one database they would
+/// vote twice.
+fn displaced(incarnation: Incarnation, boot: u64, other: &Registration) -> Option<String> {
+    let is_same_database = other.incarnation == incarnation;
+    let is_this_or_earlier_start = is_same_database && other.boot <= boot;
+    if is_this_or_earlier_start {
+        return None;
+    }
+
+    let how = if is_same_database { "on a copy of this database" } else { "with another database" };
+    let addresses = [other.peer_urls.as_slice(), other.client_urls.as_slice()].concat();
     Some(format!(
         "another process has since started as node {}, {how} (its addresses: {}): give it another name, or \
          stop one of the two permanently",
         other.node_id,
-        other.peer_urls.iter().chain(&other.client_urls).cloned().collect::<Vec<_>>().join(", ")
+        addresses.join(", ")
     ))
 }
 
-/// Marks a registration as stopped. Keeps the nonce, by which the owning process recognizes it.
+/// Marks a node's registration as stopped if it still names the database `incarnation`, and retries a lost compare-and-swap.
+/// Keeps the nonce, by which the owning process recognizes its registration.
 pub(crate) async fn mark_stopped(
     store: &ManifestStore,
     node_id: &NodeId,
     incarnation: Incarnation,
 ) -> Result<(), StartError> {
-    while let Some((found, version)) = store.registration(node_id).await? {
-        if found.incarnation != incarnation || found.stopped {
+    while let Some((current, version)) = store.registration(node_id).await? {
+        let is_other_database = current.incarnation != incarnation;
+        if is_other_database || current.stopped {
             break;
         }
-        let mut stopped = stored::Registration { stopped: true, ..found };
+
+        // The reach is how far the object log is known to extend. Recording it lets a later start notice missing chunks.
+        let mut stopped = stored::Registration { stopped: true, ..current };
         if let Some(reach) = store.reach() {
             reach.record(&mut stopped.extra);
         }
+
         if let Swapped::Won(_) = store.swap_registration(Some(&version), &stopped).await? {
             break;
         }

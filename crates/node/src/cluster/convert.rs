@@ -8,7 +8,8 @@ use netsy_protocol::event::StoreResult;
 use netsy_protocol::manifest::{Manifest, ProcessId, Recovered};
 use netsy_protocol::quorum::Voter;
 
-/// Converts an error to the engine's result type.
+/// Converts an error to the engine's result type. A storage outage or a failure to draw a random nonce is transient, so it
+/// becomes an unknown outcome, which the engine retries.
 pub(crate) fn failed_call(error: StartError) -> StoreResult {
     let retryable = error.storage_is_out() || matches!(error, StartError::Random(_));
     if retryable {
@@ -20,21 +21,29 @@ pub(crate) fn failed_call(error: StartError) -> StoreResult {
 }
 
 /// Converts a registration to the engine's type.
-pub(crate) fn registered(r: &stored::Registration) -> RegisteredNode {
+pub(crate) fn registered(registration: &stored::Registration) -> RegisteredNode {
     RegisteredNode {
-        node_id: r.node_id.clone(),
-        incarnation: r.incarnation,
-        stopped: r.stopped,
-        address: r.peer_urls.first().cloned().unwrap_or_default(),
+        node_id: registration.node_id.clone(),
+        incarnation: registration.incarnation,
+        stopped: registration.stopped,
+        address: registration.peer_urls.first().cloned().unwrap_or_default(),
     }
 }
 
-fn process(p: &stored::PrimaryId) -> ProcessId {
-    ProcessId { node_id: p.node_id.clone(), incarnation: p.incarnation, session: p.session }
+fn process(id: &stored::PrimaryId) -> ProcessId {
+    ProcessId { node_id: id.node_id.clone(), incarnation: id.incarnation, session: id.session }
 }
 
-fn primary(p: &ProcessId) -> stored::PrimaryId {
-    stored::PrimaryId { node_id: p.node_id.clone(), incarnation: p.incarnation, session: p.session }
+fn primary(id: &ProcessId) -> stored::PrimaryId {
+    stored::PrimaryId { node_id: id.node_id.clone(), incarnation: id.incarnation, session: id.session }
+}
+
+fn voter(id: &stored::VoterId) -> Voter {
+    Voter { node_id: id.node_id.clone(), incarnation: id.incarnation }
+}
+
+fn stored_voter(voter: &Voter) -> stored::VoterId {
+    stored::VoterId { node_id: voter.node_id.clone(), incarnation: voter.incarnation }
 }
 
 pub(crate) fn elections_of(manifest: &stored::ClusterManifest) -> Elections {
@@ -42,47 +51,44 @@ pub(crate) fn elections_of(manifest: &stored::ClusterManifest) -> Elections {
 }
 
 /// Converts a stored manifest to the engine's type.
-pub(crate) fn from_stored(m: &stored::ClusterManifest) -> Manifest {
+pub(crate) fn from_stored(manifest: &stored::ClusterManifest) -> Manifest {
     Manifest {
-        cluster_id: m.cluster_id.clone(),
-        term: m.term,
-        primary: process(&m.primary),
-        previous: m.previous.as_ref().map(process),
-        released: m.released,
-        voters: m.voters.iter().map(|v| Voter { node_id: v.node_id.clone(), incarnation: v.incarnation }).collect(),
+        cluster_id: manifest.cluster_id.clone(),
+        term: manifest.term,
+        primary: process(&manifest.primary),
+        previous: manifest.previous.as_ref().map(process),
+        released: manifest.released,
+        voters: manifest.voters.iter().map(voter).collect(),
         // The manifest's validation rejects an out-of-range value.
-        quorum: i32::try_from(m.quorum).unwrap_or(i32::MAX),
-        copies_min: m.copies_min as usize,
-        read_lease: m.read_lease_ms,
-        config_version: m.config_version,
-        nonce: m.nonce,
-        members: m.members.iter().map(|(node, id)| (node.clone(), id.0)).collect(),
-        recovered: m.recovered.map(|r| Recovered { term: r.term, index: r.index }),
-        kept: m.kept.as_ref().map(|v| Voter { node_id: v.node_id.clone(), incarnation: v.incarnation }),
+        quorum: i32::try_from(manifest.quorum).unwrap_or(i32::MAX),
+        copies_min: manifest.copies_min as usize,
+        read_lease: manifest.read_lease_ms,
+        config_version: manifest.config_version,
+        nonce: manifest.nonce,
+        members: manifest.members.iter().map(|(node, id)| (node.clone(), id.0)).collect(),
+        recovered: manifest.recovered.map(|point| Recovered { term: point.term, index: point.index }),
+        kept: manifest.kept.as_ref().map(voter),
     }
 }
 
-pub(crate) fn to_stored(m: &Manifest, extra: stored::Extra) -> stored::ClusterManifest {
+/// Converts the engine's manifest to the stored type. `extra` holds the fields that the engine does not know.
+pub(crate) fn to_stored(manifest: &Manifest, extra: stored::Extra) -> stored::ClusterManifest {
     stored::ClusterManifest {
         schema_version: stored::SCHEMA_VERSION,
-        cluster_id: m.cluster_id.clone(),
-        term: m.term,
-        primary: primary(&m.primary),
-        previous: m.previous.as_ref().map(primary),
-        released: m.released,
-        voters: m
-            .voters
-            .iter()
-            .map(|v| stored::VoterId { node_id: v.node_id.clone(), incarnation: v.incarnation })
-            .collect(),
-        quorum: i64::from(m.quorum),
-        copies_min: u32::try_from(m.copies_min).unwrap_or(u32::MAX),
-        read_lease_ms: m.read_lease,
-        config_version: m.config_version,
-        nonce: m.nonce,
-        members: m.members.iter().map(|(node, id)| (node.clone(), stored::MemberId(*id))).collect(),
-        recovered: m.recovered.map(|r| stored::Recovered { term: r.term, index: r.index }),
-        kept: m.kept.as_ref().map(|v| stored::VoterId { node_id: v.node_id.clone(), incarnation: v.incarnation }),
+        cluster_id: manifest.cluster_id.clone(),
+        term: manifest.term,
+        primary: primary(&manifest.primary),
+        previous: manifest.previous.as_ref().map(primary),
+        released: manifest.released,
+        voters: manifest.voters.iter().map(stored_voter).collect(),
+        quorum: i64::from(manifest.quorum),
+        copies_min: u32::try_from(manifest.copies_min).unwrap_or(u32::MAX),
+        read_lease_ms: manifest.read_lease,
+        config_version: manifest.config_version,
+        nonce: manifest.nonce,
+        members: manifest.members.iter().map(|(node, id)| (node.clone(), stored::MemberId(*id))).collect(),
+        recovered: manifest.recovered.map(|point| stored::Recovered { term: point.term, index: point.index }),
+        kept: manifest.kept.as_ref().map(stored_voter),
         extra,
     }
 }

@@ -21,31 +21,31 @@ pub(crate) struct Description {
     pub(crate) node_id: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) session: Session,
-    /// Where its bucket is, for messages.
+    /// Where the node's bucket is, for messages.
     pub(crate) store: String,
-    /// Whether its cluster has elected a Primary.
+    /// Whether the node's cluster has elected a Primary.
     pub(crate) formed: bool,
-    /// The nodes that it is connected with, and their processes.
+    /// The node's connected peers, and their processes.
     pub(crate) connected: Vec<(NodeId, Session)>,
-    /// It started without its bucket, and has not registered since.
+    /// The node started without its bucket, and has not registered since.
     #[serde(default)]
     pub(crate) unregistered: bool,
-    /// Its database's boot counter.
+    /// The boot counter of the node's database.
     #[serde(default)]
     pub(crate) boot: Option<u64>,
-    /// The peer URLs of its cluster's members.
+    /// The peer URLs of the cluster's members.
     #[serde(default)]
     pub(crate) member_urls: Vec<String>,
-    /// The [`position`] of the newest manifest that it knows.
+    /// The [`position`] of the newest manifest that the node knows.
     #[serde(default)]
     pub(crate) manifest: Option<(Term, u64)>,
-    /// What is wrong with its bucket (R19).
+    /// How the node's bucket differs from what the node knows it to have held (R19).
     #[serde(default)]
     pub(crate) mismatch: Option<String>,
     /// See [`Registry::leads_under`].
     #[serde(default)]
     pub(crate) leads_under: Option<u64>,
-    /// Set if it is unregistered and has `keep_vote_on_stop`, so that it agrees to a start from the disks (R21).
+    /// Set if the node is unregistered and has `keep_vote_on_stop`, so that it agrees to a start from the disks (R21).
     #[serde(default)]
     pub(crate) disk: Option<DiskState>,
 }
@@ -56,15 +56,19 @@ pub(crate) struct DiskState {
     /// The latest term in which clients may have been served.
     pub(crate) served: Term,
     pub(crate) promised: Term,
-    /// Its last entry.
+    /// The database's last entry.
     pub(crate) end: (Term, LogIndex),
 }
 
 impl Description {
+    /// Describes this node. `disk` signals consent to resume a stopped cluster without the bucket (R21), which only a
+    /// process that has not registered in the bucket may give.
     pub(crate) fn of(registry: &Registry, peers: &PeerLinks, disk: Option<DiskState>) -> Self {
         let registrations = registry.registrations();
         let unregistered = !registry.is_registered();
         let newest = registry.store.newest();
+        let members = registrations.iter().filter(|node| !node.is_removed());
+
         Self {
             cluster_uid: registry.store.cluster_uid(),
             node_id: registry.me.node_id.clone(),
@@ -75,11 +79,11 @@ impl Description {
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),
             unregistered,
             boot: Some(registry.boot()),
-            member_urls: registrations.iter().filter(|r| !r.is_removed()).flat_map(|r| r.peer_urls.clone()).collect(),
+            member_urls: members.flat_map(|member| member.peer_urls.clone()).collect(),
             manifest: newest.as_ref().map(position),
             mismatch: registry.store.guard.problem(),
             leads_under: registry.leads_under(),
-            disk: disk.filter(|_| unregistered),
+            disk: if unregistered { disk } else { None },
         }
     }
 }
@@ -97,16 +101,18 @@ pub(crate) async fn survey<'a>(tls: Option<&PeerTls>, nodes: Vec<&'a Registratio
     futures::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
+/// Tries all of a node's peer URLs at once, and returns the first response. `None` if every request fails.
 async fn request<'a>(tls: Option<&PeerTls>, registration: &'a Registration) -> Option<Response<'a>> {
     let mut requests: FuturesUnordered<_> = registration.peer_urls.iter().map(|url| request_at(tls, url)).collect();
-    loop {
-        if let Some(description) = requests.next().await? {
+    while let Some(outcome) = requests.next().await {
+        if let Some(description) = outcome {
             return Some(Response { registration, description });
         }
     }
+    None
 }
 
-/// `Some(None)` from an older release.
+/// `None` if the request fails or the response is invalid. `Some(None)` from an older release, which sends no description.
 async fn request_at(tls: Option<&PeerTls>, url: &str) -> Option<Option<Description>> {
     let response = netsy_peer::describe(tls, url, TIMEOUT).await;
     let body = response.inspect_err(|error| tracing::debug!(%error, "a node did not describe itself")).ok()?;
@@ -116,25 +122,35 @@ async fn request_at(tls: Option<&PeerTls>, url: &str) -> Option<Option<Descripti
 /// The descriptions that arrive in time from these peer URLs.
 pub(crate) async fn describe_all(tls: Option<&PeerTls>, urls: &[String]) -> Vec<Description> {
     let requests: Vec<_> = urls.iter().map(|url| request_at(tls, url)).collect();
-    futures::future::join_all(requests).await.into_iter().flatten().flatten().collect()
+    let responses = futures::future::join_all(requests).await;
+    responses.into_iter().filter_map(Option::flatten).collect()
 }
 
 /// The descriptions of `nodes`, which are asked at their registered URLs and wherever they were found since.
 pub(crate) async fn describe_nodes(peers: &PeerLinks, nodes: &[&Registration]) -> Vec<Description> {
-    let located =
-        |r: &&Registration| Registration { peer_urls: peers.urls_of(&r.node_id, &r.peer_urls), ..(*r).clone() };
-    let nodes: Vec<_> = nodes.iter().map(located).collect();
-    survey(peers.tls(), nodes.iter().collect()).await.into_iter().filter_map(|r| r.description).collect()
+    let with_all_urls = |node: &&Registration| Registration {
+        peer_urls: peers.urls_of(&node.node_id, &node.peer_urls),
+        ..(*node).clone()
+    };
+    let nodes: Vec<_> = nodes.iter().map(with_all_urls).collect();
+
+    let responses = survey(peers.tls(), nodes.iter().collect()).await;
+    responses.into_iter().filter_map(|response| response.description).collect()
 }
 
-/// Those of `voters` that respond with the database that holds their vote.
+/// The descriptions of those `voters`, other than this node, that respond with the database that holds their vote.
 pub(crate) async fn responding_voters(registry: &Registry, peers: &PeerLinks, voters: &[&Voter]) -> Vec<Description> {
     let registrations = registry.registrations();
-    let is_asked =
-        |r: &&Registration| r.node_id != registry.me.node_id && voters.iter().any(|v| v.node_id == r.node_id);
-    let urls: Vec<_> =
-        registrations.iter().filter(is_asked).flat_map(|r| peers.urls_of(&r.node_id, &r.peer_urls)).collect();
-    let mut found = describe_all(peers.tls(), &urls).await;
-    found.retain(|other| voters.iter().any(|voter| voter.incarnation == other.incarnation));
-    found
+    let mut urls = Vec::new();
+    for node in registrations.iter() {
+        let is_voter = voters.iter().any(|voter| voter.node_id == node.node_id);
+        if is_voter && node.node_id != registry.me.node_id {
+            urls.extend(peers.urls_of(&node.node_id, &node.peer_urls));
+        }
+    }
+
+    // R11: a vote belongs to a database, so a node that has returned with a new database does not count.
+    let mut descriptions = describe_all(peers.tls(), &urls).await;
+    descriptions.retain(|node| voters.iter().any(|voter| voter.incarnation == node.incarnation));
+    descriptions
 }

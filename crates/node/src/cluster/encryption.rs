@@ -16,58 +16,88 @@ use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Keeps encryption on if the manifest `known` from the data directory records it, and the one that `store` has read does not.
-pub(crate) fn recall(store: &ManifestStore, known: &ClusterManifest) {
-    let Some(current) = store.newest().filter(|current| current.encryption().is_none()) else { return };
-    let is_other = known.cluster_id != current.cluster_id
-        || known.cluster_uid().zip(current.cluster_uid()).is_some_and(|(known, current)| known != current);
-    if let Some(state) = known.encryption().filter(|_| !is_other) {
+/// Keeps encryption on if the bucket's manifest no longer records it, but the manifest `cached` in the data directory does.
+pub(crate) fn recall(store: &ManifestStore, cached: &ClusterManifest) {
+    let Some(current) = store.newest() else { return };
+    if current.encryption().is_some() {
+        return;
+    }
+
+    // Another cluster's cache says nothing about this cluster. Identities are compared only if both manifests have them.
+    let has_other_name = cached.cluster_id != current.cluster_id;
+    let identities = cached.cluster_uid().zip(current.cluster_uid());
+    let has_other_identity = identities.is_some_and(|(cached, current)| cached != current);
+    if has_other_name || has_other_identity {
+        return;
+    }
+
+    if let Some(state) = cached.encryption() {
         store.recall_encryption(state);
     }
 }
 
-/// Fails unless this node can write as the cluster does. `current` is the manifest, if the cluster exists.
+/// Fails unless this node's encryption settings and keys fit the cluster. `current` is the manifest, if the cluster exists.
 pub(crate) async fn admit(keyring: &Keyring, current: Option<&ClusterManifest>) -> Result<(), StartError> {
     let settings = keyring.settings();
     let refuse = |problem: &str| Err(StartError::Config(format!("storage.encryption_required is set, but {problem}")));
-    match current.map(ClusterManifest::encryption) {
-        Some(Some(state)) if settings.required && state.plaintext_remains => {
-            refuse("the bucket still holds plaintext: unset it until `netsy status` reports that none is left")
+
+    let Some(manifest) = current else {
+        let has_wrapping_keys = !settings.is_empty();
+        if has_wrapping_keys {
+            settings.check().await?;
+        } else {
+            // This fails if the bucket holds a data key, as when an encrypted cluster has lost its manifest.
+            keyring.begin().await?;
         }
-        Some(Some(state)) => Ok(keyring.key(state.key).await.map(drop)?),
-        Some(None) if settings.required => {
-            refuse("the cluster does not encrypt: unset it, and run `netsy keys rotate`")
+        return Ok(());
+    };
+
+    if let Some(state) = manifest.encryption() {
+        if settings.required && state.plaintext_remains {
+            return refuse("the bucket still holds plaintext: unset it until `netsy status` reports that none is left");
         }
-        None if settings.is_empty() => Ok(keyring.begin().await.map(drop)?),
-        Some(None) => {
-            if let Some(recalled) = keyring.current() {
-                keyring.key(recalled).await?;
-            } else if !settings.is_empty() {
-                tracing::warn!(
-                    event = "encryption_not_enabled",
-                    "wrapping keys are configured, but the cluster does not encrypt yet: run `netsy keys rotate`"
-                );
-            }
-            Ok(())
-        }
-        None => Ok(settings.check().await?),
+        // The node must be able to unwrap the cluster's data key.
+        keyring.key(state.key).await?;
+        return Ok(());
     }
+
+    if settings.required {
+        return refuse("the cluster does not encrypt: unset it, and run `netsy keys rotate`");
+    }
+
+    // Although the manifest names no key, the node goes on encrypting if it recalls a key from an earlier manifest.
+    if let Some(recalled) = keyring.current() {
+        keyring.key(recalled).await?;
+    } else if !settings.is_empty() {
+        tracing::warn!(
+            event = "encryption_not_enabled",
+            "wrapping keys are configured, but the cluster does not encrypt yet: run `netsy keys rotate`"
+        );
+    }
+    Ok(())
 }
 
-/// The state for the first manifest. Its key is in the bucket afterwards.
+/// The encryption state for a new cluster's first manifest, or `None` if the cluster will not encrypt. The state's data key
+/// is in the bucket afterwards.
 pub(crate) async fn begin(store: &ManifestStore, bucket: &dyn Bucket) -> Result<Option<EncryptionState>, StoreError> {
     let key = store.keyring.begin().await?;
-    if store.newest().is_some_and(|created| created.encryption().is_none()) {
+
+    // Another node may have created the cluster meanwhile, and its choice stands.
+    let exists_unencrypted = store.newest().is_some_and(|created| created.encryption().is_none());
+    if exists_unencrypted {
         store.keyring.abandon();
         return Ok(None);
     }
+
     let Some(key) = key else { return Ok(None) };
-    Ok(Some(EncryptionState { key, plaintext_remains: usage::find_plaintext(bucket).await?.is_some() }))
+    let plaintext_remains = usage::find_plaintext(bucket).await?.is_some();
+    Ok(Some(EncryptionState { key, plaintext_remains }))
 }
 
-/// Fails if a node that creates an encrypted cluster may not raise it to the level for that.
+/// Fails if the cluster `is_new` and has wrapping keys configured, but would start at a feature level without encryption.
 pub(crate) fn check_level(store: &ManifestStore, is_new: bool) -> Result<(), StartError> {
-    if is_new && !store.keyring.settings().is_empty() && store.initial_feature_level < LEVEL {
+    let creates_encrypted_cluster = is_new && !store.keyring.settings().is_empty();
+    if creates_encrypted_cluster && store.initial_feature_level < LEVEL {
         return Err(StartError::Config(format!(
             "storage.encryption_keys needs feature level {LEVEL}: upgrade every node and unset NETSY_FEATURE_LEVEL_MAX, or its flag"
         )));
@@ -75,7 +105,7 @@ pub(crate) fn check_level(store: &ManifestStore, is_new: bool) -> Result<(), Sta
     Ok(())
 }
 
-/// Unwraps each key that the manifest names as soon as it does, so that no write waits for a key service.
+/// Unwraps each data key as soon as the manifest names it, so that no write waits for a key service.
 pub(crate) async fn load_current_keys(keyring: Arc<Keyring>) {
     let mut current = keyring.watch_current();
     loop {
@@ -85,26 +115,30 @@ pub(crate) async fn load_current_keys(keyring: Arc<Keyring>) {
         {
             tracing::warn!(event = "data_key_unavailable", %error, "this node cannot write to the bucket; retrying");
             tokio::time::sleep(RETRY_PAUSE).await;
-        } else if current.changed().await.is_err() {
+            continue;
+        }
+
+        let is_closed = current.changed().await.is_err();
+        if is_closed {
             return;
         }
     }
 }
 
-/// Makes every voter and connected peer unwrap the key. The error names each that could not.
+/// Makes every voter and connected peer unwrap the key. The error names each node that could not.
 pub(crate) async fn load_everywhere(registry: &Registry, peers: &PeerLinks, id: KeyId) -> Result<(), ChangeError> {
     let request = Bytes::from(id.to_string());
-    call_everywhere(registry, peers, PeerCall::LoadKey, request.clone(), async {
-        load(&registry.store, &request).await.err()
-    })
-    .await
+    let own_problem = async { load(&registry.store, &request).await.err() };
+    call_everywhere(registry, peers, PeerCall::LoadKey, request.clone(), own_problem).await
 }
 
+/// Handles [`PeerCall::LoadKey`]. An empty response means success.
 pub(crate) async fn serve(store: &ManifestStore, request: &[u8]) -> ForwardReply {
-    ForwardReply::Answer(load(store, request).await.err().unwrap_or_default().into())
+    let problem = load(store, request).await.err();
+    ForwardReply::Answer(problem.unwrap_or_default().into())
 }
 
-/// The error is the text of the response.
+/// Unwraps the data key `id` and reads the manifest again. The error is the text of the response.
 async fn load(store: &ManifestStore, id: &[u8]) -> Result<(), String> {
     let id = String::from_utf8_lossy(id).parse::<KeyId>().map_err(|error| error.to_string())?;
     store.keyring.key(id).await.map_err(|error| error.reason)?;

@@ -4,7 +4,7 @@
 //! Two stores cannot each have a majority of the listed members connected.
 
 use crate::cluster::authority::Authority;
-use crate::cluster::description::{describe_all, survey};
+use crate::cluster::description::{Description, describe_all, survey};
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::{Registry, wait_until};
 use netsy_api::ids::{ClusterUid, Term};
@@ -22,32 +22,38 @@ const ATTEMPT: Duration = Duration::from_secs(1);
 /// The next start withdraws this node's identity from the bucket, so that the members can refill it (R20).
 const AFTER_LOSS: &str = "If they share a bucket that was emptied, start this node again";
 
+/// Whether the lists have a URL in common, ignoring trailing slashes.
 pub(crate) fn share_a_url(some: &[String], others: &[String]) -> bool {
-    some.iter().any(|url| others.iter().any(|other| url.trim_end_matches('/') == other.trim_end_matches('/')))
+    let is_same = |left: &str, right: &str| left.trim_end_matches('/') == right.trim_end_matches('/');
+    some.iter().any(|url| others.iter().any(|other| is_same(url, other)))
 }
 
-/// Whether a node has ever been elected. A restore writes a manifest in term 1 that has no members.
+/// Whether the cluster has ever elected a Primary. A manifest alone does not show that, because a restore writes a manifest
+/// in term 1 without members. An election adds a member or raises the term.
 pub(crate) fn has_formed(manifest: Option<&ClusterManifest>) -> bool {
     manifest.is_some_and(|manifest| manifest.term > Term(1) || !manifest.members.is_empty())
 }
 
-/// The listed members, split into those that are connected or are this node, and the others.
+/// Splits the etcd-mode members that may vote into the present ones (this node and its connected peers) and the missing ones.
 fn attendance(registry: &Registry, peers: &PeerLinks) -> (Vec<Registration>, Vec<Registration>) {
     let registrations = registry.registrations();
     let connected = peers.connected();
-    let listed =
-        registrations.iter().filter(|r| r.membership().is_some_and(|member| !member.removed && !member.learner));
-    listed
-        .cloned()
-        .partition(|r| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id))
+    let may_vote = |node: &&Registration| node.membership().is_some_and(|member| !member.removed && !member.learner);
+    let members = registrations.iter().filter(may_vote).cloned();
+    members.partition(|member| is_present(member, registry, &connected))
 }
 
-/// R13: a cluster that lists its members forms only with a majority of them.
+/// Whether `node` is this node or a connected peer.
+fn is_present(node: &Registration, registry: &Registry, connected: &[Arc<Remote>]) -> bool {
+    node.node_id == registry.me.node_id || connected.iter().any(|peer| peer.node_id == node.node_id)
+}
+
+/// R13: a cluster that lists its members forms only with a majority of them. If it lists none, nobody is missing.
 fn has_majority(present: usize, missing: usize) -> bool {
     missing == 0 || present > missing || is_mutant("FormWithoutMajority")
 }
 
-/// Whether a majority of the `named` nodes is connected, counting this one.
+/// Whether this node and its connected peers are a majority of the `named` nodes in `NETSY_PEERS`.
 fn reaches_named(peers: &PeerLinks, named: usize) -> bool {
     let present = peers.connected().len() + 1;
     has_majority(present, named.saturating_sub(present))
@@ -63,15 +69,17 @@ pub(crate) struct Founders {
 }
 
 impl Founders {
-    /// R13: waits a moment for a majority of the named nodes and, if the cluster `is_new`, of the listed members.
+    /// Waits a moment for enough nodes to start a cluster, and returns whether they are connected.
+    ///
+    /// R13 requires a majority of the nodes named in `NETSY_PEERS` and, if the cluster `is_new`, also of the listed etcd-mode
+    /// members. Two buckets cannot each have such a majority.
     pub(crate) async fn are_present(&self, registry: &Registry, peers: &PeerLinks, is_new: bool) -> bool {
-        let reaches_listed = || {
-            let (present, missing) = attendance(registry, peers);
-            has_majority(present.len(), missing.len()) && (present.len() > 1 || Instant::now() >= self.alone_after)
-        };
-        let are_present =
-            wait_until(ATTEMPT, || reaches_named(peers, self.named) && (!is_new || reaches_listed())).await;
-        if !reaches_named(peers, self.named) && !self.has_reported_wait.swap(true, Ordering::Relaxed) {
+        let has_listed_members = || !is_new || self.reaches_listed(registry, peers);
+        let are_present = wait_until(ATTEMPT, || reaches_named(peers, self.named) && has_listed_members()).await;
+
+        // The warning is logged once in the life of the process.
+        let lacks_named = !reaches_named(peers, self.named);
+        if lacks_named && !self.has_reported_wait.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 event = "cluster_waits_for_peers",
                 present = peers.connected().len() + 1,
@@ -81,125 +89,182 @@ impl Founders {
         }
         are_present
     }
+
+    /// Whether enough of the listed etcd-mode members are connected to create a cluster.
+    fn reaches_listed(&self, registry: &Registry, peers: &PeerLinks) -> bool {
+        let (present, missing) = attendance(registry, peers);
+        if !has_majority(present.len(), missing.len()) {
+            return false;
+        }
+
+        // A lone node may have been given the wrong bucket. It waits, so that a cluster that expects it can connect first.
+        let has_other_member = present.len() > 1;
+        has_other_member || Instant::now() >= self.alone_after
+    }
 }
 
-/// A stopped cluster has no voters, so any one node may resume it, in the bucket and in a copy alike. Returns false,
-/// after a pause, while another of its nodes runs on a copy, and an error if most of them do. Every node listens before
-/// it queries the others, so of two sides that can reach each other at least one sees the other.
+/// Whether this node may resume a stopped cluster through its bucket now. An error is the reason why the node must stop.
 ///
-/// A node that `may_have_agreed` to a start from the disks (R21) does not remember whether it did.
+/// A stopped cluster has no voters, so any single node could resume it, in the bucket and in a copy alike. R13 forbids that
+/// while another of its nodes runs on a copy. Every node listens before it queries the others, so of two sides that can
+/// reach each other at least one sees the other.
+///
+/// Where the voters elect, the members may also have resumed from their disks, which the bucket does not show (R21). A node
+/// that `may_have_agreed` to that in an earlier process does not remember whether it did.
 pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_agreed: bool) -> Result<bool, String> {
     let registrations = registry.registrations();
     let connected = peers.connected();
-    let nodes: Vec<_> = registrations.iter().filter(|r| !r.is_removed() && r.incarnation != UNSTARTED).collect();
-    let is_here =
-        |r: &Registration| r.node_id == registry.me.node_id || connected.iter().any(|to| to.node_id == r.node_id);
+    let could_run = |node: &&Registration| !node.is_removed() && node.incarnation != UNSTARTED;
+    let nodes: Vec<_> = registrations.iter().filter(could_run).collect();
+    let is_here = |node: &Registration| is_present(node, registry, &connected);
+
+    // A connected peer shares this bucket, so it is queried only if it could have resumed from its disk.
     let voters_elect = registry.store.authority() != Authority::Bucket;
-    let is_asked = |r: &&Registration| r.node_id != registry.me.node_id && (voters_elect || !is_here(r));
-    let others = nodes.iter().copied().filter(is_asked).collect();
+    let mut queried = nodes.clone();
+    queried.retain(|node| node.node_id != registry.me.node_id && (voters_elect || !is_here(node)));
+
     let mut on_a_copy = vec![];
+    // The newest manifest version under which any node of this bucket may be in a term that the bucket does not show.
     let mut leads_under = registry.leads_under();
-    for response in survey(peers.tls(), others).await {
+    for response in survey(peers.tls(), queried).await {
+        // An older release sends no description.
         let Some(other) = response.description else { continue };
-        if other.cluster_uid != registry.store.cluster_uid() {
-            let own = nodes.iter().find(|r| r.node_id == registry.me.node_id);
-            if other.formed && own.is_some_and(|own| share_a_url(&own.peer_urls, &other.member_urls)) {
-                return Err(format!(
-                    "this node uses {}, but its members run as another cluster ({} uses {:?}, with {}): set the same \
-                     bucket and prefix on every member, and move this node's data directory away",
-                    own_store(registry),
-                    other.node_id,
-                    other.store,
-                    identity(other.cluster_uid)
-                ));
-            }
+        let is_other_cluster = other.cluster_uid != registry.store.cluster_uid();
+        if is_other_cluster {
+            check_not_claimed(registry, &nodes, &other)?;
             continue;
         }
-        if is_here(response.registration) {
+
+        let shares_bucket = if is_here(response.registration) {
+            true
+        } else {
+            // A node registers before it responds, so only a fresh read shows whether it registered in this bucket.
+            let Ok(stored) = registry.store.registration(&other.node_id).await else { return Ok(false) };
+            stored.is_some_and(|(stored, _)| stored.names_process(other.incarnation, other.session))
+        };
+        if shares_bucket {
             leads_under = leads_under.max(other.leads_under);
-            continue;
-        }
-        // A node registers before it responds, so only a read from now on can tell.
-        match registry.store.registration(&other.node_id).await {
-            Ok(Some((found, _))) if found.names_process(other.incarnation, other.session) => {
-                leads_under = leads_under.max(other.leads_under);
-            }
-            Ok(_) => on_a_copy.push(other),
-            Err(_) => return Ok(false),
+        } else {
+            on_a_copy.push(other);
         }
     }
-    if on_a_copy.is_empty() {
-        // R21: the cluster may have resumed from its disks already.
-        let Some(stopped) = registry.store.newest() else { return Ok(false) };
-        let (here, missing): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(|r| is_here(r));
-        let could_know =
-            here.len() > missing.len() || here.iter().any(|r| r.incarnation == stopped.primary.incarnation);
-        let is_unsure = may_have_agreed && voters_elect && !could_know;
-        if is_unsure {
-            tracing::warn!(
-                event = "resumption_waits",
-                missing = missing.iter().map(|r| r.node_id.as_str()).collect::<Vec<_>>().join(", "),
-                "with keep_vote_on_stop, a stopped cluster resumes once a majority runs, or the member that stopped last"
-            );
-        }
-        let is_stopped = !is_unsure && leads_under < Some(stopped.config_version);
-        if !is_stopped {
-            tokio::time::sleep(ATTEMPT).await;
-        }
-        return Ok(is_stopped);
+
+    if !on_a_copy.is_empty() {
+        report_copy(registry, &on_a_copy, nodes.len())?;
+        tokio::time::sleep(ATTEMPT).await;
+        return Ok(false);
     }
+
+    // A resumption from the disks would be known to the last Primary, which starts it, and within any majority.
+    let Some(stopped) = registry.store.newest() else { return Ok(false) };
+    let (present, missing): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(|node| is_here(node));
+    let has_last_primary = present.iter().any(|node| node.incarnation == stopped.primary.incarnation);
+    let would_learn_of_resumption = has_last_primary || present.len() > missing.len();
+    let is_unsure = may_have_agreed && voters_elect && !would_learn_of_resumption;
+    if is_unsure {
+        tracing::warn!(
+            event = "resumption_waits",
+            missing = names_of(missing.iter().copied()),
+            "with keep_vote_on_stop, a stopped cluster resumes once a majority runs, or the member that stopped last"
+        );
+    }
+
+    // A version below that of the `stopped` manifest is from before the stop.
+    let may_run_from_disks = leads_under.is_some_and(|version| version >= stopped.config_version);
+    if is_unsure || may_run_from_disks {
+        tokio::time::sleep(ATTEMPT).await;
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+/// Fails if `other`, a node of another cluster, shows that this node has the wrong bucket: that cluster has elected a
+/// Primary, and lists this node's peer URL as a member's. Otherwise `other` may merely reuse an address of one of the `nodes`.
+fn check_not_claimed(registry: &Registry, nodes: &[&Registration], other: &Description) -> Result<(), String> {
+    let this_node = nodes.iter().find(|node| node.node_id == registry.me.node_id);
+    let lists_this_node = this_node.is_some_and(|node| share_a_url(&node.peer_urls, &other.member_urls));
+    if other.formed && lists_this_node {
+        return Err(format!(
+            "this node uses {}, but its members run as another cluster ({} uses {:?}, with {}): set the same \
+             bucket and prefix on every member, and move this node's data directory away",
+            own_store(registry),
+            other.node_id,
+            other.store,
+            identity(other.cluster_uid)
+        ));
+    }
+    Ok(())
+}
+
+/// Warns of the nodes that run `on_a_copy` of this node's bucket. Fails instead if most of the cluster's `node_count` nodes
+/// use another bucket URL, because this node is then on the wrong side.
+fn report_copy(registry: &Registry, on_a_copy: &[Description], node_count: usize) -> Result<(), String> {
     let store = registry.store.describe();
     let elsewhere: Vec<_> = on_a_copy.iter().map(|other| format!("{} uses {:?}", other.node_id, other.store)).collect();
     let elsewhere = elsewhere.join(", ");
-    if on_a_copy.iter().filter(|other| other.store != store).count() * 2 > nodes.len() {
+
+    let at_other_url = on_a_copy.iter().filter(|other| other.store != store).count();
+    let is_majority_elsewhere = at_other_url * 2 > node_count;
+    if is_majority_elsewhere {
         return Err(format!(
             "this node uses {store}, but most of its cluster runs on another copy of that bucket ({elsewhere}): set the same \
              bucket and prefix on every member. For a separate cluster, make the copy with `netsy restore`"
         ));
     }
+
     tracing::warn!(
         event = "cluster_runs_on_copy",
         elsewhere,
         store,
         "not electing a Primary while a node of this cluster runs on another copy of the bucket; stop the side that is wrong"
     );
-    tokio::time::sleep(ATTEMPT).await;
-    Ok(false)
+    Ok(())
 }
 
-/// Reports the missing members until the cluster has formed. Returns an error if it cannot form in this store. `named` are
-/// the URLs in `NETSY_PEERS`.
+/// Reports the missing members until the cluster has elected its first Primary. Fails if the cluster cannot form in this
+/// node's bucket. `named` are the URLs in `NETSY_PEERS`.
 pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named: Vec<String>) -> Result<(), String> {
     let is_formed = || has_formed(registry.store.newest().as_ref());
     let mut reported = String::new();
     while !is_formed() {
         tokio::time::sleep(ATTEMPT).await;
         let (present, missing) = attendance(&registry, &peers);
-        let lacks_listed = !missing.is_empty() && present.len() <= missing.len();
-        if is_formed() || !lacks_listed && reaches_named(&peers, named.len()) {
+        if is_formed() {
             continue;
         }
-        let urls: Vec<_> = missing.iter().flat_map(|r| &r.peer_urls).chain(&named).cloned().collect();
-        let mut foreign = describe_all(peers.tls(), &urls).await;
-        foreign.retain(|other| other.cluster_uid.is_some_and(|uid| Some(uid) != registry.store.cluster_uid()));
-        foreign.sort_by_key(|other| (other.node_id.clone(), other.session));
-        foreign.dedup_by_key(|other| other.session);
+
+        // Forming takes a majority of the listed etcd-mode members, and a majority of the named nodes.
+        let lacks_listed_majority = !missing.is_empty() && present.len() <= missing.len();
+        let can_form = !lacks_listed_majority && reaches_named(&peers, named.len());
+        if can_form {
+            continue;
+        }
+
+        let missing_urls = missing.iter().flat_map(|member| &member.peer_urls);
+        let urls: Vec<_> = missing_urls.chain(&named).cloned().collect();
+        let foreign = nodes_of_other_clusters(&registry, &peers, &urls).await;
         let elsewhere: Vec<_> = foreign
             .iter()
             .map(|other| format!("{} uses {:?} ({})", other.node_id, other.store, identity(other.cluster_uid)))
             .collect();
         let elsewhere = elsewhere.join(", ");
+
+        // The expected members may use another bucket. That is no error if this cluster has formed during the requests.
         let listed = named.len().max(present.len() + missing.len());
-        if !is_formed() && (foreign.iter().any(|other| other.formed) || foreign.len() * 2 > listed) {
+        let has_formed_elsewhere = foreign.iter().any(|other| other.formed);
+        let is_majority_elsewhere = foreign.len() * 2 > listed;
+        if !is_formed() && (has_formed_elsewhere || is_majority_elsewhere) {
             return Err(format!(
                 "this member uses {}, but {elsewhere}: set NETSY_STORAGE_URL to the same bucket and prefix on every \
                  member. A file:// path is not shared between machines. {AFTER_LOSS}",
                 own_store(&registry)
             ));
         }
-        let missing = missing.iter().map(|r| r.node_id.as_str()).collect::<Vec<_>>().join(", ");
+
+        // The warning is repeated only when its content changes.
+        let missing = names_of(missing.iter());
         let state = format!("{missing}; {elsewhere}");
-        if lacks_listed && state != reported {
+        if lacks_listed_majority && state != reported {
             tracing::warn!(
                 event = "cluster_waits_for_members",
                 missing,
@@ -213,6 +278,16 @@ pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named:
     Ok(())
 }
 
+/// The processes at `urls` that have a cluster identity other than this node's. Each process appears once, even if it
+/// responds at several URLs.
+async fn nodes_of_other_clusters(registry: &Registry, peers: &PeerLinks, urls: &[String]) -> Vec<Description> {
+    let mut nodes = describe_all(peers.tls(), urls).await;
+    nodes.retain(|node| node.cluster_uid.is_some() && node.cluster_uid != registry.store.cluster_uid());
+    nodes.sort_by_key(|node| (node.node_id.clone(), node.session));
+    nodes.dedup_by_key(|node| node.session);
+    nodes
+}
+
 /// Another cluster expects this node as its member. Returns the reason to stop if this node's own cluster has no data and no
 /// other node that ever ran, because then the mistake is here and stopping loses nothing.
 pub(crate) fn yield_to_claim(
@@ -221,20 +296,33 @@ pub(crate) fn yield_to_claim(
     by: &Remote,
     theirs: ClusterUid,
 ) -> Option<String> {
+    // The data may be in this node's log, or only in the object log.
     let has_data = has_entries || registry.store.reach().is_some_and(|reach| reach.last_index.0 > 0);
-    let is_other = |r: &Registration| r.node_id != registry.me.node_id && r.incarnation != UNSTARTED;
-    (!has_data && !registry.registrations().iter().any(is_other)).then(|| {
-        format!(
-            "this node uses {}, which holds no data, but {} at {} expects it as a member of the cluster with {}: set \
-             the bucket and prefix that {} uses, or remove {} from that cluster first. {AFTER_LOSS}",
-            own_store(registry),
-            by.node_id,
-            by.addr.ip(),
-            identity(Some(theirs)),
-            by.node_id,
-            registry.me.node_id
-        )
-    })
+    if has_data {
+        return None;
+    }
+
+    let is_other_started_node =
+        |node: &Registration| node.node_id != registry.me.node_id && node.incarnation != UNSTARTED;
+    if registry.registrations().iter().any(is_other_started_node) {
+        return None;
+    }
+
+    Some(format!(
+        "this node uses {}, which holds no data, but {} at {} expects it as a member of the cluster with {}: set \
+         the bucket and prefix that {} uses, or remove {} from that cluster first. {AFTER_LOSS}",
+        own_store(registry),
+        by.node_id,
+        by.addr.ip(),
+        identity(Some(theirs)),
+        by.node_id,
+        registry.me.node_id
+    ))
+}
+
+fn names_of<'a>(nodes: impl Iterator<Item = &'a Registration>) -> String {
+    let names: Vec<_> = nodes.map(|node| node.node_id.as_str()).collect();
+    names.join(", ")
 }
 
 fn own_store(registry: &Registry) -> String {

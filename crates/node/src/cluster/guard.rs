@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The order of a cluster's manifests. The version alone does not order one that replaced a lost manifest.
+/// The order of a cluster's manifests. The version alone does not order a manifest that replaced a lost manifest.
 pub(crate) fn position(manifest: &ClusterManifest) -> (Term, u64) {
     (manifest.term, manifest.config_version)
 }
@@ -25,27 +25,28 @@ pub(crate) fn position(manifest: &ClusterManifest) -> (Term, u64) {
 pub(crate) struct KnownBucket {
     pub(crate) uid: Option<ClusterUid>,
     pub(crate) restore_id: Option<Nonce>,
-    /// The [`position`] of the newest manifest that it read.
+    /// The [`position`] of the newest manifest that the node read.
     pub(crate) manifest: (Term, u64),
-    /// The term of its delegation, and the version of the manifest that this was made from.
+    /// The term of the node's delegation, and the version of the manifest that the delegation was made from.
     pub(crate) delegated: Option<(Term, u64)>,
 }
 
 /// How a bucket differs from what a node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mismatch {
-    /// It has no manifest.
+    /// The bucket has no manifest.
     Emptied,
-    /// It has an earlier manifest.
+    /// The bucket has an earlier manifest.
     RolledBack,
-    /// It holds another cluster, which has this identity.
+    /// The bucket holds another cluster, which has this identity.
     Unrelated(ClusterUid),
-    /// An operator has restored a cluster into it.
+    /// An operator has restored a cluster into the bucket.
     Replaced,
 }
 
 impl KnownBucket {
-    /// `None` if the bucket is the authority for this cluster.
+    /// What `manifest` and this node's delegation show the bucket to have held. `None` unless the voters' disks are the
+    /// cluster's authority, because the bucket is otherwise trusted as it is.
     pub(crate) fn of(manifest: &ClusterManifest, delegated: Option<(Term, u64)>) -> Option<Self> {
         let known = Self {
             uid: manifest.cluster_uid(),
@@ -53,23 +54,40 @@ impl KnownBucket {
             manifest: position(manifest),
             delegated,
         };
-        compares(Authority::of(Some(manifest), delegated.is_some())).then_some(known)
+        let authority = Authority::of(Some(manifest), delegated.is_some());
+        compares(authority).then_some(known)
     }
 
-    /// `found` must come from a read that began after `self` was taken.
-    pub(crate) fn compare(&self, found: Option<&ClusterManifest>) -> Option<Mismatch> {
-        let Some(found) = found else { return Some(Mismatch::Emptied) };
-        let other = found.cluster_uid().filter(|uid| self.uid.is_some_and(|own| own != *uid));
-        // A restored cluster gets its identity from its first node.
-        let is_unstarted = found.cluster_uid().is_none() && !has_formed(Some(found));
-        let is_own_restore = found.restore_id().is_some() && found.restore_id() == self.restore_id;
-        if !is_own_restore && (is_unstarted || other.is_some() && found.restore_id().is_some()) {
+    /// How the bucket's manifest contradicts what this node knows, if at all. `stored` must come from a read that began after
+    /// `self` was taken.
+    pub(crate) fn compare(&self, stored: Option<&ClusterManifest>) -> Option<Mismatch> {
+        let Some(stored) = stored else { return Some(Mismatch::Emptied) };
+        // Identities are compared only if both sides have them.
+        let other_identity = match (stored.cluster_uid(), self.uid) {
+            (Some(stored_uid), Some(own_uid)) if stored_uid != own_uid => Some(stored_uid),
+            _ => None,
+        };
+
+        // A restored cluster has no identity until its first node starts, and a new identity afterwards. The restore from
+        // which this node's own cluster began is no replacement: its manifest returns in a rollback.
+        let is_restored = stored.restore_id().is_some();
+        let is_unstarted_restore = stored.cluster_uid().is_none() && !has_formed(Some(stored));
+        let is_started_restore = is_restored && other_identity.is_some();
+        let is_own_origin = is_restored && stored.restore_id() == self.restore_id;
+        if (is_unstarted_restore || is_started_restore) && !is_own_origin {
             return Some(Mismatch::Replaced);
         }
+
+        if let Some(uid) = other_identity {
+            return Some(Mismatch::Unrelated(uid));
+        }
+
+        // A Primary's delegation proves that a manifest version existed, even if this node never read it. A manifest of a
+        // later term is newer whatever its version.
         let precedes_delegation =
-            self.delegated.is_some_and(|(term, version)| found.term <= term && found.config_version < version);
-        let is_old = position(found) < self.manifest || precedes_delegation;
-        other.map(Mismatch::Unrelated).or(is_old.then_some(Mismatch::RolledBack))
+            self.delegated.is_some_and(|(term, version)| stored.term <= term && stored.config_version < version);
+        let precedes_known_manifest = position(stored) < self.manifest;
+        (precedes_known_manifest || precedes_delegation).then_some(Mismatch::RolledBack)
     }
 }
 
@@ -88,6 +106,7 @@ impl Mismatch {
                 keys::CLUSTER
             )
         };
+
         match self {
             Self::Emptied => lost("is missing"),
             Self::RolledBack => lost("was replaced by an earlier version"),
@@ -117,7 +136,7 @@ pub(crate) struct BucketGuard {
 #[derive(Default)]
 struct State {
     is_admitted: bool,
-    /// With its explanation.
+    /// The mismatch and its explanation.
     mismatch: Option<(Mismatch, String)>,
     delegated: Option<(Term, u64)>,
 }
@@ -128,7 +147,7 @@ impl BucketGuard {
         self.gate.guard(bucket)
     }
 
-    /// The process may use the bucket, because it is checking it or has registered.
+    /// Lets the process use the bucket, either for its startup checks or because it has registered.
     pub(crate) fn admit(&self) {
         self.change(|state| state.is_admitted = true);
     }
@@ -159,6 +178,7 @@ impl BucketGuard {
         self.state.lock().delegated = delegated;
     }
 
+    /// Applies `change`, and lets requests reach the bucket only if the process is admitted and no mismatch is known.
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);

@@ -18,7 +18,7 @@ pub struct Identity {
     pub client_urls: Vec<String>,
     /// URLs for other nodes.
     pub peer_urls: Vec<String>,
-    /// Derived from the names until the manifest assigns one.
+    /// Derived from the names until the manifest assigns an id.
     member_id: AtomicU64,
 }
 
@@ -51,7 +51,9 @@ impl Identity {
 
 /// FNV-1a, 64 bit.
 pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, b| (hash ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0100_0000_01b3;
+    bytes.iter().fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(PRIME))
 }
 
 #[cfg(test)]

@@ -65,11 +65,11 @@ pub(crate) struct ManifestStore {
     listed: Mutex<Vec<Registration>>,
     /// The nodes whose registrations could not be decoded at the last read.
     unreadable: Mutex<BTreeSet<NodeId>>,
-    /// Once set, every manifest written carries it, and a manifest with another one is an error.
+    /// Once set, every manifest written carries this identity, and a manifest with another identity is an error.
     cluster_uid: OnceLock<ClusterUid>,
     /// The furthest reach in any manifest, lock or registration read.
     reach: Mutex<Option<LogReach>>,
-    /// Its current key follows the newest manifest.
+    /// The keyring's current key follows the newest manifest.
     pub(crate) keyring: Arc<Keyring>,
     /// Held while [`Self::propose_encryption`]'s result lives.
     pub(crate) encryption_change: tokio::sync::Mutex<()>,
@@ -124,7 +124,7 @@ impl ManifestStore {
         self.level_approved.store(level.0, Ordering::Relaxed);
     }
 
-    /// Uses `keyring` instead of one without wrapping keys.
+    /// Uses `keyring` instead of a keyring without wrapping keys.
     pub(crate) fn with_keyring(self, keyring: Arc<Keyring>) -> Self {
         Self { keyring, ..self }
     }
@@ -140,14 +140,16 @@ impl ManifestStore {
         Authority::of(self.newest.lock().as_ref(), holds_delegation)
     }
 
-    /// What a read of the manifest is compared with. `None` unless the disks are in charge.
+    /// What the bucket is known to have held, against which a read of the manifest reveals a rollback (R19). `None` if no
+    /// manifest is known, or if the bucket and not the voters' disks is the cluster's authority.
     pub(crate) fn known(&self) -> Option<KnownBucket> {
         match self.expected {
             Expected::Fixed(known) => known,
             Expected::Newest => {
                 let delegated = self.guard.delegated();
-                KnownBucket::of(self.newest.lock().as_ref()?, delegated)
-                    .map(|known| KnownBucket { uid: self.cluster_uid(), ..known })
+                let newest = self.newest.lock();
+                let known = KnownBucket::of(newest.as_ref()?, delegated)?;
+                Some(KnownBucket { uid: self.cluster_uid(), ..known })
             }
         }
     }
@@ -156,7 +158,8 @@ impl ManifestStore {
         self.newest.lock().as_ref()?.encryption()
     }
 
-    /// Makes writes of the manifest replace the present state with `wanted`. They leave any other state as it is.
+    /// While the result lives, a write of the manifest replaces the present encryption state with `wanted`. If the state has
+    /// changed by then, the write leaves it as it is.
     pub(crate) fn propose_encryption(&self, wanted: EncryptionState) -> EncryptionProposal<'_> {
         *self.proposed_encryption.lock() = Some((self.encryption(), wanted));
         EncryptionProposal(self)
@@ -185,12 +188,13 @@ impl ManifestStore {
         if let Some(uid) = self.newest().and_then(|manifest| manifest.cluster_uid()) {
             return Ok(Some(uid));
         }
-        Ok(self.get::<ClusterIdentity>(keys::IDENTITY).await?.map(|(identity, _)| identity.cluster_uid))
+        let stored = self.get::<ClusterIdentity>(keys::IDENTITY).await?;
+        Ok(stored.map(|(identity, _)| identity.cluster_uid))
     }
 
     /// Creates `identity.json`, unless another node has.
     pub(crate) async fn propose_identity(&self, uid: ClusterUid) -> Result<Swapped, ManifestStoreError> {
-        let is_mine = |found: &ClusterIdentity| found.cluster_uid == uid;
+        let is_mine = |stored: &ClusterIdentity| stored.cluster_uid == uid;
         self.put(keys::IDENTITY, None, &ClusterIdentity::new(uid), is_mine).await
     }
 
@@ -204,22 +208,31 @@ impl ManifestStore {
         *known = (*known).max(LogReach::of(fields));
     }
 
+    /// Learns from a manifest that was read or written, and caches it unless the cached manifest is at least as new.
     pub(crate) fn observe(&self, manifest: &ClusterManifest) {
         self.observe_reach(&manifest.extra);
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
+
         let mut newest = self.newest.lock();
-        if newest.as_ref().is_none_or(|known| position(known) < position(manifest)) {
-            match manifest.encryption() {
-                Some(state) => self.keyring.set_current(state.key),
-                None if newest.is_none() => self.keyring.abandon(),
-                None => {}
-            }
-            let mut manifest = manifest.clone();
-            if let Some(earlier) = newest.as_ref().and_then(ClusterManifest::encryption) {
-                self.keep_encrypting(&mut manifest, earlier);
-            }
-            *newest = Some(manifest);
+        let is_newer = newest.as_ref().is_none_or(|cached| position(cached) < position(manifest));
+        if !is_newer {
+            return;
         }
+
+        let is_first_seen = newest.is_none();
+        if let Some(state) = manifest.encryption() {
+            self.keyring.set_current(state.key);
+        } else if is_first_seen {
+            // This node may have chosen a key for a new cluster, which another node then created without encryption.
+            self.keyring.abandon();
+        }
+
+        // Once encryption is on, no later manifest turns it off.
+        let mut manifest = manifest.clone();
+        if let Some(earlier) = newest.as_ref().and_then(ClusterManifest::encryption) {
+            self.keep_encrypting(&mut manifest, earlier);
+        }
+        *newest = Some(manifest);
     }
 
     /// Applies what an earlier process knew of the encryption to the newest manifest.
@@ -229,12 +242,14 @@ impl ManifestStore {
         }
     }
 
-    /// No manifest turns encryption off: one that lacks it gets the `earlier` key, which the next write of the manifest
-    /// records again. Other nodes may have written plaintext meanwhile.
+    /// No manifest turns encryption off: a `manifest` without encryption gets the `earlier` key, which the next write of the
+    /// manifest records again.
     fn keep_encrypting(&self, manifest: &mut ClusterManifest, earlier: EncryptionState) {
         if manifest.encryption().is_some() {
             return;
         }
+
+        // Other nodes may have written plaintext meanwhile.
         manifest.set_encryption(EncryptionState { plaintext_remains: true, ..earlier });
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
         self.keyring.set_current(earlier.key);
@@ -260,44 +275,64 @@ impl ManifestStore {
         Ok(self.read_versioned().await?.map(|(manifest, _)| manifest))
     }
 
+    /// Reads the manifest with its version for a compare-and-swap. `None` if the bucket has no manifest.
+    ///
+    /// Fails if the manifest is another cluster's. Where the voters' disks are the authority, a bucket that was emptied,
+    /// rolled back or replaced counts as unavailable (R19).
     pub(crate) async fn read_versioned(&self) -> Result<Option<(ClusterManifest, Version)>, ManifestStoreError> {
-        // Before the read, because the manifest may change during it.
+        // Taken before the read: a newer manifest that is observed meanwhile would make the result look like a rollback.
         let known = self.known();
-        let found = self.get::<ClusterManifest>(keys::CLUSTER).await?;
-        if let Some(mismatch) = known.and_then(|known| known.compare(found.as_ref().map(|(manifest, _)| manifest))) {
+        let stored = self.get::<ClusterManifest>(keys::CLUSTER).await?;
+
+        let stored_manifest = stored.as_ref().map(|(manifest, _)| manifest);
+        if let Some(known) = known
+            && let Some(mismatch) = known.compare(stored_manifest)
+        {
+            // The first mismatch blocks further requests, and wakes the task that refills the bucket.
             if self.guard.mismatch().is_none() {
                 self.guard.set_mismatch(Some(mismatch), &self.describe());
                 self.guard.suspected.notify_one();
             }
             return Err(StoreError::unavailable("get", keys::CLUSTER, mismatch.explain(&self.describe())).into());
         }
-        let Some((manifest, version)) = found else { return Ok(None) };
-        if let Some((found, own)) = manifest.cluster_uid().zip(self.cluster_uid()).filter(|(found, own)| found != own) {
+
+        let Some((manifest, version)) = stored else { return Ok(None) };
+        if let Some(stored_uid) = manifest.cluster_uid()
+            && let Some(own_uid) = self.cluster_uid()
+            && stored_uid != own_uid
+        {
             let why = format!(
-                "it belongs to the cluster with identity {found}, and this node to the one with identity {own}: put this \
-                 cluster's objects back, or see \"When the bucket is gone\" in docs/troubleshooting.md"
+                "it belongs to the cluster with identity {stored_uid}, and this node to the one with identity {own_uid}: \
+                 put this cluster's objects back, or see \"When the bucket is gone\" in docs/troubleshooting.md"
             );
             return Err(with_key(keys::CLUSTER, ManifestError::Invalid(why)).into());
         }
+
         self.observe(&manifest);
         Ok(Some((manifest, version)))
     }
 
-    /// R24: one that cannot be decoded counts as missing, so that no damaged object keeps a node from starting.
+    /// Reads a node's registration. R24: a registration that cannot be decoded counts as missing, so that no damaged object
+    /// keeps a node from starting.
     pub(crate) async fn registration(
         &self,
         node: &NodeId,
     ) -> Result<Option<(Registration, Version)>, ManifestStoreError> {
         match self.get::<Registration>(&keys::node(node)).await {
             Err(ManifestStoreError::Invalid(ManifestError::Invalid(error))) if skips_damaged_registration() => {
-                if self.unreadable.lock().insert(node.clone()) {
+                let is_newly_unreadable = self.unreadable.lock().insert(node.clone());
+                if is_newly_unreadable {
                     tracing::warn!(event = "registration_ignored", %error, "ignoring a registration; its node will write it again");
                 }
                 Ok(None)
             }
-            found => {
+            result => {
                 self.unreadable.lock().remove(node);
-                Ok(found?.inspect(|(found, _)| self.observe_reach(&found.extra)))
+                let stored = result?;
+                if let Some((registration, _)) = &stored {
+                    self.observe_reach(&registration.extra);
+                }
+                Ok(stored)
             }
         }
     }
@@ -309,24 +344,34 @@ impl ManifestStore {
         manifest: &ClusterManifest,
     ) -> Result<Swapped, ManifestStoreError> {
         let approved = FeatureLevel(self.level_approved.load(Ordering::Relaxed));
+        let creates_cluster = expected.is_none();
+        let wanted_level = if creates_cluster { self.initial_feature_level } else { approved };
         let mut manifest = manifest.clone();
-        manifest
-            .raise_feature_level(self.feature_level().max(expected.map_or(self.initial_feature_level, |_| approved)));
+        manifest.raise_feature_level(self.feature_level().max(wanted_level));
         if let Some(uid) = self.cluster_uid() {
             manifest.set_cluster_uid(uid);
         }
-        // The caller's copy may predate a change. If the swap succeeds, it replaces the newest manifest.
+
+        // The caller's copy may predate a change of the encryption, so the state comes from the newest manifest, which a
+        // successful swap replaces. A proposed change applies only to the state for which it was proposed.
         let present = self.encryption();
-        let proposed = self.proposed_encryption.lock().filter(|(replaced, _)| *replaced == present);
-        if let Some(state) = proposed.map(|(_, wanted)| wanted).or(present) {
+        let encryption = match *self.proposed_encryption.lock() {
+            Some((replaced, wanted)) if replaced == present => Some(wanted),
+            _ => present,
+        };
+        if let Some(state) = encryption {
             manifest.set_encryption(state);
         }
-        let is_mine = |found: &ClusterManifest| {
-            // An earlier attempt at this write may have carried a higher level.
-            if found.cluster_uid().is_none_or(|uid| manifest.cluster_uid().is_none_or(|own| own == uid)) {
-                self.observe(found);
+
+        // After a conflict or an unknown outcome, the stored manifest's nonce shows whether this write took effect.
+        let is_mine = |stored: &ClusterManifest| {
+            let identities = stored.cluster_uid().zip(manifest.cluster_uid());
+            let is_other_cluster = identities.is_some_and(|(stored_uid, own_uid)| stored_uid != own_uid);
+            if !is_other_cluster {
+                // An earlier attempt at this write may have carried a higher feature level, which this node must learn.
+                self.observe(stored);
             }
-            found.nonce == manifest.nonce
+            stored.nonce == manifest.nonce
         };
         let swapped = self.put(keys::CLUSTER, expected, &manifest, is_mine).await?;
         if matches!(swapped, Swapped::Won(_)) {
@@ -335,30 +380,39 @@ impl ManifestStore {
         Ok(swapped)
     }
 
-    /// Without an `expected` version, it also replaces an object that counts as missing.
+    /// Writes `registration` if the stored version is `expected`. With `None`, the stored registration must be missing, or be
+    /// undecodable, which counts as missing.
     pub(crate) async fn swap_registration(
         &self,
         expected: Option<&Version>,
         registration: &Registration,
     ) -> Result<Swapped, ManifestStoreError> {
-        // Marking a registration as stopped keeps its nonce, so the nonce alone does not identify this write.
-        let nonce = registration.nonce;
-        let stopped = registration.stopped;
         let key = keys::node(&registration.node_id);
         let registration =
             Registration { schema_version: self.feature_level().schema_version(), ..registration.clone() };
+
+        // A damaged object would make a create-only write fail, so the write expects that object's version instead.
         let is_damaged =
             |object: &Object| matches!(Registration::from_json(&object.bytes), Err(ManifestError::Invalid(_)));
         let may_be_damaged = expected.is_none() && self.unreadable.lock().contains(&registration.node_id);
         let damaged = if may_be_damaged { self.bucket.get(&key).await?.filter(is_damaged) } else { None };
         let expected = expected.or(damaged.as_ref().map(|object| &object.version));
-        self.put(&key, expected, &registration, move |r: &Registration| (r.nonce, r.stopped) == (nonce, stopped)).await
+
+        // Marking a registration as stopped keeps its nonce, so the nonce alone does not identify this write.
+        let is_mine =
+            |stored: &Registration| stored.nonce == registration.nonce && stored.stopped == registration.stopped;
+        self.put(&key, expected, &registration, is_mine).await
     }
 
     pub(crate) async fn read_lock(&self) -> Result<Option<(ElectorLock, Version)>, ManifestStoreError> {
-        Ok(self.get::<ElectorLock>(keys::ELECTOR).await?.inspect(|(lock, _)| self.observe_reach(&lock.extra)))
+        let stored = self.get::<ElectorLock>(keys::ELECTOR).await?;
+        if let Some((lock, _)) = &stored {
+            self.observe_reach(&lock.extra);
+        }
+        Ok(stored)
     }
 
+    /// Writes the elector lock if the stored version is `expected`. With `None`, the write is create-only.
     pub(crate) async fn swap_lock(
         &self,
         expected: Option<&Version>,
@@ -366,46 +420,57 @@ impl ManifestStore {
     ) -> Result<Swapped, ManifestStoreError> {
         let nonce = lock.nonce;
         let lock = ElectorLock { schema_version: self.feature_level().schema_version(), ..lock.clone() };
-        self.put(keys::ELECTOR, expected, &lock, move |l: &ElectorLock| l.nonce == nonce).await
+        self.put(keys::ELECTOR, expected, &lock, move |stored: &ElectorLock| stored.nonce == nonce).await
     }
 
     /// Reads all registrations, skipping any that is deleted after the listing.
     pub(crate) async fn registrations(&self) -> Result<Vec<Registration>, ManifestStoreError> {
-        let found = self.list_registrations().await?;
-        if *self.listed.lock() != found {
-            // Only the manifest shows whether they are from the past, or another cluster's.
-            if matches!(self.expected, Expected::Newest) && self.known().is_some() {
-                self.read().await?;
-            }
-            self.listed.lock().clone_from(&found);
+        let listing = self.list_registrations().await?;
+        let is_unchanged = *self.listed.lock() == listing;
+        if is_unchanged {
+            return Ok(listing);
         }
-        Ok(found)
+
+        // A changed listing may come from a bucket that was rolled back or replaced, which only the manifest shows. Where a
+        // running node compares the bucket with the newest manifest that it knows (R19), the read then fails.
+        let compares_bucket = matches!(self.expected, Expected::Newest) && self.known().is_some();
+        if compares_bucket {
+            self.read().await?;
+        }
+
+        self.listed.lock().clone_from(&listing);
+        Ok(listing)
     }
 
+    /// Lists the registrations page by page and reads them. Skips those that have vanished or cannot be decoded.
     async fn list_registrations(&self) -> Result<Vec<Registration>, ManifestStoreError> {
-        let mut found = Vec::new();
+        let mut registrations = Vec::new();
         let mut after: Option<String> = None;
         loop {
-            let listed = self.bucket.list(keys::NODES, after.as_deref(), LIST_MAX).await?;
-            let nodes: Vec<_> = listed.iter().filter_map(|object| keys::parse_node(&object.key)).collect();
+            let page = self.bucket.list(keys::NODES, after.as_deref(), LIST_MAX).await?;
+            let nodes: Vec<_> = page.iter().filter_map(|object| keys::parse_node(&object.key)).collect();
             let reads = futures::stream::iter(nodes).map(|node| async move { self.registration(&node).await });
             let read: Vec<_> = reads.buffered(READS_MAX).try_collect().await?;
-            found.extend(read.into_iter().flatten().map(|(registration, _)| registration));
-            match listed.last() {
-                Some(last) if listed.len() >= LIST_MAX => after = Some(last.key.clone()),
-                _ => return Ok(found),
+            registrations.extend(read.into_iter().flatten().map(|(registration, _)| registration));
+
+            let may_have_more = page.len() >= LIST_MAX;
+            match page.last() {
+                Some(last) if may_have_more => after = Some(last.key.clone()),
+                _ => return Ok(registrations),
             }
         }
     }
 
-    /// Changes a registration by compare-and-swap, unless it is missing or `change` leaves it as it is.
+    /// Applies `change` to a node's registration, and retries a lost compare-and-swap. Writes nothing if the registration is
+    /// missing, or `change` leaves it as it is.
     pub(crate) async fn amend(&self, node: &NodeId, change: impl Fn(&mut Registration)) -> Result<(), StartError> {
-        while let Some((found, version)) = self.registration(node).await? {
-            let mut changed = found.clone();
+        while let Some((stored, version)) = self.registration(node).await? {
+            let mut changed = stored.clone();
             change(&mut changed);
-            if changed == found {
+            if changed == stored {
                 break;
             }
+
             changed.nonce = nonce()?;
             if let Swapped::Won(_) = self.swap_registration(Some(&version), &changed).await? {
                 break;
@@ -415,35 +480,41 @@ impl ManifestStore {
     }
 
     pub(crate) async fn delete_registrations(&self, nodes: &[NodeId]) -> Result<(), ManifestStoreError> {
-        Ok(self.bucket.delete_many(&nodes.iter().map(keys::node).collect::<Vec<_>>()).await?)
+        let object_keys: Vec<_> = nodes.iter().map(keys::node).collect();
+        Ok(self.bucket.delete_many(&object_keys).await?)
     }
 
+    /// Reads and decodes an object. `None` if the object does not exist.
     async fn get<T: JsonObject>(&self, key: &str) -> Result<Option<(T, Version)>, ManifestStoreError> {
-        // Read once more if decoding fails: the object may have been damaged in transit.
         let Some(first) = self.bucket.get(key).await? else { return Ok(None) };
         let error = match T::from_json(&first.bytes) {
             Ok(read) => return Ok(Some((read, first.version))),
             Err(error) => with_key(key, error),
         };
+
+        // The object may have been damaged in transit, so only a second failure counts.
         let Some(second) = self.bucket.get(key).await? else { return Ok(None) };
         let read = T::from_json(&second.bytes).map_err(|error| with_key(key, error))?;
         tracing::warn!(event = "object_damaged_on_way", %error, "object damaged in transit; a second read was intact");
         Ok(Some((read, second.version)))
     }
 
+    /// Writes `object` if the stored version is `expected`, or creates it if that is `None`. After a conflict or an unknown
+    /// outcome, `is_this_write` decides from the stored object whether the write took effect.
     async fn put<T: JsonObject>(
         &self,
         key: &str,
         expected: Option<&Version>,
         object: &T,
-        same: impl Fn(&T) -> bool + Send + Sync,
+        is_this_write: impl Fn(&T) -> bool + Send + Sync,
     ) -> Result<Swapped, ManifestStoreError> {
         let bytes = Bytes::from(object.to_json()?);
-        let is_mine = |found: &[u8]| T::from_json(found).is_ok_and(|found| same(&found));
+        let is_mine = |stored: &[u8]| T::from_json(stored).is_ok_and(|stored| is_this_write(&stored));
         let settled = match expected {
             None => create_settled(&*self.bucket, key, bytes, &is_mine).await?,
             Some(_) => swap_settled(&*self.bucket, key, expected, bytes, &is_mine).await?,
         };
+
         Ok(match settled {
             Settled::Mine(version) => Swapped::Won(version),
             Settled::Theirs(_) | Settled::Missing => Swapped::Lost,
@@ -451,7 +522,7 @@ impl ManifestStore {
     }
 }
 
-/// R24.
+/// R24: a registration that cannot be decoded counts as missing.
 fn skips_damaged_registration() -> bool {
     !is_mutant("DamagedRegistrationStops")
 }

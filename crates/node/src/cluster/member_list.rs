@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// The lowest level at which the log may hold the list.
 pub(crate) const LEVEL: FeatureLevel = FeatureLevel(5);
 
-/// New records by node. `None` deletes one.
+/// New records by node. `None` deletes the node's record.
 pub(crate) type Changes = BTreeMap<NodeId, Option<Registration>>;
 
 #[derive(Default)]
@@ -31,10 +31,17 @@ pub(crate) struct MemberList {
 /// What the Primary knows when it compares the list with the registrations.
 pub(crate) struct Witnessed<'a> {
     pub(crate) voters: &'a [VoterId],
-    /// Otherwise the bucket is the authority on nodes that join by themselves, and the list omits them.
+    /// Whether the voters commit and elect without the bucket. Otherwise the bucket is the authority on nodes that join
+    /// by themselves, and the list omits them.
     pub(crate) rests_on_disks: bool,
     /// Whether the registered process is the Primary or is connected with it.
     pub(crate) is_running: &'a dyn Fn(&Registration) -> bool,
+}
+
+impl Witnessed<'_> {
+    fn is_voter(&self, node: &NodeId) -> bool {
+        self.voters.iter().any(|voter| voter.node_id == *node)
+    }
 }
 
 impl MemberList {
@@ -43,34 +50,44 @@ impl MemberList {
         Ok(Self { records, members })
     }
 
+    /// Encodes each change as a system record. An empty value deletes the record.
     pub(crate) fn encode(changes: &Changes) -> Result<Vec<Mutation>, serde_json::Error> {
-        let encode = |(node, record): (&NodeId, &Option<Registration>)| {
+        let mut mutations = Vec::new();
+        for (node, record) in changes {
             let name = format!("{}{node}", Record::MEMBER_PREFIX);
-            let value = record.as_ref().map(serde_json::to_vec).transpose()?.unwrap_or_default();
-            Ok(Record { name: name.as_bytes(), value: &value }.into())
-        };
-        changes.iter().map(encode).collect()
+            let value = match record {
+                Some(record) => serde_json::to_vec(record)?,
+                None => Vec::new(),
+            };
+            mutations.push(Record { name: name.as_bytes(), value: &value }.into());
+        }
+        Ok(mutations)
     }
 
     pub(crate) fn get(&self, node: &NodeId) -> Option<&Registration> {
         self.members.iter().find(|record| record.node_id == *node)
     }
 
-    /// Whether it has members in etcd mode. Until then, the registrations say who they are.
+    /// Whether the list has members in etcd mode. Until it does, the registrations say who the members are.
     pub(crate) fn has_members(&self) -> bool {
         self.members.iter().any(|record| record.membership().is_some())
     }
 
-    /// Whether `announced` claims a membership that the list does not give it.
+    /// Whether `announced` claims an etcd-mode membership that the list does not give it. A list without members has not
+    /// been written yet, so it omits nobody.
     pub(crate) fn omits(&self, announced: &Registration) -> bool {
-        announced.membership().is_some() && self.get(&announced.node_id).is_none() && self.has_members()
+        let claims_membership = announced.membership().is_some();
+        let is_listed = self.get(&announced.node_id).is_some();
+        claims_membership && !is_listed && self.has_members()
     }
 
-    /// Adds the members that `announced` lacks, and replaces whatever it says against the list.
+    /// R26: the list overrides the registrations. Adds the members that `announced` lacks, and replaces whatever
+    /// contradicts their records.
     pub(crate) fn correct(&self, announced: &mut Vec<Registration>) {
         if is_mutant("RegistrationOverridesList") {
             return;
         }
+
         add_lacking(announced, self.members.iter().cloned());
         for registration in announced {
             if let Some(record) = self.get(&registration.node_id) {
@@ -79,61 +96,129 @@ impl MemberList {
         }
     }
 
-    /// The records that bring the list up to date with the `known` registrations, which it has corrected.
+    /// The changes that bring the list up to date with the `known` registrations, which [`Self::correct`] has corrected.
     pub(crate) fn changes(&self, known: &[Registration], seen: &Witnessed<'_>) -> Changes {
-        let is_first = !self.has_members();
-        let change = |now: &Registration| {
-            let record = self.get(&now.node_id);
-            let is_member = now.membership().is_some();
-            let votes = seen.voters.iter().any(|voter| voter.node_id == now.node_id);
-            if !is_member && (!seen.rests_on_disks || now.stopped && !votes) {
-                return record.map(|_| None);
-            }
-            let is_new = match record {
-                Some(record) if record.is_removed() => false,
-                // A recovery marks the registration, because any node may run it.
-                Some(record) if now.is_lost() && !(seen.is_running)(now) => {
-                    return (!record.is_lost()).then(|| Some(now.clone()));
+        let is_first_list = !self.has_members();
+        let mut changes = Changes::new();
+        for announced in known {
+            let record = self.get(&announced.node_id);
+            if !belongs_in_list(announced, seen) {
+                if record.is_some() {
+                    // `None` deletes the record.
+                    changes.insert(announced.node_id.clone(), None);
                 }
-                Some(record) if is_same_start(record, now) && !record.is_lost() => false,
-                None if votes || is_member && is_first => return Some(Some(now.clone())),
-                _ => (seen.is_running)(now),
+                continue;
+            }
+
+            let new_record = match record {
+                Some(record) => updated_record(record, announced, seen),
+                None => first_record(announced, is_first_list, seen),
             };
-            is_new.then(|| Some(started(now, record, seen.voters)))
-        };
-        known.iter().filter_map(|now| Some((now.node_id.clone(), change(now)?))).collect()
+            if let Some(new_record) = new_record {
+                changes.insert(announced.node_id.clone(), Some(new_record));
+            }
+        }
+        changes
     }
 }
 
-pub(crate) fn is_same_start(one: &Registration, other: &Registration) -> bool {
-    (one.incarnation, one.boot) == (other.incarnation, other.boot)
+/// Whether the member list may hold a record of the node of `announced`.
+fn belongs_in_list(announced: &Registration, seen: &Witnessed<'_>) -> bool {
+    let is_etcd_member = announced.membership().is_some();
+    if is_etcd_member {
+        return true;
+    }
+
+    // R26: a node that joins by itself is listed only where the voters elect without the bucket, and only while the
+    // node runs or votes.
+    let runs_or_votes = !announced.stopped || seen.is_voter(&announced.node_id);
+    seen.rests_on_disks && runs_or_votes
 }
 
-/// The record of a process that runs. It keeps the boot counter of the database that it replaces (R11).
-fn started(now: &Registration, record: Option<&Registration>, voters: &[VoterId]) -> Registration {
-    let mut started = now.clone();
+/// The record for a node that the member list lacks, or `None` if the node stays unlisted.
+///
+/// R26: the first list takes every etcd-mode member from the registrations. After that, a registration alone adds
+/// nobody: its node must be a voter, or be seen running by the Primary.
+fn first_record(announced: &Registration, is_first_list: bool, seen: &Witnessed<'_>) -> Option<Registration> {
+    let is_initial_member = is_first_list && announced.membership().is_some();
+    if is_initial_member || seen.is_voter(&announced.node_id) {
+        return Some(announced.clone());
+    }
+
+    let is_running = (seen.is_running)(announced);
+    is_running.then(|| started(announced, None, seen.voters))
+}
+
+/// What replaces a member's `record`, given the registration that its node has `announced`. `None` keeps the record.
+fn updated_record(record: &Registration, announced: &Registration, seen: &Witnessed<'_>) -> Option<Registration> {
+    // Nothing undoes a removal.
+    if record.is_removed() {
+        return None;
+    }
+
+    // Any node may run a recovery from quorum loss, so the recovery marks lost members in the bucket, not in the log.
+    // The Primary copies that mark to the list, unless the member turns out to be running.
+    let is_lost = announced.is_lost() && !(seen.is_running)(announced);
+    if is_lost {
+        return if record.is_lost() { None } else { Some(announced.clone()) };
+    }
+
+    let is_up_to_date = is_same_start(record, announced) && !record.is_lost();
+    if is_up_to_date {
+        return None;
+    }
+
+    // A new start, or the return of a lost member, counts only once the Primary sees the process running.
+    let is_running = (seen.is_running)(announced);
+    is_running.then(|| started(announced, Some(record), seen.voters))
+}
+
+/// Whether both registrations are from the same start (boot counter) of the same database (incarnation).
+pub(crate) fn is_same_start(left: &Registration, right: &Registration) -> bool {
+    left.incarnation == right.incarnation && left.boot == right.boot
+}
+
+/// The new record of the running process that has `announced` itself. `record` is its node's previous record.
+fn started(announced: &Registration, record: Option<&Registration>, voters: &[VoterId]) -> Registration {
+    let mut started = announced.clone();
     started.set_lost(false);
-    if let Some(record) = record.filter(|record| !now.has_replaced(record)) {
-        started.set_replaced(record, voters);
+
+    // R11: a backup of a replaced database is recognized by its boot counter, so the new record must keep that counter.
+    // A registration that already names the previous database as replaced needs no addition.
+    if let Some(previous) = record
+        && !announced.has_replaced(previous)
+    {
+        started.set_replaced(previous, voters);
     }
     started
 }
 
-/// Gives `announced` what only the cluster decides about a member. Its name and its other addresses are its process's.
+/// Copies what only the cluster decides about a member from its committed `record` to the registration that its process
+/// has `announced`. The process keeps its name, and the addresses that no MemberUpdate has set.
 pub(crate) fn impose(record: &Registration, announced: &mut Registration) {
     announced.raise_boots(record);
+
+    // A recovery declares one start lost. Another start shows that the node has returned.
     if record.is_lost() && is_same_start(record, announced) {
         announced.set_lost(true);
     }
+
+    // Only a member in etcd mode has a role.
     let Some(decided) = record.membership() else { return };
-    // Only an empty disk at another address is a new machine, which brings its own URLs.
-    let has_stayed =
-        record.incarnation == announced.incarnation || share_a_url(&record.peer_urls, &announced.peer_urls);
-    if decided.peer_urls_updated && has_stayed {
+
+    // URLs from a MemberUpdate override the announced URLs, except on a new machine: an empty disk at another address.
+    let is_same_database = record.incarnation == announced.incarnation;
+    let is_same_machine = is_same_database || share_a_url(&record.peer_urls, &announced.peer_urls);
+    if decided.peer_urls_updated && is_same_machine {
         announced.peer_urls.clone_from(&record.peer_urls);
     }
-    let name = announced.membership().map(|member| member.name).filter(|name| !name.is_empty());
-    announced.set_membership(&Membership { name: name.unwrap_or(decided.name), ..decided });
+
+    // The announced name is empty until an added member starts.
+    let name = match announced.membership() {
+        Some(claimed) if !claimed.name.is_empty() => claimed.name,
+        _ => decided.name,
+    };
+    announced.set_membership(&Membership { name, ..decided });
     if decided.removed {
         announced.remove(record.removed_at());
     }

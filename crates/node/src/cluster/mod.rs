@@ -50,7 +50,7 @@ pub(crate) async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) 
 
 /// Identifies this process, and caches the newest manifest and registrations that it has read.
 pub(crate) struct Registry {
-    /// R1, R11.
+    /// A term belongs to this process's session (R1), and a vote to its database's incarnation (R11).
     pub(crate) me: ProcessId,
     /// How often this database has been started.
     pub(crate) boot: AtomicU64,
@@ -70,10 +70,10 @@ pub(crate) struct Registry {
 
 #[derive(Default)]
 struct Registrations {
-    /// The last listing, with what it has lost, as `list` has corrected it.
+    /// The last listing and the registrations that the bucket has lost, corrected by `list`.
     known: Arc<Vec<Registration>>,
     list: Arc<MemberList>,
-    /// The last one of this node's own database, which `known` lacks while the bucket does.
+    /// The last registration of this node's database. It is kept even while the bucket and `known` lack it.
     own: Option<Registration>,
     read_at: Option<Instant>,
     failed_at: Option<Instant>,
@@ -99,7 +99,7 @@ impl Registry {
         self.boot.load(Ordering::Acquire)
     }
 
-    /// False while this process runs without having registered (R11).
+    /// False while this process runs from its disk alone, and has not checked its database against the bucket (R11).
     pub(crate) fn is_registered(&self) -> bool {
         self.store.guard.is_admitted()
     }
@@ -114,27 +114,32 @@ impl Registry {
         self.store.newest().as_ref().map_or(Elections::Bucket, convert::elections_of)
     }
 
+    /// Caches `manifest`, unless the cached manifest is at least as new. Responses can arrive out of order.
     pub(crate) fn observe_manifest(&self, manifest: &Manifest) {
+        let position = |manifest: &Manifest| (manifest.term, manifest.config_version);
         let mut newest = self.manifest.lock();
-        if newest
-            .as_ref()
-            .is_none_or(|known| (known.term, known.config_version) < (manifest.term, manifest.config_version))
-        {
-            if let Some(id) = manifest.members.get(&self.me.node_id) {
-                self.identity.set_member_id(*id);
-            }
-            *newest = Some(Arc::new(manifest.clone()));
-            self.changed.notify_one();
+        let is_newer = newest.as_ref().is_none_or(|cached| position(cached) < position(manifest));
+        if !is_newer {
+            return;
         }
+
+        if let Some(id) = manifest.members.get(&self.me.node_id) {
+            self.identity.set_member_id(*id);
+        }
+        *newest = Some(Arc::new(manifest.clone()));
+        self.changed.notify_one();
     }
 
     /// The newest version of the manifest under which this node may take part in a term that the bucket does not show.
+    ///
+    /// Such a term arises when the voters elect under a delegation (R17), or resume a stopped cluster from their disks
+    /// (R21). `None` if this node can do neither.
     pub(crate) fn leads_under(&self) -> Option<u64> {
         let delegated = self.store.guard.delegated().map(|(_, version)| version);
         delegated.max(*self.resumes_from.lock())
     }
 
-    /// A node's member id: the manifest's, or the one that it will get.
+    /// A node's member id: the id in the manifest, or else the id that the node will be assigned.
     pub(crate) fn member_id(&self, node_id: &NodeId) -> u64 {
         let known = self.manifest().and_then(|manifest| manifest.members.get(node_id).copied());
         known.unwrap_or_else(|| default_member_id(&self.identity.cluster_name, node_id))
@@ -145,9 +150,11 @@ impl Registry {
         self.registrations.lock().list.clone()
     }
 
-    /// Whether a change of membership goes through the log. An earlier Primary may have known of the level before this node.
+    /// Whether a change of membership goes through the log, and not only through the registrations in the bucket.
     pub(crate) fn lists_in_log(&self) -> bool {
-        self.store.feature_level() >= member_list::LEVEL || !self.member_list().records.is_empty()
+        let level_allows_list = self.store.feature_level() >= member_list::LEVEL;
+        // An earlier Primary may have written records before this node learned that the feature level has risen.
+        level_allows_list || !self.member_list().records.is_empty()
     }
 
     pub(crate) fn set_member_list(&self, list: MemberList) {
@@ -155,7 +162,8 @@ impl Registry {
     }
 
     pub(crate) fn registration(&self, node: &NodeId) -> Option<Registration> {
-        self.registrations().iter().find(|r| r.node_id == *node).cloned()
+        let registrations = self.registrations();
+        registrations.iter().find(|known| known.node_id == *node).cloned()
     }
 
     /// The registrations last read, as the member list has corrected them. The engine reads them at least every five minutes.
@@ -163,10 +171,12 @@ impl Registry {
         self.registrations.lock().known.clone()
     }
 
+    /// Whether `registration` names this node and its present database, from any start of that database.
     pub(crate) fn is_own(&self, registration: &Registration) -> bool {
         registration.node_id == self.me.node_id && registration.incarnation == self.me.incarnation
     }
 
+    /// Whether `registration` is from the present start of this node's database. Each start raises the boot counter.
     pub(crate) fn is_this_start(&self, registration: &Registration) -> bool {
         self.is_own(registration) && registration.boot == self.boot()
     }
@@ -177,18 +187,29 @@ impl Registry {
 
     /// This node's membership, if it runs in etcd mode.
     pub(crate) fn membership(&self) -> Option<Membership> {
-        self.registrations().iter().find(|r| r.node_id == self.me.node_id)?.membership()
+        let registrations = self.registrations();
+        let this_node = registrations.iter().find(|known| known.node_id == self.me.node_id)?;
+        this_node.membership()
     }
 
-    /// `is_listing` is false if only the member list has changed.
-    pub(crate) fn set_registrations(&self, mut found: Vec<Registration>, is_listing: bool) {
+    /// Caches `registrations`, corrected by the member list. `is_listing` is true if they were just read from the bucket,
+    /// and false if only the member list has changed.
+    pub(crate) fn set_registrations(&self, mut registrations: Vec<Registration>, is_listing: bool) {
         let cached = &mut *self.registrations.lock();
-        cached.list.correct(&mut found);
-        cached.own = found.iter().find(|r| self.is_own(r)).cloned().or(cached.own.take());
-        if found.iter().any(|r| r.node_id == self.me.node_id && r.is_removed()) {
+        cached.list.correct(&mut registrations);
+
+        // If the bucket has lost this database's registration, the earlier copy stays, so that it can be written again.
+        if let Some(own_registration) = registrations.iter().find(|known| self.is_own(known)) {
+            cached.own = Some(own_registration.clone());
+        }
+
+        let is_this_node_removed =
+            registrations.iter().any(|known| known.node_id == self.me.node_id && known.is_removed());
+        if is_this_node_removed {
             self.set_removed();
         }
-        cached.known = Arc::new(found);
+
+        cached.known = Arc::new(registrations);
         self.changed.notify_one();
         if is_listing {
             cached.read_at = Some(Instant::now());
@@ -200,20 +221,27 @@ impl Registry {
         self.removed.send_replace(true);
     }
 
-    /// Records a known node's new process before the next listing, which a bucket that loses it would never show (R27).
+    /// Caches the registration of a known node's new process at once. The bucket may lose that registration before the
+    /// next listing, and only a cached registration can be written again (R27).
     pub(crate) fn observe_start(&self, mut started: Registration) {
         let Registrations { known, list, own, .. } = &mut *self.registrations.lock();
+
+        // The committed member list overrides the role that a process claims.
         if let Some(record) = list.get(&started.node_id) {
             member_list::impose(record, &mut started);
         }
         if self.is_own(&started) {
             *own = Some(started.clone());
         }
-        let is_earlier = |r: &Registration| {
-            r.node_id == started.node_id && (r.incarnation != started.incarnation || r.boot < started.boot)
+
+        // Boot counters order only the starts of one database. Another database is superseded whatever its counter.
+        let is_superseded = |cached: &Registration| {
+            let is_other_database = cached.incarnation != started.incarnation;
+            let is_earlier_start = cached.boot < started.boot;
+            cached.node_id == started.node_id && (is_other_database || is_earlier_start)
         };
-        if let Some(at) = known.iter().position(is_earlier) {
-            Arc::make_mut(known)[at] = started;
+        if let Some(index) = known.iter().position(is_superseded) {
+            Arc::make_mut(known)[index] = started;
             self.changed.notify_one();
         }
     }
@@ -221,17 +249,21 @@ impl Registry {
     /// Whether the registrations are older than `age_max`, and no read has failed recently.
     pub(crate) fn should_read_registrations(&self, age_max: Duration) -> bool {
         let Registrations { read_at, failed_at, .. } = *self.registrations.lock();
-        read_at.is_none_or(|at| at.elapsed() >= age_max) && failed_at.is_none_or(|at| at.elapsed() >= READ_RETRY_PAUSE)
+        let is_stale = read_at.is_none_or(|at| at.elapsed() >= age_max);
+        let has_failed_recently = failed_at.is_some_and(|at| at.elapsed() < READ_RETRY_PAUSE);
+        is_stale && !has_failed_recently
     }
 
-    /// Records that a read failed or timed out, unless another one has succeeded since it `began`.
+    /// Records that the read which started at `began` failed or timed out, unless another read has succeeded since.
     pub(crate) fn registrations_unavailable(&self, began: Instant) {
         let mut cached = self.registrations.lock();
-        if cached.read_at.is_none_or(|at| at < began) {
+        let has_succeeded_since = cached.read_at.is_some_and(|at| at >= began);
+        if !has_succeeded_since {
             cached.failed_at = Some(Instant::now());
         }
     }
 
+    /// Resolves once MemberRemove has removed this node.
     pub(crate) async fn removed(&self) {
         // The sender lives as long as `self`.
         let _ = self.removed.subscribe().wait_for(|removed| *removed).await;

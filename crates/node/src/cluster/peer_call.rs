@@ -1,6 +1,6 @@
 //! The requests that nodes make of each other on their own behalf. They travel like forwarded client requests.
 
-/// A peer request. A node of a release that lacks one refuses it like any unknown method.
+/// A peer request. A node whose release lacks the request refuses it like any unknown method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerCall {
     /// The response is empty if the peer can use the etcd of a migration, and otherwise says why not.

@@ -27,7 +27,7 @@ pub(crate) struct PeerLinks {
 /// What went wrong with one peer since this node started.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct LinkFailures {
-    /// Times that its last connection closed.
+    /// Times that the peer's last connection closed.
     pub(crate) disconnects: u64,
     /// Messages and heartbeats that could not be sent.
     pub(crate) unsent: u64,
@@ -59,6 +59,7 @@ impl PeerLinks {
         self.connected_since.lock().entry(peer.clone()).or_insert_with(Instant::now);
     }
 
+    /// Records that `peer` has no connection left. Counts a disconnect only if the peer was connected.
     pub(crate) fn peer_down(&self, peer: &NodeId) {
         if self.connected_since.lock().remove(peer).is_some() {
             self.failures.lock().entry(peer.clone()).or_default().disconnects += 1;
@@ -69,19 +70,26 @@ impl PeerLinks {
         self.failures.lock().get(peer).copied().unwrap_or_default()
     }
 
-    /// The nodes that are or should be connected. A member in etcd mode is one until it is removed, even while it is stopped.
+    /// The nodes that are or should be connected: those that this node dials, and the other etcd-mode members. A member
+    /// counts until it is removed, even while it is stopped.
     pub(crate) fn expected(&self, registry: &Registry) -> BTreeSet<NodeId> {
         let registrations = registry.registrations();
         let others = registrations.iter().filter(|other| other.node_id != registry.me.node_id);
         let members = others.filter(|other| other.membership().is_some_and(|member| !member.removed));
+        let mut expected: BTreeSet<_> = members.map(|member| member.node_id.clone()).collect();
+
         let dialed = self.get().map(Peers::traffic).unwrap_or_default();
-        members.map(|member| member.node_id.clone()).chain(dialed.into_iter().map(|(node_id, _)| node_id)).collect()
+        expected.extend(dialed.into_iter().map(|(node_id, _)| node_id));
+        expected
     }
 
     /// A heartbeat is due: counts it as unsent for each expected node that has no connection.
     pub(crate) fn count_unsent_heartbeats(&self, registry: &Registry) {
-        for peer in self.expected(registry).iter().filter(|peer| self.connected_for(peer).is_none()) {
-            self.count_unsent(peer);
+        for peer in self.expected(registry) {
+            let is_connected = self.connected_for(&peer).is_some();
+            if !is_connected {
+                self.count_unsent(&peer);
+            }
         }
     }
 
@@ -106,42 +114,61 @@ impl PeerLinks {
 
     /// Whether the outgoing connection to `peer` is up.
     pub(crate) fn can_request(&self, peer: &NodeId) -> bool {
-        self.get().and_then(|peers| peers.peer(peer)).is_some_and(|peer| peer.can_request())
+        let Some(peers) = self.get() else { return false };
+        peers.peer(peer).is_some_and(|peer| peer.can_request())
     }
 
+    /// The node that last responded at `url`.
     pub(crate) fn found_at(&self, url: &str) -> Option<NodeId> {
         self.found.lock().get(url).cloned()
     }
 
-    /// Returns whether that is news.
+    /// Records that `node` responded at `url`. Returns whether another node, or no node, was known there before.
     pub(crate) fn set_found(&self, url: &str, node: NodeId) -> bool {
-        self.found.lock().insert(url.to_owned(), node.clone()) != Some(node)
+        let previous = self.found.lock().insert(url.to_owned(), node.clone());
+        previous != Some(node)
     }
 
     /// The `advertised` URLs of `node`, followed by the others at which it was found.
     pub(crate) fn urls_of(&self, node: &NodeId, advertised: &[String]) -> Vec<String> {
         let found = self.found.lock();
-        let others = found.iter().filter(|(url, found)| *found == node && !advertised.contains(url));
-        advertised.iter().chain(others.map(|(url, _)| url)).cloned().collect()
+        let mut urls = advertised.to_vec();
+        for (url, responder) in found.iter() {
+            if responder == node && !advertised.contains(url) {
+                urls.push(url.clone());
+            }
+        }
+        urls
     }
 
-    /// Connects to the nodes that have not stopped. The engine knows only the first URL of each.
+    /// Connects to the nodes that have not stopped and have a peer address. Does nothing until this node listens.
     pub(crate) fn set_nodes(&self, nodes: Vec<RegisteredNode>, registry: &Registry) {
-        let (Some(peers), registrations) = (self.get(), registry.registrations()) else { return };
+        let registrations = registry.registrations();
+        let Some(peers) = self.get() else { return };
+
         let running = nodes.into_iter().filter(|node| !node.stopped && !node.address.is_empty());
         peers.set_address_lists(running.map(|RegisteredNode { node_id, address, .. }| {
-            // The engine has the address from the bucket or from the node, and either may predate a MemberUpdate.
-            let is_current = |r: &&Registration| {
-                r.peer_urls.first() == Some(&address) || r.membership().is_some_and(|member| member.peer_urls_updated)
-            };
-            let known = registrations.iter().find(|r| r.node_id == node_id).filter(is_current);
-            let mut urls = known.map(|r| r.peer_urls.clone()).unwrap_or_default();
-            if !urls.contains(&address) {
-                urls.push(address);
-            }
-            let urls = self.urls_of(&node_id, &urls);
+            let urls = self.urls_to_dial(&node_id, address, &registrations);
             (node_id, urls)
         }));
+    }
+
+    /// All URLs at which to dial `node`. The engine knows only its first URL, `address`, from the bucket or from the node.
+    fn urls_to_dial(&self, node: &NodeId, address: String, registrations: &[Registration]) -> Vec<String> {
+        let mut urls = Vec::new();
+        if let Some(cached) = registrations.iter().find(|cached| cached.node_id == *node) {
+            // A registration with another first URL is stale, unless a MemberUpdate set its URLs: `address` may predate that.
+            let matches_address = cached.peer_urls.first() == Some(&address);
+            let has_updated_urls = cached.membership().is_some_and(|member| member.peer_urls_updated);
+            if matches_address || has_updated_urls {
+                urls.clone_from(&cached.peer_urls);
+            }
+        }
+
+        if !urls.contains(&address) {
+            urls.push(address);
+        }
+        self.urls_of(node, &urls)
     }
 
     /// Makes a request on this node's own behalf. `None` if `to` is unreachable or refuses it.
@@ -156,8 +183,12 @@ impl PeerLinks {
             token: String::new(),
             trace: Default::default(),
         };
+
         let outcome = self.get()?.peer(to)?.forward(Box::new(request)).await;
-        match outcome.inspect_err(|error| tracing::debug!(peer = %to, path, %error, "a peer request failed")).ok()? {
+        let outcome = outcome.inspect_err(|error| tracing::debug!(peer = %to, path, %error, "a peer request failed"));
+
+        // A large response arrives in pieces, which are joined. A single piece needs no copy.
+        match outcome.ok()? {
             Outcome::Answer { begin, rest } if rest.is_empty() => Some(begin),
             Outcome::Answer { begin, rest } => Some([vec![begin], rest].concat().concat().into()),
             Outcome::Status(_) => None,

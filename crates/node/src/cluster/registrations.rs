@@ -11,112 +11,161 @@ use netsy_api::ids::{Incarnation, NodeId};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_runtime::simulation::is_mutant;
 
-/// Whether `stored` is from before `known`: an earlier start of its database, or a database that it replaced and that has not
-/// started since. Two new databases that register at once can replace each other, and then the stored one wins.
+/// Whether `stored` is an earlier registration of its node than `known`. An incarnation identifies a database, and `boot`
+/// counts that database's starts.
 pub(crate) fn is_outdated(stored: &Registration, known: &Registration) -> bool {
-    stored.incarnation == known.incarnation && stored.boot < known.boot
-        || known.has_replaced(stored) && !stored.has_replaced(known) && !has_returned(stored, known)
+    let is_same_database = stored.incarnation == known.incarnation;
+    if is_same_database {
+        return stored.boot < known.boot;
+    }
+
+    // Two new databases that register at once can each name the other as replaced, and then `stored` wins.
+    let was_replaced = known.has_replaced(stored) && !stored.has_replaced(known);
+
+    // A replaced database that has started again since is the newer of the two.
+    was_replaced && !has_returned(stored, known)
 }
 
-/// R27: whether the database of `stored` has started again since `known` replaced it.
+/// Whether the database of `stored` has started again since `known` replaced it and noted its boot counter. R27 counts only
+/// the replaced starts as outdated. False if `known` has no counter for that database.
 fn has_returned(stored: &Registration, known: &Registration) -> bool {
-    known.boot_of(stored.incarnation).is_some_and(|last| stored.boot > last)
+    known.boot_of(stored.incarnation).is_some_and(|boot_when_replaced| stored.boot > boot_when_replaced)
         && !is_mutant("ReturnedDatabaseStaysReplaced")
 }
 
-/// R24: whether `database` holds the vote of `node`. No registration then takes that name from it.
+/// Whether `database` holds the vote of `node`, or is the database whose log a recovery has `kept`. Elections need such a
+/// database, so R24 lets no other registration take the node's name from it.
 pub(crate) fn keeps_name(manifest: &ClusterManifest, node: &NodeId, database: Incarnation) -> bool {
-    manifest.voters.iter().chain(&manifest.kept).any(|voter| voter.node_id == *node && voter.incarnation == database)
-        && !is_mutant("RegistrationUnseatsVoter")
+    if is_mutant("RegistrationUnseatsVoter") {
+        return false;
+    }
+
+    let mut needed = manifest.voters.iter().chain(&manifest.kept);
+    needed.any(|voter| voter.node_id == *node && voter.incarnation == database)
 }
 
-/// Adds to a listing those of `known` of which it has nothing, or something earlier. Returns whether there were any.
-pub(crate) fn add_lacking(found: &mut Vec<Registration>, known: impl IntoIterator<Item = Registration>) -> bool {
-    let mut has_lost = false;
+/// Adds each `known` registration for whose node `listing` has nothing, or only an earlier registration, which is dropped.
+/// Returns whether any was added.
+pub(crate) fn add_lacking(listing: &mut Vec<Registration>, known: impl IntoIterator<Item = Registration>) -> bool {
+    let mut has_added = false;
     for known in known {
-        if found.iter().find(|r| r.node_id == known.node_id).is_none_or(|listed| is_outdated(listed, &known)) {
-            found.retain(|r| r.node_id != known.node_id);
-            found.push(known);
-            has_lost = true;
+        let listed = listing.iter().find(|listed| listed.node_id == known.node_id);
+        let is_lacking = listed.is_none_or(|listed| is_outdated(listed, &known));
+        if is_lacking {
+            listing.retain(|listed| listed.node_id != known.node_id);
+            listing.push(known);
+            has_added = true;
         }
     }
-    found.sort_by(|one, other| one.node_id.cmp(&other.node_id));
-    has_lost
+
+    listing.sort_by(|left, right| left.node_id.cmp(&right.node_id));
+    has_added
 }
 
-/// Where the voters elect, adds to a listing what it has lost and the member list may not have yet.
-///
-/// A node that is not in use may have been removed and forgotten, so it is kept only if this node's own is gone too.
-pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, found: &mut Vec<Registration>) {
-    let (Authority::Disks, Some(manifest)) = (registry.store.authority(), registry.store.newest()) else { return };
-    let is_listed = |node: &NodeId| found.iter().any(|r| r.node_id == *node);
-    let is_kept = |known: &&Registration| {
-        is_listed(&known.node_id)
-            || !is_listed(&registry.me.node_id)
-            || manifest.voters.iter().any(|voter| voter.incarnation == known.incarnation)
-            || peers.connected().iter().any(|remote| remote.incarnation == known.incarnation)
-    };
-    let kept: Vec<_> = registry.registrations().iter().filter(is_kept).cloned().collect();
-    add_lacking(found, kept);
+/// Adds to `listing` the cached registrations that the bucket has lost, and that the member list may not have yet. This
+/// applies only where the voters' disks are the authority. Otherwise the bucket's listing is final.
+pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Registration>) {
+    let authority = registry.store.authority();
+    let Some(manifest) = registry.store.newest() else { return };
+    if authority != Authority::Disks {
+        return;
+    }
+
+    // A listing that lacks even this running node shows that the bucket has lost objects.
+    let is_listed = |node: &NodeId| listing.iter().any(|listed| listed.node_id == *node);
+    let has_lost_objects = !is_listed(&registry.me.node_id);
+    let is_voter = |database| manifest.voters.iter().any(|voter| voter.incarnation == database);
+    let is_connected = |database| peers.connected().iter().any(|peer| peer.incarnation == database);
+
+    // The registration of a removed node is deleted on purpose, and must not return unless the node is still in use.
+    let mut kept = Vec::new();
+    for cached in registry.registrations().iter() {
+        let may_be_removed = !is_listed(&cached.node_id) && !has_lost_objects;
+        if !may_be_removed || is_voter(cached.incarnation) || is_connected(cached.incarnation) {
+            kept.push(cached.clone());
+        }
+    }
+
+    // A listed registration is replaced only if the cached registration is newer.
+    add_lacking(listing, kept);
 }
 
-/// On what grounds a known registration is written. Each replaces one that is missing or [outdated](is_outdated).
+/// On what grounds a known registration is written. Every claim replaces a stored registration that is
+/// missing or [outdated](is_outdated).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// It announces a start, or reserves a name.
+    /// The registration announces a start, or reserves a name.
     Start,
-    /// The cluster has decided it, so any other registration gets its role and URLs.
+    /// The registration is a committed record, so a stored registration that stays gets the record's role and URLs.
     Record,
-    /// R24: only while its database holds the node's vote, and then it also replaces another database's.
+    /// R24: the registration is written only while its database holds the node's vote, and then it also replaces
+    /// another database's registration.
     Vote,
 }
 
-/// What to write over `stored`, if anything.
+/// What to write over the `stored` registration in order to publish `known`. `None` if nothing may or need be written.
 fn replacement(stored: Option<&Registration>, known: &Registration, claim: Claim) -> Option<Registration> {
-    // A later start of the voter's database means that a copy of it has run (R11).
-    let must_yield =
-        |other: &Registration| other.incarnation != known.incarnation && !other.outdates(known.incarnation, known.boot);
     let mut wanted = known.clone();
-    match stored {
-        Some(stored) if claim == Claim::Vote && must_yield(stored) => wanted.set_replaced(stored, &[]),
-        Some(stored) if !is_outdated(stored, known) => wanted.clone_from(stored),
-        _ => {}
+    if let Some(stored) = stored {
+        // R24: a voter takes its name back from another database. The exception is a voter that runs on a backup, which
+        // `stored` reveals by recording a later start of the voter's database (R11).
+        let is_other_database = stored.incarnation != known.incarnation;
+        let is_backup = stored.outdates(known.incarnation, known.boot);
+        let takes_name_back = claim == Claim::Vote && is_other_database && !is_backup;
+        if takes_name_back {
+            wanted.set_replaced(stored, &[]);
+        } else if !is_outdated(stored, known) {
+            // The stored start is no older than `known`, so it stays.
+            wanted.clone_from(stored);
+        }
     }
+
+    // Only a record that the cluster has committed may set a role, or write or overwrite a removed member's tombstone.
+    let is_removed = known.is_removed() || stored.is_some_and(Registration::is_removed);
     if claim == Claim::Record {
         impose(known, &mut wanted);
-    } else if known.is_removed() || stored.is_some_and(Registration::is_removed) {
+    } else if is_removed {
         return None;
     }
-    (stored != Some(&wanted)).then_some(wanted)
+
+    let is_change = stored != Some(&wanted);
+    is_change.then_some(wanted)
 }
 
-/// Writes `known` to `store`, as far as the `claim` allows. Returns whether it wrote.
+/// Writes `known` to `store`, as far as the `claim` allows, and retries a lost compare-and-swap. Returns whether it wrote.
 pub(crate) async fn publish(store: &ManifestStore, known: &Registration, claim: Claim) -> Result<bool, StartError> {
     let holds_vote = |manifest: ClusterManifest| keeps_name(&manifest, &known.node_id, known.incarnation);
     loop {
         let (stored, version) = store.registration(&known.node_id).await?.unzip();
         let Some(wanted) = replacement(stored.as_ref(), known, claim) else { return Ok(false) };
-        // Read last, because the other database may have been given the vote meanwhile.
+
+        // A voter's claim holds only while the manifest gives its database the vote. The manifest is read after the
+        // registration, because the database of `stored` may have been given the vote meanwhile.
         if claim == Claim::Vote && !store.read().await?.is_some_and(holds_vote) {
             return Ok(false);
         }
-        if let Swapped::Won(_) =
-            store.swap_registration(version.as_ref(), &Registration { nonce: nonce()?, ..wanted }).await?
-        {
+
+        let wanted = Registration { nonce: nonce()?, ..wanted };
+        if let Swapped::Won(_) = store.swap_registration(version.as_ref(), &wanted).await? {
             return Ok(true);
         }
     }
 }
 
-/// Like [`publish`], for a registration that the bucket should have already.
+/// Like [`publish`], for a registration that the bucket should have already. Warns if a write was needed.
 pub(crate) async fn restore(store: &ManifestStore, known: &Registration, claim: Claim) -> Result<(), StartError> {
-    if restores_registrations() && publish(store, known, claim).await? {
+    if !restores_registrations() {
+        return Ok(());
+    }
+
+    let was_written = publish(store, known, claim).await?;
+    if was_written {
         tracing::warn!(event = "registration_restored", node = %known.node_id, "a registration was lost; wrote it again");
     }
     Ok(())
 }
 
-/// R27.
+/// R27: a registration that the bucket has lost is written again.
 fn restores_registrations() -> bool {
     !is_mutant("LostRegistrationStays")
 }
@@ -127,8 +176,8 @@ pub(crate) async fn repair(
     store: &ManifestStore,
     select: impl Fn(&Registration) -> Option<Claim>,
 ) -> Result<(), StartError> {
-    for node in registry.registrations().iter().map(|r| &r.node_id) {
-        // Looked up late, because the list may have changed during the previous write.
+    for node in registry.registrations().iter().map(|known| &known.node_id) {
+        // The registration is looked up again, because the member list may have changed during the previous write.
         if let Some(known) = registry.registration(node)
             && let Some(claim) = select(&known)
         {

@@ -52,12 +52,22 @@ impl TokenKeys {
     pub async fn search(&self, key: &TokenKey) {
         let arrived = Instant::now();
         let mut searched = self.searched.lock().await;
-        if !self.contains(key) && searched.is_none_or(|began| began <= arrived) {
-            let began = Instant::now();
-            self.exchange_until(|| self.contains(key)).await;
-            // A search that ended early says nothing about other keys.
-            *searched = (!self.contains(key)).then_some(began);
+        if self.contains(key) {
+            return;
         }
+
+        // A complete search that began while this call waited for the lock would have found the key.
+        let has_searched_since = searched.is_some_and(|began| began > arrived);
+        if has_searched_since {
+            return;
+        }
+
+        let began = Instant::now();
+        self.exchange_until(|| self.contains(key)).await;
+
+        // A search that finds its key ends early, so it says nothing about other keys.
+        let is_complete = !self.contains(key);
+        *searched = is_complete.then_some(began);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -69,12 +79,18 @@ impl TokenKeys {
         ForwardReply::Answer(self.encode())
     }
 
+    /// Exchanges keys with all connected peers at once. Abandons the remaining exchanges as soon as `is_done`.
     async fn exchange_until(&self, is_done: impl Fn() -> bool) {
         let peers = self.peers.connected();
         let mut exchanges: FuturesUnordered<_> = peers.iter().map(|peer| self.exchange(&peer.node_id)).collect();
-        while exchanges.next().await.is_some() && !is_done() {}
+        while exchanges.next().await.is_some() {
+            if is_done() {
+                break;
+            }
+        }
     }
 
+    /// Sends this node's keys to `peer`, and adds the peer's keys if it responds.
     pub(crate) async fn exchange(&self, peer: &NodeId) {
         if let Some(response) = self.peers.call(peer, PeerCall::TokenKeys, self.encode(), TIMEOUT).await {
             self.merge(response);
@@ -83,14 +99,19 @@ impl TokenKeys {
 
     fn encode(&self) -> Bytes {
         let key = |(key, expires): (&TokenKey, &u64)| Key { public_key: key.to_vec().into(), expires: *expires };
-        peer::TokenKeys { keys: self.known.lock().0.iter().map(key).collect() }.encode_to_vec().into()
+        let known = self.known.lock();
+        let keys = known.0.iter().map(key).collect();
+        peer::TokenKeys { keys }.encode_to_vec().into()
     }
 
+    /// Adds the keys in a peer's message. Ignores a message that cannot be decoded, and keys of the wrong length.
     fn merge(&self, message: Bytes) {
-        let keys = peer::TokenKeys::decode(message).unwrap_or_default().keys.into_iter();
-        self.known
-            .lock()
-            .add(keys.filter_map(|key| Some((key.public_key.as_ref().try_into().ok()?, key.expires))), now());
+        let received = peer::TokenKeys::decode(message).unwrap_or_default();
+        let keys = received.keys.into_iter().filter_map(|key| {
+            let public_key = TokenKey::try_from(key.public_key.as_ref()).ok()?;
+            Some((public_key, key.expires))
+        });
+        self.known.lock().add(keys, now());
     }
 }
 
@@ -99,9 +120,11 @@ impl TokenKeys {
 struct Known(BTreeMap<TokenKey, u64>);
 
 impl Known {
+    /// Adds `keys` and drops the expired keys. Beyond [`KEYS_MAX`], keeps the keys that expire last.
     fn add(&mut self, keys: impl IntoIterator<Item = (TokenKey, u64)>, now: u64) {
         self.0.extend(keys);
         self.0.retain(|_, expires| now <= *expires);
+
         if self.0.len() > KEYS_MAX {
             let mut newest_first: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
             newest_first.sort_by_key(|(_, expires)| std::cmp::Reverse(*expires));
