@@ -60,12 +60,14 @@ impl Node {
         let node = &self.0;
         let voters_elect = self.0.registry.store.authority() != Authority::Bucket;
         let is_in_log = node.registry.lists_in_log() && (voters_elect || self.has_membership());
-        if is_in_log || voters_elect && !node.driver.primary_reaches_bucket() {
+        let is_frozen_by_outage = || voters_elect && !node.driver.primary_reaches_bucket();
+        if is_in_log || is_frozen_by_outage() {
             return Ok(self.members_now().await);
         }
+
         let began = Instant::now();
         let outage = async {
-            while !voters_elect || node.driver.primary_reaches_bucket() {
+            while !is_frozen_by_outage() {
                 tokio::time::sleep(OUTAGE_POLL).await;
             }
         };
@@ -156,8 +158,8 @@ impl Node {
 
     /// The Primary's member id for clients; 0 if none is known or this node is stopping.
     pub fn leader_member_id(&self) -> u64 {
-        let leader = self.0.driver.role().leader().filter(|_| !self.0.host.is_stopping());
-        leader.map_or(0, |primary| self.0.registry.member_id(&primary))
+        let Some(primary) = self.0.driver.role().leader() else { return 0 };
+        if self.0.host.is_stopping() { 0 } else { self.0.registry.member_id(&primary) }
     }
 }
 

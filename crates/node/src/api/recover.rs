@@ -218,8 +218,10 @@ async fn check_silent(node: &Components, manifest: &Manifest, lost: &[NodeId]) -
 /// `term` and `own_term` are their terms at the object log's last index. If those differ, the local log loses however
 /// long it is, because it will be truncated (R7).
 fn longer(object_log: LogEnd, term: Option<Term>, own: LogEnd, own_term: Option<Term>) -> LogEnd {
-    let same = object_log.index == LogIndex(0) || own_term.is_some() && own_term == term;
-    if same && own.index > object_log.index { own } else { object_log }
+    let is_object_log_empty = object_log.index == LogIndex(0);
+    let terms_match = own_term.is_some() && own_term == term;
+    let is_prefix_of_own = is_object_log_empty || terms_match;
+    if is_prefix_of_own && own.index > object_log.index { own } else { object_log }
 }
 
 /// The end of the object log, with its last entry's revision, time and term if a recent chunk contains that entry.

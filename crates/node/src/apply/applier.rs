@@ -261,6 +261,7 @@ impl Applier {
             let index = last.index;
             let began = Instant::now();
             observe(|| Observation::Applied(entries.to_vec()));
+
             let stored = self.local.durable_end();
             let compacted = {
                 let mut store = self.state.store.write();
@@ -275,15 +276,20 @@ impl Applier {
                     }
                     events.push(applied.events);
                 }
+
                 store.set_visible(index);
                 // Values that are not stored yet stay in memory until a later step.
                 let end = Position(store.next_position().0 - 1);
                 store.written_through(rules::evictable_through(end, stored.position));
                 store.compact_revision()
             };
+
             let metrics = &self.local.metrics.etcd;
             metrics.applied(began.elapsed());
-            entries.iter().for_each(|entry| metrics.operations.applied(entry));
+            for entry in entries {
+                metrics.operations.applied(entry);
+            }
+
             events.retain(|events| !events.is_empty());
             if !events.is_empty() {
                 self.state.hub.publish(events);

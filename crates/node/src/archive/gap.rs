@@ -61,6 +61,7 @@ impl Remains {
         };
         let snapshot =
             unless_lost(newest_snapshot(&**log.bucket(), log.cluster_id()).await)?.map(|found| found.covers());
+
         let lacks = |index: LogIndex, of: Option<Term>| {
             index.0 > 0 && term_at(index).is_none_or(|own| of.is_some_and(|of| of != own))
         };
@@ -69,9 +70,14 @@ impl Remains {
             None => false,
         };
         let chunk = chunk.filter(|chunk| {
-            let is_later = chunk.meta.term > term || chunk.meta.term == term && chunk.meta.session != session;
-            is_later || is_reused || lacks(chunk.meta.last_index, chunk.entries.last().map(|entry| entry.term))
+            let is_later = chunk.meta.term > term;
+            let is_from_rival = chunk.meta.term == term && chunk.meta.session != session;
+            is_later
+                || is_from_rival
+                || is_reused
+                || lacks(chunk.meta.last_index, chunk.entries.last().map(|entry| entry.term))
         });
+
         let describe = |what, index, term| format!("{what} ends at entry {index}, and was written in term {term}");
         let ahead = match (chunk, snapshot) {
             (Some(chunk), _) => Some(describe("the newest chunk", chunk.meta.last_index, chunk.meta.term)),

@@ -239,14 +239,18 @@ impl Loader {
         let reach = self.registry.store.reach();
         let has_lost =
             |loaded: &_| self.registry.store.authority() == Authority::Disks && gap::has_lost_objects(loaded, reach);
+
         let mut loaded = self.load_whole(driver, call, &mut waiting).await;
         if loaded.is_ok() && has_lost(&loaded) {
             // The first attempt may have used a prefetched listing.
             loaded = self.load_whole(driver, call, &mut waiting).await;
         }
+
         // R29: the voters' disks hold the log, whatever the bucket has lost.
         if has_lost(&loaded) {
-            if let Some(term) = driver.leads_from_disks().filter(|_| rules::continues_after_gap()) {
+            if let Some(term) = driver.leads_from_disks()
+                && rules::continues_after_gap()
+            {
                 waiting.responded();
                 return self.continue_after_gap(term, driver).await.unwrap_or_else(failed_call);
             }
@@ -255,14 +259,17 @@ impl Loader {
                 drop(waiting);
                 return self.load_from_primary(&primary, driver, call).await;
             }
+
             // The Elector chose this node. It stays, because the voters may still elect.
             loaded = loaded.map_err(|error| match error {
                 StartError::Diverged(why) => StartError::Config(why),
                 other => other,
             });
         }
+
         self.metrics.log_reads.ended(began, &loaded);
         settle(&mut waiting, loaded.as_ref().err());
+
         let state = &self.progress;
         match loaded {
             Ok(point) => {
@@ -295,14 +302,19 @@ impl Loader {
         waiting: &mut Call<'_>,
     ) -> Result<LogPoint, StartError> {
         // Taken before the listing, which a Primary that is still uploading could otherwise overtake.
-        let reach = self.registry.store.reach().filter(|_| rules::must_check_reach(driver.is_elected()));
+        let reach = match self.registry.store.reach() {
+            Some(reach) if rules::must_check_reach(driver.is_elected()) => Some(reach),
+            _ => None,
+        };
         let unreached =
             |end: &LogPoint| reach.filter(|r| r.last_index > end.last_index.max(self.local.durable_index()));
+
         let mut end = self.load(driver, call, waiting).await?;
         if unreached(&end).is_some() {
             // The first attempt may have used a prefetched listing.
             end = self.load(driver, call, waiting).await?;
         }
+
         let Some(reach) = unreached(&end) else { return Ok(end) };
         Err(StartError::Config(format!(
             "the object log in {} is incomplete: it ends at entry {} (revision {}), but is known to have reached entry {} \

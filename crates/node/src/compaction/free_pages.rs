@@ -98,9 +98,11 @@ impl Schedule {
         let free = size.saturating_sub(in_use);
         let is_sparse = free >= limit(FREE_BYTES_MIN, 0) && free > size / 5 * 2;
         self.sparse_since = is_sparse.then(|| self.sparse_since.unwrap_or(now));
+
         let is_unused = self.sparse_since.is_some_and(|since| now >= since + UNUSED_AFTER);
         let is_near_quota = size > quota / 10 * 9 && free > quota / 50;
-        is_unused || is_sparse && free > size / 3 * 2 || is_near_quota
+        let is_mostly_free = is_sparse && free > size / 3 * 2;
+        is_unused || is_mostly_free || is_near_quota
     }
 }
 

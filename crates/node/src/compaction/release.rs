@@ -76,7 +76,9 @@ impl Removed {
     /// Orders each run as the rows are stored, so that their deletion rewrites each page once. The file's last pages are then
     /// also freed last, and a shrink finds them at the head of SQLite's free list.
     fn into_deletion_order(mut self) -> Vec<Position> {
-        self.versions.into_iter().for_each(|run| self.rows[run].sort_unstable());
+        for run in self.versions {
+            self.rows[run].sort_unstable();
+        }
         self.rows
     }
 }
@@ -125,14 +127,17 @@ impl RowDeleter {
         let mut total = 0;
         let mut versions = 0;
         let mut locked = Duration::ZERO;
+
         let (through, dead_by) = rules::release_bounds(revision, logged);
         if let Some(index) = rules::upload_before_release(logged) {
             self.driver.wait_uploaded(index).await.map_err(|_| Unavailable::Stopped)?;
         }
+
         loop {
             if let Some(index) = rules::apply_before_release(self.state.store.installed()) {
                 self.state.wait_applied(index).await?;
             }
+
             let (step, step_versions) = {
                 let mut store = self.state.store.write();
                 if store.generation() != state {
@@ -145,8 +150,9 @@ impl RowDeleter {
                 (step, store.compacted_versions() - before)
             };
             failpoint::hit("compaction.index-step");
-            total = total + step.removed.len();
-            versions = versions + step_versions;
+
+            total += step.removed.len();
+            versions += step_versions;
             removed.extend(&step.removed, step_versions as usize);
             if removed.rows.len() >= if step.done || step.waiting { 1 } else { limit(SORTED_ROWS_MAX, 16) } {
                 let removed = std::mem::take(&mut removed);
@@ -155,6 +161,7 @@ impl RowDeleter {
                     self.enqueue(queue, state, logged, batch.to_vec(), Cause::Compacting).await?;
                 }
             }
+
             if step.done {
                 self.metrics.etcd.index_compaction_pauses.observe_duration(locked);
                 let cause = Cause::Compacted { revision, began, rows: total, versions };

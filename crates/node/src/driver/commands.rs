@@ -194,12 +194,14 @@ impl Driver {
         if let Some(manifest) = &status.manifest {
             registry.observe_manifest(manifest);
         }
+
         let me = &registry.me.node_id;
-        let ready = status.primary.filter(|_| status.primary_ready).map(|(_, process)| process.node_id);
+        let ready = if status.primary_ready { status.primary.map(|(_, process)| process.node_id) } else { None };
         let leader = if self.role.is_primary() { Some(me.clone()) } else { ready.filter(|primary| primary != me) };
         if self.role.set_leader(leader) {
             metrics.leader_changes.fetch_add(1, Ordering::Relaxed);
         }
+
         self.workers.log_thread.wake_if_paused();
     }
 

@@ -105,10 +105,14 @@ impl Driver {
     pub(super) fn observe_delegation(&self) {
         let (in_force, is_durable) = self.query(|engine, _| (engine.delegated_version(), engine.is_record_durable()));
         self.context.registry.store.guard.set_delegated(in_force);
-        let in_force = in_force.filter(|_| is_durable || self.is_delegated());
-        if self.notices.delegated.swap(in_force.is_some(), Ordering::Relaxed) == in_force.is_some() {
+
+        let has_begun = is_durable || self.is_delegated();
+        let in_force = if has_begun { in_force } else { None };
+        let was_delegated = self.notices.delegated.swap(in_force.is_some(), Ordering::Relaxed);
+        if was_delegated == in_force.is_some() {
             return;
         }
+
         match in_force {
             Some((term, _)) => tracing::info!(
                 event = "delegation_begun",

@@ -49,6 +49,7 @@ impl Driver {
                 Ok(list) => registry.set_member_list(list),
                 Err(error) => self.halt(format!("the member list in the log cannot be decoded: {error}")),
             }
+
             let list = registry.member_list();
             let mut known = registry.registrations().to_vec();
             let has_left = |r: &Registration| {
@@ -56,7 +57,9 @@ impl Driver {
                 before.get(&r.node_id).is_some() && list.get(&r.node_id).is_none() && !runs
             };
             known.retain(|r| !has_left(r) || !r.is_removed());
-            known.iter_mut().for_each(|r| r.stopped |= has_left(r));
+            for registration in &mut known {
+                registration.stopped |= has_left(registration);
+            }
             self.adopt(known, false);
         }
         registry.member_list()

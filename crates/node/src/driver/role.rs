@@ -49,7 +49,8 @@ impl Role {
 
     /// This node's own term, while it accepts requests.
     pub(crate) fn primary(&self) -> Option<Arc<Primary>> {
-        self.acting.read().as_ref().filter(|_| self.is_primary()).cloned()
+        let acting = self.acting.read();
+        if self.is_primary() { acting.clone() } else { None }
     }
 
     pub(crate) fn is_primary(&self) -> bool {

@@ -85,6 +85,7 @@ impl Driver {
         let needs = self.watch_needs();
         let task = self.workers.log_thread.running_task();
         let has_level_2 = self.context.registry.store.feature_level() > FeatureLevel::MIN;
+
         let (needs_entry, others_commit) = self.step(|engine, now| {
             if has_level_2 {
                 engine.step(now, Input::Level2 { steady_after: limit(STEADY_AFTER_MS, 1_500) });
@@ -94,8 +95,11 @@ impl Driver {
             engine.step(now, Event::Tick.into());
             (engine.needs_entry(), engine.commits_without_own_disk())
         });
+
         self.workers.log_thread.choose_evaluator(others_commit);
-        if let Some(primary) = self.role.primary().filter(|_| needs_entry) {
+        if let Some(primary) = self.role.primary()
+            && needs_entry
+        {
             primary.needs_entry.notify_one();
         }
         self.emit(Output::RefreshRole);

@@ -48,7 +48,9 @@ impl Integrity {
 pub(super) async fn add(digest: &mut StateDigest, rows: Vec<Row>) -> Result<Vec<Row>, JoinError> {
     let mut taken = std::mem::replace(digest, StateDigest::new(digest.point()));
     let added = netsy_runtime::spawn_blocking(move || {
-        rows.iter().for_each(|row| taken.push(row));
+        for row in &rows {
+            taken.push(row);
+        }
         (taken, rows)
     });
     let (taken, rows) = added.await?;

@@ -24,12 +24,14 @@ impl Integrity {
             self.local.wait_durable(point.index).await
         };
         tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await.ok()?.ok()?;
+
         let (state, scan) = {
             let _no_deletions = self.local.deletions.lock().await;
             let store = self.state.store.read();
             let begin = || (store.generation(), self.local.readers.begin_stable_scan(store.next_position()));
             (store.compact_revision() <= point.compact_revision && store.has_records_at(point.index)).then(begin)?
         };
+
         // The scan ends early if this future is dropped.
         let wanted = Arc::new(());
         let still_wanted = Arc::downgrade(&wanted);
@@ -39,7 +41,9 @@ impl Integrity {
         };
         let scanned = blocking(move || throttled(|| scan.state_digest(point, proceed))).await.ok()?;
         let digest = scanned.inspect_err(|error| tracing::debug!(%error, "could not compute the state digest")).ok()?;
-        digest.filter(|_| !self.state.store.is_replaced(state))
+
+        let is_stale = digest.is_some() && self.state.store.is_replaced(state);
+        if is_stale { None } else { digest }
     }
 
     /// Responds to another node's request.

@@ -170,10 +170,19 @@ impl LatencyMonitor {
     async fn transfer_if_due(&self, gain: Option<Gain>, better_since: &mut Option<Instant>) {
         let now = Instant::now();
         let role = self.driver.role();
-        let Some(Gain { to, before, after }) = gain.filter(|_| role.is_primary()) else { return *better_since = None };
-        if now < *better_since.get_or_insert(now) + BETTER_FOR || !self.findings.lock().hold.remaining(now).is_zero() {
+        let Gain { to, before, after } = match gain {
+            Some(gain) if role.is_primary() => gain,
+            _ => {
+                *better_since = None;
+                return;
+            }
+        };
+
+        let has_gain_lasted = now >= *better_since.get_or_insert(now) + BETTER_FOR;
+        if !has_gain_lasted || !self.findings.lock().hold.remaining(now).is_zero() {
             return;
         }
+
         let has_moved = || (!role.is_primary()).then_some(());
         let result = self.driver.operate(OperatorRequest::MovePrimary(Some(to.clone())), has_moved).await;
         // These refusals pause no write, so the next probe may try again.
@@ -181,6 +190,7 @@ impl LatencyMonitor {
         {
             return;
         }
+
         self.findings.lock().hold.after_automatic_transfer(Instant::now());
         let commit_ms = before.as_millis() as u64;
         let expected_ms = after.as_millis() as u64;

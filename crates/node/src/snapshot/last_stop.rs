@@ -16,7 +16,9 @@ impl BucketChecker {
     pub(crate) async fn guard_last_vote(&self) -> String {
         let requested = || self.driver.bucket_check_requested();
         loop {
-            if let Some(term) = requested().filter(|_| self.driver.role().is_primary()) {
+            if let Some(term) = requested()
+                && self.driver.role().is_primary()
+            {
                 match self.verify().await {
                     Ok(()) => self.driver.bucket_checked(term),
                     Err(reason) if requested() == Some(term) => return reason,

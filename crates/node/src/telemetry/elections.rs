@@ -49,7 +49,7 @@ impl Elections {
 
     /// Records which Primary serves. Call it periodically.
     pub(crate) fn observe(&mut self, status: &Status) {
-        let serving = status.primary.as_ref().filter(|_| status.primary_ready);
+        let serving = if status.primary_ready { status.primary.as_ref() } else { None };
         self.record(serving.map(|(term, process)| (*term, &process.node_id)), Instant::now(), unix_millis());
     }
 

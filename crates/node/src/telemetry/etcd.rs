@@ -104,7 +104,9 @@ mod tests {
     #[test]
     fn only_long_applies_are_slow() {
         let metrics = EtcdMetrics::default();
-        [1, 100, 101].into_iter().for_each(|ms| metrics.applied(Duration::from_millis(ms)));
+        for ms in [1, 100, 101] {
+            metrics.applied(Duration::from_millis(ms));
+        }
         assert_eq!(metrics.slow_applies.load(Ordering::Relaxed), 1);
     }
 }

@@ -79,7 +79,11 @@ impl State {
 
     /// The message for an outage that has not been logged yet.
     fn unlogged_message(&mut self, now: Instant) -> Option<String> {
-        let text = self.current(now).filter(|_| self.logged_since.is_none())?;
+        let text = self.current(now)?;
+        if self.logged_since.is_some() {
+            return None;
+        }
+
         self.logged_since = self.since;
         Some(text)
     }

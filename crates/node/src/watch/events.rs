@@ -152,7 +152,8 @@ impl RevisionEvents {
 
     /// Whether a watcher can be served without reading values first.
     pub(super) fn ready(&self, with_prev: bool) -> bool {
-        !(self.stored_value || with_prev && self.stored_prev)
+        let must_read_prev = with_prev && self.stored_prev;
+        !self.stored_value && !must_read_prev
     }
 
     /// Returns the loaded events if they exist, and otherwise registers `stream` to receive them once they are read.

@@ -362,12 +362,14 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     if parts.is_empty() {
         return true;
     }
+
     let revision = state.published;
     let Some(watcher) = state.watchers[at as usize].as_mut() else { return true };
     watcher.idle = false;
     let reported_bytes = watcher.first_replay.as_ref().map_or(0, |_| selected_bytes(&parts, watcher.prev_kv));
     let replayed =
         Replayed { watch_id: watcher.id, prev_kv: watcher.prev_kv, fragment: watcher.fragment, revision, parts };
+
     let slot = watcher.stream;
     let Some(stream) = state.stream(slot) else { return true };
     let stream_uid = stream.uid;
@@ -377,12 +379,16 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
     if !queue.fits(item.overhead_bytes() + event_bytes) {
         return false;
     }
+
     if let WatchItem::Replayed(replayed) = &item {
-        replayed.parts.iter().for_each(|(events, _)| events.charge(stream_uid));
+        for (events, _) in &replayed.parts {
+            events.charge(stream_uid);
+        }
     }
     queue.push(item, event_bytes);
     wakers.extend(queue.waker());
     drop(queue);
+
     if let Some(Watcher { first_replay: Some((_, bytes)), .. }) = &mut state.watchers[at as usize] {
         *bytes += reported_bytes;
     }
@@ -394,7 +400,7 @@ fn selected_bytes(parts: &[(Arc<RevisionEvents>, Selection)], with_prev: bool) -
     for (events, selection) in parts {
         for place in selection.indexes() {
             let event = &events.events()[place as usize];
-            let previous = event.prev.as_ref().filter(|_| with_prev);
+            let previous = if with_prev { event.prev.as_ref() } else { None };
             bytes += super::events::memory_bytes(&event.kv) + previous.map_or(0, super::events::memory_bytes);
         }
     }

@@ -351,13 +351,18 @@ impl State {
         let Some(watcher) = self.watchers[at as usize].as_mut() else { return };
         let old = std::mem::replace(&mut watcher.phase, new);
         match old {
-            Phase::Synced => watcher.match_id.take().into_iter().for_each(|id| self.matcher.remove(id)),
+            Phase::Synced => {
+                if let Some(id) = watcher.match_id.take() {
+                    self.matcher.remove(id);
+                }
+            }
             Phase::Waiting { next, turn } => {
                 self.waiting_by_turn.remove(&turn);
                 self.waiting_by_next.remove(&(next, at));
             }
             Phase::Reading { .. } | Phase::Parked { .. } | Phase::Dead => {}
         }
+
         match new {
             Phase::Synced => watcher.match_id = Some(self.matcher.add(KeyRange::clone(&watcher.wanted.range), at)),
             Phase::Waiting { next, turn } => {
@@ -366,11 +371,13 @@ impl State {
             }
             Phase::Reading { .. } | Phase::Parked { .. } | Phase::Dead => {}
         }
+
         if new.next().is_none()
             && let Some((on_end, bytes)) = watcher.first_replay.take()
         {
             on_end(ReplayEnd { caught_up: new == Phase::Synced, bytes });
         }
+
         self.unsynced_count += usize::from(new.next().is_some());
         self.unsynced_count -= usize::from(old.next().is_some());
     }

@@ -118,7 +118,9 @@ impl Observer {
             Poll::Ready(Err(end)) => self.ended = Some(end),
         }
         let some = !items.is_empty();
-        items.into_iter().for_each(|item| self.check(item));
+        for item in items {
+            self.check(item);
+        }
         some
     }
 
@@ -143,7 +145,9 @@ impl Observer {
                 assert!(revision >= self.last_progress, "manual progress goes back");
                 self.last_progress = revision;
                 let ids: Vec<i64> = self.watched.keys().copied().collect();
-                ids.into_iter().for_each(|id| self.progress(id, revision));
+                for id in ids {
+                    self.progress(id, revision);
+                }
             }
             WatchItem::Progress { watch_id, revision } => {
                 assert!(self.watched[&watch_id].new.progress_notify);

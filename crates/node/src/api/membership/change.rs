@@ -80,24 +80,32 @@ impl Node {
         let draft = self.draft().await?;
         let members = Members::of(&draft);
         members.check_urls(peer_urls, None)?;
+
         let learners = members.0.iter().filter_map(Registration::membership).filter(|member| member.learner).count();
         if learner && node.learners_max.is_some_and(|max| learners >= max) {
             return Err(MemberError::TooManyLearners);
         }
+
         let (voting, healthy) = self.count_voting(&members, None);
-        if strict && voting > 1 && healthy * 2 <= voting + 1 {
+        let would_lack_majority = voting > 1 && healthy * 2 <= voting + 1;
+        if strict && would_lack_majority {
             return Err(MemberError::Unhealthy);
         }
         if !learner && voting == 1 {
             self.require_second_copy().await?;
         }
+
         let url = peer_urls.first().and_then(|url| url.parse::<Url>().ok());
         let node_id =
             node_id_like(url.as_ref().map_or("", Url::server_name), random_128().map_err(StartError::from)? as u32)?;
+
         // A lost member could otherwise return to a URL that is taken.
         let mut records: Vec<_> =
             members.1.into_iter().filter(|lost| share_a_url(&lost.peer_urls, peer_urls)).collect();
-        records.iter_mut().for_each(|lost| lost.remove(unix_millis()));
+        for lost in &mut records {
+            lost.remove(unix_millis());
+        }
+
         let member = Membership { learner, ..Membership::default() };
         records.push(unstarted(&node.config.cluster_id, node_id.clone(), peer_urls, &member));
         draft.commit(records).await?;

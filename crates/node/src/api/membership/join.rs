@@ -59,9 +59,11 @@ impl Join {
     /// cluster. Idempotent.
     pub async fn resolve(&self, buckets: &Buckets) -> Result<Joined, StartError> {
         let store = ManifestStore::new(buckets.control.clone());
-        let (manifest, registrations) = (store.read().await?, store.registrations().await?);
+        let manifest = store.read().await?;
+        let registrations = store.registrations().await?;
         let joined = self.resolve_among(buckets, manifest.as_ref(), &registrations, None, true).await;
         let joined = joined.map_err(StartFailure::into_error)?;
+
         let rename = |found: &mut Registration| {
             if found.stopped && found.cluster_id == self.cluster_id {
                 self.rename(found);
@@ -128,7 +130,10 @@ impl Join {
         let is_founder = !self.existing && !has_formed(manifest);
         let store = ManifestStore::new(buckets.control.clone());
         // Registrations are written at the manifest's feature level.
-        manifest.into_iter().for_each(|manifest| store.observe(manifest));
+        if let Some(manifest) = manifest {
+            store.observe(manifest);
+        }
+
         let added = if self.existing { at(&members, self.listed_urls()) } else { None };
         let by_url = added.or_else(|| at(&members, &self.peer_urls));
         // The name may be reused from a member that is gone, as after the loss of every machine.
@@ -136,14 +141,17 @@ impl Join {
             let own = self.unless_removed(all)?;
             let names: Vec<_> = members.iter().filter_map(Registration::membership).map(|member| member.name).collect();
             let has_members = !names.is_empty() || members.iter().any(|r| !r.stopped);
-            if self.existing || !is_founder && has_members {
+            let needs_member_add = self.existing || (!is_founder && has_members);
+            if needs_member_add {
                 let name = self.cluster_id.clone();
                 let urls = self.peer_urls.join(",");
                 return Err(Refusal::NotAdded { name, urls, members: names }.into());
             }
+
             self.reserve_initial_cluster(buckets, &store, &members).await?;
             return Ok(own);
         };
+
         if is_founder {
             // The member that reserved this one may not have finished.
             self.reserve_initial_cluster(buckets, &store, &members).await?;
@@ -156,6 +164,7 @@ impl Join {
                 self.check_replacement(found, &members, urls_are_set).await?;
             }
         }
+
         Ok(self.resume(found, added.is_none() && urls_are_set, urls_are_set))
     }
 
@@ -185,11 +194,14 @@ impl Join {
 
     /// The database of `owner` may start under a new name, but not under another member's name or URL.
     fn check_not_swapped(&self, owner: &Registration, members: &[Registration]) -> Result<(), StartFailure> {
-        let is_meant = |r: &&Registration| {
-            name_of(r) == self.name
-                || share_a_url(&r.peer_urls, &self.peer_urls) && !share_a_url(&owner.peer_urls, &self.peer_urls)
+        let has_moved = !share_a_url(&owner.peer_urls, &self.peer_urls);
+        let is_meant = |member: &&Registration| {
+            let takes_name = name_of(member) == self.name;
+            let takes_url = has_moved && share_a_url(&member.peer_urls, &self.peer_urls);
+            takes_name || takes_url
         };
-        match members.iter().filter(|r| r.node_id != owner.node_id).find(is_meant) {
+
+        match members.iter().filter(|member| member.node_id != owner.node_id).find(is_meant) {
             Some(other) => Err(Refusal::SwappedDirectory { owner: name_of(owner), other: name_of(other) }.into()),
             None => Ok(()),
         }

@@ -113,21 +113,25 @@ impl Node {
         let node = &self.0;
         let (snapshots, primary) = tokio::join!(super::snapshots::snapshots(node), PrimaryView::fetch(node));
         let primary = primary.as_ref();
+
         let _looking = node.status_cache.reading.lock().await;
         let registrations = current_registrations(node).await;
         let status = node.driver.status();
         let mut cluster = self.view_of(&registrations, &status).await;
         let verdict = verdict_of(node, primary).state;
         cluster.survives = node.bucket_checker.durability(verdict).unwrap_or_default();
+
         let names: Vec<&NodeId> = cluster.nodes.iter().map(|view| &view.node_id).collect();
         let mut progress = progress_of(node, &status, cluster.primary.as_ref(), &names).await;
         for (name, progress) in names.into_iter().zip(&mut progress).filter(|(name, _)| **name != cluster.seen_by) {
             *progress = primary.and_then(|view| view.progress(name)).or(*progress);
         }
+
         let mut elections = node.driver.elections();
         for seen in elections.iter_mut().filter(|seen| seen.why.is_none()) {
             seen.why = primary.and_then(|view| view.election_cause(seen.term));
         }
+
         let logged = node.local.uploaded();
         let health = &node.health;
         let keys = node.state.store.read().live_key_count() as u64;
@@ -147,9 +151,10 @@ impl Node {
                 last_index: logged.last_index,
                 revision: logged.revision,
                 snapshots,
-                restorable: Restorable::of(node)
-                    .or_else(|| primary?.restorable())
-                    .filter(|_| verdict != RestoreState::Unrestorable),
+                restorable: {
+                    let last_known = Restorable::of(node).or_else(|| primary?.restorable());
+                    if verdict == RestoreState::Unrestorable { None } else { last_known }
+                },
                 damage: node.bucket_checker.status().damage.or_else(|| primary?.bucket_damage()),
             },
             keys,

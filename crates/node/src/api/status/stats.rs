@@ -140,8 +140,10 @@ impl Node {
     pub fn stats(&self) -> NodeStats {
         let node = &self.0;
         let status = node.driver.status();
+
         let leads = matches!(status.role, Role::Primary | Role::HandingOver);
-        let primary = node.driver.role().acting().filter(|_| leads).map(|primary| {
+        let acting = if leads { node.driver.role().acting() } else { None };
+        let primary = acting.map(|primary| {
             let others = status.nodes.iter().filter(|n| n.node.node_id != node.config.node_id && !n.node.stopped);
             let replicas = others.map(|n| ReplicaStats {
                 node_id: n.node.node_id.clone(),
@@ -161,18 +163,21 @@ impl Node {
                 archived: node.local.uploaded().revision,
             }
         });
+
         let registered = status.nodes.iter().filter(|n| !n.node.stopped);
         let elector = status.is_elector.then(|| ElectorStats {
             registered: registered.clone().count(),
             healthy: registered.filter(|n| n.healthy).count(),
         });
-        let follows = status.role == Role::Replica && status.primary_ready;
+
         let peers = node.peers.get().map(Peers::traffic).unwrap_or_default().into_iter();
         let peers = peers.map(|(node_id, traffic)| PeerStats {
             member_id: node.registry.member_id(&node_id),
             traffic,
             round_trips: node.metrics.round_trips(&node_id),
         });
+
+        let follows = status.role == Role::Replica && status.primary_ready;
         let since = |at| Duration::from_millis(boot_millis().saturating_sub(at));
         NodeStats {
             health: self.health(),
@@ -180,7 +185,7 @@ impl Node {
             quorum: status.manifest.as_ref().map_or(node.config.quorum, |m| m.quorum),
             primary,
             elector,
-            receipt_age: node.streams.receipt_sent_at().filter(|_| follows).map(since),
+            receipt_age: if follows { node.streams.receipt_sent_at().map(since) } else { None },
             peers: peers.collect(),
             certificates: node.peers.get().and_then(Peers::certificate_expiry),
         }

@@ -28,7 +28,10 @@ pub struct Tolerance {
 impl Tolerance {
     /// How many of the healthy voters may fail.
     pub fn spare(&self) -> usize {
-        self.needed.filter(|_| self.is_confirmed).map_or(0, |needed| self.healthy.len().saturating_sub(needed))
+        if !self.is_confirmed {
+            return 0;
+        }
+        self.needed.map_or(0, |needed| self.healthy.len().saturating_sub(needed))
     }
 }
 
@@ -49,7 +52,11 @@ pub(super) struct Voters {
 impl Voters {
     /// `None` on a replica.
     pub(super) fn of_primary(node: &Node) -> Option<Self> {
-        let manifest = node.0.driver.status().manifest.filter(|_| node.is_primary())?;
+        let manifest = node.0.driver.status().manifest?;
+        if !node.is_primary() {
+            return None;
+        }
+
         let voters = manifest.voters.iter().map(|voter| (voter.node_id.to_string(), voter.incarnation.to_string()));
         Some(Self {
             incarnations: voters.collect(),
@@ -81,7 +88,15 @@ fn needed(
 ) -> Option<usize> {
     let electing =
         if elections == Elections::Voters { rule.election.max(voters / 2 + 1) } else { rule.election.max(1) };
-    if has_bucket { Some(electing) } else { rule.commit.filter(|_| is_delegated).map(|commit| commit.max(electing)) }
+    if has_bucket {
+        return Some(electing);
+    }
+
+    // Without the bucket, the voters must both elect and commit by themselves.
+    if !is_delegated {
+        return None;
+    }
+    rule.commit.map(|commit| commit.max(electing))
 }
 
 impl Node {
@@ -91,6 +106,7 @@ impl Node {
         let cluster = &overview.cluster;
         let elections = self.elections();
         let is_delegated = self.elects_without_bucket();
+
         let mut healthy = BTreeSet::new();
         let mut unreported = BTreeSet::new();
         for (node, progress) in cluster.nodes.iter().zip(&overview.progress) {
@@ -100,6 +116,7 @@ impl Node {
             if !votes || !node.answers || lags {
                 continue;
             }
+
             match health.get(&node.node_id) {
                 Some(report) if report.unfit.is_some() || (report.bucket_trouble.is_some() && !is_delegated) => {}
                 Some(_) => healthy.extend([node.node_id.clone()]),
@@ -107,15 +124,17 @@ impl Node {
                 None => unreported.extend([node.node_id.clone()]),
             }
         }
+
         let voters = Voters::of_view(cluster, elections);
         let count = voters.incarnations.len();
         let rule = QuorumRule::new(count, cluster.quorum, cluster.copies_min);
         let needed = needed(count, rule, elections, overview.bucket.trouble.is_none(), is_delegated);
+        let is_serving = cluster.primary.is_some() && cluster.quorum_lost.is_none();
         let of_primary = cluster.primary.as_ref().and_then(|primary| health.get(primary)?.voters.as_ref());
         Tolerance {
             healthy,
             unreported,
-            needed: needed.filter(|_| cluster.primary.is_some() && cluster.quorum_lost.is_none()),
+            needed: if is_serving { needed } else { None },
             is_confirmed: of_primary == Some(&voters),
         }
     }
