@@ -160,6 +160,8 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
+    netsy_runtime::hold::enable_from_environment(netsy_node::failpoint::NAMES).map_err(anyhow::Error::msg)?;
+
     match command {
         Command::Dev(args) => command::dev::run(args),
         Command::Server(args) => command::server::run(*args),

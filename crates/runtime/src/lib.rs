@@ -11,6 +11,8 @@ mod clock;
 mod compat;
 pub mod histogram;
 #[doc(hidden)]
+pub mod hold;
+#[doc(hidden)]
 pub mod inline;
 pub mod low_priority;
 pub mod simulation;

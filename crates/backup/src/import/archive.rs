@@ -13,6 +13,7 @@ use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
 use netsy_objects::read::{delete_all, list_all, retried};
 use netsy_objects::settle::{Settled, create_settled};
 use netsy_objects::{Bucket, Version, keys};
+use netsy_runtime::hold;
 use std::sync::Arc;
 
 /// Objects in memory at a time.
@@ -48,6 +49,7 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
         }
     }
     if !is_complete {
+        hold::point("import.claimed").await;
         progress.begin("copying the earlier cluster");
         let mut copies =
             stream::iter(&objects).map(|key| copy(&**bucket, &prefix, key)).buffer_unordered(COPIES_PARALLEL);
@@ -56,6 +58,7 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
         }
         lock.set_archive(Some(Archive { prefix: prefix.clone(), is_complete: true })).await?;
     }
+    hold::point("import.copied").await;
     progress.begin("deleting the earlier cluster");
     // While a registration remains, `netsy restore` refuses the prefix.
     let (registrations, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(|key| key.starts_with(keys::NODES));
@@ -66,7 +69,9 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
         earlier = format!("{}/{prefix}", bucket.describe()),
         "a restored etcd snapshot replaces the cluster in the bucket; the earlier one was moved without being verified"
     );
-    lock.set_archive(None).await
+    lock.set_archive(None).await?;
+    hold::point("import.moved").await;
+    Ok(())
 }
 
 /// Returns the object's size.

@@ -24,6 +24,7 @@ use netsy_objects::probe::PROBE_PREFIX;
 use netsy_objects::read::{delete_all, list_all, retried};
 use netsy_objects::snapshot::{SnapshotOptions, SnapshotSpec, write_snapshot_with_schema};
 use netsy_objects::{Bucket, Version, keys};
+use netsy_runtime::hold;
 use rows::{Rewriter, Unrestorable};
 use std::io;
 use std::sync::Arc;
@@ -125,6 +126,7 @@ impl Target {
             _ => None,
         };
         self.claim().await?;
+        hold::point("restore.claimed").await;
         let key = match self.bucket.keyring() {
             Some(keyring) => keyring.begin().await?,
             None => None,
@@ -143,7 +145,9 @@ impl Target {
         let writer = self.writer()?;
         let mut rewriter = Rewriter::new(&state, revision);
         let (end, bytes) = self.write_snapshot(source, &writer, &mut rewriter, progress).await?;
+        hold::point("restore.snapshot-written").await;
         self.write_seal(&writer, &end).await?;
+        hold::point("restore.sealed").await;
         let mut manifest = self.manifest(writer)?;
         if let Some((key, keyring)) = key.zip(self.bucket.keyring()) {
             // A restore that lost the prefix to this one may have deleted the key.

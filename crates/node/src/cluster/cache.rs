@@ -9,6 +9,7 @@ use netsy_objects::Bucket;
 use netsy_objects::encryption::KeyObject;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
+use netsy_runtime::hold;
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -25,14 +26,14 @@ const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 pub struct ClusterCache {
     /// The node that wrote the file.
     pub node_id: NodeId,
-    /// The newest manifest that it read.
+    /// The newest manifest that the node read.
     pub manifest: ClusterManifest,
-    /// All registrations, including its own.
+    /// All registrations, including the node's own.
     pub registrations: Vec<Registration>,
 }
 
 impl ClusterCache {
-    /// Returns `None` if the file is missing or invalid, or the cluster's feature level has no witnesses (R11).
+    /// Returns `None` if the file is missing or invalid, or the cluster's feature level allows no start without the bucket (R11).
     pub fn read(data_dir: &Path) -> Option<Self> {
         CacheFile::read(data_dir).map(|file| file.cache)
     }
@@ -42,22 +43,28 @@ impl ClusterCache {
         self.registrations.iter().find(|registration| registration.node_id == self.node_id)
     }
 
-    /// Whether the node last registered in this very store. One that recorded no endpoint matches any.
+    /// Whether the node that wrote the cache last registered in `bucket`: under the same URL, and at the same endpoint.
     pub(crate) fn is_from(&self, bucket: &dyn Bucket) -> bool {
-        self.own().is_some_and(|own| {
-            own.has_probed(&bucket.describe())
-                && own.probed_endpoint().is_none_or(|endpoint| is_same_endpoint(&endpoint, &bucket.endpoint()))
-        })
+        let Some(registration) = self.own() else { return false };
+        let has_same_url = registration.has_probed(&bucket.describe());
+        if !has_same_url {
+            return false;
+        }
+
+        // An older release records no endpoint, and then any endpoint matches.
+        registration.probed_endpoint().is_none_or(|recorded| is_same_endpoint(&recorded, &bucket.endpoint()))
     }
 
     /// Removes the file of an earlier database, which may have been another cluster's.
     pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
-        let removed = std::fs::remove_file(data_dir.join(FILE_NAME));
-        removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        match std::fs::remove_file(data_dir.join(FILE_NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
-    /// Leaves no file in a directory without a database. `kubeadm reset` empties it while the node is still leaving,
-    /// and `kubeadm join` refuses one that is not empty.
+    /// Removes the cache file and fails if `data_dir` has no database. `kubeadm reset` empties the directory while the node
+    /// is still leaving, and `kubeadm join` refuses a directory that is not empty.
     fn require_database(data_dir: &Path) -> io::Result<()> {
         if LocalDb::is_in(data_dir) {
             return Ok(());
@@ -67,9 +74,10 @@ impl ClusterCache {
     }
 }
 
-/// R28: a location includes the endpoint.
-fn is_same_endpoint(recorded: &str, own: &str) -> bool {
-    recorded == own || is_mutant("EndpointIgnored")
+/// R28: only the store in which a node last registered is refilled. Two services can have buckets of the same name, so the
+/// endpoint must match too.
+fn is_same_endpoint(recorded: &str, configured: &str) -> bool {
+    recorded == configured || is_mutant("EndpointIgnored")
 }
 
 /// The file's contents.
@@ -77,18 +85,25 @@ fn is_same_endpoint(recorded: &str, own: &str) -> bool {
 pub(crate) struct CacheFile {
     #[serde(flatten)]
     pub(crate) cache: ClusterCache,
-    /// So that a cluster can go on encrypting if the bucket loses it.
+    /// The wrapped data key, so that the cluster can go on encrypting if the bucket loses that key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) data_key: Option<KeyObject>,
 }
 
 impl CacheFile {
+    /// Returns `None` if the file is missing or invalid, or its cluster's feature level rules out a start from the file.
     fn read(data_dir: &Path) -> Option<Self> {
-        let file: Self = serde_json::from_slice(&std::fs::read(data_dir.join(FILE_NAME)).ok()?).ok()?;
+        let json = std::fs::read(data_dir.join(FILE_NAME)).ok()?;
+        let file: Self = serde_json::from_slice(&json).ok()?;
+
         let ClusterCache { manifest, registrations, .. } = &file.cache;
-        let is_valid = manifest.check().is_ok() && registrations.iter().all(|r| r.check().is_ok());
+        let is_valid = manifest.check().is_ok() && registrations.iter().all(|cached| cached.check().is_ok());
+
+        // R11: a node that starts without the bucket needs other voters as witnesses, which the lowest level lacks.
         let level = manifest.feature_level();
-        (is_valid && level > FeatureLevel::MIN && level <= FeatureLevel::MAX).then_some(file)
+        let has_witnesses = level > FeatureLevel::MIN;
+        let is_supported = level <= FeatureLevel::MAX;
+        (is_valid && has_witnesses && is_supported).then_some(file)
     }
 
     /// Reads the file without blocking. Also returns whether the directory has a database for it to describe.
@@ -97,13 +112,17 @@ impl CacheFile {
         blocking(move || (Self::read(&data_dir), LocalDb::is_in(&data_dir))).await
     }
 
+    /// Replaces the file atomically. Leaves no file in a directory without a database.
     fn write(&self, data_dir: &Path) -> io::Result<()> {
         ClusterCache::require_database(data_dir)?;
+
         let temporary = data_dir.join(format!("{FILE_NAME}.new"));
         let mut file = std::fs::File::create(&temporary)?;
         file.write_all(&serde_json::to_vec_pretty(self)?)?;
         file.sync_all()?;
         std::fs::rename(temporary, data_dir.join(FILE_NAME))?;
+
+        // The directory may have been emptied during the write.
         ClusterCache::require_database(data_dir)
     }
 }
@@ -121,6 +140,7 @@ impl CacheWriter {
         Arc::new(Self { registry, data_dir, saved: Mutex::default() })
     }
 
+    /// What the file should hold now. `None` until this node knows a manifest.
     pub(crate) fn current(&self) -> Option<CacheFile> {
         let Registry { me, store, .. } = &*self.registry;
         let registrations = self.registry.registrations().to_vec();
@@ -130,23 +150,34 @@ impl CacheWriter {
 
     /// Rewrites the file if the manifest or a registration has changed.
     pub(crate) async fn save(self: &Arc<Self>) -> io::Result<()> {
-        if self.saved.try_lock().is_some_and(|saved| *saved == self.current()) {
+        // A write in progress holds the lock. Only a blocking thread may wait for it.
+        let is_unchanged = self.saved.try_lock().is_some_and(|saved| *saved == self.current());
+        if is_unchanged {
             return Ok(());
         }
+
         let writer = self.clone();
-        let write = move || {
-            let mut saved = writer.saved.lock();
-            let current = writer.current();
-            current.as_ref().map_or(Ok(()), |current| current.write(&writer.data_dir)).map(|()| *saved = current)
-        };
-        blocking(write).await.map_err(io::Error::other)?
+        blocking(move || writer.write_current()).await.map_err(io::Error::other)?
     }
 
+    /// Writes the file, unless this node knows no manifest yet. Blocks.
+    fn write_current(&self) -> io::Result<()> {
+        // The contents are read under the lock, so that older contents never overwrite newer contents.
+        let mut saved = self.saved.lock();
+        let current = self.current();
+        if let Some(file) = &current {
+            file.write(&self.data_dir)?;
+        }
+        *saved = current;
+        Ok(())
+    }
+
+    /// Saves the file periodically. Warns only of the first of consecutive failures.
     pub(crate) async fn save_changes(self: Arc<Self>) {
         let mut warned = false;
         loop {
             let saved = self.save().await;
-            if let Some(error) = saved.as_ref().err().filter(|_| !warned) {
+            if !warned && let Err(error) = &saved {
                 tracing::warn!(
                     event = "cluster_cache_not_saved",
                     %error,
@@ -154,7 +185,7 @@ impl CacheWriter {
                 );
             }
             warned = saved.is_err();
-            tokio::time::sleep(SAVE_INTERVAL).await;
+            hold::round("cluster-cache", tokio::time::sleep(SAVE_INTERVAL)).await;
         }
     }
 }

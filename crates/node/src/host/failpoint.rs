@@ -1,8 +1,9 @@
-//! Failpoints: named places at which a test can kill the process as `kill -9` would.
+//! Failpoints: named places at which a test can kill the process as `kill -9` would, or hold the calling thread.
 //!
 //! `NETSY_FAILPOINT=name:n` kills it the n-th time that `name` is reached. `n` counts from 1 and defaults to 1. Without
-//! the variable, a failpoint costs one atomic load. A release build has none, unless the feature `failpoints` is enabled.
+//! the variable, a failpoint costs two atomic loads. A release build has none, unless the feature `failpoints` is enabled.
 
+use netsy_runtime::hold::{self, BUILT_IN};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -46,9 +47,6 @@ pub const NAMES: &[&str] = &[
     "stop.drained",
 ];
 
-/// Without it, the optimizer removes every failpoint.
-const BUILT_IN: bool = cfg!(any(debug_assertions, feature = "failpoints"));
-
 /// Fails if this build has no failpoints.
 #[doc(hidden)]
 pub fn require_built_in() -> Result<(), &'static str> {
@@ -84,10 +82,12 @@ pub fn arm_from_environment() -> Result<(), String> {
         .map_err(|_| "failpoints are armed already".to_string())
 }
 
-/// Kills the process if this failpoint is armed and has been reached the requested number of times.
+/// Blocks while a test holds this failpoint. Then kills the process if the failpoint is armed and has been reached the
+/// requested number of times.
 #[inline]
 pub(crate) fn hit(name: &'static str) {
     debug_assert!(NAMES.contains(&name), "{name} is not in failpoint::NAMES");
+    hold::blocking_point(name);
     if BUILT_IN && let Some(Some(armed)) = ARMED.get() {
         hit_armed(armed, name);
     }

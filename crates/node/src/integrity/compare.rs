@@ -7,6 +7,7 @@ use super::bucket_digest::BucketDigest;
 use crate::error::{LogStopped, TaskError};
 use crate::integrity::Integrity;
 use netsy_localdb::DigestPoint;
+use netsy_runtime::hold;
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -39,7 +40,8 @@ impl Integrity {
         let mut interval = INTERVAL_MIN;
         let mut scan_time = Duration::ZERO;
         loop {
-            tokio::time::sleep(interval.max(scan_time * INTERVAL_FACTOR)).await;
+            let pause = interval.max(scan_time * INTERVAL_FACTOR);
+            hold::round("digest-comparison", tokio::time::sleep(pause)).await;
             if !self.driver.role().has_leader() {
                 continue;
             }
@@ -136,13 +138,16 @@ impl Integrity {
         if verdict == Verdict::Damaged {
             self.local.readers.report_damage(&format!("its state digest is wrong: {digests}"));
         }
+
         let has_peers = self.peers.any_connected();
         let mut status = self.findings.status.lock();
         match verdict {
             Verdict::Unconfirmed => {
                 status.digests_skipped += 1;
                 // The last node beside a damaged bucket must be able to repair it.
-                status.mismatch.take_if(|_| !has_peers && self.local.readers.damage().is_none());
+                if status.mismatch.is_some() && !has_peers && self.local.readers.damage().is_none() {
+                    status.mismatch = None;
+                }
             }
             Verdict::Confirmed | Verdict::ConfirmedByMajority => {
                 status.digests_matched += 1;

@@ -17,6 +17,7 @@ use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::probe::ConditionCheck;
 use netsy_objects::snapshot::{Auditor, HistoryStart, ScrubBudget, Verdict};
+use netsy_runtime::hold;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -107,7 +108,9 @@ impl BucketChecker {
             let mut checks_since_conditions_verified = 0;
             loop {
                 let damaged = self.snapshotter.registry.store.guard.damaged.notified();
-                if tokio::time::timeout(interval, damaged).await.is_ok() {
+                let trigger = hold::round("bucket-check", tokio::time::timeout(interval, damaged)).await;
+                let is_damage_suspected = matches!(trigger, Some(Ok(())));
+                if is_damage_suspected {
                     // If this check cannot complete, the next one follows soon.
                     interval = INTERVAL_MIN;
                 }

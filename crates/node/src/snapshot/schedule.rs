@@ -11,6 +11,7 @@ use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::CheckedSnapshot;
+use netsy_runtime::hold;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,6 +39,7 @@ impl Snapshotter {
         let policy = limit(usual, MergePolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
         let mut cleaner = GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max);
         self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
+
         let mut knows_history = false;
         let mut history_warned = None;
         let mut last: Option<Last> = None;
@@ -46,12 +48,17 @@ impl Snapshotter {
         let mut pause = TICK;
         let mut failures = 0;
         loop {
-            tokio::select! {
+            let is_stepped_by_test = tokio::select! {
                 biased;
                 () = host.stopping() => return,
-                () = tokio::time::sleep(pause) => {}
+                tick = hold::round("snapshots", tokio::time::sleep(pause)) => tick.is_none(),
+            };
+            if is_stepped_by_test && let Some(last) = &mut last {
+                // A step also ends the rest after the last snapshot, whose length depends on the machine's speed.
+                last.next = Instant::now();
             }
             pause = TICK;
+
             if !self.driver.makes_snapshots() {
                 // Another node writes the snapshots. Look up its newest one before this node resumes.
                 last = None;
@@ -60,6 +67,7 @@ impl Snapshotter {
                 *self.metrics.newest_snapshot.lock() = None;
                 continue;
             }
+
             let work = async {
                 let last = match &mut last {
                     Some(last) => last,
@@ -67,24 +75,36 @@ impl Snapshotter {
                 };
                 let tail = self.local.uploaded();
                 let mut gc_due = last_gc.elapsed() >= GC_INTERVAL;
+
                 // A failed step must not block the others, or one damaged object would make the bucket grow forever.
                 let mut first_error = None;
                 if !knows_history {
                     match self.adopt_history(&mut cleaner, last).await {
-                        Ok(is_due) => (knows_history, gc_due) = (true, gc_due || is_due),
+                        Ok(is_due) => {
+                            knows_history = true;
+                            gc_due |= is_due;
+                        }
                         Err(reason) => first_error = Some(reason),
                     }
                 }
+
                 if self.due(last, &tail) {
                     let began = Instant::now();
                     let written = self.snapshot(last).await;
                     self.metrics.snapshot_times.ended(began, &written);
                     match written {
-                        Ok(Some(new)) => (*last, gc_due) = (new, true),
-                        Ok(None) => (*last, knows_history) = (self.newest().await?, false),
+                        Ok(Some(new)) => {
+                            *last = new;
+                            gc_due = true;
+                        }
+                        Ok(None) => {
+                            *last = self.newest().await?;
+                            knows_history = false;
+                        }
                         Err(reason) => first_error = Some(reason),
                     }
                 }
+
                 if tail.seq.0.saturating_sub(merged_to.0) > policy.run_chunks_min as u64 {
                     failpoint::hit("segment.before-fold");
                     let (segments, failed) = match merge_all(&self.object_log, &policy).await {
@@ -101,6 +121,7 @@ impl Snapshotter {
                         gc_due = true;
                     }
                 }
+
                 if gc_due {
                     let began = Instant::now();
                     let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
@@ -116,6 +137,7 @@ impl Snapshotter {
                 }
                 first_error.map_or(Ok(()), Err)
             };
+
             let size = self.metrics.db_bytes.load(Ordering::Relaxed);
             let limit = ROUND_TIMEOUT + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
             let done = tokio::time::timeout(limit, work).await;
@@ -124,6 +146,7 @@ impl Snapshotter {
                 failures = 0;
                 continue;
             };
+
             tracing::warn!(
                 event = "bucket_work_failed",
                 %reason,
@@ -155,17 +178,21 @@ impl Snapshotter {
         let records = tail.next_position.0.saturating_sub(last.covers.next_position.0);
         let bytes = self.entry_bytes().saturating_sub(last.bytes);
         let (rows, rows_bytes) = last.size;
+
         // The last plaintext expires only once two encrypted snapshots exist.
         let has_plaintext = self.registry.store.encryption().is_some_and(|state| state.plaintext_remains);
+        let is_plaintext_overdue = has_plaintext && last.at.elapsed() >= config.snapshot_retention;
         let reaches_threshold = is_enough(records, config.snapshot_records, rows)
             || is_enough(bytes, config.snapshot_bytes, rows_bytes)
             || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, rows_bytes)
-            || has_plaintext && last.at.elapsed() >= config.snapshot_retention;
+            || is_plaintext_overdue;
+
         // Until a snapshot has the current key, everything under an earlier key, or under none, is still needed.
         let has_old_key = self.registry.store.keyring.current().is_some_and(|key| Some(key) != last.key);
         // A copy of etcd compacts too often for `CompactionHistory`, and its snapshot would be outdated at once.
         let is_copying =
             self.state.store.records().migration().is_some_and(|migration| migration.state() == State::Copying);
+
         records > 0
             && !is_copying
             && ((reaches_threshold && Instant::now() >= last.next)
@@ -178,6 +205,8 @@ impl Snapshotter {
         cleaner: &mut GarbageCollector,
         newest: Option<&CheckedSnapshot>,
     ) -> Result<(), TaskError> {
+        hold::point("garbage-collection").await;
+
         let policy = GcPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
         let report = cleaner.run(newest, &policy).await.map_err(TaskError::in_step("garbage collection"))?;
         failpoint::hit(if newest.is_some() { "snapshot.cleaned" } else { "segment.cleaned" });

@@ -134,6 +134,7 @@ pub async fn write_snapshot_with_schema(
         writer.push(batch).await?;
     }
     let parts = writer.finish().await?;
+    netsy_runtime::hold::point("snapshot.parts-written").await;
     let manifest = SnapshotManifest { schema_version, ..manifest_of(&spec, base.as_ref(), parts) };
     create_manifest(bucket, &manifest, key.as_deref()).await?;
     let checked = check_written(bucket, &manifest, base.as_ref()).await?;

@@ -55,6 +55,7 @@ pub async fn problems<'a>(
         return Ok(problems);
     }
     progress.begin("checking that the objects stay");
+    netsy_runtime::hold::point("undelete.written").await;
     tokio::time::sleep(if commits.has_encrypted { ENCRYPTED_PAUSE } else { PAUSE }).await;
     let check = async |(key, created_by, is_derived): (&'a [u8], Revision, bool)| {
         // An object's UID cannot change unless its key is created again, which also shows for an encrypted value.

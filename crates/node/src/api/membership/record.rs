@@ -12,6 +12,7 @@ use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId};
 use netsy_mvcc::auth::Caller;
 use netsy_objects::manifest::Registration;
+use netsy_runtime::hold;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
@@ -137,7 +138,9 @@ impl Draft<'_> {
             self.starts.extend(changed.iter().map(|record| (record.node_id.clone(), Some(record.clone()))));
             self.starts.extend(forgotten.iter().map(|node| (node.clone(), None)));
             self.node.propose_records(&self.list, &self.starts).await?;
-            if !matches!(tokio::time::timeout(COPY_TIMEOUT, copy).await, Ok(Ok(()))) {
+
+            let copy_timeout = hold::time_limit("member-copy-timeout", COPY_TIMEOUT);
+            if !matches!(tokio::time::timeout(copy_timeout, copy).await, Ok(Ok(()))) {
                 store.guard.suspected.notify_one();
             }
             return Ok(());

@@ -20,6 +20,7 @@ use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::{Buckets, Version, elections};
 use netsy_protocol::manifest::Manifest;
+use netsy_runtime::hold;
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -38,9 +39,12 @@ impl Refiller {
         let guard = &self.node.0.registry.store.guard;
         let mut reported = None;
         loop {
-            if guard.mismatch().is_none() {
-                guard.suspected.notified().await;
-            }
+            let loss_suspected = async {
+                if guard.mismatch().is_none() {
+                    guard.suspected.notified().await;
+                }
+            };
+            hold::round("refill", loss_suspected).await;
 
             if let Err(error) = self.attempt(&mut reported).await {
                 self.retry(&error);
@@ -49,8 +53,8 @@ impl Refiller {
         }
     }
 
-    /// Logs a failed attempt. The Primary also schedules another attempt if an added member has not started yet: that member
-    /// waits for the bucket's copy of its record, and the Primary's next listing may be minutes away.
+    /// Logs a failed attempt. The Primary also schedules another attempt if an added member has not started yet: that
+    /// member waits for the bucket's copy of its record, and the Primary's next listing may be minutes away.
     fn retry(&self, error: &dyn std::fmt::Display) {
         tracing::debug!(%error, "could not compare or repair the bucket");
 
@@ -61,8 +65,8 @@ impl Refiller {
         }
     }
 
-    /// Compares the bucket's manifest with what this node knows, and repairs what it may. During a mismatch, the guard blocks
-    /// the node's other requests to the bucket (R19).
+    /// Compares the bucket's manifest with what this node knows, and repairs what it may. During a mismatch, the guard
+    /// blocks the node's other requests to the bucket (R19).
     ///
     /// `reported` holds the mismatch that was logged last, until that mismatch ends.
     async fn attempt(&self, reported: &mut Option<Mismatch>) -> Result<(), TaskError> {
@@ -120,8 +124,8 @@ impl Refiller {
         Ok(())
     }
 
-    /// Blocks the node's requests to the bucket, and logs `mismatch` once. Halts the node if an operator has replaced its
-    /// cluster with a restored cluster (R19).
+    /// Blocks the node's requests to the bucket, and logs `mismatch` once. Halts the node if an operator has replaced
+    /// its cluster with a restored cluster (R19).
     fn stop_using_bucket(&self, mismatch: Mismatch, already_logged: Option<Mismatch>) {
         let node = &*self.node.0;
         let store = &node.registry.store;
@@ -138,8 +142,8 @@ impl Refiller {
         }
     }
 
-    /// R27: each node writes its own registration again if the bucket has lost it. The Primary does so for all nodes, except in
-    /// the attempt that directly follows a mismatch.
+    /// R27: each node writes its own registration again if the bucket has lost it. The Primary does so for all nodes,
+    /// except in the attempt that directly follows a mismatch.
     async fn repair_registrations(&self, bucket: &ManifestStore, list: &MemberList, follows_mismatch: bool) {
         let registry = &self.node.0.registry;
         let repairs_all = self.node.is_primary() && !follows_mismatch;
@@ -160,11 +164,11 @@ impl Refiller {
         }
     }
 
-    /// Writes the identity, the data key, the registrations and then the manifest to a bucket that has lost them. Only a
-    /// Primary whose term the voters confirm may do so, and only if the bucket has no entry that it lacks (R28).
+    /// Writes the identity, the data key, the registrations and then the manifest to a bucket that has lost them. Only
+    /// a Primary whose term the voters confirm may do so, and only if the bucket has no entry that it lacks (R28).
     ///
-    /// `replaced` is the version of the outdated manifest in `bucket`, if there is any. Returns false if this node may not
-    /// refill the bucket, or lost a race.
+    /// `replaced` is the version of the outdated manifest in `bucket`, if there is any. Returns false if this node may
+    /// not refill the bucket, or lost a race.
     async fn refill(&self, bucket: &ManifestStore, replaced: Option<Version>) -> Result<bool, TaskError> {
         let node = &*self.node.0;
         let store = &node.registry.store;
@@ -235,8 +239,8 @@ impl Refiller {
     }
 }
 
-/// The manifest that a refill writes, given the `newest` manifest that the bucket is known to have held, and the manifest with
-/// which this Primary is `leading`. `None` if the Primary has been deposed.
+/// The manifest that a refill writes, given the `newest` manifest that the bucket is known to have held, and the
+/// manifest with which this Primary is `leading`. `None` if the Primary has been deposed.
 fn successor(newest: ClusterManifest, leading: Manifest) -> Result<Option<ClusterManifest>, StartError> {
     let known = from_stored(&newest);
     if known.term >= leading.term {
