@@ -302,21 +302,32 @@ impl World {
         true
     }
 
-    /// A first mistake needs a cluster whose running nodes all serve, or one that has not started at all.
     fn turn_for_mistake(self: &Arc<Self>, mistake: Fault) -> Option<Turn> {
-        let serves =
-            |machine| self.process(machine).and_then(|process| process.status()).is_some_and(|s| s.primary_ready);
-        let is_ready = (0..self.scenario.nodes).all(serves) || self.journal.counted("start") == 0;
-        let is_second = !self.mistakes.lock().is_empty();
-        (is_ready || is_second).then(|| Turn::take(self, mistake)).flatten()
+        self.take_turn(mistake, true)
     }
 
     /// For a mistake that only the bucket exposes.
     fn turn_with_whole_bucket(self: &Arc<Self>, mistake: Fault) -> Option<Turn> {
         let holder = self.store.lock().read::<ElectorLock>(keys::ELECTOR).map(|lock| lock.node_id);
         let is_whole = self.has_every_vote() && holder.is_some() && self.missing_control_object().is_none();
-        let is_second = !self.mistakes.lock().is_empty();
-        (is_whole || is_second).then(|| self.turn_for_mistake(mistake)).flatten()
+        self.take_turn(mistake, is_whole)
+    }
+
+    /// A first mistake needs `may_be_first`, and a cluster whose nodes all serve or that has not started at all. A
+    /// second mistake needs neither, because the first has already disturbed the cluster.
+    fn take_turn(self: &Arc<Self>, mistake: Fault, may_be_first: bool) -> Option<Turn> {
+        let is_first = self.mistakes.lock().is_empty();
+        if is_first && !may_be_first {
+            return None;
+        }
+
+        let status_of = |machine| self.process(machine)?.status();
+        let serves = |machine| status_of(machine).is_some_and(|status| status.primary_ready);
+        let is_ready = (0..self.scenario.nodes).all(serves) || self.journal.counted("start") == 0;
+        if is_first && !is_ready {
+            return None;
+        }
+        Turn::take(self, mistake)
     }
 
     /// Whether every node runs with the database that holds its vote.
