@@ -194,12 +194,25 @@ impl World {
             Fault::Wipe { node } | Fault::Clock { node, .. } if self.process(node).is_some() => return false,
             Fault::Wipe { node } => self.change_disk(node, DiskFate::Wiped),
             Fault::Clock { node, by } => self.machine(node).clock_offset += by,
-            Fault::OtherStore { node, disk } => return self.restart_with(fault, Mistake::OtherStore, node, disk),
-            Fault::DropFlags { node } => {
-                return self.scenario.listed && self.restart_with(fault, Mistake::DroppedFlags, node, DiskFate::Kept);
+            Fault::OtherStore { node, disk } => {
+                let Some(turn) = self.turn_for_mistake(fault) else { return false };
+                return self.restart_with(turn, Mistake::OtherStore, node, disk);
             }
-            Fault::ForeignNode { node, reaches_peers } => return self.intrude(fault, node, false, reaches_peers),
-            Fault::ForeignDatabase { node } => return self.intrude(fault, node, true, true),
+            Fault::DropFlags { node } => {
+                if !self.scenario.listed {
+                    return false;
+                }
+                let Some(turn) = self.turn_for_mistake(fault) else { return false };
+                return self.restart_with(turn, Mistake::DroppedFlags, node, DiskFate::Kept);
+            }
+            Fault::ForeignNode { node, reaches_peers } => {
+                let Some(turn) = self.turn_for_mistake(fault) else { return false };
+                mistakes::intrude(self, turn, node, false, reaches_peers);
+            }
+            Fault::ForeignDatabase { node } => {
+                let Some(turn) = self.turn_for_mistake(fault) else { return false };
+                mistakes::intrude(self, turn, node, true, true);
+            }
             Fault::HideChunks { count, length } => {
                 let objects = &mut self.store.lock().objects;
                 let newest = objects.keys().rev().filter(|key| keys::parse_chunk(key).is_some()).take(count);
@@ -228,7 +241,11 @@ impl World {
                     && self.crash(node, 50, DiskFate::Wiped);
             }
             Fault::OldPrefix { node } => {
-                return self.has_every_vote() && self.restart_with(fault, Mistake::OldPrefix, node, DiskFate::Wiped);
+                if !self.has_every_vote() {
+                    return false;
+                }
+                let Some(turn) = self.turn_for_mistake(fault) else { return false };
+                return self.restart_with(turn, Mistake::OldPrefix, node, DiskFate::Wiped);
             }
             Fault::CloneDisk { node, renamed } => {
                 return self
@@ -256,7 +273,11 @@ impl World {
                 mistakes::swap_disks(self, turn, node, other);
             }
             Fault::OtherEndpoint { node } => {
-                return self.has_every_vote() && self.restart_with(fault, Mistake::OtherEndpoint, node, DiskFate::Kept);
+                if !self.has_every_vote() {
+                    return false;
+                }
+                let Some(turn) = self.turn_for_mistake(fault) else { return false };
+                return self.restart_with(turn, Mistake::OtherEndpoint, node, DiskFate::Kept);
             }
             Fault::MountLate { machines, length } => {
                 return with_turn(&|turn| images::mount_late(self, turn, machines, length));
@@ -353,16 +374,9 @@ impl World {
         self.journal.count("backup restored");
     }
 
-    fn restart_with(self: &Arc<Self>, fault: Fault, mistake: Mistake, node: usize, disk: DiskFate) -> bool {
-        let Some(turn) = self.turn_for_mistake(fault) else { return false };
+    fn restart_with(self: &Arc<Self>, turn: Turn, mistake: Mistake, node: usize, disk: DiskFate) -> bool {
         self.machine(node).next_mistake = Some((mistake, turn));
         self.crash(node, 50, disk)
-    }
-
-    fn intrude(self: &Arc<Self>, fault: Fault, node: usize, has_database: bool, reaches_peers: bool) -> bool {
-        self.turn_for_mistake(fault)
-            .map(|turn| mistakes::intrude(self, turn, node, has_database, reaches_peers))
-            .is_some()
     }
 
     fn crash(self: &Arc<Self>, node: usize, down: u64, disk: DiskFate) -> bool {
