@@ -204,7 +204,9 @@ mod tests {
     fn only_the_declared_gap_is_accepted() {
         let passes = |revisions, bump: Option<Bump>| {
             let mut history = history(revisions);
-            bump.into_iter().for_each(|bump| history.remove_bump(bump, 15));
+            if let Some(bump) = bump {
+                history.remove_bump(bump, 15);
+            }
             history.check().is_empty()
         };
         let bump = Some(Bump { from: 2, to: 1000 });

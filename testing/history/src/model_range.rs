@@ -63,10 +63,7 @@ fn sort(kvs: &mut [KeyValue], request: &RangeRequest) {
 /// Whether the model allows the response `actual`. The order of ties in a sort is unspecified, as is the lease field with
 /// `keys_only`.
 pub fn allowed(actual: &RangeAnswer, expected: &RangeAnswer, request: &RangeRequest) -> bool {
-    let plain = |kv: &KeyValue| match request.keys_only {
-        true => KeyValue { lease: 0, ..kv.clone() },
-        false => kv.clone(),
-    };
+    let plain = |kv: &KeyValue| if request.keys_only { KeyValue { lease: 0, ..kv.clone() } } else { kv.clone() };
     if (actual.more, actual.count, actual.kvs.len()) != (expected.more, expected.count, expected.kvs.len()) {
         return false;
     }

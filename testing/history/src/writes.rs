@@ -202,17 +202,19 @@ impl<'a> Index<'a> {
     }
 
     fn put(&mut self, put: &'a PutRequest, at: usize) {
-        let list = match put.ignore_value {
-            true => self.ignore_value_puts.entry(&put.key).or_default(),
-            false => self.puts.entry((&put.key, &put.value)).or_default(),
+        let list = if put.ignore_value {
+            self.ignore_value_puts.entry(&put.key).or_default()
+        } else {
+            self.puts.entry((&put.key, &put.value)).or_default()
         };
         list.push(at);
     }
 
     fn delete(&mut self, delete: &'a DeleteRangeRequest, at: usize) {
-        match delete.range_end.is_empty() {
-            true => self.deletes.entry(&delete.key).or_default().push(at),
-            false => self.ranges.push(at),
+        if delete.range_end.is_empty() {
+            self.deletes.entry(&delete.key).or_default().push(at)
+        } else {
+            self.ranges.push(at)
         }
     }
 

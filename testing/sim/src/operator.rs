@@ -150,7 +150,9 @@ pub(crate) fn update_address(world: &Arc<World>, turn: Turn, machine: usize) {
 pub(crate) fn change_addresses(world: &Arc<World>, turn: Turn, mut machines: Vec<usize>, outage: u64) {
     machines.retain(|machine| !world.machine(*machine).is_url_updated);
     world.inject(Fault::StoreDown { length: outage });
-    machines.iter().for_each(|machine| move_machine(world, *machine));
+    for machine in &machines {
+        move_machine(world, *machine);
+    }
     world.spawn(|world| async move {
         let _turn = turn;
         sleep(outage).await;

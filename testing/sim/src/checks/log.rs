@@ -111,7 +111,9 @@ impl CommittedLog {
             Observation::Published(index) => {
                 let published: Vec<_> =
                     self.created.extract_if((*led, LogIndex(0))..=(*led, index), |_, _| true).collect();
-                published.into_iter().for_each(|(_, entry)| self.commit(&node, entry));
+                for (_, entry) in published {
+                    self.commit(&node, entry);
+                }
             }
             Observation::Applied(entries) => entries.into_iter().for_each(|entry| self.commit(&node, entry)),
             Observation::Durable { reported, stored } if reported > stored => {
@@ -153,12 +155,16 @@ impl CommittedLog {
     /// Entries that extend the object log are committed (R5).
     pub(crate) fn upload(&mut self, entries: &[Arc<Entry>]) {
         self.uploaded.extend_from_slice(entries);
-        entries.iter().for_each(|entry| self.commit("the object log", entry.clone()));
+        for entry in entries {
+            self.commit("the object log", entry.clone());
+        }
     }
 
     /// A chunk that ends at `last` may repeat entries, or stand for all committed ones before it (R29).
     pub(crate) fn upload_after_gap(&mut self, entries: &[Arc<Entry>], last: LogIndex) -> Result<(), String> {
-        entries.iter().for_each(|entry| self.commit("the object log", entry.clone()));
+        for entry in entries {
+            self.commit("the object log", entry.clone());
+        }
         for index in (self.uploaded.len() as u64 + 1..=last.0).map(LogIndex) {
             let entry = self.entries.get(&index).ok_or(format!("it skips entry {index}, which is not committed"))?;
             self.uploaded.push(entry.clone());
@@ -222,7 +228,9 @@ impl CommittedLog {
             self.journal.violation(format!("a recovery lost entry {}, which was uploaded", entry.index));
         }
         self.branches.push(branch);
-        undecided.into_iter().for_each(|entry| self.commit(node, entry));
+        for entry in undecided {
+            self.commit(node, entry);
+        }
     }
 
     /// A Primary's whole log is committed. A node that crashed between committing and applying an entry loads it unobserved.
@@ -237,7 +245,9 @@ impl CommittedLog {
             entry.index <= end && term_at(entry.index) == Some(entry.term) && !self.entries.contains_key(&entry.index)
         };
         let loaded: Vec<_> = self.created.values().filter(is_unobserved).cloned().collect();
-        loaded.into_iter().for_each(|entry| self.commit(node, entry));
+        for entry in loaded {
+            self.commit(node, entry);
+        }
     }
 
     fn commit(&mut self, by: &str, entry: Arc<Entry>) {

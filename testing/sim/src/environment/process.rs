@@ -134,7 +134,9 @@ impl Process {
         self.enter(|| {
             self.world.scheduler.cancel(Some(self));
             drop(listener);
-            running.into_iter().for_each(|running| running.node.release());
+            if let Some(running) = running {
+                running.node.release();
+            }
         });
     }
 

@@ -71,9 +71,10 @@ async fn change(node: Node, id: Option<u64>, urls: Urls) -> Option<()> {
     node.read_index().await.ok()?;
     let Some(id) = id else { return node.add_member(&urls, true, false).await.ok().map(drop) };
     let member = node.node_of_member(node.member(id).await?.id)?;
-    match urls.is_empty() {
-        true => node.remove_member(&member, false).await.ok(),
-        false => node.update_member(&member, &urls).await.ok(),
+    if urls.is_empty() {
+        node.remove_member(&member, false).await.ok()
+    } else {
+        node.update_member(&member, &urls).await.ok()
     }
 }
 

@@ -82,9 +82,10 @@ fn read(range: RangeRequest) -> RequestOp {
 
 fn put(world: &World) -> PutRequest {
     // Leases get keys that no request deletes, so that an expiry can be distinguished from a delete.
-    let (key, lease) = match world.chance(100) {
-        true => (format!("kz{}", world.between((0, 3))).into(), recent_lease(world)),
-        false => (key(world), 0),
+    let (key, lease) = if world.chance(100) {
+        (format!("kz{}", world.between((0, 3))).into(), recent_lease(world))
+    } else {
+        (key(world), 0)
     };
     PutRequest { key, value: value(world), lease, prev_kv: world.chance(300), ..Default::default() }
 }
