@@ -71,7 +71,7 @@ func (at places) hostSetup(name string, steps func(*page) []string) error {
 	}
 	harness, err := output(filepath.Join(at.deploy, "../scripts/harness-path"))
 	if err != nil {
-		return err
+		return ignored("there is no netsy-harness: " + lastLine(err))
 	}
 	files, err := homeFiles(strings.TrimSpace(harness), filepath.Join(at.etcd, "bin/etcdctl"),
 		filepath.Join(at.deploy, "systemd/netsy-backup.service"), filepath.Join(at.deploy, "systemd/netsy-backup.timer"))
