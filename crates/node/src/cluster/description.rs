@@ -119,11 +119,16 @@ async fn request_at(tls: Option<&PeerTls>, url: &str) -> Option<Option<Descripti
     body.map(|body| serde_json::from_slice(&body)).transpose().ok()
 }
 
+/// The description of the node at a peer URL. `None` if none arrives in time, or if the node runs an older release.
+pub(crate) async fn describe_at(tls: Option<&PeerTls>, url: &str) -> Option<Description> {
+    request_at(tls, url).await.flatten()
+}
+
 /// The descriptions that arrive in time from these peer URLs.
 pub(crate) async fn describe_all(tls: Option<&PeerTls>, urls: &[String]) -> Vec<Description> {
-    let requests: Vec<_> = urls.iter().map(|url| request_at(tls, url)).collect();
+    let requests: Vec<_> = urls.iter().map(|url| describe_at(tls, url)).collect();
     let responses = futures::future::join_all(requests).await;
-    responses.into_iter().filter_map(Option::flatten).collect()
+    responses.into_iter().flatten().collect()
 }
 
 /// The descriptions of `nodes`, which are asked at their registered URLs and wherever they were found since.

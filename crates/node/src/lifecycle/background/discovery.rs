@@ -1,7 +1,7 @@
 //! Finds nodes at the stable peer URLs in the settings. Only the bucket could otherwise tell where a node has moved.
 
 use crate::cluster::Registry;
-use crate::cluster::description::describe_all;
+use crate::cluster::description::describe_at;
 use crate::cluster::peers::PeerLinks;
 use crate::driver::Driver;
 use futures::future::join_all;
@@ -22,11 +22,11 @@ pub(crate) async fn run(urls: Vec<String>, registry: Arc<Registry>, peers: Arc<P
 
         let leads_to_reached_node = |url: &str| peers.found_at(url).is_some_and(|node| is_reached(&node));
         let urls_to_probe: Vec<_> = urls.iter().filter(|url| !leads_to_reached_node(url)).collect();
-        let requests = urls_to_probe.iter().map(|url| describe_all(peers.tls(), std::slice::from_ref(*url)));
+        let requests = urls_to_probe.iter().map(|url| describe_at(peers.tls(), url));
         let responses = join_all(requests).await;
 
-        for (url, mut descriptions) in urls_to_probe.into_iter().zip(responses) {
-            let Some(responder) = descriptions.pop() else { continue };
+        for (url, description) in urls_to_probe.into_iter().zip(responses) {
+            let Some(responder) = description else { continue };
             if responder.cluster_uid != registry.store.cluster_uid() {
                 continue;
             }
