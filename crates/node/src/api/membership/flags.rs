@@ -1,5 +1,6 @@
 //! Derives a node's settings from etcd's flags, its data directory and the bucket.
 
+use super::join::stored_cluster_id;
 use super::{Join, Joined};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
@@ -43,8 +44,7 @@ impl MemberFlags {
         registrations: &[Registration],
         buckets: &Buckets,
     ) -> Result<(), StartFailure> {
-        // The first nodes of a new cluster register before there is a manifest.
-        match manifest.map(|found| &found.cluster_id).or(registrations.last().map(|found| &found.cluster_id)) {
+        match stored_cluster_id(manifest, registrations) {
             None => self.check_new_cluster(config, buckets).await?,
             Some(found) if !self.sets_cluster_id && cache.is_none() => config.cluster_id = self.adopt_name(found)?,
             Some(_) => {}

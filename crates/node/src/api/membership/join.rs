@@ -48,10 +48,21 @@ pub struct Joined {
 /// The name of the cluster that the bucket holds, or that its first nodes are creating.
 pub async fn cluster_id(buckets: &Buckets) -> Result<Option<String>, StartError> {
     let store = ManifestStore::new(buckets.control.clone());
-    Ok(match store.read().await? {
-        Some(manifest) => Some(manifest.cluster_id),
-        None => store.registrations().await?.pop().map(|registration| registration.cluster_id),
-    })
+    let manifest = store.read().await?;
+    let registrations = if manifest.is_none() { store.registrations().await? } else { Vec::new() };
+    Ok(stored_cluster_id(manifest.as_ref(), &registrations).map(str::to_owned))
+}
+
+/// The name of the cluster in a bucket with these objects. The first nodes of a new cluster register before there is a
+/// manifest.
+pub(super) fn stored_cluster_id<'a>(
+    manifest: Option<&'a ClusterManifest>,
+    registrations: &'a [Registration],
+) -> Option<&'a str> {
+    match manifest {
+        Some(manifest) => Some(&manifest.cluster_id),
+        None => Some(&registrations.last()?.cluster_id),
+    }
 }
 
 impl Join {
