@@ -164,6 +164,9 @@ impl RowDeleter {
 
             if step.done {
                 self.metrics.etcd.index_compaction_pauses.observe_duration(locked);
+
+                // The last step may release no rows, so an empty batch marks the end. The queue is ordered: the
+                // compaction is reported as done only after all of its rows are deleted.
                 let cause = Cause::Compacted { revision, began, rows: total, versions };
                 self.enqueue(queue, state, logged, Vec::new(), cause).await?;
                 return Ok(true);
