@@ -252,8 +252,9 @@ impl Inquiry<'_> {
 
         // A stopped cluster has no Primary to write a lost registration again. But its log in the bucket is complete,
         // and no vote depends on this database, so the node's own record of having registered there is enough.
-        let cluster_is_stopped = view.manifest.as_ref().is_some_and(|manifest| manifest.voters.is_empty());
-        let is_member_of_stopped_cluster = cluster_is_stopped && self.last_registered_in_this_bucket();
+        // The manifest shows the stop, because the registrations that `rules::is_cluster_stopped` needs may be lost.
+        let has_no_voters = view.manifest.as_ref().is_some_and(|manifest| manifest.voters.is_empty());
+        let is_member_of_stopped_cluster = has_no_voters && self.last_registered_in_this_bucket();
         let is_member = registration.is_some() || is_member_of_stopped_cluster;
 
         // `check_uid` has refused cluster identities that differ.
