@@ -20,7 +20,7 @@ pub enum IdentityMatch {
 }
 
 impl IdentityMatch {
-    /// Compares the random cluster IDs of a bucket or backup and of the running cluster. If either lacks one, the IDs
+    /// Compares the identities (R13) of a bucket or backup and of the running cluster. If either lacks one, the IDs
     /// of the nodes' local databases can decide instead, provided that the source records any.
     pub fn of(source: &Timeline, running: Option<ClusterUid>) -> Self {
         match (source.cluster_uid(), running) {

@@ -77,7 +77,8 @@ pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Reg
     let is_voter = |database| manifest.voters.iter().any(|voter| voter.incarnation == database);
     let is_connected = |database| peers.connected().iter().any(|peer| peer.incarnation == database);
 
-    // The registration of a removed node is deleted on purpose, and must not return unless the node is still in use.
+    // The oldest tombstones of removed members are deleted on purpose. So a missing registration returns only if its node
+    // is still in use, or the bucket has lost objects.
     let mut kept = Vec::new();
     for cached in registry.registrations().iter() {
         let may_be_removed = !is_listed(&cached.node_id) && !has_lost_objects;

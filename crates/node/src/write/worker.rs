@@ -370,7 +370,7 @@ impl LogWorker {
             let mut store = self.state.store.write();
             store.lease_extend_all(boot_millis());
 
-            // A lease renewal needs no entry of its own once any entry of this term is applied.
+            // Until an entry of this term is applied, a lease renewal needs an entry of its own.
             let term_has_entry = store.last_term() == primary.term;
             let index_in_term = if term_has_entry { end } else { end.next() };
             primary.lease_timers.get_or_init(|| (store.lease_timers(), index_in_term));

@@ -40,7 +40,8 @@ impl Primary {
         let peer_keeps_refusing = self.refused.is_some_and(|(since, _)| now.saturating_sub(since) >= interval);
         let is_blocked = self.promised_later_term(log, config) || peer_keeps_refusing;
 
-        // While the voters lag, they are unlikely to provide a better Primary.
+        // A late quorum may mean that voters are missing. An election could then fail, and its promises would block
+        // this Primary without electing a successor.
         let quorum_is_late = self.late;
         let yields_for_store = self.has_lost_store(now, store) && !quorum_is_late;
 

@@ -42,8 +42,8 @@ enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Transfer {
     to: NodeId,
-    /// An operator requested the transfer, and waits for its outcome.
-    by_operator: bool,
+    /// An operator or the latency monitor requested the transfer, and waits for its outcome.
+    is_awaited: bool,
     /// The transfer is part of this Primary's shutdown.
     for_shutdown: bool,
     /// The successor runs the election itself, while the last chunk is uploaded.
@@ -205,7 +205,7 @@ impl TransferHandler<'_> {
 }
 
 impl Engine {
-    /// Handles an operator's request to transfer leadership to the node `to`, or else to the best replica.
+    /// Handles a request to transfer leadership to the node `to`, or else to the best replica.
     pub(crate) fn on_move_primary(&mut self, to: Option<NodeId>) {
         let Some(primary) = self.primary.as_ref().filter(|primary| primary.phase == Phase::Ready) else {
             return self.decline_transfer("this node is not Primary");
@@ -226,7 +226,7 @@ impl Engine {
 
         self.start_transfer(to.as_ref(), false);
         if let Some(transfer) = &mut self.lifecycle.transfer {
-            transfer.by_operator = true;
+            transfer.is_awaited = true;
         }
     }
 
@@ -250,7 +250,7 @@ impl Engine {
         let by_voters = self.has_delegated();
         self.lifecycle.transfer = Some(Transfer {
             to,
-            by_operator: false,
+            is_awaited: false,
             for_shutdown: stopping,
             direct: false,
             by_voters,
@@ -291,7 +291,7 @@ impl Engine {
             && let Some(stop) = &mut self.lifecycle.stop
         {
             stop.next_try = self.now + NEXT_TRY;
-        } else if transfer.by_operator {
+        } else if transfer.is_awaited {
             self.decline_transfer("the leadership transfer timed out");
         }
     }

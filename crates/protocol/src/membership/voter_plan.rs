@@ -218,8 +218,8 @@ impl ChangeHandler<'_> {
 
         let mut voters: Vec<Voter> = vec![];
         for voter in &manifest.voters {
-            let is_removed_by_operator = primary.removing.contains(&voter.node_id) && *voter != me;
-            if primary.leaving.contains(voter) || is_removed_by_operator {
+            let is_being_removed = primary.removing.contains(&voter.node_id) && *voter != me;
+            if primary.leaving.contains(voter) || is_being_removed {
                 continue;
             }
 

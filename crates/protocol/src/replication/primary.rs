@@ -131,7 +131,7 @@ pub(crate) struct Primary {
     pub(crate) floor_announced: Option<Revision>,
     /// Voters that requested their removal.
     pub(crate) leaving: Vec<Voter>,
-    /// Nodes that an operator is removing.
+    /// Nodes that the next change removes: at an operator's request, or because they stopped with their vote.
     pub(crate) removing: Vec<NodeId>,
     /// When each node's vote last moved to a new incarnation.
     pub(crate) replaced: BTreeMap<NodeId, Millis>,

@@ -91,9 +91,9 @@ impl Applicant<'_> {
         }
 
         let (stored, description) = self.read_registration().await;
-        let voters_elect = registry.store.authority() == Authority::Disks;
-        let peer_holds_vote =
-            voters_elect && registry.store.newest().is_some_and(|manifest| keeps_name(&manifest, name, database));
+        let disks_are_authority = registry.store.authority() == Authority::Disks;
+        let peer_holds_vote = disks_are_authority
+            && registry.store.newest().is_some_and(|manifest| keeps_name(&manifest, name, database));
 
         let Some(stored) = stored else {
             // The bucket is unavailable, or has no registration under the peer's name.
@@ -103,7 +103,7 @@ impl Applicant<'_> {
         if names_peer_process(&stored) {
             // A backup can register if the bucket was rolled back too. So the boot counter that the peer had before it
             // registered is compared with what this node remembers.
-            if voters_elect {
+            if disks_are_authority {
                 let boot_before_registering = stored.boot.saturating_sub(1);
                 self.check_boot(Some(boot_before_registering), None)?;
             }

@@ -459,10 +459,10 @@ impl Attempt {
         self.database = Some(database);
         let (registration, mut registrations) = registered?;
 
-        // The bucket may already have lost this node's registration. Where the voters elect, the node writes it again
-        // (R27).
-        let voters_elect = Authority::of(manifest, false) == Authority::Disks;
-        if voters_elect {
+        // The bucket may already have lost this node's registration. Where the disks are the authority, the node
+        // writes it again (R27).
+        let disks_are_authority = Authority::of(manifest, false) == Authority::Disks;
+        if disks_are_authority {
             let was_lost = add_lacking(&mut registrations, [registration]);
             if was_lost {
                 store.guard.suspected.notify_one();

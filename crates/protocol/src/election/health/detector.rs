@@ -182,7 +182,7 @@ impl HealthHandler<'_> {
         let Some(primary) = self.primary else {
             return Some(Fault::needs_new_term("this node was elected and cannot act in that term"));
         };
-        if self.has_primary_left_others_behind(manifest) {
+        if self.has_primary_shut_down_while_others_run(manifest) {
             return Some(Fault::needs_other_node(HAS_LEFT));
         }
 
@@ -211,7 +211,7 @@ impl HealthHandler<'_> {
 
         let Some((report, _)) = last_report else {
             // No report is to be expected, as after a restore, whose manifest names no real node as the Primary.
-            if self.has_primary_left_others_behind(manifest) {
+            if self.has_primary_shut_down_while_others_run(manifest) {
                 return Some(Fault::needs_other_node(HAS_LEFT));
             }
             return (self.monitored_for() > timeout).then_some(Fault::unheard("no heartbeat from the Primary"));
@@ -237,7 +237,7 @@ impl HealthHandler<'_> {
         if report.promised > manifest.term {
             return Some(Fault::needs_new_term("the Primary promised a higher term"));
         }
-        if self.has_primary_left_others_behind(manifest) {
+        if self.has_primary_shut_down_while_others_run(manifest) {
             return Some(Fault::needs_other_node(HAS_LEFT));
         }
 
@@ -266,7 +266,7 @@ impl HealthHandler<'_> {
     ///
     /// The last Primary to stop empties the voters and releases its read lease. It then accepts no more writes, but may
     /// take long to drain its requests.
-    fn has_primary_left_others_behind(&self, manifest: &Manifest) -> bool {
+    fn has_primary_shut_down_while_others_run(&self, manifest: &Manifest) -> bool {
         let has_left = manifest.voters.is_empty() && manifest.released == Some(manifest.primary.session);
         has_left && self.any_node_stays()
     }

@@ -66,7 +66,7 @@ impl LockHandler<'_> {
         }
 
         if !self.failover.elector_is_gone(self.now, lock.session, self.config) {
-            self.failover.lock.stop_missing_holder();
+            self.failover.lock.clear_suspicion_of_holder();
             return Claim::None;
         }
         self.claim_from_missed_holder(&lock)

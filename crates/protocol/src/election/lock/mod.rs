@@ -137,7 +137,7 @@ impl Lock {
     }
 
     /// Forgets the evidence that the holder is gone.
-    fn stop_missing_holder(&mut self) {
+    fn clear_suspicion_of_holder(&mut self) {
         self.missed_since = None;
         self.missed_by.clear();
     }
@@ -385,7 +385,7 @@ impl LockHandler<'_> {
 
         state.held = true;
         state.held_since = self.now;
-        state.stop_missing_holder();
+        state.clear_suspicion_of_holder();
         self.failover.peers.forget_suspicion();
         self.outbox.report(Report::BecameElector);
 
@@ -438,7 +438,7 @@ impl LockHandler<'_> {
             state.changed_at = self.now;
         }
         if holder_changed {
-            state.stop_missing_holder();
+            state.clear_suspicion_of_holder();
             self.steadiness.disturb(self.now);
         }
 
@@ -515,7 +515,7 @@ impl LockHandler<'_> {
 
         self.failover.peers.up(from);
         state.last_heartbeat = Some(Heartbeat { elector: beat.elector, counter: beat.counter, received_at: self.now });
-        state.stop_missing_holder();
+        state.clear_suspicion_of_holder();
         if is_other_elector {
             self.steadiness.disturb(self.now);
             state.next_read = self.now;
