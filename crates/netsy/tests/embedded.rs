@@ -1,5 +1,8 @@
 //! Nodes embedded in the test's process, through the public API alone.
 
+#[path = "../../../testing/timing.rs"]
+mod timing;
+
 use netsy::pb::{
     AuthEnableResponse, AuthUserAddRequest, AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
 };
@@ -8,6 +11,7 @@ use netsy::{Builder, Code, Embedded, Error, Request};
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use timing::{eventually, wait_for};
 
 fn builder(directory: &Path, name: &str) -> Builder {
     let bucket = directory.join("bucket");
@@ -86,16 +90,12 @@ fn dropping_the_runtime_frees_the_directory() {
         node.client().put("k", "v").await.unwrap();
         node
     });
-    runtime().block_on(async {
-        for _ in 0..100 {
-            if let Ok(node) = builder(directory.path(), "a").start().await {
-                assert_eq!(node.client().get("k").await.unwrap().unwrap(), "v");
-                return node.stop().await.unwrap();
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
-        panic!("the directory is still locked");
-    });
+    runtime().block_on(wait_for("the directory to be unlocked", async || {
+        let Ok(node) = builder(directory.path(), "a").start().await else { return false };
+        assert_eq!(node.client().get("k").await.unwrap().unwrap(), "v");
+        node.stop().await.unwrap();
+        true
+    }));
 }
 
 #[tokio::test]
@@ -131,13 +131,7 @@ async fn a_node_holds_the_feature_level_until_it_restarts_without_the_limit() {
     other.stop().await.unwrap();
 
     let released = member(directory.path(), "a").await;
-    for waited in 0.. {
-        if level() > 2 {
-            break;
-        }
-        assert!(waited < 600, "the level has not risen");
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    eventually("a higher level", || level() > 2).await;
     released.stop().await.unwrap();
 }
 

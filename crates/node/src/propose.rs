@@ -181,10 +181,10 @@ impl Drop for WriteTimer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_nodes::alone;
+    use crate::test_nodes::{alone, eventually};
     use futures::FutureExt;
     use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
-    use std::time::Duration;
+
     #[tokio::test]
     async fn writes_that_wait_for_their_commit_are_bounded_in_bytes() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -199,9 +199,7 @@ mod tests {
         let large = put(1 << 20);
         let before = node.0.state.applied_index();
         let written = tokio::spawn(async move { writer.write(large).await });
-        while node.0.driver.committed() == before {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        eventually("the commit", || node.0.driver.committed() != before).await;
         written.abort();
         assert!(written.await.is_err(), "the client gave up");
         let left = gate.free_bytes();

@@ -1,5 +1,10 @@
 //! In-process nodes for tests.
 
+#[path = "../../../testing/timing.rs"]
+mod timing;
+
+pub(crate) use timing::{eventually, wait_for};
+
 use crate::api::Node;
 use crate::config::NodeConfig;
 use crate::config::tests::config;
@@ -76,15 +81,6 @@ impl HungDisk {
 async fn serving(node: Node) -> Node {
     node.serving().await.expect("serves");
     node
-}
-
-/// Polls `condition` for up to a minute.
-pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = std::time::Instant::now();
-    while !condition() {
-        assert!(started.elapsed().as_secs() < 60, "timed out waiting for {what}");
-        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
-    }
 }
 
 /// The registration of a running node named `n`.

@@ -1,8 +1,7 @@
 //! The conformance suite against the fake stores, through the real providers.
 
 use crate::common;
-
-use std::time::Duration;
+use crate::timing::eventually;
 
 use bytes::Bytes;
 use common::fake::{config, start};
@@ -27,13 +26,7 @@ async fn fake_gcs_conforms() {
 
 /// Waits for dropped uploads to be aborted, which happens in the background.
 async fn no_upload_left(fake: &FakeStore) {
-    for _ in 0..100 {
-        if fake.open_uploads() == 0 {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("{} uploads were never completed nor aborted", fake.open_uploads());
+    eventually("every upload to be completed or aborted", || fake.open_uploads() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

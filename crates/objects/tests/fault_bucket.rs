@@ -1,4 +1,6 @@
 //! Resolved write outcomes must match what is stored. Uses the file provider, with faults injected above it.
+//!
+//! The paused clock stands still during file operations, so the delays alone decide the order of events.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,7 +26,7 @@ async fn create(bucket: &FaultBucket) -> Result<Settled, netsy_objects::StoreErr
     create_settled(bucket, "k", Bytes::from_static(b"mine"), &|b| b == b"mine").await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn creates_and_swaps_resolve_correctly_under_every_fault() {
     for fault in [
         BucketFault::Unavailable,
@@ -57,7 +59,7 @@ async fn creates_and_swaps_resolve_correctly_under_every_fault() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_error_reports_whether_the_write_may_have_been_applied() {
     let dir = tempfile::tempdir().unwrap();
     let (inner, faulty) = bucket(&dir).await;
@@ -78,7 +80,7 @@ async fn an_error_reports_whether_the_write_may_have_been_applied() {
 }
 
 /// A swap is applied, loses its response and is then overwritten. The result must report that uncertainty.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_overwritten_swap_reports_that_it_may_have_been_applied() {
     let dir = tempfile::tempdir().unwrap();
     let (inner, faulty) = bucket(&dir).await;

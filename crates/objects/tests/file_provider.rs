@@ -1,6 +1,7 @@
 //! The file provider: conformance, several processes, and what it refuses.
 
 use crate::common;
+use crate::timing::{ignore_stalls, wait_for};
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::process::{Command, Stdio};
@@ -92,9 +93,8 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
             .spawn()
             .unwrap();
         // The delay starts at the child's first write, so that a slow machine also kills it while it writes.
-        while child.try_wait().unwrap().is_none() && log_length().await == before {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let has_written_or_exited = async || child.try_wait().unwrap().is_some() || log_length().await != before;
+        wait_for("the child's first write", has_written_or_exited).await;
         std::thread::sleep(Duration::from_millis(3 * round));
         child.kill().unwrap();
         child.wait().unwrap();
@@ -112,16 +112,11 @@ async fn killed_writers_leave_complete_objects_and_no_temporary_files() {
     // The next open removes the temporary files of the killed processes.
     drop(watching);
     // On a busy machine, a killed process may hold its lock a little longer.
-    let mut left = 0;
-    for _ in 0..50 {
+    wait_for("the removal of the dead processes' temporary files", async || {
         let _again = bucket(dir.path()).await;
-        left = std::fs::read_dir(dir.path().join(".netsy/tmp")).unwrap().count();
-        if left == 1 {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
-    assert_eq!(left, 1, "temporary files of dead processes were left");
+        std::fs::read_dir(dir.path().join(".netsy/tmp")).unwrap().count() == 1
+    })
+    .await;
 }
 
 /// A reader syncs an object that is visible but not yet durable before acting on it.
@@ -246,6 +241,7 @@ async fn files_put_there_by_hand_are_objects() {
 /// Otherwise a write would be retried beside its first attempt, and a read restarted, forever.
 #[tokio::test]
 async fn the_timeout_grows_with_the_object_size() {
+    ignore_stalls();
     let dir = tempfile::tempdir().unwrap();
     let config = StorageConfig { timeout: Duration::from_millis(300), ..StorageConfig::file(dir.path()) };
     let disk = SimFs::new().slow(Duration::from_millis(10));

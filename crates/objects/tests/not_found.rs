@@ -1,6 +1,7 @@
 //! A 404 means that something is missing only if it has the store's own error code.
 
 use crate::common;
+use crate::timing::PATIENCE;
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ async fn errors(bucket: &dyn Bucket) -> Vec<StoreError> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxys_404_is_an_outage_for_every_call() {
     for body in [TRAEFIK, "", "<html>/NoSuchKey was not found</html>", "<Error><Code>NoRoute</Code></Error>"] {
-        join_all(start_all(Duration::from_millis(20)).await.into_iter().map(async |(fake, buckets)| {
+        join_all(start_all(PATIENCE, Duration::from_millis(20)).await.into_iter().map(async |(fake, buckets)| {
             let dialect = fake.dialect();
             let bucket = buckets.data;
             fake.inject(Fault::new(Calls::all(), FaultKind::Proxy(404, body)));

@@ -4,7 +4,7 @@ use crate::common;
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use common::fake::{DIALECTS, config, start};
+use common::fake::{DIALECTS, config, start, stop};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::probe::live::{self, Permission, Step};
 use netsy_objects::probe::{ConditionCheck, probe};
@@ -95,8 +95,7 @@ async fn an_unavailable_store_is_distinguished_from_an_unsuitable_one() {
         let failed = probe(&*bucket).await.unwrap_err();
         assert!(failed.unavailable, "{failed}");
         assert!(started.elapsed() < Duration::from_secs(10));
-        drop(fake);
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        stop(fake).await;
         let failed = probe(&*bucket).await.unwrap_err();
         assert!(failed.unavailable && failed.to_string().contains("storage.endpoint"), "{failed}");
     }

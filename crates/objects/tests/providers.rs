@@ -13,3 +13,5 @@ mod real_servers;
 mod settling;
 mod support;
 mod throttling;
+#[path = "../../../testing/timing.rs"]
+mod timing;

@@ -2,16 +2,20 @@
 //! applied once and its writer learns the outcome.
 
 use crate::common;
+use crate::timing::{eventually, ignore_stalls};
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use common::fake::{DIALECTS, RETRY_MAX_AGE, TIMEOUT, config, start, start_all};
+use common::fake::{DIALECTS, RETRY_MAX_AGE, config, start, start_all, stop};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
 use netsy_objects::{Bucket, CreateOutcome, ErrorKind, StorageConfig, StoreError, SwapOutcome, Version, open};
+use tokio::time::Instant;
 
+/// The request timeout. Short enough to wait for, so the tests use a clock that ignores stalls.
+const TIMEOUT: Duration = Duration::from_secs(1);
 const KEY: &str = "log/00000000000000000001.netsy";
 
 async fn create(bucket: &dyn Bucket, text: &'static str) -> Result<Settled, StoreError> {
@@ -81,12 +85,13 @@ where
     R: Future<Output = ()>,
 {
     // Opening a client blocks this task, which would use up the timeout of another dialect's request.
-    let stores = start_all(retry_max_age).await;
+    let stores = start_all(TIMEOUT, retry_max_age).await;
     futures::future::join_all(stores.into_iter().map(|(fake, buckets)| case(fake, buckets.data))).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_applied_create_with_a_lost_response_resolves_as_ours() {
+    ignore_stalls();
     for kind in after() {
         on_every_dialect(async |fake, bucket| {
             let hits = fake.inject(put_fault(kind.clone()));
@@ -99,8 +104,9 @@ async fn an_applied_create_with_a_lost_response_resolves_as_ours() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_applied_swap_with_a_lost_response_resolves_as_ours() {
+    ignore_stalls();
     for kind in after() {
         on_every_dialect(async |fake, bucket| {
             let first = mine(create(&*bucket, "first").await);
@@ -116,8 +122,9 @@ async fn an_applied_swap_with_a_lost_response_resolves_as_ours() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_write_that_was_not_applied_is_retried() {
+    ignore_stalls();
     for kind in before() {
         on_every_dialect(async |fake, bucket| {
             let hits = fake.inject(put_fault(kind.clone()));
@@ -134,8 +141,9 @@ async fn a_write_that_was_not_applied_is_retried() {
 
 /// S3 responds with 409 while another conditional write is in progress. It means neither a lost race nor an existing
 /// object.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_409_is_not_a_lost_race() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let conflict = || put_fault(FaultKind::StatusBefore(409)).times(2);
         fake.inject(conflict());
@@ -151,8 +159,9 @@ async fn a_409_is_not_a_lost_race() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn another_writers_object_is_returned() {
+    ignore_stalls();
     for kind in [
         None,
         Some(FaultKind::CloseBefore),
@@ -181,8 +190,9 @@ async fn another_writers_object_is_returned() {
 }
 
 /// A conflict followed by no object means that it was garbage-collected. The caller lists again.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_object_deleted_before_the_read_back_is_missing() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         fake.inject(put_fault(FaultKind::StatusBefore(412)));
         assert!(matches!(create(&*bucket, "mine").await.unwrap(), Settled::Missing));
@@ -196,8 +206,9 @@ async fn an_object_deleted_before_the_read_back_is_missing() {
 
 /// The ABA problem: S3's version is a function of the body, so a stale one matches again once the old bytes are back. A
 /// nonce in every body prevents that.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn equal_bodies_have_equal_versions_on_s3_and_nonces_keep_them_apart() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let first = mine(create(&*bucket, "a").await);
         let second = mine(swap(&*bucket, &first, "b").await);
@@ -218,8 +229,9 @@ async fn equal_bodies_have_equal_versions_on_s3_and_nonces_keep_them_apart() {
 
 /// Throttling that ends within `retry_max_age` is waited out. Longer throttling gives a retryable error, and the same
 /// call succeeds afterwards.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn throttling_that_outlasts_the_retries_is_a_retryable_error() {
+    ignore_stalls();
     let slow_down = |n| Fault::new(Calls::all(), FaultKind::StatusBefore(503)).times(n);
     let max_age = Duration::from_secs(3);
     on_every_dialect_with(max_age, async |fake, bucket| {
@@ -247,17 +259,14 @@ async fn throttling_that_outlasts_the_retries_is_a_retryable_error() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn no_connection_is_unavailable_and_certainly_not_written() {
+    ignore_stalls();
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
         let config = StorageConfig { retry_max_age: Duration::from_millis(400), ..config(&fake) };
         let bucket = open(&config).await.unwrap().data;
-        let address = fake.endpoint().trim_start_matches("http://").to_owned();
-        drop(fake); // its port closes shortly afterwards
-        while tokio::net::TcpStream::connect(&address).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        stop(fake).await;
         assert_eq!(bucket.create(KEY, Bytes::new()).await.unwrap_err().kind, ErrorKind::Unavailable);
         assert_eq!(create(&*bucket, "mine").await.unwrap_err().kind, ErrorKind::Unavailable);
         assert_eq!(bucket.get(KEY).await.unwrap_err().kind, ErrorKind::Unavailable);
@@ -265,8 +274,9 @@ async fn no_connection_is_unavailable_and_certainly_not_written() {
 }
 
 /// A write that is applied after its call timed out still takes effect at most once.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_create_applied_late_takes_effect_once() {
+    ignore_stalls();
     // Applied before the retry, and after it.
     for late in [TIMEOUT + TIMEOUT / 20, TIMEOUT * 3] {
         on_every_dialect(async |fake, bucket| {
@@ -279,8 +289,9 @@ async fn a_create_applied_late_takes_effect_once() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_swap_applied_late_undoes_nothing() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let first = mine(create(&*bucket, "first").await);
         let late = TIMEOUT * 3;
@@ -295,8 +306,9 @@ async fn a_swap_applied_late_undoes_nothing() {
 
 /// The store applies a write after the caller gave up. The error warned of that, and a retry with the same bytes finds
 /// the write.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
+    ignore_stalls();
     on_every_dialect_with(Duration::from_millis(1_200), async |fake, bucket| {
         let late = TIMEOUT * 4;
         fake.inject(put_fault(FaultKind::ApplyLate(late)));
@@ -306,7 +318,7 @@ async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
         let error = create(&*bucket, "mine").await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::Unclear, "{error}");
         assert!(fake.object(KEY).is_none(), "applied too early for this test");
-        tokio::time::sleep(late).await;
+        eventually("the late write", || fake.object(KEY).is_some()).await;
         assert_eq!(stored(&fake), "mine");
         fake.clear_faults();
         mine(create(&*bucket, "mine").await);
@@ -317,8 +329,9 @@ async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
 }
 
 /// Permanent errors are returned immediately, with the remedy.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn permanent_errors_are_not_retried() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         for (status, expected_text) in [(403, "permission"), (400, "400"), (501, "501")] {
             let hits = fake.inject(Fault::new(Calls::new(Op::Put, KEY), FaultKind::StatusBefore(status)));
@@ -347,8 +360,9 @@ async fn permanent_errors_are_not_retried() {
 }
 
 /// If this were transient, a starting node would wait forever.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_bucket_in_another_region_is_refused_with_the_remedy() {
+    ignore_stalls();
     let (fake, buckets) = start(Dialect::S3).await;
     fake.inject(Fault::new(Calls::all(), FaultKind::StatusBefore(301)));
     for error in [
@@ -362,8 +376,9 @@ async fn a_bucket_in_another_region_is_refused_with_the_remedy() {
 }
 
 /// Google responds with 401 to an expired token. The next call may have a new one.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_expired_token_is_a_transient_error() {
+    ignore_stalls();
     let (fake, buckets) = start(Dialect::Gcs).await;
     let unauthorized = |op| Fault::new(Calls::new(op, KEY), FaultKind::StatusBefore(401)).once();
     fake.inject(unauthorized(Op::Put));
@@ -375,8 +390,9 @@ async fn an_expired_token_is_a_transient_error() {
 }
 
 /// `object_store` fails a whole listing for one key that is not a valid path.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn listings_skip_foreign_keys() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let strange = ["log/", "log//1", "log/1//2", "log/1/", "log/../1", "log/1&2", "log/a b"];
         for key in strange.into_iter().chain(["log/1", "log/1-2", "log/3"]) {
@@ -393,8 +409,9 @@ async fn listings_skip_foreign_keys() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn large_objects_are_read_whole() {
+    ignore_stalls();
     let (fake, buckets) = start(Dialect::S3).await;
     let large = Bytes::from(vec![7; 257 << 20]);
     fake.put_object(KEY, large.clone());
@@ -402,8 +419,9 @@ async fn large_objects_are_read_whole() {
 }
 
 /// Reads and listings retry automatically, even in the middle of a body or between pages.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn reads_survive_interruptions() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 241) as u8).collect();
         fake.put_object("big", bytes.clone());
@@ -441,8 +459,9 @@ async fn reads_survive_interruptions() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn streaming_uploads_survive_interruptions() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let bytes: Vec<u8> = (0..20_000_000_u32).map(|n| (n % 239) as u8).collect();
         for (n, (op, kind)) in [
@@ -468,8 +487,9 @@ async fn streaming_uploads_survive_interruptions() {
 }
 
 /// Injects every fault into every write of a short history. The final state must be the same.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn any_fault_on_any_write_gives_the_same_final_state() {
+    ignore_stalls();
     const WRITES: u64 = 4;
     let mut kinds = [before(), after()].concat();
     kinds.push(FaultKind::StatusBefore(409));
@@ -479,7 +499,9 @@ async fn any_fault_on_any_write_gives_the_same_final_state() {
         let mut runs = Vec::new();
         for dialect in DIALECTS {
             for kind in &kinds {
-                runs.push((dialect, kind.clone(), start(dialect).await));
+                let fake = FakeStore::start(dialect).await.unwrap();
+                let buckets = open(&StorageConfig { timeout: TIMEOUT, ..config(&fake) }).await.unwrap();
+                runs.push((dialect, kind.clone(), (fake, buckets)));
             }
         }
         futures::future::join_all(runs.into_iter().map(async |(dialect, kind, (fake, buckets))| {
@@ -503,8 +525,9 @@ async fn any_fault_on_any_write_gives_the_same_final_state() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn an_upload_corrupted_in_transit_is_sent_again() {
+    ignore_stalls();
     for (dialect, code) in
         [(Dialect::S3, "XAmzContentSHA256Mismatch"), (Dialect::Gcs, "BadDigest"), (Dialect::Azure, "Md5Mismatch")]
     {
@@ -515,8 +538,9 @@ async fn an_upload_corrupted_in_transit_is_sent_again() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_locked_azure_blob_is_an_error_and_not_a_lost_race() {
+    ignore_stalls();
     let (fake, buckets) = start(Dialect::Azure).await;
     let version = mine(create(&*buckets.data, "first").await);
     for (status, code) in [(412, "LeaseIdMissing"), (409, "BlobImmutableDueToPolicy")] {
@@ -530,8 +554,9 @@ async fn a_locked_azure_blob_is_an_error_and_not_a_lost_race() {
 }
 
 /// With exponential back-off, nine pauses would take more than the four seconds allowed here.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_throttled_write_is_retried_without_back_off_at_first() {
+    ignore_stalls();
     let fake = FakeStore::start(Dialect::Gcs).await.unwrap();
     let buckets = open(&StorageConfig { retry_max_age: Duration::from_secs(4), ..config(&fake) }).await.unwrap();
     fake.inject(put_fault(FaultKind::StatusBefore(429)).times(9));
@@ -539,8 +564,9 @@ async fn a_throttled_write_is_retried_without_back_off_at_first() {
 }
 
 /// Callers repeat a lost race at once, so they would spin.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_swap_that_is_always_refused_from_the_current_version_is_an_error() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let version = mine(create(&*bucket, "first").await);
         fake.set_conditions(Conditions::SwapRefused);
@@ -551,8 +577,9 @@ async fn a_swap_that_is_always_refused_from_the_current_version_is_an_error() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_swap_that_is_briefly_refused_from_the_current_version_succeeds() {
+    ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         let version = mine(create(&*bucket, "first").await);
         // Only the 412s count towards the limit.

@@ -1,6 +1,7 @@
 //! Forwarded responses that exceed the peer message size limit.
 
 use crate::support;
+use crate::timing::ignore_stalls;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -129,12 +130,13 @@ async fn slow(pause: Duration) -> String {
 
 #[tokio::test]
 async fn a_response_that_starts_before_the_deadline_is_awaited() {
+    ignore_stalls();
     let a = Setup::new("a").start().await;
-    a.peers.set_addresses([(node_id("b"), slow(Duration::from_secs(3)).await)]);
+    a.peers.set_addresses([(node_id("b"), slow(Duration::from_millis(1_500)).await)]);
     a.up(Direction::Outgoing).await;
     let peer = a.peers.peer(&node_id("b")).expect("it is called");
     let mut late = request("/s/m", b"");
-    late.deadline = Instant::now() + Duration::from_secs(2);
+    late.deadline = Instant::now() + Duration::from_millis(500);
     let outcome = peer.forward(late).await;
     assert!(!matches!(outcome, Err(CallError::Unknown(NoResponse::Deadline))));
     assert!(matches!(&outcome, Ok(Outcome::Answer { begin, rest }) if begin.len() == PART_BYTES && *rest == ["end"]));

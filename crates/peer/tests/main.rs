@@ -6,5 +6,7 @@ mod fixtures;
 mod handshake;
 mod large_responses;
 mod support;
+#[path = "../../../testing/timing.rs"]
+mod timing;
 mod tls;
 mod two_nodes;

@@ -1,6 +1,7 @@
 //! Two nodes on loopback, with and without TLS: messages, streams, calls, and how each ends.
 
 use crate::support;
+use crate::timing::{eventually, ignore_stalls};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -189,8 +190,9 @@ async fn the_log_goes_one_way_and_receipts_the_other() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
+    ignore_stalls();
     both(async |tls| {
         let (sent_send, mut sent) = mpsc::unbounded_channel();
         let go_on = Arc::new(Notify::new());
@@ -382,23 +384,20 @@ impl Watched {
     }
 
     async fn until(&self, begun: usize, dropped: usize) {
-        let reached = async {
-            while (self.0.0.load(Ordering::SeqCst), self.0.1.load(Ordering::SeqCst)) != (begun, dropped) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("{begun} begun, {dropped} dropped"));
+        let counts = || (self.0.0.load(Ordering::SeqCst), self.0.1.load(Ordering::SeqCst));
+        eventually(&format!("{begun} begun, {dropped} dropped"), || counts() == (begun, dropped)).await;
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn calls_are_cancelled_at_their_deadline_or_when_dropped() {
+    ignore_stalls();
     both(async |tls| {
         let watched = Watched::default();
         let (a, b) = tls.pair(quiet(), watched.forward(), no_log()).await;
         let peer = a.peer(&b);
         let mut late = request("/s/m", b"");
-        late.deadline = Instant::now() + Duration::from_millis(50);
+        late.deadline = Instant::now() + Duration::from_millis(200);
         assert_eq!(peer.forward(late).await, Err(CallError::Unknown(NoResponse::Deadline)));
         watched.until(1, 1).await;
         let mut too_late = request("/s/m", b"");
@@ -435,13 +434,7 @@ async fn calls_max_bounds_concurrent_calls() {
         call.abort();
     }
     a.peers.stop("the test is over").await;
-    tokio::time::timeout(TIMEOUT, async {
-        while watched.0.0.load(Ordering::SeqCst) != watched.0.1.load(Ordering::SeqCst) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    })
-    .await
-    .expect("none is left");
+    eventually("every call to end", || watched.0.0.load(Ordering::SeqCst) == watched.0.1.load(Ordering::SeqCst)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -462,12 +455,7 @@ async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
         }
     });
     let until = async |count: usize| {
-        let reached = async {
-            while begun.load(Ordering::SeqCst) != count {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("not {count}"));
+        eventually(&format!("{count} calls"), || begun.load(Ordering::SeqCst) == count).await;
     };
     let config = PeerConfig { calls_bytes_max: 2 << 20, ..quiet() };
     let (a, b) = Tls(None).pair(config, forward, no_log()).await;
@@ -585,8 +573,30 @@ async fn a_graceful_stop_sends_a_goodbye() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
+async fn the_keepalive_reports_round_trips() {
+    let config = PeerConfig {
+        keepalive_after: Duration::from_millis(100),
+        keepalive_timeout: Duration::from_secs(5),
+        ..quiet()
+    };
+    let a = Setup { config, ..Setup::new("a") }.start().await;
+    let b = Setup::new("b").start().await;
+    a.dials(&[&b]);
+
+    let round_trip = async || {
+        let of_b = |event: &PeerEvent| match event {
+            PeerEvent::RoundTrip { node_id, took } if *node_id == b.id => Some(*took),
+            _ => None,
+        };
+        a.event(of_b).await
+    };
+    assert!(round_trip().await + round_trip().await > Duration::ZERO);
+}
+
+#[tokio::test]
 async fn the_keepalive_closes_a_silent_connection() {
+    ignore_stalls();
     let config = PeerConfig {
         keepalive_after: Duration::from_millis(100),
         keepalive_timeout: Duration::from_millis(200),
@@ -599,14 +609,6 @@ async fn the_keepalive_closes_a_silent_connection() {
     a.peers.set_addresses([(b.id.clone(), through.to_string())]);
     a.up(Direction::Outgoing).await;
     b.up(Direction::Incoming).await;
-    let round_trip = async || {
-        let of_b = |event: &PeerEvent| match event {
-            PeerEvent::RoundTrip { node_id, took } if *node_id == b.id => Some(*took),
-            _ => None,
-        };
-        a.event(of_b).await
-    };
-    assert!(round_trip().await + round_trip().await > Duration::ZERO);
     // An idle connection is kept.
     tokio::time::sleep(Duration::from_millis(1000)).await;
     assert!(a.peer(&b).can_request());

@@ -16,6 +16,9 @@ mod server;
 mod site;
 mod sockets;
 mod split;
+#[cfg(test)]
+#[path = "../../../testing/timing.rs"]
+mod timing;
 mod tls;
 pub(crate) mod transport;
 pub(crate) mod web;

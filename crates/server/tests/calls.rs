@@ -1,6 +1,7 @@
 //! The responses of every RPC: headers, status codes, error texts and limits.
 
 use crate::common;
+use crate::timing::wait_for;
 
 use bytes::Bytes;
 use common::{Running, all, assert_full, key, put, start, start_with};
@@ -480,9 +481,12 @@ async fn deadlines_of_client_and_server() {
     request.metadata_mut().insert("grpc-timeout", "20S".parse().unwrap());
     assert_eq!(status_of(kv.put(request).await), late);
     // A write that timed out may still commit, and this one did.
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let read = kv.range(RangeRequest { serializable: true, ..key("a") }).await.unwrap().into_inner();
-    assert_eq!(&read.kvs[0].value[..], b"2");
+    wait_for("the second write", async || {
+        // The short timeout applies to this read too.
+        let Ok(read) = kv.range(RangeRequest { serializable: true, ..key("a") }).await else { return false };
+        read.get_ref().kvs.first().is_some_and(|stored| stored.value == "2")
+    })
+    .await;
 }
 
 #[tokio::test]

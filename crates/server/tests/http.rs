@@ -1,6 +1,7 @@
 //! Plain HTTP on both ports.
 
 use crate::common;
+use crate::timing::{PATIENCE, eventually, wait_for};
 
 use bytes::Bytes;
 use common::{Running, http, http_get, key, node_config, put, serve, start, start_with};
@@ -124,13 +125,13 @@ async fn opened(change: impl FnOnce(&mut NodeConfig)) -> (Opened, Arc<FaultBucke
 
 /// Polls `path` until the response has this status code.
 async fn told(server: &Running, path: &str, code: u16) -> String {
-    loop {
-        let (found, body) = server.get(path).await;
-        if found == code {
-            return body;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let mut response = (0, String::new());
+    wait_for(&format!("status {code} from {path}"), async || {
+        response = server.get(path).await;
+        response.0 == code
+    })
+    .await;
+    response.1
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,9 +147,7 @@ async fn hanging_storage_is_reported_only_by_a_node_that_needs_it() {
     let hanging = its_bucket.inject(BucketOp::Create, "", 0, u64::MAX, HANGS);
     its_bucket.inject(None, "", 0, u64::MAX, HANGS);
     own_disk.kv().await.put(put("a", "1")).await.unwrap();
-    while hanging.load(Ordering::SeqCst) == 0 {
-        tokio::task::yield_now().await;
-    }
+    eventually("a hanging upload", || hanging.load(Ordering::SeqCst) > 0).await;
     // The bucket of `own_disk` started to hang first, so it has been unresponsive for longer than this one.
     bucket.inject(None, "", 0, u64::MAX, HANGS);
     let mut kv = waits.kv().await;
@@ -233,13 +232,8 @@ async fn the_status_has_its_documented_fields_and_no_client_data() {
     for _ in 0..5 {
         kv.put(put("a-secret-key", "a-secret-value")).await.unwrap();
     }
-    let started = std::time::Instant::now();
-    while server.node.metrics().snapshots.load(Ordering::Relaxed) == 0
-        || server.node.archive_status().history_start.is_none()
-    {
-        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting for a snapshot");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("a snapshot", || server.node.metrics().snapshots.load(Ordering::Relaxed) > 0).await;
+    eventually("the start of the history", || server.node.archive_status().history_start.is_some()).await;
     let text = server.get("/status?history").await.1;
     assert!(!text.contains("secret"), "{text}");
     let history = serde_json::from_str::<Value>(&text).unwrap()["history"].take();
@@ -308,6 +302,24 @@ async fn the_status_is_served_while_object_storage_hangs() {
     waits.abort();
 }
 
+/// Sends a put with a short deadline, which must fail. Tonic would enforce the deadline itself, and after a stall would give
+/// up before the server has seen the request.
+async fn put_until_deadline(server: &Running) {
+    let socket = tokio::net::TcpStream::connect(server.addr).await.unwrap();
+    let (client, connection) = h2::client::handshake(socket).await.unwrap();
+    tokio::spawn(connection);
+    let mut client = client.ready().await.unwrap();
+
+    let request = http::Request::post("http://localhost/etcdserverpb.KV/Put")
+        .header("content-type", "application/grpc")
+        .header("grpc-timeout", "100m")
+        .body(())
+        .unwrap();
+    let (response, mut body) = client.send_request(request, false).unwrap();
+    body.send_data(netsy_service::body::framed(&put("c", "1")), true).unwrap();
+    assert_ne!(response.await.unwrap().headers()["grpc-status"], "0");
+}
+
 /// Polls the metrics until they contain this line.
 async fn counted(server: &Running, line: &str) {
     let mut page = String::new();
@@ -339,9 +351,7 @@ async fn writes_that_wait_and_writes_that_fail_are_counted() {
     let mut other = kv.clone();
     let waits = tokio::spawn(async move { other.put(put("b", "1")).await });
     counted(&server, "etcd_server_proposals_pending 1").await;
-    let mut late = tonic::Request::new(put("c", "1"));
-    late.set_timeout(Duration::from_millis(100));
-    kv.put(late).await.unwrap_err();
+    put_until_deadline(&server).await;
     counted(&server, "etcd_server_proposals_failed_total 1").await;
     counted(&server, "etcd_server_proposals_pending 1").await;
     let name = "etcd_server_request_duration_seconds_count";
@@ -439,7 +449,9 @@ async fn unread_responses_are_bounded() {
             send = send.ready().await.unwrap();
             let request = http::Request::get("http://localhost/metrics").body(()).unwrap();
             let (response, _) = send.send_request(request, true).unwrap();
-            let Ok(response) = tokio::time::timeout(Duration::from_secs(1), response).await else { break };
+            // The first response must come. After that, silence means that the bound is reached.
+            let limit = if unread.is_empty() { PATIENCE } else { Duration::from_secs(1) };
+            let Ok(response) = tokio::time::timeout(limit, response).await else { break };
             unread.push(response.unwrap().into_body());
         }
         assert!((1..=most).contains(&unread.len()), "{} answers are kept, and {most} may be", unread.len());

@@ -6,3 +6,5 @@ mod common;
 mod gzip;
 mod hostile;
 mod http;
+#[path = "../../../testing/timing.rs"]
+mod timing;

@@ -170,8 +170,8 @@ mod tests {
     use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
     use std::sync::Arc;
     use tokio::time::Instant;
-    /// Longer than a hundred listings take.
-    const HANGS: Duration = Duration::from_secs(5);
+    /// Far longer than a hundred listings take, even on a stalling machine.
+    const HANGS: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn members_are_listed_from_memory_while_object_storage_hangs() {
@@ -191,7 +191,8 @@ mod tests {
         }
         // Only one call waited, and not for the whole stall.
         assert!(began.elapsed() < HANGS / 2, "{:?}", began.elapsed());
-        assert!(tokio::time::timeout(HANGS / 5, node.members_linearizable()).await.is_err(), "it used the cache");
+        let linearizable = tokio::time::timeout(Duration::from_secs(1), node.members_linearizable()).await;
+        assert!(linearizable.is_err(), "it used the cache");
         bucket.clear();
         node.finish().await;
     }

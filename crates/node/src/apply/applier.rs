@@ -374,12 +374,11 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_nodes::{buckets, member};
+    use crate::test_nodes::{buckets, eventually, member};
     use futures::future::join_all;
     use netsy_api::etcdserverpb::PutRequest;
     use netsy_api::ids::{Revision, Term, UnixMillis};
     use netsy_mvcc::WriteRequest;
-    use std::time::Duration;
 
     fn put(key: String, bytes: usize) -> WriteRequest {
         WriteRequest::Put(PutRequest { key: key.into(), value: vec![b'v'; bytes].into(), ..PutRequest::default() })
@@ -432,15 +431,22 @@ mod tests {
         a.write(put("k".into(), 1)).await.expect("a write");
         b.0.state.wait_applied(a.0.state.applied_index()).await.expect("it has come");
         // Stop the thread but keep the node running.
-        b.0.driver.applier().stop();
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        b.0.driver.applier().queue.lock().stopped = false;
+        let applier = b.0.driver.applier();
+        let owners = Arc::strong_count(applier);
+        applier.stop();
+        eventually("the thread to drop the applier", || Arc::strong_count(applier) < owners).await;
+        applier.queue.lock().stopped = false;
+
         let mut applied = false;
         for _ in 0..5 {
             a.write(put("k".into(), 1)).await.expect("a write");
-            applied = tokio::time::timeout(Duration::from_secs(2), b.0.state.wait_applied(a.0.state.applied_index()))
-                .await
-                .is_ok();
+            let written = a.0.state.applied_index();
+            eventually("the replica to handle the commit", || {
+                let queue = applier.queue.lock();
+                queue.target >= written && !queue.applying
+            })
+            .await;
+            applied = b.0.state.applied_index() >= written;
             if applied {
                 break;
             }

@@ -552,9 +552,7 @@ mod tests {
         let config = crate::config::tests::config(&directory.path().join("node"));
         let node = Node::start(config, buckets, None).await.expect("starts");
         let before = reads();
-        while reads() == before {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        crate::test_nodes::eventually("the first read", || reads() > before).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(reads() - before <= 8, "{} reads in a second", reads() - before);
         std::fs::remove_file(&file).expect("removed");

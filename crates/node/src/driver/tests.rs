@@ -4,7 +4,7 @@ use crate::archive::loader::Loader;
 use crate::archive::uploader::UploadEnd;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
-use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
+use crate::test_nodes::{HungDisk, alone, buckets, eventually, member, wait_for};
 use crate::write::primary::Primary;
 use crate::write::proposal::Written;
 use crate::write::upload_buffer::UploadBuffer;
@@ -14,7 +14,6 @@ use netsy_mvcc::WriteRequest;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 /// Keeps the driver from executing its outputs until it is dropped.
 pub(crate) struct PausedCommands(Arc<Driver>);
@@ -131,18 +130,19 @@ async fn writes_commit_by_quorum_again_once_it_has_caught_up() {
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
-    let by_quorum = || async {
-        let began = Instant::now();
-        while a.0.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate()) {
-            assert!(began.elapsed() < Duration::from_secs(60), "the object log still commits");
-            a.write(put()).await.expect("a write");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    let commits_by_upload = || a.0.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate());
+    let by_quorum = || {
+        wait_for("commits by quorum", async || {
+            if commits_by_upload() {
+                a.write(put()).await.expect("a write");
+            }
+            !commits_by_upload()
+        })
     };
     by_quorum().await;
     let disk = HungDisk::of(&b).await;
     a.write(put()).await.expect("the object log has it");
-    assert!(a.0.driver.role().primary().is_some_and(|primary| primary.uploads.is_immediate()));
+    assert!(commits_by_upload());
     disk.resume().await;
     by_quorum().await;
     b.finish().await;

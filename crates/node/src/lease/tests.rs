@@ -6,6 +6,7 @@ use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::LeaseId;
 use netsy_mvcc::WriteRequest;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 const HANGS: Duration = Duration::from_secs(5);
 
@@ -170,9 +171,14 @@ async fn a_renewal_waits_for_the_revocation_of_its_lease_and_for_no_other_write(
         assert_eq!(node.0.leases.renew_timer(&primary, kept).map(|(ttl, _)| ttl), Some(600));
         assert_eq!(node.0.leases.renew_timer(&primary, revoked), None);
     }
+
+    // The other lease's renewal begins later, and overtakes the waiting renewal.
+    let mut waiting = Box::pin(node.lease_keep_alive(revoked));
+    assert_eq!(futures::poll!(&mut waiting), Poll::Pending);
     assert_eq!(tokio::time::timeout(12 * HANGS, node.lease_keep_alive(kept)).await, Ok(Ok(Some(600))));
-    let waited = tokio::time::timeout(Duration::from_millis(50), node.lease_keep_alive(revoked)).await;
-    assert!(waited.is_err(), "{waited:?}");
+    assert_eq!(futures::poll!(&mut waiting), Poll::Pending);
+    drop(waiting);
+
     node.0.state.store.write().rollback(before).expect("rolled back");
     disk.resume().await;
     assert_eq!(node.lease_keep_alive(revoked).await, Ok(Some(600)));

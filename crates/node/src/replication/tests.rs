@@ -3,8 +3,9 @@ use crate::api::Node;
 use crate::lifecycle::peers::handler::PeerHandler;
 use crate::lifecycle::peers::handler::PeerListen;
 use crate::telemetry::metrics::ObjectKind;
-use crate::test_nodes::{HungDisk, alone, buckets, member};
+use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
 use crate::write::window::{LARGE_BYTES, WINDOW_BYTES_MAX};
+use futures::FutureExt;
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_mvcc::WriteRequest;
@@ -87,9 +88,8 @@ async fn a_replica_with_a_slow_disk_does_not_time_out_its_primary() {
     let disk = HungDisk::of(&b).await;
     let value = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: value.clone(), ..PutRequest::default() });
-    let has_capacity =
-        async || tokio::time::timeout(Duration::from_millis(50), b.0.log_thread.queue.wait_for_space()).await.is_ok();
-    while has_capacity().await {
+    let has_capacity = || b.0.log_thread.queue.wait_for_space().now_or_never().is_some();
+    while has_capacity() {
         a.write(put()).await.expect("a write");
     }
     // These writes wait for space in the replica's queue.
@@ -173,18 +173,20 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
         .expect("a runtime");
     runtime.block_on(async {
         let directory = tempfile::tempdir().expect("a directory");
-        let node = member(directory.path(), "a", buckets(directory.path()).await, |config| config.copies_min = 1).await;
+        let patient = |config: &mut crate::NodeConfig| {
+            config.copies_min = 1;
+            // The Primary must not take a stall of the machine for the replica's silence.
+            config.degradation_count = 8;
+        };
+        let node = member(directory.path(), "a", buckets(directory.path()).await, patient).await;
         let put = WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         node.write(put).await.expect("a write");
         // Entries of an earlier term are not in memory.
         let before = node.0.driver.role().acting().expect("it leads").term;
         node.0.driver.depose(before);
-        let term = loop {
-            match node.0.driver.role().acting() {
-                Some(primary) if primary.term > before && primary.leads() => break primary.term,
-                _ => tokio::time::sleep(Duration::from_millis(5)).await,
-            }
-        };
+        let acting = || node.0.driver.role().acting();
+        eventually("the next term", || acting().is_some_and(|primary| primary.term > before && primary.leads())).await;
+        let term = acting().expect("it leads").term;
         let (peers, me, mut stream) = bare_peer(&node, node.0.config.advertise_peer[0].clone()).await;
         // Occupy every blocking thread, so that no entries can be read.
         let (release, hangs) = std::sync::mpsc::channel::<()>();
@@ -239,14 +241,9 @@ async fn a_stream_ends_with_its_connection() {
     let hello = hello(me, Term(0), Session(0));
     stream.sender.send(&wire::follow(&hello)).await.expect("sent");
     let followers = || node.0.streams.open.followers.lock().len();
-    let is = async |count| {
-        while followers() != count {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), is(1)).await.expect("it is served");
+    eventually("the stream to be served", || followers() == 1).await;
     peers.stop("a test").await;
-    tokio::time::timeout(Duration::from_secs(10), is(0)).await.expect("its end is noticed");
+    eventually("the stream to end", || followers() == 0).await;
     drop(stream);
     node.finish().await;
 }

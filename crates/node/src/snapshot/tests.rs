@@ -4,7 +4,7 @@ use super::verdict::RestoreState;
 use crate::api::Node;
 use crate::lifecycle::settings::NodeSettings;
 use crate::lifecycle::start::Opened;
-use crate::test_nodes::{alone, buckets, eventually, member};
+use crate::test_nodes::{alone, buckets, eventually, member, wait_for};
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_mvcc::WriteRequest;
 use netsy_objects::encryption::KeySettings;
@@ -131,19 +131,18 @@ async fn a_replica_reports_the_verdict_of_the_primary() {
     let directory = tempfile::tempdir().expect("a directory");
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
-    let began = tokio::time::Instant::now();
-    loop {
-        assert!(began.elapsed() < Duration::from_secs(120), "timed out waiting for the verdict");
+    wait_for("the verdict", async || {
         let (primary, replica) = if a.is_primary() { (&a, &b) } else { (&b, &a) };
         check(primary).await;
         let verdict = replica.restorability().await;
-        if verdict.state == RestoreState::Restorable && !replica.is_primary() {
+        let is_reported = verdict.state == RestoreState::Restorable && !replica.is_primary();
+        if is_reported {
             assert!(verdict.age.is_some());
             assert_eq!(replica.archive_status().verdict.state, RestoreState::Unknown, "it has checked nothing itself");
-            break;
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+        is_reported
+    })
+    .await;
     b.finish().await;
     a.finish().await;
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use netsy_fakestore::{BUCKET, Dialect, FakeStore, azure};
 use netsy_objects::{Buckets, Encryption, Provider, StorageConfig, open};
 
+use crate::timing::{PATIENCE, wait_for};
+
 pub const DIALECTS: [Dialect; 3] = [Dialect::S3, Dialect::Gcs, Dialect::Azure];
 
-/// Long enough for a loaded machine, short enough to wait for.
-pub const TIMEOUT: Duration = Duration::from_millis(1_000);
 pub const RETRY_MAX_AGE: Duration = Duration::from_secs(8);
 
 pub fn config(fake: &FakeStore) -> StorageConfig {
@@ -26,7 +26,7 @@ pub fn config(fake: &FakeStore) -> StorageConfig {
         endpoint: Some(fake.endpoint()),
         allow_http: true,
         encryption: Encryption::None,
-        timeout: TIMEOUT,
+        timeout: PATIENCE,
         retry_max_age: RETRY_MAX_AGE,
         ..StorageConfig::new(provider)
     }
@@ -54,12 +54,19 @@ pub async fn start(dialect: Dialect) -> (FakeStore, Buckets) {
 }
 
 /// Opens a store of every dialect. Requests that run side by side must begin after this, because opening blocks the task.
-pub async fn start_all(retry_max_age: Duration) -> Vec<(FakeStore, Buckets)> {
+pub async fn start_all(timeout: Duration, retry_max_age: Duration) -> Vec<(FakeStore, Buckets)> {
     let mut stores = Vec::new();
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
-        let buckets = open(&StorageConfig { retry_max_age, ..config(&fake) }).await.unwrap();
+        let buckets = open(&StorageConfig { timeout, retry_max_age, ..config(&fake) }).await.unwrap();
         stores.push((fake, buckets));
     }
     stores
+}
+
+/// Drops the store and waits for its port, which closes in the background.
+pub async fn stop(fake: FakeStore) {
+    let address = fake.endpoint().trim_start_matches("http://").to_owned();
+    drop(fake);
+    wait_for("the port to close", async || tokio::net::TcpStream::connect(&address).await.is_err()).await;
 }

@@ -1,21 +1,16 @@
 //! A running process uses a rewritten credentials file.
 
-use std::time::{Duration, Instant};
-
 use netsy_fakestore::{Calls, Fault, FaultKind};
 
 use super::{CHILD_POLLS, Case, EXPIRES};
 use crate::common::token_server::TokenServer;
+use crate::timing::eventually;
 
 /// Replaces `file` while the store refuses every request. The credentials must change from `FIRST` to `SECOND`.
 async fn assert_reread(case: Case, file: &str, text: &str) {
     let case = case.env(CHILD_POLLS, "1");
     let signs_with = async |name: &str| {
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while !case.fake.last_authorization().contains(name) {
-            assert!(Instant::now() < deadline, "no request was signed with {name}");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        eventually(&format!("a request signed with {name}"), || case.fake.last_authorization().contains(name)).await;
     };
     let rotate = async {
         signs_with("FIRST").await;

@@ -4,6 +4,7 @@ use crate::grpc::call::{Call, CallLimits, CallSite, streaming};
 use crate::grpc::status::Status;
 use crate::grpc::streaming::{CallContext, RequestStream, ResponseSink};
 use crate::metrics::Metrics;
+use crate::timing::eventually;
 use crate::transport::connection::ConnectionLimits;
 use crate::transport::listener::{Listening, Plain};
 use crate::transport::{Incoming, Routes, Work};
@@ -499,12 +500,7 @@ async fn a_half_closed_stream_stays_open_and_a_dropped_one_is_removed() {
     assert_eq!(revision(&watching.next().await), at);
     assert_eq!(world.hub.stats().streams, 1);
     drop(watching);
-    for _ in 0..200 {
-        if world.hub.stats().streams == 0 {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    eventually("the stream to be removed", || world.hub.stats().streams == 0).await;
     assert_eq!((world.hub.stats().streams, world.hub.stats().watchers), (0, 0));
 }
 

@@ -12,6 +12,7 @@ use super::{Incoming, Routes, Work};
 use crate::grpc::call::{Call, CallLimits, CallSite, unary};
 use crate::grpc::status::{Code, Status};
 use crate::metrics::Metrics;
+use crate::timing::{eventually, ignore_stalls};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -156,6 +157,15 @@ impl Running {
     }
 }
 
+/// Whether any call has read its request message.
+fn has_read_a_request(server: &Running) -> bool {
+    let families = server.metrics.registry().gather();
+    let Some(family) = families.iter().find(|family| family.name() == "grpc_server_msg_received_total") else {
+        return false;
+    };
+    family.get_metric().iter().any(|method| method.get_counter().get_value() > 0.0)
+}
+
 /// The bytes received from clients.
 fn received(server: &Running) -> u64 {
     let families = server.metrics.registry().gather();
@@ -225,11 +235,12 @@ async fn status_texts_survive_the_header() {
 
 #[tokio::test]
 async fn a_drain_lets_calls_finish() {
+    ignore_stalls();
     let server = start().await;
     let mut client = server.client().await;
     let mut idle = TcpStream::connect(server.addr).await.unwrap();
     let slow = tokio::spawn(async move { client.put(key("slow")).await });
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    eventually("the call to start", || has_read_a_request(&server)).await;
     server.drain.send(true).unwrap();
     slow.await.unwrap().unwrap();
     tokio::time::timeout(Duration::from_secs(2), server.task).await.unwrap().unwrap();
@@ -275,6 +286,7 @@ async fn a_silent_client_is_disconnected() {
 /// Prometheus keeps its connection idle between scrapes.
 #[tokio::test]
 async fn an_http1_client_may_idle_between_requests() {
+    ignore_stalls();
     let limits = ConnectionLimits { handshake_timeout: Duration::from_millis(100), ..ConnectionLimits::default() };
     let server = start_with(limits, 100).await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
@@ -340,6 +352,7 @@ async fn the_oldest_connection_is_evicted_on_an_unauthenticated_port() {
 
 #[tokio::test]
 async fn silent_connections_are_pinged_and_dead_ones_closed() {
+    ignore_stalls();
     let limits = ConnectionLimits {
         ping_after: Duration::from_millis(50),
         ping_timeout: Duration::from_millis(50),
@@ -409,8 +422,7 @@ async fn a_range_ends_when_its_client_cancels_it() {
     let (_response, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
     let endless = RangeRequest { key: Bytes::from_static(b"endless"), ..RangeRequest::default() };
     request.send_data(framed(&endless), true).unwrap();
-    // Let the call start.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    eventually("the call to start", || has_read_a_request(&server)).await;
     request.send_reset(h2::Reason::CANCEL);
     // The limit is one call, so this succeeds only if the range has ended.
     put_over(h2).await;

@@ -70,14 +70,29 @@ pub(crate) fn admit(
 /// Raises the cluster's feature level when the members allow it, and rewrites this node's registration in each new
 /// level's format. Returns once the cluster and the registration are at this node's maximum.
 pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
-    let mut level = registry.store.feature_level();
-    let mut active_ready_since: Option<Instant> = None;
-    let mut registration_is_current = false;
-
-    while level < registry.store.feature_level_max || !registration_is_current {
+    let mut upgrade = Upgrade::new(&registry);
+    while upgrade.level < registry.store.feature_level_max || !upgrade.registration_is_current {
         tokio::time::sleep(POLL_INTERVAL).await;
+        upgrade.round(&registry, &driver).await;
+    }
+}
 
-        let accepted = accepted_level(&registry, &driver, &mut active_ready_since).await.unwrap_or_else(|error| {
+/// What [`run`] remembers between rounds.
+struct Upgrade {
+    level: FeatureLevel,
+    active_ready_since: Option<Instant>,
+    registration_is_current: bool,
+}
+
+impl Upgrade {
+    fn new(registry: &Registry) -> Self {
+        Self { level: registry.store.feature_level(), active_ready_since: None, registration_is_current: false }
+    }
+
+    /// Requests the feature level that the members accept, and rewrites this node's registration unless the registration is
+    /// known to have the current level's format.
+    async fn round(&mut self, registry: &Registry, driver: &Driver) {
+        let accepted = accepted_level(registry, driver, &mut self.active_ready_since).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "could not check the feature level; retrying");
             FeatureLevel::MIN
         });
@@ -88,15 +103,15 @@ pub(crate) async fn run(registry: Arc<Registry>, driver: Arc<Driver>) {
             driver.request_manifest_rewrite();
         }
 
-        let level_has_risen = registry.store.feature_level() > level;
+        let level_has_risen = registry.store.feature_level() > self.level;
         if level_has_risen {
-            level = registry.store.feature_level();
-            registration_is_current = false;
-            tracing::info!(event = "feature_level", current = level.0, "the cluster uses a higher feature level");
+            self.level = registry.store.feature_level();
+            self.registration_is_current = false;
+            tracing::info!(event = "feature_level", current = self.level.0, "the cluster uses a higher feature level");
         }
 
-        if !registration_is_current {
-            registration_is_current = rewrite_registration(&registry).await.is_ok();
+        if !self.registration_is_current {
+            self.registration_is_current = rewrite_registration(registry).await.is_ok();
         }
     }
 }
@@ -200,7 +215,13 @@ mod tests {
         let directory = directory.path();
         drop(open(directory, "b", 1).await.expect("b registers"));
         let node = start(directory, 2).await;
-        tokio::time::sleep(POLL_INTERVAL * 3).await;
+        let registry = &node.0.registry;
+        let mut upgrade = Upgrade::new(registry);
+        upgrade.round(registry, &node.0.driver).await;
+        assert!(upgrade.registration_is_current);
+        // A round only requests the manifest's rewrite, so the decision is checked too.
+        let accepted = accepted_level(registry, &node.0.driver, &mut upgrade.active_ready_since).await;
+        assert_eq!(accepted.expect("checked"), FeatureLevel(1));
         assert_eq!((node.feature_level(), has_checksums(directory)), (FeatureLevel(1), [false; 3]));
         drop(open(directory, "b", 2).await.expect("b is upgraded"));
         node.0.driver.refresh_registrations().await;

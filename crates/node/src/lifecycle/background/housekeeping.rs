@@ -152,11 +152,10 @@ pub(crate) async fn ask_missing_voters(registry: Arc<Registry>, peers: Arc<PeerL
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::test_nodes::alone;
+    use crate::test_nodes::{alone, wait_for};
     use netsy_api::etcdserverpb::PutRequest;
     use netsy_mvcc::WriteRequest;
-    use tokio::time::Instant;
+
     #[tokio::test]
     async fn the_applied_index_is_persisted_without_a_further_entry() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -164,11 +163,9 @@ mod tests {
         let put = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
         node.write(WriteRequest::Put(put)).await.expect("a write");
         let applied = node.0.state.applied_index();
-        let began = Instant::now();
-        while node.0.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread") < applied {
-            assert!(began.elapsed() < Duration::from_secs(30), "killed now, the node would go back");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let persisted =
+            async || node.0.log_thread.with(|db| db.progress().visible_index).await.expect("the log thread");
+        wait_for("the applied index to be persisted", async || persisted().await >= applied).await;
         node.finish().await;
     }
 }

@@ -7,7 +7,7 @@ use crate::cluster::cache::ClusterCache;
 use crate::cluster::control::mark_stopped;
 use crate::lifecycle::peers::handler::{self, PeerListen};
 use crate::refusal::Refusal;
-use crate::test_nodes::{alone, buckets, eventually};
+use crate::test_nodes::{alone, buckets, eventually, wait_for};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_mvcc::WriteRequest;
@@ -251,15 +251,14 @@ async fn a_start_recognizes_its_own_registration_after_it_was_marked_as_stopped(
     let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
     machine.buckets.control = faulty.clone();
     let (first, _) = machine.register().await.expect("the first start");
-    // The response is lost and the read-back is delayed, for long enough to fit two syncs on a busy disk.
+    // The response is lost and the read-back is delayed. The paused clock stands still while the Elector writes.
+    tokio::time::pause();
     faulty.inject(BucketOp::Swap, "nodes/", 0, 1, BucketFault::UnclearDone);
     faulty.inject(BucketOp::Get, "nodes/", 2, 1, BucketFault::Delay(Duration::from_secs(5)));
     let node = &machine.settings.config.node_id;
     let registered = async || elector.registration(node).await.expect("read").expect("registered").0;
     let marked = async {
-        while registered().await.boot < 2 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        wait_for("the second registration", async || registered().await.boot >= 2).await;
         mark_stopped(&elector, node, first).await.expect("marked");
         // Unlike the mark, a member call also changes the nonce.
         elector.amend(node, |own| own.peer_urls = vec!["http://updated:2380".to_owned()]).await.expect("updated");
@@ -282,9 +281,8 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
     let store = machine.store();
     let me = &machine.settings.config.node_id;
     let lose = async {
-        while store.registration(me).await.expect("read").is_some_and(|(own, _)| own.boot == 1) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        let stored_boot = async || store.registration(me).await.expect("read").map(|(stored, _)| stored.boot);
+        wait_for("the second registration", async || stored_boot().await != Some(1)).await;
         machine.buckets.control.delete(&keys::node(me)).await.expect("deleted");
     };
     let (opened, ()) = tokio::join!(Opened::open_registered(&machine.settings, slow), lose);

@@ -40,7 +40,7 @@ async fn reservations_are_counted_and_released() {
     assert_eq!(used(&budget), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_waits_for_memory_and_is_refused_on_timeout() {
     let budget = budget(50);
     let all = exhaust(&budget).await;

@@ -54,17 +54,9 @@ async fn a_primary_whose_disk_hangs_in_maintenance_is_replaced() {
     let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
     let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
     let voters = || a.0.driver.status().manifest.map_or(0, |known| known.voters.len());
-    let began = Instant::now();
-    while voters() < 2 {
-        assert!(began.elapsed() < Duration::from_secs(60), "it gets no vote");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("a second voter", || voters() >= 2).await;
     let disk = HungDisk::of(&a).await;
-    let began = Instant::now();
-    while b.0.driver.role().primary().is_none() {
-        assert!(began.elapsed() < Duration::from_secs(60), "nobody takes its place");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("another Primary", || b.0.driver.role().primary().is_some()).await;
     disk.resume().await;
     for node in [a, b] {
         node.finish().await;

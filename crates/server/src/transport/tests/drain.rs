@@ -109,7 +109,7 @@ async fn a_connection_in_the_accept_queue_is_served() {
     for _ in 0..20 {
         sockets.push(TcpStream::connect(addr).await.unwrap());
     }
-    let server = start_on(listener, Plain, ConnectionLimits::default(), 100);
+    let server = start_on(listener, Plain, patient(), 100);
     server.drain.send_replace(true);
     futures::future::join_all(sockets.into_iter().map(put_is_safe)).await;
     over(server).await;
@@ -136,9 +136,7 @@ async fn a_connection_with_a_partial_preface_is_served() {
     let server = start_with(patient(), 100).await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"PRI * HT").await.unwrap();
-    while received(&server) == 0 {
-        tokio::task::yield_now().await;
-    }
+    eventually("the partial preface", || received(&server) > 0).await;
     let witness = TcpStream::connect(server.addr).await.unwrap();
     drain(&server, witness).await;
     put_is_safe(Begun { socket, sent: 8 }).await;
@@ -156,6 +154,7 @@ pub(super) async fn frame(socket: &mut TcpStream) -> io::Result<(u8, Vec<u8>)> {
 
 #[tokio::test]
 async fn a_request_after_the_final_goaway_does_not_reset_the_connection() {
+    ignore_stalls();
     let server = start().await;
     let mut socket = TcpStream::connect(server.addr).await.unwrap();
     socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
