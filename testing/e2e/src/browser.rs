@@ -11,14 +11,12 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Names of the Chromium binary. `CHROMIUM_BIN` overrides them.
 const PROGRAMS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome-stable", "google-chrome"];
 /// The timeout for each step, generous enough for a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval for polling a page.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The file descriptors on which Chromium reads commands and writes responses.
 const COMMANDS: i32 = 3;
 const RESPONSES: i32 = 4;
@@ -140,15 +138,11 @@ impl Browser {
 
     /// Polls an expression in the page until its value satisfies `will_do`.
     pub async fn wait_for(&mut self, expression: &str, will_do: impl Fn(&Value) -> bool) -> Value {
-        let begun = Instant::now();
-        loop {
+        crate::retry(TIMEOUT.as_secs(), async || {
             let value = self.evaluate(expression);
-            if will_do(&value) {
-                return value;
-            }
-            assert!(begun.elapsed() < TIMEOUT, "{expression} stays {value:#}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            if will_do(&value) { Ok(value) } else { Err(format!("{expression} stays {value:#}")) }
+        })
+        .await
     }
 
     /// Emulates a screen of this size in CSS pixels, with a light or dark colour scheme.

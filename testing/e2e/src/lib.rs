@@ -15,8 +15,7 @@ pub mod nodes;
 pub mod raw_grpc;
 pub mod raw_h2;
 
-use std::time::{Duration, Instant};
-
+pub use netsy_harness::wait::{eventually, retry, wait_for};
 pub use netsy_harness::{Client, Kind, Options, Server, WatchStream, client, http, ops, ports, random, server, watch};
 
 /// Returns from a test unless netsy is the server under test.
@@ -29,29 +28,12 @@ macro_rules! netsy_only {
     };
 }
 
-/// Retries `attempt` until it succeeds. After `seconds` it panics with the last error.
-pub async fn retry<T>(seconds: u64, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => assert!(start.elapsed().as_secs() < seconds, "after {seconds} s: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-/// Polls `condition` until it holds, for at most a minute.
-pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    retry(60, async || condition().then_some(()).ok_or_else(|| format!("still waiting for {what}"))).await;
-}
-
-/// Waits for a line of the server's log that contains all of `texts`, and returns the last such line.
+/// Waits for a line since the server's latest start that contains all of `texts`, and returns the last such line.
 pub async fn logged(server: &Server, seconds: u64, texts: &[&str]) -> String {
     retry(seconds, async || {
-        let log = server.log_tail();
+        let log = server.log_since_start();
         let line = log.lines().rfind(|line| texts.iter().all(|text| line.contains(text)));
-        line.map(str::to_owned).ok_or_else(|| format!("{texts:?} is not in the log:\n{log}"))
+        line.map(str::to_owned).ok_or_else(|| format!("{texts:?} is not in the log:\n{}", server.log_tail()))
     })
     .await
 }

@@ -1,6 +1,6 @@
 //! A harness cluster with a file store, and the operator's view of it.
 
-use crate::retry;
+use crate::{retry, wait_for};
 use netsy_harness::net::Net;
 use netsy_harness::{Cluster, Directory, Kind, Server, Spec, Store, name};
 use serde_json::Value;
@@ -88,28 +88,95 @@ impl Nodes {
         self.cluster.nodes[0].command(args)
     }
 
-    /// Waits until the first running node reports a Primary, and returns the Primary's number.
-    pub async fn primary(&mut self) -> usize {
-        retry(30, async || {
-            let running = self.cluster.nodes.iter_mut().position(Server::is_running).expect("a node runs");
-            let list = self.command(running + 1, &["member", "list"])?;
-            let primary = list.lines().next().and_then(|line| line.split_once("Primary n"));
-            let found = primary.and_then(|(_, rest)| rest.split(',').next()?.parse::<usize>().ok());
+    /// The numbers of the nodes that run and are not paused. Every wait covers all of these nodes.
+    fn responding(&self) -> Vec<usize> {
+        let can_respond = |number: &usize| self.cluster.nodes[number - 1].process.can_respond();
+        let numbers: Vec<usize> = (1..=self.cluster.nodes.len()).filter(can_respond).collect();
+        assert!(!numbers.is_empty(), "no node runs");
+        numbers
+    }
+
+    /// Waits until every running node reports the same running Primary, and returns the Primary's number.
+    pub async fn primary(&self) -> usize {
+        retry(60, async || {
+            let responding = self.responding();
+            let mut reported = Vec::new();
+            for &number in &responding {
+                let list = self.command(number, &["member", "list"])?;
+                reported.push(primary_in(&list).ok_or_else(|| format!("n{number} knows no Primary: {list}"))?);
+            }
+
             // A killed node may still be listed as Primary.
-            found.filter(|found| self.node(*found).is_running()).ok_or_else(|| format!("no Primary: {list}"))
+            let primary = reported[0];
+            let all_agree = reported.iter().all(|other| *other == primary);
+            if all_agree && responding.contains(&primary) {
+                return Ok(primary);
+            }
+            Err(format!("the nodes {responding:?} report the Primaries {reported:?}"))
         })
         .await
     }
 
-    /// Waits until `member list` on node n`number` shows this many voters.
-    pub async fn await_voters(&mut self, number: usize, voters: usize) {
-        retry(30, async || {
-            let list = self.command(number, &["member", "list"])?;
-            let voting = list.lines().filter(|line| line.contains("  voter  ") || line.contains("  Primary  "));
-            if voting.count() == voters { Ok(()) } else { Err(format!("expected {voters} voters:\n{list}")) }
+    /// Waits until every running node lists this many voters.
+    pub async fn await_voters(&self, voters: usize) {
+        self.await_output(&["member", "list"], |list| voters_in(list) == voters).await;
+    }
+
+    /// Waits until an operator command has the expected output on every running node. Returns the last node's output.
+    pub async fn await_output(&self, args: &[&str], is_expected: impl Fn(&str) -> bool) -> String {
+        retry(60, async || {
+            let mut output = String::new();
+            for number in self.responding() {
+                output = self.command(number, args)?;
+                if !is_expected(&output) {
+                    return Err(format!("{args:?} on n{number} still prints:\n{output}"));
+                }
+            }
+            Ok(output)
+        })
+        .await
+    }
+
+    /// [Holds](netsy_harness::Process::hold) the background work `name` on every node.
+    pub fn hold(&self, name: &str) {
+        for server in &self.cluster.nodes {
+            server.process.hold(name);
+        }
+    }
+
+    /// Releases the work `name` on every node.
+    pub fn release(&self, name: &str) {
+        for server in &self.cluster.nodes {
+            server.process.release(name);
+        }
+    }
+
+    /// Runs one round of the held work `name` on every running node. For work that only the Primary does, step its process.
+    pub async fn step(&self, name: &str) {
+        for number in self.responding() {
+            self.cluster.nodes[number - 1].process.step(name).await;
+        }
+    }
+
+    /// Steps `name` until `is_done`. One round may be too early, because a node records an upload after it has responded.
+    pub async fn step_until(&self, name: &str, is_done: impl Fn() -> bool) {
+        wait_for(&format!("the effect of {name}"), async || {
+            self.step(name).await;
+            is_done()
         })
         .await;
     }
+}
+
+/// The number of the Primary in the output of `member list`.
+pub fn primary_in(list: &str) -> Option<usize> {
+    let (_, rest) = list.lines().next()?.split_once("Primary n")?;
+    rest.split(',').next()?.parse().ok()
+}
+
+/// Counts the voters in the output of `member list`.
+pub fn voters_in(list: &str) -> usize {
+    list.lines().filter(|line| line.contains("  voter  ") || line.contains("  Primary  ")).count()
 }
 
 /// Edits a JSON object in a file store as an operator would: as schema 2, which has no checksum.

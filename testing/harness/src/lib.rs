@@ -9,6 +9,7 @@ mod certificates;
 pub mod client;
 mod cluster;
 mod directory;
+mod holds;
 pub mod http;
 pub mod net;
 pub mod ops;
@@ -21,6 +22,7 @@ pub mod server;
 mod shim;
 mod store;
 mod template;
+pub mod wait;
 pub mod watch;
 
 pub use certificates::Certificates;

@@ -3,9 +3,11 @@
 #![allow(unsafe_code, reason = "controls child processes through libc")]
 
 use anyhow::{Context, Result, bail, ensure};
+use std::fmt::Display;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Dropping it kills the process.
@@ -15,13 +17,13 @@ pub struct Process {
     /// The log's length at the latest start.
     log_start: usize,
     child: Option<Child>,
-    paused: bool,
+    paused: AtomicBool,
 }
 
 impl Process {
     /// Does not start it. `name` appears in errors.
     pub fn new(name: &str, log: PathBuf) -> Self {
-        Self { name: name.to_owned(), log, log_start: 0, child: None, paused: false }
+        Self { name: name.to_owned(), log, log_start: 0, child: None, paused: AtomicBool::new(false) }
     }
 
     /// Runs `command` with its output appended to the log. The kernel kills it when the calling thread exits.
@@ -29,6 +31,7 @@ impl Process {
         ensure!(!self.is_running(), "{} is already running", self.name);
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
         self.log_start = log.metadata()?.len() as usize;
+        self.pass_holds(command)?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // SAFETY: prctl is async-signal-safe.
         unsafe {
@@ -38,13 +41,13 @@ impl Process {
             });
         }
         self.child = Some(command.spawn().with_context(|| format!("start {}", command.get_program().display()))?);
-        self.paused = false;
+        self.paused.store(false, Ordering::Relaxed);
         Ok(())
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) -> Result<()> {
-        self.paused = false;
+        self.paused.store(false, Ordering::Relaxed);
         if let Some(mut child) = self.child.take() {
             // An error means that it has already exited.
             let _ = child.kill();
@@ -57,6 +60,7 @@ impl Process {
     pub async fn stop(&mut self, limit: Duration) -> Result<ExitStatus> {
         ensure!(self.child.is_some(), "{} is not running", self.name);
         self.terminate()?;
+        self.unblock_threads()?;
         let status = self.wait(limit).await?;
         self.kill()?;
         status.with_context(|| format!("{} was still running {limit:?} after SIGTERM", self.name))
@@ -69,13 +73,12 @@ impl Process {
 
     /// Sends SIGSTOP.
     pub fn pause(&mut self) -> Result<()> {
-        self.paused = true;
         self.signal(libc::SIGSTOP)
     }
 
     /// Sends SIGCONT if it is paused.
     pub fn resume(&mut self) -> Result<()> {
-        if std::mem::take(&mut self.paused) { self.signal(libc::SIGCONT) } else { Ok(()) }
+        if self.paused.load(Ordering::Relaxed) { self.signal(libc::SIGCONT) } else { Ok(()) }
     }
 
     /// Does nothing unless it was started.
@@ -85,7 +88,39 @@ impl Process {
         if unsafe { libc::kill(pid as i32, signal) } != 0 {
             bail!("signal {signal} to {}: {}", self.name, std::io::Error::last_os_error());
         }
+
+        if matches!(signal, libc::SIGSTOP | libc::SIGCONT) {
+            self.paused.store(signal == libc::SIGSTOP, Ordering::Relaxed);
+        }
         Ok(())
+    }
+
+    /// Whether the process runs and is not paused, so that it can respond to a request.
+    pub fn can_respond(&self) -> bool {
+        self.is_alive() && !self.paused.load(Ordering::Relaxed)
+    }
+
+    /// Like [`is_running`](Self::is_running), but leaves an exit status to be collected.
+    pub(crate) fn is_alive(&self) -> bool {
+        self.has_state(libc::WEXITED | libc::WNOHANG) == Some(false)
+    }
+
+    /// After SIGSTOP, blocks until every thread has stopped.
+    pub(crate) fn block_until_paused(&self) {
+        self.has_state(libc::WSTOPPED | libc::WEXITED);
+    }
+
+    /// Whether the process is in a state that these options of `waitid` select. `None` if there is no process.
+    fn has_state(&self, options: i32) -> Option<bool> {
+        let pid = self.pid()?;
+        // SAFETY: zeroes are a valid siginfo_t, and waitid writes to nothing else.
+        unsafe {
+            let mut info: libc::siginfo_t = std::mem::zeroed();
+            if libc::waitid(libc::P_PID, pid, &mut info, options | libc::WNOWAIT) != 0 {
+                return None;
+            }
+            Some(info.si_pid() != 0)
+        }
     }
 
     /// The process ID, between a start and a kill or wait.
@@ -150,8 +185,8 @@ impl Process {
         String::from_utf8_lossy(text.get(self.log_start..).unwrap_or_default()).into_owned()
     }
 
-    /// The last 8 KiB of the log.
-    pub fn log_tail(&self) -> String {
+    /// The last 8 KiB of the log, for messages. The type offers no search, because an assertion must read the whole log.
+    pub fn log_tail(&self) -> impl Display + use<> {
         let text = std::fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(&text[text.len().saturating_sub(8 << 10)..]).into_owned()
     }

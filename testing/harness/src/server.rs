@@ -5,6 +5,7 @@
 use crate::{Client, Directory, Process, ShimControl, net, ports, template};
 use anyhow::{Result, anyhow, ensure};
 use serde::Deserialize;
+use std::fmt::Display;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
@@ -296,9 +297,13 @@ impl Server {
         self.process.is_running()
     }
 
+    /// Sends a signal. After SIGSTOP, returns once the process has stopped.
     pub fn signal(&self, signal: i32) {
         assert!(self.process.pid().is_some(), "the server is not running");
         self.process.signal(signal).expect("signal the server");
+        if signal == libc::SIGSTOP {
+            self.process.block_until_paused();
+        }
     }
 
     /// Removes the local database and keeps the object store, as after the loss of a machine.
@@ -386,8 +391,19 @@ impl Server {
         self.data_dir().join("node")
     }
 
-    /// The end of the log.
-    pub fn log_tail(&self) -> String {
+    /// The output of every start. Search this to show that something was never logged.
+    pub fn whole_log(&self) -> String {
+        let bytes = std::fs::read(self.process.log()).expect("read the server's log");
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// The output of the latest start. Search this for an expected line, which an earlier start may have logged too.
+    pub fn log_since_start(&self) -> String {
+        self.process.log_since_start()
+    }
+
+    /// The end of the log, for messages.
+    pub fn log_tail(&self) -> impl Display + use<> {
         self.process.log_tail()
     }
 

@@ -116,13 +116,6 @@ impl WatchStream {
         }
     }
 
-    /// Asserts that no response arrives for this long.
-    pub async fn assert_no_response_for(&mut self, while_: Duration) {
-        if let Some(response) = self.next_within(while_).await {
-            panic!("expected no response, got {response:?}");
-        }
-    }
-
     /// The next `count` events, from as many responses as needed.
     pub async fn events(&mut self, count: usize) -> Vec<Event> {
         let mut events = Vec::new();

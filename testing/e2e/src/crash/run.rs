@@ -196,7 +196,7 @@ impl Run {
                 self.shared.stop.store(true, Ordering::SeqCst);
                 if let Err(why) = self.server.try_stop().await {
                     // Continue, because the data must be intact even after a failed stop.
-                    let line = self.server.log_tail().lines().last().unwrap_or_default().to_owned();
+                    let line = self.server.log_since_start().lines().last().unwrap_or_default().to_owned();
                     self.report.problems.push(format!("life {}: {why}: {line}", self.life));
                 }
                 self.report.stops += 1;

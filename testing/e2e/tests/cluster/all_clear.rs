@@ -2,42 +2,50 @@
 
 use super::etcd_mode::members::{await_log, member};
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{eventually, netsy_only, retry};
+use netsy_e2e::{netsy_only, retry};
+
+/// Returns once every node has the report of each voter.
+async fn three_healthy_voters() -> Nodes {
+    let mut nodes = Nodes::new(3, "");
+    nodes.hold("bucket-check");
+    nodes.start().await;
+    nodes.await_voters(3).await;
+
+    // No node may stop before the Primary has checked the bucket.
+    let primary = nodes.primary().await;
+    nodes.node(primary).process.step("bucket-check").await;
+    nodes.release("bucket-check");
+
+    nodes.await_output(&["status", "--can-stop", "n1"], |output| output.contains("healthy voters: 3")).await;
+    nodes
+}
 
 #[tokio::test]
 async fn no_healthy_voter_can_stop_while_another_is_down() {
     netsy_only!();
-    let mut nodes = Nodes::new(3, "");
-    nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    let mut nodes = three_healthy_voters().await;
     let primary = nodes.primary().await;
     let (lost, other) = (primary % 3 + 1, (primary + 1) % 3 + 1);
     let can_stop = |nodes: &Nodes, asked, node| nodes.command(asked, &["status", "--can-stop", &format!("n{node}")]);
-    // A replica learns of the third voter, and gets its report, later than the Primary.
-    let knows_all = || can_stop(&nodes, other, other).is_ok_and(|output| output.contains("healthy voters: 3"));
-    eventually("the replica counts every voter", knows_all).await;
     for node in 1..=3 {
-        let output = retry(30, async || can_stop(&nodes, other, node)).await;
+        let output = retry(60, async || can_stop(&nodes, other, node)).await;
         assert!(output.contains("healthy voters: 3; the cluster survives the loss of 1"), "{output}");
     }
     assert!(can_stop(&nodes, other, 4).unwrap_err().contains("use one of n1, n2, n3"));
     nodes.node(lost).kill();
     for asked in [primary, other] {
-        retry(30, async || can_stop(&nodes, asked, other).err().ok_or_else(|| "it still passes".to_owned())).await;
+        retry(60, async || can_stop(&nodes, asked, other).err().ok_or_else(|| "it still passes".to_owned())).await;
         assert!(can_stop(&nodes, asked, primary).is_err());
-        retry(30, async || can_stop(&nodes, asked, lost)).await;
+        retry(60, async || can_stop(&nodes, asked, lost)).await;
     }
 }
 
 #[tokio::test]
 async fn a_replica_judges_by_the_quorum_that_the_primary_has_just_set() {
     netsy_only!();
-    let mut nodes = Nodes::new(3, "");
-    nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    let nodes = three_healthy_voters().await;
     let primary = nodes.primary().await;
     let can_stop = || nodes.command(primary % 3 + 1, &["status", "--can-stop", "n1"]);
-    eventually("the replica counts every voter", || can_stop().is_ok_and(|output| output.contains("voters: 3"))).await;
     for (quorum, spare) in [(0, 2), (-1, 1)].repeat(3) {
         nodes.command(primary, &["cluster", "set", &format!("--quorum={quorum}")]).unwrap();
         let output = can_stop().unwrap();
@@ -54,6 +62,6 @@ async fn a_store_in_the_data_directory_gets_no_all_clear() {
     let refusal = server.command(&["status", "--check", "--endpoints", server.address()]).unwrap_err();
     assert!(refusal.contains("inside the data directory"), "{refusal}");
     server.stop().await;
-    let log = server.log_tail();
+    let log = server.whole_log();
     assert!(log.contains("drain_store_kept") && !log.contains("drain_done"), "{log}");
 }

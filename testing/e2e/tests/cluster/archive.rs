@@ -2,7 +2,7 @@
 
 use crate::cluster::metrics::{scrape, until};
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Kind, Server, eventually, netsy_only, ops};
+use netsy_e2e::{Kind, Server, eventually, netsy_only, ops, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -36,10 +36,6 @@ fn flip_bit(path: &Path) {
     fs::write(path, bytes).expect("write");
 }
 
-pub fn log(server: &Server) -> String {
-    fs::read_to_string(server.process.log()).expect("server log")
-}
-
 pub fn status(server: &Server) -> String {
     use std::io::{Read, Write};
     let mut socket = std::net::TcpStream::connect(server.health_address()).expect("connect");
@@ -49,9 +45,11 @@ pub fn status(server: &Server) -> String {
     response
 }
 
-/// Starts a cluster and writes `keys` keys, each in a chunk of its own.
+/// Starts a cluster and writes `keys` keys, each in a chunk of its own. Snapshots and bucket checks are held.
 async fn loaded(count: usize, settings: &str, keys: usize) -> Nodes {
     let mut nodes = Nodes::new(count, &format!(r#""replication": {{ "quorum": 0 }}, {settings}"#));
+    nodes.hold("snapshots");
+    nodes.hold("bucket-check");
     nodes.start().await;
     let client = nodes.node(1).client().await;
     for key in 0..keys {
@@ -71,7 +69,7 @@ async fn assert_restores(server: &mut Server, keys: usize) {
 
 async fn assert_stop_repairs(server: &mut Server, keys: usize) {
     server.stop().await;
-    let log = log(server);
+    let log = server.log_since_start();
     let order = ["bucket_damaged", "bucket_repaired", "object storage has everything"].map(|text| log.find(text));
     assert!(order[0].is_some() && order.is_sorted(), "{log}");
     assert_restores(server, keys).await;
@@ -100,7 +98,7 @@ async fn an_empty_node_on_a_damaged_bucket_yields_to_one_with_a_database() {
     nodes.node(1).stop().await;
     flip_bit(&chunks(&nodes)[0]);
     nodes.node(2).spawn();
-    eventually("a failed restore", || log(nodes.node(2)).contains("cannot be restored from")).await;
+    eventually("a failed restore", || nodes.node(2).whole_log().contains("cannot be restored from")).await;
     nodes.node(1).start_again().await;
     nodes.node(2).await_ready().await;
     assert_eq!(nodes.node(2).client().await.get("k0").await.expect("key").value, b"v"[..]);
@@ -111,7 +109,7 @@ async fn the_last_stop_repairs_segments() {
     netsy_only!();
     for damage in [delete, flip_bit] {
         let mut nodes = loaded(1, "", 70).await;
-        eventually("merged chunks to be deleted", || chunks(&nodes).len() < 10).await;
+        nodes.step_until("snapshots", || chunks(&nodes).len() < 10).await;
         damage(&files(&nodes.store().join("segments"), ".netsy")[0]);
         assert_stop_repairs(nodes.node(1), 70).await;
     }
@@ -125,9 +123,11 @@ async fn the_last_stop_repairs_the_snapshot_of_an_idle_cluster() {
             let mut nodes = loaded(1, FREQUENT_SNAPSHOTS, 3).await;
             let snapshots = nodes.store().join("snapshots");
             let newest = snapshots.join(format!("{:020}/manifest.json", 3));
-            eventually("a snapshot", || newest.exists()).await;
-            eventually("covered chunks to be deleted", || chunks(&nodes).len() < 4).await;
-            files(&snapshots, suffix).iter().for_each(|path| damage(path));
+            nodes.step_until("snapshots", || newest.exists()).await;
+            assert!(chunks(&nodes).len() < 4, "covered chunks are deleted");
+            for path in &files(&snapshots, suffix) {
+                damage(path);
+            }
             assert_stop_repairs(nodes.node(1), 3).await;
         }
     }
@@ -149,6 +149,7 @@ async fn a_running_cluster_repairs_the_bucket() {
     netsy_only!();
     let mut nodes = loaded(3, "", 3).await;
     flip_bit(chunks(&nodes).iter().nth_back(1).expect("a chunk"));
+    nodes.release("bucket-check");
     let primary = nodes.primary().await;
     until(nodes.node(primary), "a repair", |found| found[REPAIRS] == 1.0 && found["netsy_bucket_damaged"] == 0.0).await;
     nodes.kill_all();
@@ -159,6 +160,7 @@ async fn a_running_cluster_repairs_the_bucket() {
 async fn a_node_that_cannot_repair_the_bucket_fails_its_stop_and_keeps_its_vote() {
     netsy_only!();
     let mut nodes = Nodes::new(1, r#""replication": { "copies_min": 1 },"#);
+    nodes.hold("bucket-check");
     nodes.start().await;
     nodes.node(1).client().await.put("k0", "v").await;
     eventually("an upload", || chunks(&nodes).len() == 2).await;
@@ -169,16 +171,22 @@ async fn a_node_that_cannot_repair_the_bucket_fails_its_stop_and_keeps_its_vote(
     delete(&chunks(&nodes)[1]);
     let manifest = nodes.store().join("cluster.json");
     let server = nodes.node(1);
-    until(server, "damage", |found| found["netsy_bucket_damaged"] == 1.0).await;
+    wait_for("damage", async || {
+        server.process.step("bucket-check").await;
+        scrape(server).await["netsy_bucket_damaged"] == 1.0
+    })
+    .await;
     assert!(status(server).contains("the bucket is damaged"));
 
     assert!(server.try_stop().await.expect_err("a failed stop").to_string().contains("exit status: 1"));
-    let log = log(server);
+    let log = server.whole_log();
     assert!(log.contains("was not repaired") && !log.contains("has everything"), "{log}");
     let manifest: serde_json::Value = serde_json::from_slice(&fs::read(manifest).expect("read")).expect("JSON");
     assert_eq!(manifest["voters"][0]["node_id"], "n1");
 
-    files(&snapshots, "").iter().for_each(|path| delete(path));
+    for path in &files(&snapshots, "") {
+        delete(path);
+    }
     server.start_again().await;
     assert_stop_repairs(server, 1).await;
 }
@@ -186,9 +194,12 @@ async fn a_node_that_cannot_repair_the_bucket_fails_its_stop_and_keeps_its_vote(
 /// Three voters that upload late; returns the Primary first.
 async fn three_voters() -> (Nodes, [usize; 3]) {
     let mut nodes = Nodes::new(3, LATE_UPLOADS);
+    for number in 1..=3 {
+        nodes.node(number).process.allow_holds();
+    }
     nodes.start().await;
     let primary = nodes.primary().await;
-    nodes.await_voters(primary, 3).await;
+    nodes.await_voters(3).await;
     nodes.node(primary).client().await.put("k", "old").await;
     for number in 1..=3 {
         assert!(nodes.node(number).client().await.get("k").await.is_some());
@@ -203,10 +214,16 @@ async fn assert_rollback_is_reported(mut nodes: Nodes, [witness, rolled_back, ab
     let (data, image) =
         (nodes.node(rolled_back).data_dir().join("node"), nodes.node(rolled_back).data_dir().join("image"));
     fs::create_dir(&image).expect("create");
-    // The node is idle, so the copy is consistent. It may still rename a temporary file.
-    for file in files(&data, "").into_iter().filter(|file| file.extension().is_none_or(|ending| ending != "new")) {
+
+    // The node is idle and saves no cache, so the copy is consistent.
+    let process = &nodes.node(rolled_back).process;
+    process.hold("cluster-cache");
+    process.await_held("cluster-cache").await;
+    for file in files(&data, "") {
         fs::copy(&file, image.join(file.file_name().expect("a name"))).expect("copy");
     }
+    process.release("cluster-cache");
+
     nodes.node(absent).kill();
     let client = nodes.node(witness).client().await;
     client.put("k", "acknowledged-value").await;
@@ -219,7 +236,7 @@ async fn assert_rollback_is_reported(mut nodes: Nodes, [witness, rolled_back, ab
 
     let server = nodes.node(witness);
     server.start_again().await;
-    assert!(log(server).contains("committed_entries_lost"));
+    assert!(server.whole_log().contains("committed_entries_lost"));
     assert_eq!(server.client().await.get("k").await.expect("key").value, b"old"[..]);
     let mut quarantined = files(&server.data_dir(), "");
     quarantined.retain(|path| path.to_string_lossy().contains("set-aside-"));
@@ -275,6 +292,6 @@ async fn an_uncommitted_entry_is_dropped_without_an_error() {
     let server = nodes.node(primary);
     server.start_again().await;
     assert_eq!(server.client().await.get("k").await.expect("key").value, b"old"[..]);
-    let log = log(server);
+    let log = server.whole_log();
     assert!(!log.contains("committed_entries_lost") && !log.contains("database_set_aside"), "{log}");
 }

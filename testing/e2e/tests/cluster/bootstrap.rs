@@ -2,7 +2,7 @@
 
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{netsy_only, ops};
+use netsy_e2e::{logged, netsy_only, ops};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn a_new_cluster_imports_the_keys_of_another() {
     std::fs::create_dir_all(new.store()).expect("the store's folder");
     std::fs::copy(&file, new.store().join("bootstrap.netsy")).expect("put there");
     new.start().await;
-    new.await_voters(1, 3).await;
+    new.await_voters(3).await;
     for round in 0..2 {
         for number in 1..=3 {
             let client = new.node(number).client().await;
@@ -70,8 +70,8 @@ async fn an_invalid_bootstrap_file_prevents_cluster_creation() {
     let file = nodes.store().join("bootstrap.netsy");
     std::fs::write(&file, "no such file").expect("put there");
     nodes.spawn();
-    let output = nodes.node(1).try_await_ready(Duration::from_secs(3)).await.expect_err("it must not begin");
-    assert!(output.to_string().contains("bootstrap.netsy"), "{output}");
+    logged(nodes.node(1), 60, &["bootstrap.netsy"]).await;
+    nodes.node(1).try_await_ready(Duration::ZERO).await.expect_err("it must not begin");
     std::fs::remove_file(&file).expect("removed");
     nodes.node(1).await_ready().await;
 }

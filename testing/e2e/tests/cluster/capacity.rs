@@ -63,7 +63,7 @@ async fn bucket_request_rates_match_the_documentation() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     // The cluster becomes steady 40 s after its last change.
     tokio::time::sleep(Duration::from_secs(45)).await;
 

@@ -9,15 +9,15 @@ use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::random::Random;
-use netsy_e2e::{Client, netsy_only, ops};
+use netsy_e2e::{Client, netsy_only, ops, retry};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
-use tokio::time::{sleep, timeout};
+use std::time::Duration;
+use tokio::time::timeout;
 
 const SETTINGS: &str = r#""snapshot": { "threshold_records": 10, "retention": "0s" },"#;
 const DAMAGES: [Damage; 4] = [Damage::BitFlip, Damage::ZeroedPage, Damage::StalePage, Damage::Truncation];
@@ -136,17 +136,17 @@ impl Cluster {
     }
 
     async fn retry<T>(&mut self, request: impl AsyncFn(Client) -> Option<T>) -> T {
-        let started = Instant::now();
-        for number in (1..=3).cycle() {
-            if let Ok(client) = Client::try_connect(&self.nodes.node(number).url()).await
-                && let Ok(Some(response)) = timeout(REQUEST_TIMEOUT, request(client)).await
-            {
-                return response;
+        retry(RECOVERY_TIMEOUT.as_secs(), async || {
+            for number in 1..=3 {
+                if let Ok(client) = Client::try_connect(&self.nodes.node(number).url()).await
+                    && let Ok(Some(response)) = timeout(REQUEST_TIMEOUT, request(client)).await
+                {
+                    return Ok(response);
+                }
             }
-            assert!(started.elapsed() < RECOVERY_TIMEOUT, "no node serves requests");
-            sleep(Duration::from_millis(20)).await;
-        }
-        unreachable!()
+            Err("no node serves requests".to_owned())
+        })
+        .await
     }
 
     /// Reads current values, old revisions and the watch history from a node. `None` if it refuses any of them.
@@ -167,7 +167,9 @@ impl Cluster {
             let response = timeout(REQUEST_TIMEOUT, watch.try_next()).await.ok()?.ok()??;
             let events: Vec<_> = response.events.into_iter().map(|event| event.kv.expect("key")).collect();
             for changes in events.chunk_by(|a, b| a.mod_revision == b.mod_revision) {
-                changes.iter().for_each(|kv| drop(keys.insert(kv.key.clone(), kv.clone())));
+                for kv in changes {
+                    keys.insert(kv.key.clone(), kv.clone());
+                }
                 keys.retain(|_, kv| kv.version > 0);
                 revision += 1;
                 assert!(keys == self.model[revision - 1], "n{number} sent wrong events for revision {revision}");
@@ -178,18 +180,21 @@ impl Cluster {
 
     /// Starts the nodes that are down, as a supervisor would, until all serve everything and vote.
     async fn recover(&mut self) {
-        let started = Instant::now();
         for number in 1..=3 {
-            while self.verify(number).await.is_none() {
-                assert!(started.elapsed() < RECOVERY_TIMEOUT, "n{number} did not recover");
+            retry(RECOVERY_TIMEOUT.as_secs(), async || {
+                if self.verify(number).await.is_some() {
+                    return Ok(());
+                }
+
                 for number in 1..=3 {
                     self.nodes.node(number).wait_for_exit(Duration::ZERO).await;
                 }
                 self.nodes.spawn();
-                sleep(Duration::from_millis(50)).await;
-            }
+                Err(format!("n{number} did not recover"))
+            })
+            .await;
         }
-        self.nodes.await_voters(1, 3).await;
+        self.nodes.await_voters(3).await;
     }
 
     /// Returns the Primary, which stops last.

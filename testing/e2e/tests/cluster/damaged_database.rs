@@ -1,6 +1,6 @@
 //! When a node with a damaged database rebuilds itself, and when it refuses to.
 
-use crate::cluster::archive::{files, log, status};
+use crate::cluster::archive::{files, status};
 use crate::cluster::metrics::until;
 use netsy_api::etcdserverpb::HashRequest;
 use netsy_e2e::nodes::Nodes;
@@ -27,7 +27,7 @@ fn directory(server: &Server) -> PathBuf {
 async fn loaded(count: usize, settings: &str) -> Nodes {
     let mut nodes = Nodes::new(count, settings);
     nodes.start().await;
-    nodes.await_voters(1, count).await;
+    nodes.await_voters(count).await;
     nodes.node(1).client().await.put("account", padded_value()).await;
     for number in 1..=count {
         // The hash waits until the node has stored what it serves.
@@ -62,7 +62,10 @@ async fn assert_rebuilt(server: &mut Server) {
     assert_eq!(server.client().await.get("account").await.expect("key").value, padded_value());
     let metrics = until(server, "the report is counted", |found| found[REPORTS] == 1.0).await;
     assert_eq!(metrics["netsy_local_db_rebuilds_total{reason=\"damaged\"}"], 1.0);
-    assert!(log(server).contains("database_damaged") && status(server).contains("quarantined a damaged database"));
+    assert!(
+        server.log_since_start().contains("database_damaged")
+            && status(server).contains("quarantined a damaged database")
+    );
     assert_eq!(files(&directory(server), "db.sqlite3").len(), 2, "the damaged database is kept");
     fs::remove_file(&files(&directory(server), ".txt")[0]).expect("delete");
     until(server, "the report is cleared", |found| found[REPORTS] == 0.0).await;
@@ -70,7 +73,7 @@ async fn assert_rebuilt(server: &mut Server) {
 
 async fn assert_refuses(server: &mut Server, reason: &str) {
     let exit = server.wait_for_exit(Duration::from_secs(60)).await.expect("the node exits");
-    let log = log(server);
+    let log = server.log_since_start();
     assert!(!exit.success() && log.contains("was not rebuilt") && log.contains(reason), "{log}");
     assert_eq!(files(&directory(server), "db.sqlite3"), [directory(server).join("db.sqlite3")]);
 }
@@ -92,7 +95,7 @@ async fn a_running_primary_transfers_leadership_and_rebuilds() {
     flip_balance(nodes.node(primary));
     meet_damage(nodes.node(primary)).await;
     assert_rebuilt(nodes.node(primary)).await;
-    nodes.await_voters(primary, 3).await;
+    nodes.await_voters(3).await;
 }
 
 #[tokio::test]
@@ -105,7 +108,7 @@ async fn a_crashed_voter_rebuilds_once_the_primary_has_removed_it() {
     flip_balance(server);
     server.spawn();
     assert_rebuilt(server).await;
-    nodes.await_voters(primary, 3).await;
+    nodes.await_voters(3).await;
 }
 
 #[tokio::test]

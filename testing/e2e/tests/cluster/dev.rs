@@ -2,10 +2,9 @@
 
 #![allow(unsafe_code, reason = "sends signals")]
 
-use netsy_e2e::Client;
-use netsy_e2e::netsy_only;
 use netsy_e2e::ports::free_ports;
 use netsy_e2e::server::Kind;
+use netsy_e2e::{Client, eventually, netsy_only, wait_for};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -21,6 +20,8 @@ struct Dev {
     keyboard: ChildStdin,
     screen: Receiver<String>,
     seen: Vec<String>,
+    /// Reads standard output, and closes it at the first line after `screen` was dropped.
+    reader: Option<std::thread::JoinHandle<()>>,
 }
 
 impl Dev {
@@ -36,14 +37,14 @@ impl Dev {
         let keyboard = child.stdin.take().expect("a pipe");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
         let (lines, screen) = channel();
-        std::thread::spawn(move || {
+        let reader = std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
                 if lines.send(line).is_err() {
                     return;
                 }
             }
         });
-        Self { child, keyboard, screen, seen: vec![] }
+        Self { child, keyboard, screen, seen: vec![], reader: Some(reader) }
     }
 
     fn types(&mut self, line: &str) {
@@ -82,6 +83,11 @@ impl Drop for Dev {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+async fn serves(url: &str) -> bool {
+    let Ok(client) = Client::try_connect(url).await else { return false };
+    client.try_get("k").await.is_ok()
 }
 
 fn pid_in(line: &str) -> i32 {
@@ -125,17 +131,8 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     dev.await_line(&format!("dev-{primary} is starting"));
     dev.types("kill 9");
     dev.await_line("there is no node dev-9");
-    let mut answered = None;
-    for _ in 0..600 {
-        if let Ok(client) = Client::try_connect(&url(primary)).await
-            && let Ok(found) = client.try_get("k").await
-        {
-            answered = found.kvs.first().map(|kv| kv.value.clone());
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert_eq!(answered.as_deref(), Some(&b"2"[..]), "{}", dev.seen.join("\n"));
+    wait_for("the wiped node", async || serves(&url(primary)).await).await;
+    assert_eq!(Client::connect(&url(primary)).await.get("k").await.expect("there").value, b"2"[..]);
     assert!(dev.interrupt("stopped: the object store has everything").success());
     // The same command resumes the cluster, even if a node has lost its database.
     std::fs::remove_dir_all(directory.path().join("node-2")).expect("its database");
@@ -150,12 +147,17 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     assert!(dev.interrupt("no node was running").success());
     // As with `| head`: the nodes keep running when standard output is closed.
     let mut dev = Dev::start(directory.path(), &first);
+    let pid = pid_in(&dev.await_line("dev-1  127.0.0.1:"));
     dev.await_line("Ctrl-C stops all");
     dev.screen = channel().1;
-    for _ in 0..20 {
-        dev.types("list");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    dev.types("list");
+    eventually("standard output to close", || dev.reader.as_ref().is_some_and(|reader| reader.is_finished())).await;
+    dev.types("list");
+    // The effects of later commands show that `netsy dev` has outlived its attempt to print the list.
+    dev.types("kill 1");
+    eventually("the node to be reaped", || !Path::new(&format!("/proc/{pid}")).exists()).await;
+    dev.types("start 1");
+    wait_for("the node to serve", async || serves(&url(1)).await).await;
     dev.ctrl_c();
     assert!(dev.child.wait().expect("its end").success());
 }
@@ -201,9 +203,9 @@ async fn one_node_logs_no_module_paths_and_no_warning_at_ctrl_c() {
         .spawn()
         .expect("start netsy dev");
     let keyboard = child.stdin.take().expect("a pipe");
-    let mut dev = Dev { child, keyboard, screen: channel().1, seen: vec![] };
+    let mut dev = Dev { child, keyboard, screen: channel().1, seen: vec![], reader: None };
     let logged = || std::fs::read_to_string(&log).expect("the log");
-    netsy_e2e::eventually("it is ready", || logged().contains("event=ready")).await;
+    eventually("it is ready", || logged().contains("event=ready")).await;
     dev.ctrl_c();
     assert!(dev.child.wait().expect("its end").success());
     let text = logged();

@@ -1,6 +1,6 @@
 //! Client-side encryption on real nodes, with key files.
 
-use crate::cluster::archive::{files, log};
+use crate::cluster::archive::files;
 use netsy_api::etcdserverpb::AuthUserAddRequest;
 use netsy_api::etcdserverpb::auth_client::AuthClient;
 use netsy_e2e::nodes::Nodes;
@@ -58,11 +58,13 @@ async fn count(client: &Client) -> usize {
 }
 
 /// A lone node that has written 100 keys and a user, and has merged chunks and written a snapshot. Returns its key too.
+/// Further snapshots are held.
 async fn encrypted_node() -> (Nodes, String) {
     let mut nodes = Nodes::new(1, SNAPSHOTS);
     let key = generate(&nodes, "key");
     configure(&mut nodes, 1, &key);
     nodes.node(1).options_mut().extra_args.push("--log=debug".to_owned());
+    nodes.hold("snapshots");
     nodes.start().await;
     let client = nodes.node(1).client().await;
     let user = AuthUserAddRequest { name: MARKER.into(), password: MARKER.into(), ..Default::default() };
@@ -71,6 +73,8 @@ async fn encrypted_node() -> (Nodes, String) {
         for number in 0..100 {
             client.put(format!("{MARKER}/{number}"), MARKER).await;
         }
+        nodes.step("snapshots").await;
+
         let has = |prefix: &str, suffix| {
             nodes.store().join(prefix).exists() && !files(&nodes.store().join(prefix), suffix).is_empty()
         };
@@ -110,7 +114,7 @@ async fn a_bucket_and_its_backup_reveal_nothing_and_every_command_needs_the_key(
     let secret = std::fs::read_to_string(key.trim_start_matches("file:")).unwrap();
     let status = nodes.command(1, &["status"]).unwrap();
     assert!(status.contains("no plaintext remains"), "{status}");
-    assert!(!log(nodes.node(1)).contains(secret.trim()) && !status.contains(secret.trim()));
+    assert!(!nodes.node(1).whole_log().contains(secret.trim()) && !status.contains(secret.trim()));
     assert!(run("", &["keys", "generate", key.trim_start_matches("file:")]).unwrap_err().contains("exists"));
 }
 
@@ -118,13 +122,6 @@ async fn a_bucket_and_its_backup_reveal_nothing_and_every_command_needs_the_key(
 async fn verify_without_a_key_notices_that_the_end_of_the_log_is_missing() {
     netsy_only!();
     let (mut nodes, _) = encrypted_node().await;
-    // A snapshot that covered the last put would make its chunk dispensable.
-    nodes.node(1).stop().await;
-    let (_, config) = nodes.node(1).options_mut().template.as_mut().unwrap();
-    let mut settings: Value = config.parse().unwrap();
-    settings.as_object_mut().unwrap().remove("snapshot").unwrap();
-    *config = format!("{settings:#}");
-    nodes.start().await;
     nodes.node(1).client().await.put("after the snapshot", "value").await;
     nodes.node(1).stop().await;
     let store = text(nodes.store());
@@ -177,7 +174,7 @@ async fn a_node_without_the_key_exits_and_an_offline_key_rescues_the_cluster() {
         configure(&mut nodes, 1, keys);
         nodes.node(1).spawn();
         assert!(!nodes.node(1).wait_for_exit(Duration::from_secs(30)).await.unwrap().success());
-        let last = nodes.node(1).log_tail().lines().last().unwrap().to_owned();
+        let last = nodes.node(1).log_since_start().lines().last().unwrap().to_owned();
         assert!(last.contains("needs the wrapping key file:#"), "{last}");
     }
     nodes.node(1).wipe_local_database();
@@ -216,17 +213,17 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
     let mut nodes = Nodes::new(3, r#""snapshot": { "threshold_records": 40, "retention": "0s" },"#);
     let key = generate(&nodes, "key");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     nodes.node(1).client().await.put(MARKER, MARKER).await;
-    retry(30, async || files_with_marker(&nodes.store()).pop().ok_or("no plaintext".to_owned())).await;
+    retry(60, async || files_with_marker(&nodes.store()).pop().ok_or("no plaintext".to_owned())).await;
     for number in 1..=3 {
         assert!(rotate(&nodes, &key).unwrap_err().contains(&format!("node n{number}: data key")));
         nodes.node(number).stop().await;
         configure(&mut nodes, number, &key);
         nodes.start().await;
-        nodes.await_voters(number, 3).await;
+        nodes.await_voters(3).await;
     }
-    assert!(encryption(&nodes, 1).is_null() && log(nodes.node(1)).contains("encryption_not_enabled"));
+    assert!(encryption(&nodes, 1).is_null() && nodes.node(1).whole_log().contains("encryption_not_enabled"));
 
     let (primary, done) = (nodes.primary().await, AtomicBool::new(false));
     let (survivor, mut acknowledged) = (primary % 3 + 1, vec![]);
@@ -248,7 +245,7 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
                 nodes.node(primary).kill();
                 drop(rotation.await);
                 nodes.start().await;
-                nodes.await_voters(survivor, 3).await;
+                nodes.await_voters(3).await;
             } else {
                 rotation.await.unwrap().unwrap();
             }
@@ -278,16 +275,14 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
 async fn a_bucket_that_lost_its_keys_or_its_manifest_stays_encrypted_and_readable() {
     netsy_only!();
     let (mut nodes, key) = encrypted_node().await;
-    let key_object = &files(&nodes.store().join("keys"), ".json")[0];
-    std::fs::write(key_object, "damaged").unwrap();
+
+    // A bucket check would write the key back. That is left to the last stop.
+    nodes.hold("bucket-check");
+    nodes.node(1).process.await_held("bucket-check").await;
+    std::fs::write(&files(&nodes.store().join("keys"), ".json")[0], "damaged").unwrap();
+    assert!(run("", &["keys", "list", "--bucket", &text(nodes.store())]).unwrap_err().contains("MISSING"));
     nodes.node(1).stop().await;
     assert!(run(&key, &["verify", &text(nodes.store())]).unwrap().contains("is intact"));
-
-    // A running Primary may write the object back at any time.
-    let written_back = std::fs::read(key_object).unwrap();
-    std::fs::write(key_object, "damaged").unwrap();
-    assert!(run("", &["keys", "list", "--bucket", &text(nodes.store())]).unwrap_err().contains("MISSING"));
-    std::fs::write(key_object, written_back).unwrap();
 
     let (data, target) =
         (text(nodes.node(1).database_dir()), format!("file://{}", text(nodes.directory().join("new"))));
@@ -313,9 +308,13 @@ async fn plaintext_also_leaves_the_bucket_of_an_idle_cluster() {
     nodes.node(1).client().await.put(MARKER, MARKER).await;
     nodes.node(1).stop().await;
     configure(&mut nodes, 1, &key);
+    nodes.hold("garbage-collection");
     nodes.start().await;
-    assert!(!files_with_marker(&nodes.store()).is_empty());
+
     assert!(rotate(&nodes, &key).unwrap().contains("Plaintext will leave"));
+    assert!(!files_with_marker(&nodes.store()).is_empty());
+
+    nodes.release("garbage-collection");
     eventually("the plaintext to expire", || encryption(&nodes, 1)["plaintext_remains"] == false).await;
     assert_eq!(files_with_marker(&nodes.store()), [] as [PathBuf; 0]);
 }
@@ -355,7 +354,7 @@ async fn commands_start_after_the_objects_of_a_lost_key() {
     run("", &["keys", "generate", path]).unwrap();
     let (store, backup) = (text(nodes.store()), text(nodes.directory().join("backup")));
     run(&key, &["keys", "rotate", "--drop-others", "--bucket", &store, "--endpoints", &nodes.endpoints()]).unwrap();
-    retry(60, async || run(&key, &["verify", &store])).await;
+    nodes.step_until("snapshots", || run(&key, &["verify", &store]).is_ok()).await;
     nodes.node(1).stop().await;
     assert!(run(&key, &["verify", &store]).unwrap().contains("restores only the points above"));
     run(&key, &["backup", "--bucket", &store, "--to", &backup]).unwrap();
@@ -379,7 +378,7 @@ async fn a_follower_fills_an_emptied_backup_again() {
     // A save that is in progress brings the file back before the follower can notice.
     eventually("a warning", || {
         drop(std::fs::remove_file(backup.join("cluster.json")));
-        follower.log_tail().contains("warning: ")
+        follower.log_since_start().contains("warning: ")
     })
     .await;
     retry(60, async || run(&key, &["verify", &text(&backup)])).await;

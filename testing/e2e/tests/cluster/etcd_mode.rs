@@ -46,7 +46,7 @@ async fn a_single_member_needs_no_bucket_and_keeps_its_data() {
     let mut server = member("Solo", "http", &["--log-level=error", "--snapshot-count=5"]);
     server.start_again().await;
     await_log(&mut server, "ready to serve client requests").await;
-    assert!(server.log_tail().contains("durability: "));
+    assert!(server.log_since_start().contains("durability: "));
     server.client().await.put("key", "value").await;
     server.kill();
     server.options_mut().extra_args.push("--log-level=info".into());
@@ -160,11 +160,11 @@ async fn a_member_joins_and_exits_when_it_is_removed() {
     second.options_mut().env.push(members.storage());
     second.start_again().await;
     assert!(second.client().await.get("key").await.is_some());
-    assert!(!second.log_tail().contains("config_differs"));
+    assert!(!second.whole_log().contains("config_differs"));
 
     etcdctl.run(&["member", "remove", added.split_whitespace().nth(1).unwrap()]);
     assert!(second.wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
-    assert!(second.log_tail().contains("the member has been permanently removed from the cluster"));
+    assert!(second.log_since_start().contains("the member has been permanently removed from the cluster"));
 }
 
 #[tokio::test]
@@ -191,7 +191,7 @@ async fn operator_commands_authenticate_with_a_password() {
         ["login_failed", "\"user\":\"root\""],
         ["login_unknown_user", "nobody"],
     ] {
-        netsy_e2e::logged(&server, 10, &texts).await;
+        netsy_e2e::logged(&server, 60, &texts).await;
     }
 
     server.options_mut().env.push(("ETCDCTL_PASSWORD".into(), "stale".into()));

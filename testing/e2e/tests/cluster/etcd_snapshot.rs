@@ -2,7 +2,7 @@
 
 use netsy_api::etcdserverpb::RangeRequest;
 use netsy_e2e::ops::{prefix, put, watch_all};
-use netsy_e2e::{Client, Options, Server};
+use netsy_e2e::{Client, Options, Server, eventually};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -38,15 +38,12 @@ async fn restored(source: &Server, login: &str) -> Server {
     run("etcdutl", &["snapshot", "status", &file]);
     run("etcdutl", &["snapshot", "restore", &file, "--data-dir", &data]);
     etcd.spawn();
-    while Command::new(tool("etcdctl"))
-        .args(["--endpoints", etcd.address(), "auth", "status"])
-        .output()
-        .unwrap()
-        .stdout
-        .is_empty()
-    {
+    eventually("etcd to respond", || {
         assert!(etcd.is_running());
-    }
+        let status = Command::new(tool("etcdctl")).args(["--endpoints", etcd.address(), "auth", "status"]).output();
+        !status.unwrap().stdout.is_empty()
+    })
+    .await;
     etcd
 }
 

@@ -13,7 +13,7 @@ async fn a_large_write_response_is_forwarded_intact() {
     const VALUE_BYTES: usize = 1 << 20;
     let mut nodes = Nodes::new(2, "");
     nodes.start().await;
-    nodes.await_voters(1, 2).await;
+    nodes.await_voters(2).await;
     let replica = 3 - nodes.primary().await;
     let client = nodes.node(replica).client().await;
     for key in 0..KEYS {
@@ -36,7 +36,7 @@ async fn a_replica_reads_its_own_forwarded_writes() {
     const ROUNDS: usize = 200;
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let replica = nodes.primary().await % 3 + 1;
     let client = nodes.node(replica).client().await;
     let listed = async |id: i64| {

@@ -1,13 +1,13 @@
 //! What would grow until it stops a cluster: compacted rows during a bucket outage, history, and superseded records.
 
-use crate::cluster::archive::{files, log};
+use crate::cluster::archive::files;
 use crate::cluster::metrics::{scrape, until};
 use netsy_api::authpb::Permission;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::auth_client::AuthClient;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Client, Kind, Options, Server, eventually, netsy_only, ops, retry, served};
+use netsy_e2e::{Client, Kind, Options, Server, eventually, netsy_only, ops, retry, served, wait_for};
 use netsy_harness::net::Net;
 use netsy_harness::proxy::Mode;
 use netsy_harness::{Cluster, Directory, Spec, Store, StoreKind};
@@ -43,6 +43,10 @@ async fn churn(client: &Client, mib: u64) -> Vec<u8> {
         }
         client.compact(revision, false).await.expect("a compaction");
         tokio::time::sleep(Duration::from_millis(100)).await;
+        wait_for("the compaction to free the quota", async || {
+            client.status().await.unwrap().db_size_in_use < 2_500_000
+        })
+        .await;
     }
     value
 }
@@ -139,22 +143,28 @@ async fn restored(source: &Path) -> Nodes {
     copy
 }
 
-/// With a quota of 4 MiB and no other setting.
+/// Starts `server`, which has a quota of 4 MiB and no other setting.
 async fn assert_history_follows_the_quota(server: &mut Server, store: &Path) {
+    server.process.allow_holds();
+    server.start_again().await;
     let client = server.client().await;
     let mut last = churn(&client, 14).await;
     // The log between the two newest snapshots always stays. If a slow snapshot made it long, only later writes replace it.
-    for _ in 0..20 {
-        tokio::time::sleep(Duration::from_secs(2)).await;
-        if stored_mib(store) < 8.0 {
-            break;
+    server.process.hold("snapshots");
+    wait_for("the history to fit", async || {
+        until(server, "the uploads", |found| found["netsy_primary_chunk_buffer_records"] == 0.0).await;
+        server.process.step("snapshots").await;
+        let fits = stored_mib(store) < 8.0;
+        if !fits {
+            last = churn(&client, 2).await;
         }
-        last = churn(&client, 2).await;
-    }
-    eventually("the history to fit", || stored_mib(store) < 8.0).await;
+        fits
+    })
+    .await;
+
     let found = until(server, "a shortened history", |found| found[SHORTENED] > 0.0).await;
     assert_eq!(found["netsy_history_limit_bytes"], 4.0 * MIB);
-    eventually("the warning", || log(server).contains("history_shortened")).await;
+    eventually("the warning", || server.whole_log().contains("history_shortened")).await;
     server.stop().await;
     let mut copy = restored(store).await;
     assert!(copy.node(1).client().await.get("key").await.expect("the key").value == last);
@@ -187,8 +197,8 @@ async fn nospace_clears_itself_by_default_except_in_etcd_mode() {
     let mut nodes = Nodes::new(1, r#""limits": { "db_bytes_max": "4 MiB" }, "replication": { "copies_min": 1 },"#);
     nodes.start().await;
     let client = fill_and_free(nodes.node(1)).await;
-    retry(30, async || client.try_put(ops::put("key", "v")).await.map_err(|status| status.to_string())).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    retry(60, async || client.try_put(ops::put("key", "v")).await.map_err(|status| status.to_string())).await;
+    // The member in etcd mode has had free space since before the other node started.
     assert!(refused.try_put(ops::put("key", "v")).await.unwrap_err().message().contains("database space exceeded"));
 }
 
@@ -202,12 +212,11 @@ async fn a_store_on_the_nodes_disk_keeps_as_much_history_as_the_quota() {
         ..Options::default()
     };
     for options in [etcd_mode_with_4_mib(), dev] {
-        let mut server = Server::start_with(options).await;
+        let mut server = Server::new(options);
         let store = server.data_dir().join("store");
         assert_history_follows_the_quota(&mut server, &store).await;
     }
     let mut nodes = Nodes::new(1, r#""limits": { "db_bytes_max": "4 MiB" }, "replication": { "copies_min": 1 },"#);
-    nodes.start().await;
     let store = nodes.store();
     assert_history_follows_the_quota(nodes.node(1), &store).await;
 }
@@ -224,23 +233,30 @@ async fn a_lower_history_limit_frees_space_without_a_write() {
     set_limit("0 B");
     let template = Some(("dev\n--data-dir={data}\n--listen-client={client}", String::new()));
     let extra_args = vec![format!("--config={}", config.display())];
-    let mut server = Server::start_with(Options { template, extra_args, ..Options::default() }).await;
+    let mut server = Server::new(Options { template, extra_args, ..Options::default() });
+    server.process.hold("snapshots");
+    server.start_again().await;
     let (client, store) = (server.client().await, server.data_dir().join("store"));
-    churn(&client, 4).await;
-    // Segments are deleted whole, and the later ones may reach into the history that stays. Any two have over 7 MiB.
-    for (counter, more) in [("netsy_segments_total", 2.0), ("netsy_snapshots_total", 3.0)] {
-        let wanted = scrape(&server).await[counter] + more;
-        while scrape(&server).await[counter] < wanted {
-            churn(&client, 1).await;
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
+
+    // The first round begins to count the written bytes.
+    server.process.step("snapshots").await;
+    // Only chunks after the oldest snapshot are merged. A segment is deleted whole, so further snapshots must follow it.
+    for (snapshots, mib) in (1..).zip([1, 8, 1, 1, 1]) {
+        churn(&client, mib).await;
+        wait_for("a snapshot", async || {
+            server.process.step("snapshots").await;
+            scrape(&server).await["netsy_snapshots_total"] == f64::from(snapshots)
+        })
+        .await;
     }
+    assert!(scrape(&server).await["netsy_segments_total"] > 0.0);
     assert_eq!(scrape(&server).await[SHORTENED], 0.0);
     server.stop().await;
     let before = stored_mib(&store);
     set_limit("1 MiB");
     server.start_again().await;
-    eventually("the history to be deleted", || stored_mib(&store) < before - 7.0).await;
+    server.process.step("snapshots").await;
+    assert!(stored_mib(&store) < before - 7.0, "{} of {before} MiB are left", stored_mib(&store));
 }
 
 fn tenant(number: usize) -> Permission {
@@ -279,7 +295,7 @@ async fn deleted_keys_are_not_counted() {
     assert_eq!(scrape(&server).await["etcd_debugging_mvcc_keys_total"], 1.0);
     server.stop().await;
     server.start_again().await;
-    let built = log(&server).lines().rfind(|line| line.contains("index_built")).expect("a load").to_owned();
+    let built = server.whole_log().lines().rfind(|line| line.contains("index_built")).expect("a load").to_owned();
     assert!(built.contains("keys=1 ") || built.contains(r#""keys":1,"#), "{built}");
 }
 
@@ -296,8 +312,11 @@ mod suite_etcdctl {
             }
         };
         set_level(&mut nodes, "2");
+        for number in 1..=3 {
+            nodes.node(number).process.allow_holds();
+        }
         nodes.start().await;
-        nodes.await_voters(1, 3).await;
+        nodes.await_voters(3).await;
         let client = nodes.node(1).client().await;
         AuthClient::new(client.channel()).role_add(pb::AuthRoleAddRequest { name: "app".into() }).await.unwrap();
         // At level 2 each grant stores the whole role.
@@ -308,7 +327,7 @@ mod suite_etcdctl {
         for number in 1..=3 {
             nodes.node(number).stop().await;
             nodes.node(number).start_again().await;
-            nodes.await_voters(number, 3).await;
+            nodes.await_voters(3).await;
         }
         for number in 1..=3 {
             until(nodes.node(number), "level 3", |found| found["netsy_feature_level"] >= 3.0 && found[IN_USE] < MIB)
@@ -329,12 +348,15 @@ mod suite_etcdctl {
         }
         for (number, before) in matches_before {
             let node: &Server = nodes.node(number);
-            // Checks are up to a minute apart, or a hundred times as long as the last scan took.
-            let found = retry(240, async || match scrape(node).await {
-                found if found[matched] > before => Ok(found),
-                found => Err(format!("no further equal digests: {found:#?}")),
+            node.process.hold("digest-comparison");
+            wait_for("equal digests", async || {
+                node.process.step("digest-comparison").await;
+                scrape(node).await[matched] > before
             })
             .await;
+            node.process.release("digest-comparison");
+
+            let found = scrape(node).await;
             assert_eq!(found[r#"netsy_state_digest_checks_total{result="mismatch"}"#], 0.0);
             assert!(found["etcd_debugging_mvcc_compact_revision"] <= 0.0);
         }

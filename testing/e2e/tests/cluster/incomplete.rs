@@ -21,7 +21,7 @@ async fn a_bucket_without_its_newest_chunk_is_served_only_once_that_is_back() {
     std::fs::rename(&newest, &hidden).unwrap();
 
     nodes.spawn();
-    let text = served(nodes.node(1), 30, "/readyz?verbose", "is incomplete").await;
+    let text = served(nodes.node(1), 60, "/readyz?verbose", "is incomplete").await;
     assert!(text.contains(&format!("(revision {revision})")) && text.contains("--allow-incomplete"), "{text}");
     std::fs::rename(hidden, newest).unwrap();
     nodes.node(1).await_ready().await;
@@ -47,7 +47,11 @@ async fn an_old_copy_of_the_bucket_does_not_get_a_current_database_quarantined()
     let node = nodes.node(1);
     node.spawn();
     assert!(!node.wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
-    assert!(node.log_tail().contains("an old or incomplete copy") && node.has_local_database(), "{}", node.log_tail());
+    assert!(
+        node.log_since_start().contains("an old or incomplete copy") && node.has_local_database(),
+        "{}",
+        node.log_tail()
+    );
 }
 
 #[tokio::test]
@@ -59,7 +63,9 @@ async fn a_copy_without_the_objects_that_record_its_end_is_refused() {
     nodes.node(1).stop().await;
     nodes.node(1).wipe_local_database();
     let store = nodes.store();
-    ["cluster.json", "elector.json"].iter().for_each(|key| std::fs::remove_file(store.join(key)).unwrap());
+    for key in ["cluster.json", "elector.json"] {
+        std::fs::remove_file(store.join(key)).unwrap();
+    }
     let (from, to) = (store.display().to_string(), nodes.directory().join("backup").display().to_string());
     for follow in [&[][..], &["--follow"]] {
         let refused = nodes.run_netsy(&[&["backup", "--bucket", &from, "--to", &to], follow].concat()).unwrap_err();
@@ -72,6 +78,6 @@ async fn a_copy_without_the_objects_that_record_its_end_is_refused() {
         let node = nodes.node(1);
         node.spawn();
         assert!(!node.wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
-        assert!(node.log_tail().contains("so it is an incomplete copy"), "{}", node.log_tail());
+        assert!(node.log_since_start().contains("so it is an incomplete copy"), "{}", node.log_tail());
     }
 }

@@ -1,9 +1,9 @@
 //! Values never appear in the logs, and keys only in the slow request log.
 
 use netsy_api::etcdserverpb::PutRequest;
-use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops;
+use netsy_e2e::{netsy_only, wait_for};
 
 const KEY: &str = "name-of-a-patient";
 const VALUE: &str = "what-ails-the-patient";
@@ -14,7 +14,7 @@ async fn no_key_and_no_value_is_logged_at_any_level() {
     let arguments = |_: &str| vec!["--insecure-loopback-only".to_owned(), "--log=trace".to_owned()];
     let mut nodes = Nodes::with(3, r#""slow_request_threshold": "0s","#, arguments);
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     for number in 1..=3 {
         let client = nodes.node(number).client().await;
         let mut watch = client.watch().await;
@@ -38,8 +38,7 @@ async fn no_key_and_no_value_is_logged_at_any_level() {
     nodes.node(other).start_again().await;
 
     for number in 1..=3 {
-        let path = nodes.node(number).data_dir().with_file_name("server.log");
-        let log = String::from_utf8_lossy(&std::fs::read(&path).expect("the node's log")).into_owned();
+        let log = nodes.node(number).whole_log();
         assert!(log.contains(" TRACE "), "n{number} logs less than it was told to");
         for secret in [KEY, VALUE] {
             // As text, and as a list of bytes.
@@ -56,15 +55,12 @@ async fn a_slow_request_is_logged_with_its_key_and_client_but_not_its_value() {
     let mut nodes = Nodes::new(1, r#""slow_request_threshold": "1ms","#);
     nodes.start().await;
     let client = nodes.node(1).client().await;
-    let path = nodes.node(1).data_dir().with_file_name("server.log");
     let value = VALUE.repeat(40_000);
-    for _ in 0..100 {
+    wait_for("a slow put", async || {
         client.put(KEY, value.as_str()).await;
-        let log = String::from_utf8_lossy(&std::fs::read(&path).expect("the node's log")).into_owned();
+        let log = nodes.node(1).whole_log();
         assert!(!log.contains(VALUE));
-        if log.lines().any(|line| ["request_slow", "Put", KEY, "127.0.0."].iter().all(|part| line.contains(part))) {
-            return;
-        }
-    }
-    panic!("no put was logged as slow");
+        log.lines().any(|line| ["request_slow", "Put", KEY, "127.0.0."].iter().all(|part| line.contains(part)))
+    })
+    .await;
 }

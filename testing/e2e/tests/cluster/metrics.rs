@@ -5,7 +5,6 @@ use netsy_e2e::Server;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{http, netsy_only, retry};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 pub async fn scrape(server: &Server) -> BTreeMap<String, f64> {
     scrape_at(server.address()).await
@@ -31,17 +30,17 @@ pub async fn until(server: &Server, what: &str, so: impl Fn(&BTreeMap<String, f6
 /// Waits until a node exports the metrics of the newest snapshot, and returns their names.
 async fn await_snapshot_metrics(nodes: &mut Nodes) -> BTreeSet<String> {
     let names = ["netsy_snapshot_age_seconds", "netsy_snapshot_bytes"];
-    for _ in 0..1_200 {
+    retry(60, async || {
         for number in 1..=3 {
             let found = scrape(nodes.node(number)).await;
             if let [Some(age), Some(bytes)] = names.map(|name| found.get(name)) {
                 assert!(*age < 120.0 && *bytes > 0.0, "{age} s old, {bytes} bytes");
-                return names.map(str::to_owned).into();
+                return Ok(names.map(str::to_owned).into());
             }
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("no node tells of a snapshot");
+        Err("no node reports a snapshot".to_owned())
+    })
+    .await
 }
 
 #[tokio::test]
@@ -49,7 +48,7 @@ async fn each_node_exports_the_metrics_of_its_role() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "\"snapshot\": { \"threshold_records\": 10 },");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let first = nodes.primary().await;
     let others: Vec<usize> = (1..=3).filter(|number| *number != first).collect();
     let client = nodes.node(first).client().await;

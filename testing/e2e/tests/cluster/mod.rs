@@ -15,6 +15,7 @@ mod etcd_mode;
 mod etcd_snapshot;
 mod forwarding;
 mod growth;
+mod holds;
 mod incomplete;
 mod logs;
 mod metrics;

@@ -1,8 +1,8 @@
 //! Leadership transfer, cluster settings and member removal, through netsy's commands and etcd's API.
 
 use netsy_api::etcdserverpb as pb;
-use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
+use netsy_e2e::{netsy_only, retry, wait_for};
 use std::time::Duration;
 use tonic::Code;
 
@@ -11,7 +11,7 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let client = nodes.node(1).client().await;
     let writer = tokio::spawn(async move {
         let mut written = 0;
@@ -46,12 +46,12 @@ async fn the_primary_moves_on_request_and_no_write_is_lost() {
     let nobody = client.maintenance().move_leader(pb::MoveLeaderRequest { target_id: 77 }).await.expect_err("nobody");
     assert_eq!(nobody.message(), "etcdserver: bad leader transferee");
     // A voter that has only just joined the new Primary may not have caught up, so retry.
-    let began = std::time::Instant::now();
-    while let Err(refused) = client.maintenance().move_leader(request).await {
+    wait_for("the target to catch up", async || {
+        let Err(refused) = client.maintenance().move_leader(request).await else { return true };
         assert_eq!(refused.message(), "netsy: leadership was not transferred: no such voter has caught up");
-        assert!(began.elapsed() < std::time::Duration::from_secs(30), "it never caught up");
-        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-    }
+        false
+    })
+    .await;
     assert_eq!(nodes.primary().await, target);
     let last = writer.await.expect("every write succeeds");
     for number in 1..=3 {
@@ -67,8 +67,8 @@ async fn move_leader_fails_unless_the_target_becomes_leader() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
-    for _ in 0..10 {
+    nodes.await_voters(3).await;
+    wait_for("a transfer that begins", async || {
         let leader = nodes.primary().await;
         let output = nodes.command(leader, &["member", "list"]).expect("members");
         let elector = output.lines().next().and_then(|line| line.rsplit_once("Elector n")?.1.parse::<usize>().ok());
@@ -80,19 +80,18 @@ async fn move_leader_fails_unless_the_target_becomes_leader() {
         let target_id = list.get_ref().members.iter().find(|m| m.name == name).expect("a member").id;
         // The target has caught up, but gives no promise while it is paused.
         nodes.node(target).signal(libc::SIGSTOP);
-        tokio::time::sleep(Duration::from_millis(100)).await;
         let moved = client.maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await;
         nodes.node(target).signal(libc::SIGCONT);
         let refused = moved.expect_err("it stands still");
         if refused.code() == Code::Unknown {
             assert_eq!(refused.message(), "etcdserver: request timed out, leader transfer took too long");
-            return;
+            return true;
         }
         // Rejected up front: the target had not caught up, or had been silent for too long.
         assert!(refused.message().starts_with("netsy: leadership was not transferred: "), "{refused}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-    panic!("the Primary stays");
+        false
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -100,7 +99,7 @@ async fn settings_are_changed_while_the_cluster_serves() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(2, 3).await;
+    nodes.await_voters(3).await;
     let output = nodes.command(2, &["cluster", "show"]).expect("shown");
     assert!(output.contains("quorum -1, copies_min 2: a write is acknowledged once 2 of 3 nodes"), "{output}");
     // Through the replicas too.
@@ -133,10 +132,9 @@ async fn a_dead_member_can_be_removed_but_a_running_one_cannot() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let primary = nodes.primary().await;
     let (gone, other) = (primary % 3 + 1, (primary + 1) % 3 + 1);
-    nodes.await_voters(other, 3).await;
     let refused = nodes.command(other, &["member", "remove", &format!("n{gone}")]).expect_err("it runs");
     assert!(refused.contains("is running"), "{refused}");
     let client = nodes.node(other).client().await;
@@ -170,23 +168,19 @@ async fn a_dead_member_can_be_removed_but_a_running_one_cannot() {
     assert!(added.code() == Code::Unimplemented && added.message().contains("joins by itself"), "{added}");
 
     nodes.node(gone).kill();
-    let mut removed = client.cluster().member_remove(pb::MemberRemoveRequest { id }).await;
-    for _ in 0..100 {
-        // The Primary may not have noticed the disconnect yet.
-        if removed.is_ok() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        removed = client.cluster().member_remove(pb::MemberRemoveRequest { id }).await;
-    }
-    let left: Vec<String> = removed.expect("removed").into_inner().members.into_iter().map(|m| m.name).collect();
+    // The Primary may not have noticed the disconnect yet.
+    let removed = retry(60, async || {
+        client.cluster().member_remove(pb::MemberRemoveRequest { id }).await.map_err(|status| status.to_string())
+    })
+    .await;
+    let left: Vec<String> = removed.into_inner().members.into_iter().map(|m| m.name).collect();
     assert_eq!(left.len(), 2, "{left:?}");
     assert!(!left.contains(&format!("n{gone}")), "{left:?}");
-    nodes.await_voters(other, 2).await;
+    nodes.await_voters(2).await;
     client.put("k", "with two").await;
     // After a restart it rejoins with its log, as a voter with the same member ID.
     nodes.node(gone).start_again().await;
-    nodes.await_voters(other, 3).await;
+    nodes.await_voters(3).await;
     let members = nodes.command(other, &["member", "list"]).expect("members");
     let line = members.lines().find(|line| line.starts_with(&format!("n{gone} "))).expect("a member");
     assert!(line.contains(&format!("{id:x}")), "{members}");
@@ -199,20 +193,17 @@ async fn member_promote_is_refused_beyond_voters_max() {
     netsy_only!();
     let mut nodes = Nodes::new(2, "\"replication\": { \"voters_max\": 1, \"copies_min\": 1 },");
     nodes.start().await;
-    nodes.await_voters(1, 1).await;
+    nodes.await_voters(1).await;
     for number in 1..=2 {
         let client = nodes.node(number).client().await;
         let mut learners = vec![];
-        for _ in 0..400 {
+        wait_for("one learner", async || {
             let list = client.cluster().member_list(pb::MemberListRequest { linearizable: true }).await.expect("list");
             learners = list.into_inner().members.into_iter().filter(|member| member.is_learner).collect();
-            if learners.len() == 1 {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        let [learner] = learners.as_slice() else { panic!("one learner was to be: {learners:?}") };
-        let request = pb::MemberPromoteRequest { id: learner.id };
+            learners.len() == 1
+        })
+        .await;
+        let request = pb::MemberPromoteRequest { id: learners[0].id };
         let refused = client.cluster().member_promote(request).await.expect_err("there is room for one voter");
         let text = "etcdserver: can only promote a learner member which is in sync with leader";
         assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, text));

@@ -10,7 +10,7 @@ async fn a_full_prefix_takes_the_updates_of_a_deletion_but_no_flood() {
     netsy_only!();
     let mut nodes = Nodes::new(3, r#""limits": { "prefix_bytes_max": { "/registry/*/": "200 KiB" } },"#);
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let primary = nodes.primary().await;
     let (client, replica) = (nodes.node(primary).client().await, primary % 3 + 1);
     let stores =
@@ -31,7 +31,7 @@ async fn a_full_prefix_takes_the_updates_of_a_deletion_but_no_flood() {
     }
     await_log(nodes.node(primary), "prefix_quota_exceeded").await;
     // Only the Primary has refused anything.
-    retry(30, async || match nodes.command(replica, &["status"])? {
+    retry(60, async || match nodes.command(replica, &["status"])? {
         output if output.contains("PROBLEM: the quota \"/registry/*/\"") => Ok(()),
         output => Err(output),
     })

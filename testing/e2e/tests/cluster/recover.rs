@@ -22,12 +22,12 @@ fn confirmation_token(plan: &str) -> String {
 
 /// Waits until the node logs that quorum is lost, and returns that line.
 async fn halted(server: &Server) -> String {
-    logged(server, 30, &["quorum lost"]).await
+    logged(server, 60, &["quorum lost"]).await
 }
 
 /// Retries until the node returns a plan that can be confirmed, since nodes may still be starting.
 async fn plan(nodes: &Nodes, asked: usize, lost: &str) -> String {
-    retry(30, async || match nodes.command(asked, &["recover", "--lost", lost]) {
+    retry(60, async || match nodes.command(asked, &["recover", "--lost", lost]) {
         Ok(plan) if plan.contains("--confirm ") => Ok(plan),
         Ok(other) | Err(other) => Err(format!("no plan: {other}")),
     })
@@ -44,7 +44,7 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
     netsy_only!();
     let mut nodes = Nodes::new(3, &late_uploads(2));
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let client = nodes.node(1).client().await;
     client.put("uploaded", "yes").await;
     // Switching to `quorum` 0 forces everything to be uploaded.
@@ -104,7 +104,7 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
         assert!(client.get("on-disks-only-4").await.is_none(), "n{number}");
     }
     assert!(output.contains(&format!("entry {kept}, revision {before},")), "{output}");
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let after = nodes.node(2).client().await.put("after", "x").await;
     assert!(after > before + 1_000_000_000);
     assert!(resumed.next().await.created);
@@ -148,7 +148,7 @@ async fn a_node_declared_lost_rejoins_with_the_new_history() {
     netsy_only!();
     let mut nodes = Nodes::new(3, &late_uploads(2));
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let client = nodes.node(1).client().await;
     client.put("kept", "x").await;
     // n1 is killed first, so it lacks what n2 and n3 commit next.
@@ -197,7 +197,7 @@ async fn a_node_declared_lost_rejoins_with_the_new_history() {
     let client = nodes.node(2).client().await;
     assert!(client.get("new history").await.is_some());
     assert_eq!(client.get("given-up-19").await.is_none(), lost);
-    nodes.await_voters(2, 2).await;
+    nodes.await_voters(2).await;
 }
 
 #[tokio::test]
@@ -205,7 +205,7 @@ async fn the_node_with_the_kept_log_is_required_until_it_is_declared_lost() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     nodes.node(1).client().await.put("k", "v").await;
     nodes.kill_all();
     // The state after a recovery whose Primary, not a voter, exited before it served

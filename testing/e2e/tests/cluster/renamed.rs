@@ -1,7 +1,6 @@
 //! A crashed voter that returns with its data directory under another node id.
 
-use crate::cluster::archive::log;
-use netsy_e2e::nodes::Nodes;
+use netsy_e2e::nodes::{Nodes, voters_in};
 use netsy_e2e::{Server, netsy_only};
 use std::time::Duration;
 
@@ -20,7 +19,11 @@ async fn the_only_voter_refuses_another_name_and_reports_its_own() {
     server.client().await.put("key", "kept").await;
     restart_as(server, "other");
     let exit = server.wait_for_exit(Duration::from_secs(30)).await.expect("the node exits");
-    assert!(!exit.success() && log(server).contains("under its former name, as node n1"), "{}", log(server));
+    assert!(
+        !exit.success() && server.whole_log().contains("under its former name, as node n1"),
+        "{}",
+        server.whole_log()
+    );
     restart_as(server, "n1");
     server.await_ready().await;
     server.stop().await;
@@ -34,10 +37,9 @@ async fn a_primary_replaces_the_old_name_of_a_voter() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     restart_as(nodes.node(3), "other");
     nodes.node(3).await_ready().await;
-    nodes.await_voters(3, 3).await;
-    let members = nodes.command(3, &["member", "list"]).expect("member list");
-    assert!(members.lines().any(|line| line.starts_with("other") && line.contains("  voter  ")), "{members}");
+    let has_new_name = |list: &str| list.lines().any(|line| line.starts_with("other") && line.contains("  voter  "));
+    nodes.await_output(&["member", "list"], |list| has_new_name(list) && voters_in(list) == 3).await;
 }

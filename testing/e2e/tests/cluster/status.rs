@@ -1,9 +1,9 @@
 //! The status page in a real browser, and `netsy status`.
 
 use netsy_e2e::browser::Browser;
-use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
+use netsy_e2e::{netsy_only, retry};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -64,7 +64,7 @@ async fn the_status_command_shows_the_queried_nodes_view() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let primary = nodes.primary().await;
     for number in 1..=3 {
         let output = nodes.command(number, &["status"]).expect("a status");
@@ -89,27 +89,24 @@ async fn the_status_command_shows_the_queried_nodes_view() {
     // The write did not wait for every voter, so one receipt may still be outstanding.
     let client = nodes.node(primary).client().await;
     client.try_put(netsy_e2e::ops::put("app/\x1b/key", "value")).await.expect("a write");
-    let began = std::time::Instant::now();
-    let seen = loop {
+    let seen = retry(60, async || {
         let seen = status(&mut nodes, primary);
-        if known(&seen).iter().all(|by| by == "itself" || by == "receipts") {
-            break seen;
-        }
-        assert!(began.elapsed() < Duration::from_secs(20), "{seen:#}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    };
+        let has_every_receipt = known(&seen).iter().all(|by| by == "itself" || by == "receipts");
+        if has_every_receipt { Ok(seen) } else { Err(format!("{seen:#}")) }
+    })
+    .await;
     let elector = seen["cluster"]["elector"].as_str().expect("an Elector").to_owned();
     let plain = (1..=3).find(|number| *number != primary && format!("n{number}") != elector).expect("another");
-    let seen = loop {
+    let seen = retry(60, async || {
         let seen = status(&mut nodes, plain);
         let mut all = known(&seen);
         all.sort();
         if all == ["itself", "primary", "primary"] && seen["bucket"]["restorable"]["to_revision"] == 2 {
-            break seen;
+            return Ok(seen);
         }
-        assert!(began.elapsed() < Duration::from_secs(60), "{seen:#}");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    };
+        Err(format!("{seen:#}"))
+    })
+    .await;
     assert!(seen["cluster"]["quorum_late"].is_boolean() && seen["database"]["keys"] == 1, "{seen:#}");
     assert!(!seen.to_string().contains("app/"), "{seen:#}");
     let output = nodes.command(plain, &["status"]).expect("a status");
@@ -138,20 +135,20 @@ async fn the_status_command_shows_the_queried_nodes_view() {
 /// Polls `/status` of every observer until the field `wanted` is true in the row of n`subject`, and returns those rows.
 async fn await_rows(nodes: &Nodes, observers: [usize; 2], subject: usize, wanted: &str) -> Vec<Value> {
     // Well below the 30 s after which a node reads the registrations anyway.
-    let deadline = std::time::Instant::now() + Duration::from_secs(12);
-    let mut rows = vec![];
-    while let Some(&observer) = observers.get(rows.len()) {
-        let text = nodes.command(observer, &["status", "--json"]).expect("a status");
-        let status: Value = serde_json::from_str(&text).expect("JSON");
-        let row = &status["nodes"][subject - 1];
-        if row[wanted] == true {
+    retry(12, async || {
+        let mut rows = vec![];
+        for observer in observers {
+            let text = nodes.command(observer, &["status", "--json"]).expect("a status");
+            let status: Value = serde_json::from_str(&text).expect("JSON");
+            let row = &status["nodes"][subject - 1];
+            if row[wanted] != true {
+                return Err(format!("n{observer} does not report {wanted}: {row}"));
+            }
             rows.push(row.clone());
-        } else {
-            assert!(std::time::Instant::now() < deadline, "n{observer} does not report {wanted}: {row}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
         }
-    }
-    rows
+        Ok(rows)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,7 +156,7 @@ async fn status_follows_a_node_that_stops_and_returns_with_a_new_database() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let roles = true_roles(&nodes.store());
     let subject = 1 + roles.iter().position(|(_, role)| role == "voter").expect("a node without another role");
     let observers = [subject % 3 + 1, (subject + 1) % 3 + 1];
@@ -186,7 +183,7 @@ mod suite_browser {
         let picture = std::env::var_os(SCREENSHOT).map(PathBuf::from);
         let mut nodes = Nodes::new(3, "\"snapshot\": { \"threshold_records\": 100 },");
         nodes.start().await;
-        nodes.await_voters(1, 3).await;
+        nodes.await_voters(3).await;
         let store = nodes.store();
         let page = |nodes: &mut Nodes, number| format!("http://{}/", nodes.node(number).health_address());
         let mut allowed = vec![];

@@ -3,12 +3,11 @@
 
 use crate::cluster::metrics;
 use netsy_e2e::etcdctl::Etcdctl;
-use netsy_e2e::nodes::Nodes;
+use netsy_e2e::nodes::{Nodes, primary_in, voters_in};
 use netsy_e2e::{eventually, netsy_only};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 /// A directory with a CA and the certificates that it signed.
 struct Ca {
@@ -93,10 +92,14 @@ async fn days_left(nodes: &mut Nodes) -> [f64; 3] {
     })
 }
 
+fn has_three_voters(list: &str) -> bool {
+    voters_in(list) == 3 && primary_in(list).is_some()
+}
+
 /// Waits until each node has reloaded its certificates `times` times.
 async fn reloaded(nodes: &mut Nodes, times: usize) {
     for number in 1..=3 {
-        let reloads = || nodes.node(number).log_tail().matches("certificates reloaded").count() >= times;
+        let reloads = || nodes.node(number).log_since_start().matches("certificates reloaded").count() >= times;
         eventually(&format!("reload {times} of the certificates of n{number}"), reloads).await;
     }
 }
@@ -121,15 +124,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     let own = old.options("client-app");
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
     let list = [&["member", "list"], own.as_slice()].concat();
-    let mut seen = String::new();
-    for _ in 0..600 {
-        seen = nodes.command(1, &list).unwrap_or_else(|error| error);
-        if seen.matches("  voter  ").count() == 2 && seen.contains("  Primary  ") {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    assert!(seen.matches("  voter  ").count() == 2, "three voters were to be:\n{seen}");
+    let seen = nodes.await_output(&list, has_three_voters).await;
     assert!(seen.contains("https://127.0.0.1"), "{seen}");
 
     // etcdctl works on every node. Two of them forward the write.
@@ -152,24 +147,32 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
 
     // During the rotation, a watch and a keep-alive stay connected. Writes use new connections, and some are forwarded.
     let etcdctl = Arc::new(old.etcdctl(&old_ca, &endpoints, "app"));
-    let watch = etcdctl.start(&["watch", "w/", "--prefix"]);
+    let watch = etcdctl.start(&["watch", "w/", "--prefix", "--rev=1"]);
     let lease = etcdctl.run(&["lease", "grant", "9"]);
     let lease = lease.split_whitespace().nth(1).expect("an id").to_owned();
     let renewals = etcdctl.start(&["lease", "keep-alive", &lease]);
     renewals.await_lines(1);
     let (stop, client) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(etcdctl.clone())));
+    let finished = Arc::new(AtomicUsize::new(0));
     let writer = {
-        let (stop, client) = (stop.clone(), client.clone());
+        let stop = stop.clone();
+        let client = client.clone();
+        let finished = finished.clone();
         std::thread::spawn(move || {
-            let mut written = 0;
             while !stop.load(Ordering::Relaxed) {
+                let number = finished.load(Ordering::SeqCst);
                 let etcdctl = client.lock().expect("the client").clone();
-                let done = etcdctl.try_run(&["put", &format!("w/{written}"), "x"]);
-                assert!(done.ok, "write {written}: {done:?}");
-                written += 1;
+                let done = etcdctl.try_run(&["put", &format!("w/{number}"), "x"]);
+                assert!(done.ok, "write {number}: {done:?}");
+                finished.fetch_add(1, Ordering::SeqCst);
             }
-            written
         })
+    };
+    // Returns once the previous client's last write has finished, and the next client has written too.
+    let switch_client = async |next: Etcdctl| {
+        *client.lock().expect("the client") = Arc::new(next);
+        let wanted = finished.load(Ordering::SeqCst) + 4;
+        eventually("further writes", || finished.load(Ordering::SeqCst) >= wanted).await;
     };
 
     assert_eq!(days_left(&mut nodes).await, [365.0, 365.0, 3650.0]);
@@ -182,23 +185,22 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     new.make(&nodes, &["certs", "client", "app"]);
     let both = trust(&[&old, &new], &root, 3);
     reloaded(&mut nodes, 1).await;
-    *client.lock().expect("the client") = Arc::new(old.etcdctl(&both, &endpoints, "app"));
+    switch_client(old.etcdctl(&both, &endpoints, "app")).await;
     install_certificates(&new, &root, 3);
     reloaded(&mut nodes, 2).await;
     assert_eq!(days_left(&mut nodes).await, [90.0, 90.0, 3650.0]);
-    *client.lock().expect("the client") = Arc::new(new.etcdctl(&both, &endpoints, "app"));
-    // Lets the old client's last write finish.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    switch_client(new.etcdctl(&both, &endpoints, "app")).await;
     let alone = root.join("new/ca.crt");
     for number in 1..=3 {
         replace_file(&alone, &live(&root, &format!("n{number}")).join("ca.crt"));
     }
     reloaded(&mut nodes, 3).await;
-    *client.lock().expect("the client") = Arc::new(new.etcdctl(&alone, &endpoints, "app"));
+    switch_client(new.etcdctl(&alone, &endpoints, "app")).await;
     old.etcdctl(&both, first, "app").fails(&["get", "k"]);
     renewals.await_lines(5);
     stop.store(true, Ordering::Relaxed);
-    let written: usize = writer.join().expect("no write failed");
+    writer.join().expect("no write failed");
+    let written = finished.load(Ordering::SeqCst);
     assert!(written > 10, "{written} writes");
     // The watch received every write on its original connection.
     let events = watch.await_lines(3 * written);
@@ -210,12 +212,7 @@ async fn three_nodes_with_mtls_and_certificates_that_change_under_load() {
     nodes.node(2).spawn();
     let address = endpoints.split(',').nth(1).expect("an address");
     let etcdctl = new.etcdctl(&alone, address, "app");
-    for _ in 0..200 {
-        if etcdctl.try_run(&["get", "k"]).ok {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("a read", || etcdctl.try_run(&["get", "k"]).ok).await;
     assert_eq!(etcdctl.run(&["put", "k", "after"]), "OK\n");
 }
 
@@ -241,17 +238,10 @@ async fn a_client_does_not_change_the_cluster() {
         let options = ca.options(holder);
         nodes.command(number, &[command, &options.iter().map(String::as_str).collect::<Vec<_>>()].concat())
     };
-    let mut seen = String::new();
-    for _ in 0..600 {
-        // Any client may list the members.
-        seen = run(&nodes, 1, "client-app", &["member", "list"]).unwrap_or_else(|error| error);
-        if seen.matches("  voter  ").count() == 2 && seen.contains("  Primary  ") {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let primary = seen.lines().next().and_then(|line| line.split_once("Primary n")?.1.chars().next()?.to_digit(10));
-    let primary = primary.unwrap_or_else(|| panic!("three voters were to be:\n{seen}")) as usize;
+    // Any client may list the members.
+    let options = ca.options("client-app");
+    let list: Vec<&str> = ["member", "list"].into_iter().chain(options.iter().map(String::as_str)).collect();
+    let primary = primary_in(&nodes.await_output(&list, has_three_voters).await).expect("a Primary");
     let other = primary % 3 + 1;
     let endpoints = nodes.endpoints();
     let endpoint = |number: usize| endpoints.split(',').nth(number - 1).expect("an address");

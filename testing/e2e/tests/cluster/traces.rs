@@ -4,14 +4,13 @@ use crate::cluster::metrics::{scrape, until};
 use netsy_api::etcdserverpb::PutResponse;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Client, Options, Server, netsy_only, ops};
+use netsy_e2e::{Client, Options, Server, logged, netsy_only, ops, retry};
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_server::{TraceService, TraceServiceServer};
 use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::ServerTlsConfig;
@@ -91,16 +90,21 @@ impl Collector {
         exported.iter().filter(|exported| exported.span.trace_id == id.to_be_bytes()).cloned().collect()
     }
 
-    /// Waits until a trace includes these spans. A node exports each span within a second of its end.
+    /// Waits until a trace includes each of these spans as often as it is listed.
     async fn await_spans(&self, id: u128, spans: &[&str]) -> Vec<ExportedSpan> {
-        for _ in 0..600 {
+        retry(60, async || {
             let exported = self.trace(id);
-            if spans.iter().all(|name| exported.iter().any(|exported| exported.span.name == *name)) {
-                return exported;
+            let is_complete = |name: &&str| {
+                let wanted = spans.iter().filter(|listed| *listed == name).count();
+                exported.iter().filter(|exported| exported.span.name == *name).count() >= wanted
+            };
+            if spans.iter().all(is_complete) {
+                Ok(exported)
+            } else {
+                Err(format!("{spans:?} are not all in {exported:#?}"))
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        panic!("{spans:?} are not all in {:#?}", self.trace(id));
+        })
+        .await
     }
 }
 
@@ -130,7 +134,7 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
         nodes.node(number).options_mut().env.push(endpoint(&format!("http://{address}")));
     }
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let primary = nodes.primary().await;
     let replica = primary % 3 + 1;
     let client = nodes.node(replica).client().await;
@@ -139,7 +143,7 @@ async fn a_request_through_a_replica_is_one_trace_over_both_nodes() {
     put(&client, 1, false).await;
     let written = put(&client, 2, true).await.header.expect("a header").revision;
     let (method, get) = ("etcdserverpb.KV/Put", "etcdserverpb.KV/Range");
-    let exported = collector.await_spans(2, &["local commit", "forward", method]).await;
+    let exported = collector.await_spans(2, &["local commit", "write", "forward", method, method]).await;
     let one = |node: &str, name: &str| {
         let found: Vec<&ExportedSpan> =
             exported.iter().filter(|exported| exported.node == node && exported.span.name == name).collect();
@@ -200,7 +204,7 @@ async fn nothing_is_traced_unless_tracing_is_enabled() {
     let mut server = Server::start().await;
     put(&server.client().await, 1, true).await;
     server.stop().await;
-    assert!(!server.log_tail().contains("traces_begun"));
+    assert!(!server.whole_log().contains("traces_begun"));
 
     // `OTEL_SDK_DISABLED` overrides a configured endpoint.
     let directory = tempfile::tempdir().expect("a directory");
@@ -217,7 +221,7 @@ async fn nothing_is_traced_unless_tracing_is_enabled() {
     server.start_again().await;
     put(&server.client().await, 2, true).await;
     server.stop().await;
-    assert!(!server.log_tail().contains("traces_begun"));
+    assert!(!server.whole_log().contains("traces_begun"));
 
     // With this sampler, only requests that the client sampled are traced.
     let sampler = ("OTEL_TRACES_SAMPLER".to_owned(), "parentbased_always_off".to_owned());
@@ -248,12 +252,13 @@ async fn an_unreachable_collector_blocks_nothing_and_is_logged_once() {
         client.put("k", "v").await;
         before = until(&server, "spans that are given up", |found| found[failed] > before).await[failed];
     }
-    let count = |event: &str| server.log_tail().matches(event).count();
+    let count = |event: &str| server.log_since_start().matches(event).count();
     assert_eq!(count("traces_not_sent"), 1);
     let collector = Collector::start(&address, None).await;
     put(&client, 1, true).await;
     collector.await_spans(1, &["write"]).await;
     until(&server, "spans that are sent", |found| found["netsy_trace_spans_total{result=\"success\"}"] > 0.0).await;
+    logged(&server, 60, &["traces_sent_again"]).await;
     assert_eq!((count("traces_not_sent"), count("traces_sent_again")), (1, 1));
     assert_eq!(scrape(&server).await["netsy_trace_spans_total{result=\"dropped\"}"], 0.0);
 }

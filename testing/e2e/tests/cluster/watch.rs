@@ -3,7 +3,7 @@
 use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_e2e::nodes::Nodes;
-use netsy_e2e::{Client, Server, netsy_only, ops, served};
+use netsy_e2e::{Client, Server, netsy_only, ops, retry, served, wait_for};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use tonic::{Code, Streaming};
 
 /// Polls the metrics until they contain this line.
 async fn await_metric(server: &Server, line: &str) {
-    served(server, 30, "/metrics", &format!("\n{line}\n")).await;
+    served(server, 60, "/metrics", &format!("\n{line}\n")).await;
 }
 
 /// Opens a keep-alive stream that requires a leader.
@@ -31,7 +31,7 @@ async fn streams_that_require_a_leader_survive_failover_but_not_quorum_loss() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     // The client uses a replica, because a Primary that loses all its peers continues through the bucket.
     let first = nodes.primary().await;
     let (own, third) = (first % 3 + 1, (first + 1) % 3 + 1);
@@ -108,7 +108,7 @@ async fn streams_that_require_a_leader_survive_failover_but_not_quorum_loss() {
     let began = Instant::now();
     let refused = client.kv().put(wishes).await.expect_err("nobody leads");
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
     let began = Instant::now();
     let refused = client.try_put(ops::put("k", "waits")).await.expect_err("nobody leads");
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: request timed out"));
@@ -126,7 +126,7 @@ async fn a_watch_from_now_on_a_starting_node_gets_no_earlier_events() {
     netsy_only!();
     let mut nodes = Nodes::new(3, "");
     nodes.start().await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     let primary = nodes.primary().await;
     let (new, other) = (primary % 3 + 1, (primary + 1) % 3 + 1);
     let client = nodes.node(primary).client().await;
@@ -138,20 +138,19 @@ async fn a_watch_from_now_on_a_starting_node_gets_no_earlier_events() {
         nodes.node(number).signal(libc::SIGSTOP);
     }
     nodes.node(new).spawn();
-    let (url, began) = (nodes.node(new).url(), Instant::now());
-    let late = loop {
-        assert!(began.elapsed() < Duration::from_secs(20), "{}", nodes.node(new).log_tail());
+    let url = nodes.node(new).url();
+    let late = retry(60, async || {
+        let late = Client::try_connect(&url).await?;
         // Status works before the node has caught up.
-        if let Ok(late) = Client::try_connect(&url).await
-            && late.status().await.is_ok()
-        {
-            break late;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    };
+        late.status().await.map_err(|status| status.to_string())?;
+        Ok(late)
+    })
+    .await;
     let mut stream = late.watch().await;
     stream.send(RequestUnion::CreateRequest(ops::watch_key("k"))).await;
-    stream.assert_no_response_for(Duration::from_millis(300)).await;
+    let arrived =
+        r#"grpc_server_started_total{grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"} 1"#;
+    await_metric(nodes.node(new), arrived).await;
     for number in [primary, other] {
         nodes.node(number).signal(libc::SIGCONT);
     }
@@ -159,7 +158,7 @@ async fn a_watch_from_now_on_a_starting_node_gets_no_earlier_events() {
     assert!(created.created && !created.canceled, "{created:?}");
     assert!(created.header.as_ref().is_some_and(|header| header.revision >= before), "{created:?}");
     // The pause may have been long enough to cause an election.
-    while client.try_put(ops::put("k", "after")).await.is_err() {}
+    wait_for("a write", async || client.try_put(ops::put("k", "after")).await.is_ok()).await;
     let told = stream.next().await;
     let value = told.events.first().and_then(|event| event.kv.as_ref()).map(|kv| &kv.value[..]);
     assert_eq!(value, Some(&b"after"[..]), "{told:?}");

@@ -116,7 +116,7 @@ async fn stream_resets_are_logged_with_a_rate_limit() {
     let server = Server::start().await;
     let mut connection = Connection::open(&server, usize::MAX).await;
     assert!(connection.put(&indexed_authority("/run/etcd.sock"), "k").await);
-    assert!(!server.log_tail().contains("request_refused"));
+    assert!(!server.whole_log().contains("request_refused"));
 
     let start = Instant::now();
     for _ in 0..20 {
@@ -125,7 +125,7 @@ async fn stream_resets_are_logged_with_a_rate_limit() {
         assert!(!connection.put(b"\x01\x01h\x84", "k").await);
     }
     logged(&server, TIMEOUT.as_secs(), &["request_refused", "stream reset with PROTOCOL_ERROR"]).await;
-    let lines = server.log_tail().matches("request_refused").count() as u64;
+    let lines = server.log_since_start().matches("request_refused").count() as u64;
     assert!(lines <= 1 + start.elapsed().as_secs(), "{}", server.log_tail());
 }
 

@@ -1,9 +1,8 @@
 //! The real `etcdctl`, end to end. Works with Debian's 3.4 and with newer ones.
 
-use netsy_e2e::Server;
 use netsy_e2e::etcdctl::Etcdctl;
+use netsy_e2e::{Server, eventually, logged};
 use serde_json::Value;
-use std::time::Duration;
 
 async fn start() -> (Server, Etcdctl) {
     let server = Server::start().await;
@@ -169,15 +168,18 @@ async fn lease() {
     assert!(ctl.fails(&["lease", "revoke", &id]).contains("etcdserver: requested lease not found"));
 
     let short = ctl.run(&["lease", "grant", "1"]);
-    let id = short.split_whitespace().nth(1).expect("an id").to_owned();
     assert!(short.contains("TTL(2s)"), "{short}");
+
+    let granted = ctl.run(&["lease", "grant", "4"]);
+    let id = granted.split_whitespace().nth(1).expect("an id");
+    let keeping = ctl.start(&["lease", "keep-alive", id]);
     ctl.run(&["put", "b", "1", &format!("--lease={id}")]);
-    let keeping = ctl.start(&["lease", "keep-alive", &id]);
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    // Renewals are at least a third of the TTL apart, so the fourth comes after the first has run out.
+    keeping.await_lines(4);
     assert_eq!(ctl.run(&["get", "b"]), "b\n1\n", "kept alive");
+
     drop(keeping);
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(ctl.run(&["get", "b"]), "", "and then not any more");
+    eventually("the lease to expire", || ctl.run(&["get", "b"]).is_empty()).await;
 }
 
 #[tokio::test]
@@ -210,9 +212,8 @@ async fn alarm() {
     assert_eq!(ctl.run(&["alarm", "list"]), "");
     ctl.run(&["put", "a", "1"]);
     if netsy_e2e::Kind::under_test() == netsy_e2e::Kind::Netsy {
-        let log = server.log_tail();
         for line in ["event=alarm_raised", "event=alarm_cleared"] {
-            assert!(log.contains(line), "{line} is not in\n{log}");
+            logged(&server, 60, &[line]).await;
         }
     }
 }

@@ -10,9 +10,9 @@ use hyper_util::client::legacy::Client as HttpClient;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use netsy_api::etcdserverpb as pb;
-use netsy_e2e::{Kind, Server, netsy_only, ops};
+use netsy_e2e::{Kind, Server, netsy_only, ops, wait_for};
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -273,15 +273,12 @@ async fn the_authorization_header_carries_the_token() {
 }
 
 async fn await_watchers(gateway: &Gateway, count: usize) {
-    let (deadline, expected) = (Instant::now() + TIMEOUT, format!("\netcd_debugging_mvcc_watcher_total {count}\n"));
-    loop {
+    let expected = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
+    wait_for(&format!("{count} watchers"), async || {
         let metrics: Vec<Bytes> = gateway.send("GET", "/metrics", &[], "").await.body.collect().await;
-        if String::from_utf8_lossy(&metrics.concat()).contains(&expected) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "expected {count} watchers");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        String::from_utf8_lossy(&metrics.concat()).contains(&expected)
+    })
+    .await;
 }
 
 #[tokio::test]

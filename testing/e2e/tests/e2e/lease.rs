@@ -4,12 +4,30 @@ use crate::e2e::check::{fails, revision};
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::ops::{op, put, txn, watch_all};
 use netsy_e2e::watch::all_short;
-use netsy_e2e::{Client, Server};
+use netsy_e2e::{Client, Server, retry, wait_for};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
+/// The shortest TTL that is granted.
+const SHORT_TTL: Duration = Duration::from_secs(2);
+
 fn with(lease: i64, key: &str) -> pb::PutRequest {
     pb::PutRequest { lease, ..put(key, "v") }
+}
+
+/// Puts `keys` in one revision, attached to a new lease of two seconds. Returns the lease and when it was requested.
+pub async fn put_with_short_lease(client: &Client, keys: &[&str]) -> (i64, Instant) {
+    retry(60, async || {
+        let requested = Instant::now();
+        let id = client.grant(2, 0).await;
+        let puts = keys.iter().map(|key| op(with(id, key))).collect();
+        let Err(status) = client.txn(txn(vec![], puts, vec![])).await else { return Ok((id, requested)) };
+
+        // On a busy machine, a lease may expire before its keys arrive.
+        assert!(status.code() == Code::NotFound && requested.elapsed() >= SHORT_TTL, "{status:?}");
+        Err(status.to_string())
+    })
+    .await
 }
 
 async fn keys_of(client: &Client, lease: i64) -> Vec<String> {
@@ -59,9 +77,7 @@ async fn expiry_deletes_in_one_revision_and_not_early() {
     let client = server.client().await;
     let mut stream = client.watch().await;
     stream.add(watch_all()).await;
-    let start = Instant::now();
-    let id = client.grant(2, 0).await;
-    client.txn(txn(vec![], vec![op(with(id, "b")), op(with(id, "a"))], vec![])).await.expect("txn");
+    let (id, start) = put_with_short_lease(&client, &["b", "a"]).await;
     stream.events(2).await;
     let response = stream.next().await;
     assert!(start.elapsed() >= Duration::from_secs(2), "expired after {:?}", start.elapsed());
@@ -76,16 +92,28 @@ async fn expiry_deletes_in_one_revision_and_not_early() {
 async fn keep_alive_keeps_alive() {
     let server = Server::start().await;
     let client = server.client().await;
-    let id = client.grant(2, 0).await;
-    let revision_before = revision(&client.try_put(with(id, "a")).await.expect("put").header);
-    let start = Instant::now();
-    while start.elapsed() < Duration::from_secs(5) {
-        let response = client.keep_alive(id).await.expect("keep alive");
-        assert_eq!((response.id, response.ttl), (id, 2));
-        assert_eq!(revision(&response.header), revision_before, "renewing makes no revision");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-    assert!(client.get("a").await.is_some());
+    wait_for("five seconds without a stall", async || {
+        let (id, start) = put_with_short_lease(&client, &["a"]).await;
+        let revision_before = client.revision().await;
+        let mut renewed = start;
+        while renewed - start < Duration::from_secs(5) {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let requested = Instant::now();
+            let response = client.keep_alive(id).await.expect("keep alive");
+            let key = client.get("a").await;
+            // After a stall of a whole TTL, the lease may rightly have expired.
+            if renewed.elapsed() >= SHORT_TTL {
+                return false;
+            }
+
+            assert_eq!((response.id, response.ttl), (id, 2));
+            assert_eq!(revision(&response.header), revision_before, "renewing makes no revision");
+            assert!(key.is_some());
+            renewed = requested;
+        }
+        true
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -121,9 +149,9 @@ async fn leases_are_listed_by_expiry() {
 async fn leases_survive_a_restart_with_their_keys() {
     let mut server = Server::start().await;
     let client = server.client().await;
-    let (long, short) = (client.grant(500, 0).await, client.grant(2, 0).await);
+    let long = client.grant(500, 0).await;
     client.try_put(with(long, "long")).await.expect("put");
-    client.try_put(with(short, "short")).await.expect("put");
+    put_with_short_lease(&client, &["short"]).await;
     server.kill();
     server.start_again().await;
     let client = server.client().await;
@@ -131,11 +159,7 @@ async fn leases_survive_a_restart_with_their_keys() {
     assert_eq!(left.granted_ttl, 500);
     assert!((450..=501).contains(&left.ttl), "{} s left", left.ttl);
     assert_eq!(keys_of(&client, long).await, ["long"]);
-    let start = Instant::now();
-    while client.get("short").await.is_some() {
-        assert!(start.elapsed() < Duration::from_secs(15), "the short lease never expires after the restart");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_for("the short lease to expire", async || client.get("short").await.is_none()).await;
     assert!(client.get("long").await.is_some());
 }
 
@@ -145,22 +169,12 @@ async fn a_thousand_leases_expire() {
     let client = server.client().await;
     let grants = (0..1000).map(|at| {
         let client = client.clone();
-        async move {
-            for _ in 0..10 {
-                let asked = Instant::now();
-                let id = client.grant(2, 0).await;
-                let Err(status) = client.try_put(with(id, &format!("k/{at}"))).await else { return };
-                // On a busy machine, a lease may expire before its put arrives.
-                assert!(status.code() == Code::NotFound && asked.elapsed() >= Duration::from_secs(2), "{status:?}");
-            }
-            panic!("ten leases expired before the put of k/{at}");
-        }
+        async move { put_with_short_lease(&client, &[&format!("k/{at}")]).await }
     });
     futures::future::join_all(grants).await;
-    let start = Instant::now();
-    while client.range(netsy_e2e::ops::prefix("k/")).await.expect("range").count > 0 {
-        assert!(start.elapsed() < Duration::from_secs(20), "leases left after 20 s");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_for("every lease to expire", async || {
+        client.range(netsy_e2e::ops::prefix("k/")).await.expect("range").count == 0
+    })
+    .await;
     assert_eq!(client.revision().await, 2001, "one revision for each lease's end");
 }

@@ -5,7 +5,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::{self, delete_range, get, op, prefix, put, txn};
 use netsy_e2e::raw_h2::{RawH2, frame};
-use netsy_e2e::{Client, Kind, Options, Server, netsy_only, raw_grpc};
+use netsy_e2e::{Client, Kind, Options, Server, logged, netsy_only, raw_grpc, wait_for};
 use prost::Message;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -182,7 +182,7 @@ async fn a_burst_stops_at_the_quota() {
         // Metadata about uploads and the applied index sometimes takes a few extra pages.
         assert!(in_use <= QUOTA + 4 * 4096, "{in_use} bytes in use");
         assert!(in_use > QUOTA - (QUOTA / 8) && written > QUOTA / 4, "{in_use} bytes in use, {written} written");
-        netsy_e2e::logged(&server, 60, &["nospace_raised", "k/", "of them history"]).await;
+        logged(&server, 60, &["nospace_raised", "k/", "of them history"]).await;
     }
 }
 
@@ -220,11 +220,7 @@ async fn send_and_stall(server: &Server, request: &pb::TxnRequest, open_window: 
 
 /// Waits until a writing transaction has been applied.
 async fn await_marker(client: &Client, key: &str) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while client.get(key).await.is_none() {
-        assert!(Instant::now() < deadline, "{key} was not written");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_for(key, async || client.get(key).await.is_some()).await;
 }
 
 #[tokio::test]
@@ -265,11 +261,12 @@ async fn stalled_clients_are_evicted_only_when_another_needs_their_memory() {
             stalled.push(send_and_stall(&server, &amplifying_txn(126, Some(marker.into())), open_window).await);
             await_marker(&client, marker).await;
         }
+        // A response counts as stalled only after this long.
         tokio::time::sleep(Duration::from_millis(3_500)).await;
-        assert!(!server.log_tail().contains("stalled_response_dropped"));
+        assert!(!server.whole_log().contains("stalled_response_dropped"));
         let response = client.txn(amplifying_txn(8, None)).await.expect("served while the others stay connected");
         assert_eq!(response.responses.len(), 4);
-        assert!(server.log_tail().contains("stalled_response_dropped"));
+        logged(&server, 60, &["stalled_response_dropped"]).await;
     }
 }
 
@@ -317,6 +314,6 @@ async fn the_soft_open_file_limit_is_raised_and_the_hard_one_keeps_a_reserve() {
         assert!(expected.contains(&connections.len()), "ulimit {ulimit}: {} connections", connections.len());
         client.put("after", "v").await;
         assert!(probe(server.health_address(), "/readyz").await.is_some());
-        assert!(!server.log_tail().contains("accept_failed"));
+        assert!(!server.whole_log().contains("accept_failed"));
     }
 }

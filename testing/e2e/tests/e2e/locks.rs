@@ -5,8 +5,8 @@ use netsy_api::v3electionpb::election_client::ElectionClient;
 use netsy_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use netsy_api::v3lockpb::lock_client::LockClient;
 use netsy_api::v3lockpb::{LockRequest, UnlockRequest};
-use netsy_e2e::{Client, Server, netsy_only, ops};
-use std::time::{Duration, Instant};
+use netsy_e2e::{Client, Server, netsy_only, ops, retry};
+use std::time::Duration;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
@@ -38,21 +38,21 @@ async fn finish<T>(task: JoinHandle<T>) -> T {
 
 /// Waits until the keys under `l/` are `expected`, in order of creation.
 pub async fn await_queue(client: &Client, expected: &[&str]) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    retry(60, async || {
         let mut queue = client.range(ops::prefix("l/")).await.expect("range").kvs;
         queue.sort_by_key(|kv| kv.create_revision);
         if queue.iter().map(|kv| &kv.key[..]).eq(expected.iter().map(|key| key.as_bytes())) {
-            return;
+            return Ok(());
         }
-        assert!(Instant::now() < deadline, "the queue is {queue:?}, expected {expected:?}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+        Err(format!("the queue is {queue:?}, expected {expected:?}"))
+    })
+    .await;
 }
 
-/// Gives a request that must keep waiting the time to return wrongly.
-async fn assert_waiting<T>(task: &JoinHandle<T>) {
-    tokio::time::sleep(Duration::from_millis(100)).await;
+/// Asserts that a request still waits after a later request has taken and released another lock.
+async fn assert_waiting<T>(client: &Client, task: &JoinHandle<T>) {
+    let other = LockClient::new(client.channel()).lock(LockRequest { name: "other".into(), lease: 0 }).await;
+    unlock(client, other.expect("a free lock").into_inner().key).await;
     assert!(!task.is_finished());
 }
 
@@ -73,11 +73,11 @@ async fn a_lock_is_reentrant_and_granted_in_request_order() {
     assert_eq!(finish(lock(&client, 10)).await.expect("reentry"), "l/a");
     unlock(&client, "l/missing").await;
     assert_eq!(client.revision().await, revision);
-    assert_waiting(&third).await;
+    assert_waiting(&client, &third).await;
 
     unlock(&client, "l/a").await;
     assert_eq!(finish(third).await.expect("lock"), "l/3");
-    assert_waiting(&first).await;
+    assert_waiting(&client, &first).await;
     client.revoke(3).await.expect("revoke");
     assert_eq!(finish(first).await.expect("lock"), "l/1");
     unlock(&client, "l/1").await;
@@ -108,7 +108,7 @@ async fn an_abandoned_or_expired_waiter_leaves_the_queue() {
     abandoned.abort();
     client.revoke(4).await.expect("revoke");
     await_queue(&client, &["l/1", "l/5"]).await;
-    assert_waiting(&last).await;
+    assert_waiting(&client, &last).await;
     unlock(&client, "l/1").await;
     assert_eq!(error(finish(expired).await), (Code::Unknown, "mutex: session is expired".into()));
     assert_eq!(finish(last).await.expect("lock"), "l/5");
@@ -125,7 +125,7 @@ async fn an_abandoned_reentry_keeps_the_lock() {
         request.set_timeout(Duration::from_micros(micros));
         let _ = LockClient::new(client.channel()).lock(request).await;
     }
-    assert_waiting(&lock(&client, 0)).await;
+    assert_waiting(&client, &lock(&client, 0)).await;
     assert_eq!(client.get("l/1").await.expect("the holder's key").version, 1);
 }
 
@@ -176,7 +176,7 @@ async fn an_observer_sees_each_leader_and_each_value() {
     proclaim(&first, "proclaimed").await.expect("proclaim");
     assert_eq!(finish(campaign(1, "campaigned again")).await, first);
     assert_eq!([observe().await, observe().await], ["proclaimed", "campaigned again"]);
-    assert_waiting(&second).await;
+    assert_waiting(&client, &second).await;
 
     resign(&first).await.expect("resign");
     assert_eq!(finish(second).await.expect("a leader").key, "l/2");

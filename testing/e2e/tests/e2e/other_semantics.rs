@@ -1,6 +1,7 @@
 //! Details of etcd's leases, limits, membership and maintenance that a reimplementation easily gets wrong.
 
 use crate::e2e::check::{fails, revision};
+use crate::e2e::lease::put_with_short_lease;
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::ops::{delete, get, op, prefix, put, txn};
 use netsy_e2e::watch::all_short;
@@ -36,8 +37,7 @@ async fn keep_alive_waits_for_the_revoke() {
     let server = Server::start().await;
     let client = server.client().await;
     for _ in 0..3 {
-        let id = client.grant(2, 0).await;
-        client.try_put(pb::PutRequest { lease: id, ..put("a", "1") }).await.expect("put");
+        let (id, _) = put_with_short_lease(&client, &["a"]).await;
         tokio::time::sleep(Duration::from_millis(2050)).await;
         let response = client.keep_alive(id).await.expect("keep alive");
         assert_eq!(response.ttl, 0, "an expired lease is not renewed");

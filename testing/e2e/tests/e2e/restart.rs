@@ -179,7 +179,7 @@ async fn a_port_in_use_fails_startup_at_once() {
     // The node binds before it joins the cluster, so it exits at once. A stop during an election would take 30 s.
     let ended = server.wait_for_exit(std::time::Duration::from_secs(20)).await.expect("an end");
     assert!(!ended.success());
-    let told = server.log_tail();
+    let told = server.log_since_start();
     assert!(told.contains(&format!("cannot listen on {}; choose another address", server.address())), "{told}");
     assert!(!server.has_local_database(), "it was not begun");
     drop(taken);

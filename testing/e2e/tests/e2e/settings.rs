@@ -46,7 +46,7 @@ async fn a_dotted_prefix_applies_to_new_clusters_and_never_moves_an_existing_one
     *server.options_mut() = options(&config, &[("NETSY_DATA_DIR", "new-disk")]);
     server.start_again().await;
     assert_eq!(server.client().await.get("key").await.unwrap().value, "kept");
-    assert!(server.log_tail().contains("already has data in \"store/\""), "{}", server.log_tail());
+    assert!(server.log_since_start().contains("already has data in \"store/\""), "{}", server.log_tail());
     assert!(!store.join("team").exists());
     server.stop().await;
 
@@ -61,8 +61,8 @@ async fn a_dotted_prefix_applies_to_new_clusters_and_never_moves_an_existing_one
     config["cluster_id"] = "c".into();
     *server.options_mut() = options(&config, &[]);
     server.spawn();
-    let error = server.try_await_ready(Duration::from_secs(60)).await.unwrap_err().to_string();
-    assert!(error.contains("exists both in"), "{error}");
+    server.try_await_ready(Duration::from_secs(60)).await.unwrap_err();
+    assert!(server.log_since_start().contains("exists both in"));
 }
 
 #[tokio::test]
@@ -76,7 +76,7 @@ async fn directories_with_stray_whitespace_stay_in_use() {
     server.start_again().await;
     assert_eq!(server.client().await.get("key").await.unwrap().value, "kept");
     assert!(!home.join("store").exists() && !home.join("node").exists());
-    let log = server.log_tail();
+    let log = server.log_since_start();
     assert!(log.contains("NETSY_DATA_DIR \"node\\r\"") && log.contains("storage.path"), "{log}");
 }
 

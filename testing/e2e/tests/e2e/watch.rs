@@ -5,7 +5,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_e2e::ops::{delete, delete_range, op, put, txn, watch_all, watch_key, watch_prefix};
 use netsy_e2e::watch::all_short;
-use netsy_e2e::{Options, Server};
+use netsy_e2e::{Options, Server, retry};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ async fn ranges_of_keys() {
                 .push(String::from_utf8_lossy(&event.kv.expect("kv").key).into_owned());
         }
     }
-    stream.assert_no_response_for(Duration::from_millis(200)).await;
+    assert_eq!(stream.progress().await, (6, vec![]), "no further event");
     assert_eq!(seen[&key], ["b"]);
     assert_eq!(seen[&half_open], ["b", "bb"]);
     assert_eq!(seen[&from], ["b", "bb", "c"]);
@@ -50,7 +50,6 @@ async fn start_revision_0_means_from_now() {
     let mut stream = client.watch().await;
     let created = stream.create(watch_key("a")).await;
     assert_eq!(revision(&created.header), 2);
-    stream.assert_no_response_for(Duration::from_millis(300)).await;
     client.put("a", "2").await;
     let response = stream.next().await;
     assert_eq!(revision(&response.header), 3, "a live event comes with its own revision");
@@ -59,7 +58,8 @@ async fn start_revision_0_means_from_now() {
     stream.add(pb::WatchCreateRequest { start_revision: 3, ..watch_key("a") }).await;
     assert_eq!(all_short(&stream.events(1).await), ["P a=2 @3"]);
     stream.add(pb::WatchCreateRequest { start_revision: 4, ..watch_key("a") }).await;
-    stream.assert_no_response_for(Duration::from_millis(300)).await;
+    client.put("a", "3").await;
+    assert_eq!(all_short(&stream.events(3).await), ["P a=3 @4"; 3], "the first event of the last watch");
 }
 
 #[tokio::test]
@@ -226,10 +226,15 @@ async fn periodic_progress_notifications() {
     let server = Server::start_with(Options { progress_interval: Some("500ms"), ..Options::default() }).await;
     let client = server.client().await;
     let mut stream = client.watch().await;
-    let told = stream.add(pb::WatchCreateRequest { progress_notify: true, ..watch_key("a") }).await;
     stream.add(watch_key("b")).await;
+    let told = stream.add(pb::WatchCreateRequest { progress_notify: true, ..watch_key("a") }).await;
     client.put("unwatched", "1").await;
-    let notice = stream.next().await;
+    // A notice may precede the put.
+    let notice = retry(60, async || {
+        let notice = stream.next().await;
+        if revision(&notice.header) == 1 { Err(format!("{notice:?}")) } else { Ok(notice) }
+    })
+    .await;
     assert_eq!((notice.watch_id, notice.events.len(), notice.created, notice.canceled), (told, 0, false, false));
     assert_eq!(revision(&notice.header), 2, "a notice names the store's revision");
     let again = stream.next().await;
@@ -321,7 +326,8 @@ async fn a_half_closed_stream_keeps_its_watch() {
     let mut service = pb::watch_client::WatchClient::new(client.channel());
     let mut responses = service.watch(tokio_stream::iter([request])).await.expect("watch").into_inner();
     assert!(responses.message().await.expect("answer").expect("created").created);
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    // A later request on the same connection arrives after the end of the request stream.
+    client.revision().await;
     client.put("a", "1").await;
     let response =
         tokio::time::timeout(Duration::from_secs(10), responses.message()).await.expect("an event").expect("answer");

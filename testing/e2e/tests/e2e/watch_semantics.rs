@@ -126,16 +126,17 @@ async fn cancel_of_an_unknown_id_is_silent() {
     let client = server.client().await;
     let mut stream = client.watch().await;
     stream.cancel(42).await;
-    stream.assert_no_response_for(Duration::from_millis(500)).await;
+    // Responses keep the order of their requests, and `add` accepts only its own.
     let id = stream.add(watch_key("a")).await;
     stream.cancel(id).await;
     let canceled = stream.next().await;
     assert_eq!((canceled.watch_id, canceled.canceled, canceled.created), (id, true, false));
     assert_eq!((canceled.cancel_reason.as_str(), canceled.compact_revision), ("", 0));
     stream.cancel(id).await;
-    stream.assert_no_response_for(Duration::from_millis(500)).await;
+    stream.add(watch_key("marker")).await;
     client.put("a", "1").await;
-    stream.assert_no_response_for(Duration::from_millis(300)).await;
+    client.put("marker", "1").await;
+    assert_eq!(all_short(&stream.events(1).await), ["P marker=1 @3"]);
 }
 
 #[tokio::test]
@@ -149,10 +150,12 @@ async fn a_watch_from_a_future_revision_gets_nothing_earlier() {
     }
     // It gets no progress notification either, as that revision would be before its start.
     stream.request_progress().await;
-    stream.assert_no_response_for(Duration::from_millis(500)).await;
+    // The response to a later request shows that the server has read the progress request.
+    stream.add(pb::WatchCreateRequest { start_revision: 6, ..watch_key("marker") }).await;
     client.put("a", "6").await;
+    assert_eq!(all_short(&stream.next().await.events), ["P a=6 @6"]);
     client.put("a", "7").await;
-    assert_eq!(all_short(&stream.events(2).await), ["P a=6 @6", "P a=7 @7"]);
+    assert_eq!(all_short(&stream.events(1).await), ["P a=7 @7"]);
     assert_eq!(stream.progress().await, (7, vec![]));
 }
 
@@ -161,8 +164,8 @@ async fn progress_never_overtakes_events() {
     let server = Server::start().await;
     let client = server.client().await;
     let mut stream = client.watch().await;
+    // Without a watch there is no response, or `add` below would receive it.
     stream.request_progress().await;
-    stream.assert_no_response_for(Duration::from_millis(300)).await; // No response without a watch.
 
     for at in 0..300 {
         client.put("a", at.to_string()).await;

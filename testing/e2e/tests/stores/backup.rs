@@ -54,7 +54,7 @@ async fn a_backup_goes_from_read_only_s3_to_azure_and_restores_into_gcs() {
 /// Waits until a metric of the follower satisfies `wanted`.
 async fn await_metric(follower: &Process, name: &str, wanted: impl Fn(f64) -> bool) {
     retry(60, async || {
-        let log = follower.log_tail();
+        let log = follower.log_since_start();
         let address =
             log.lines().rev().find_map(|line| line.split_once("metrics at http://")?.1.strip_suffix("/metrics"));
         let metrics = http::get(address.ok_or(&log)?, "/metrics").await.map_err(|error| format!("{error}\n{log}"))?;
@@ -111,7 +111,9 @@ async fn a_follower_outlasts_outages_and_restarts_and_its_backup_replaces_the_lo
 
     let before = client.range(range([0], [0])).await.unwrap();
     source.kill();
-    s3.keys().iter().for_each(|key| s3.remove_object(key));
+    for key in &s3.keys() {
+        s3.remove_object(key);
+    }
     await_metric(&follower, "failures_total", |failures| failures >= 2.0).await;
     await_metric(&follower, "lag_seconds", |lag| lag > 6.0).await;
     assert!(follower.stop(Duration::from_secs(30)).await.unwrap().success());

@@ -58,7 +58,11 @@ async fn a_member_on_a_store_without_conditional_writes_exits_with_the_remedy() 
     let mut server = member(&store, "first", &url, &format!("first={url}"));
     server.spawn();
     let status = server.wait_for_exit(Duration::from_secs(60)).await.expect("it exits");
-    assert!(!status.success() && server.log_tail().contains("needs conditional writes"), "{}", server.log_tail());
+    assert!(
+        !status.success() && server.log_since_start().contains("needs conditional writes"),
+        "{}",
+        server.log_tail()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,17 +99,20 @@ async fn the_bucket_check_reports_conditions_that_versioning_has_disabled() {
     netsy_only!();
     let store = FakeStore::start(Dialect::S3).await.unwrap();
     let mut server = server(Dialect::S3, &store.endpoint(), SETTING);
+    server.process.hold("bucket-check");
     server.start_again().await;
     server.client().await.put("key", "value").await;
     assert_eq!(metric(&server, "netsy_bucket_conditions_ignored").await, 0.0);
 
     store.enable_versioning();
     store.set_conditions(Conditions::Ignored);
-    logged(&server, 90, &["bucket_conditions_ignored", "has versioning"]).await;
+    server.process.step("bucket-check").await;
+    logged(&server, 60, &["bucket_conditions_ignored", "has versioning"]).await;
     assert_eq!(metric(&server, "netsy_bucket_conditions_ignored").await, 1.0);
-    served(&server, 10, "/status", "the store ignores write conditions").await;
+    served(&server, 60, "/status", "the store ignores write conditions").await;
 
     store.set_conditions(Conditions::Enforced);
-    logged(&server, 90, &["bucket_conditions_enforced"]).await;
+    server.process.step("bucket-check").await;
+    logged(&server, 60, &["bucket_conditions_enforced"]).await;
     assert_eq!(metric(&server, "netsy_bucket_conditions_ignored").await, 0.0);
 }

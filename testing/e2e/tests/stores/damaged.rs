@@ -1,9 +1,8 @@
 //! Unusable objects in the bucket: the node logs one error that names the object, and recovers once it is repaired.
 
 use crate::stores::setup::{Setting, server};
-use netsy_e2e::{Server, logged, netsy_only, ops, served};
+use netsy_e2e::{Server, eventually, logged, netsy_only, ops, served};
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
-use std::time::Duration;
 
 const READINESS: &str = "/readyz/storage";
 const SETTING: Setting = Setting { prefix: "wrong", quorum: 0, snapshot_records: 1_000_000 };
@@ -11,14 +10,12 @@ const SETTING: Setting = Setting { prefix: "wrong", quorum: 0, snapshot_records:
 /// Waits until the store has received `more` further calls of this kind.
 async fn called(store: &FakeStore, calls: &Calls, more: u64) {
     let begun = store.calls(calls);
-    while store.calls(calls) < begun + more {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually("further calls", || store.calls(calls) >= begun + more).await;
 }
 
 fn lines(server: &Server, holding: &str) -> usize {
     let count = |level: &str, log: &str| log.lines().filter(|l| l.contains(level) && l.contains(holding)).count();
-    let log = server.log_tail();
+    let log = server.log_since_start();
     count("WARN", &log) + count("ERROR", &log)
 }
 
@@ -45,7 +42,7 @@ async fn a_bucket_that_cannot_be_restored_from() {
     assert_eq!(lines(&server, name), 1, "{}", server.log_tail());
     store.put_object(&last, whole);
     server.await_ready().await;
-    assert!(server.log_tail().contains("has recovered"), "{}", server.log_tail());
+    logged(&server, 60, &["has recovered"]).await;
     assert_eq!(server.client().await.put("a", "2").await, at + 1);
 }
 
@@ -152,7 +149,7 @@ async fn a_storage_outage_and_its_end_are_each_logged_once() {
     // The write may have timed out.
     let _ = write.await.expect("no panic");
     for text in ["no response for ", "responding again"] {
-        let count = server.log_tail().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
+        let count = server.log_since_start().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
         assert_eq!(count, 1, "{text}: {}", server.log_tail());
     }
 }

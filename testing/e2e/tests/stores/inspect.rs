@@ -2,16 +2,13 @@
 
 use crate::stores::everything::write;
 use crate::stores::setup::{Setting, environment, server};
-use netsy_e2e::{Server, netsy_only};
+use netsy_e2e::{Server, netsy_only, retry, wait_for};
 use netsy_fakestore::{BUCKET, Dialect, FakeStore};
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 /// Settings under which a cluster soon has every kind of object.
 const SETTING: Setting = Setting { prefix: "all", quorum: 0, snapshot_records: 300 };
-/// The first segment needs many chunks, and the snapshotter checks only once a second.
-const WITHIN: Duration = Duration::from_secs(60);
 
 fn kind(key: &str) -> Option<&'static str> {
     let name = key.strip_prefix("all/")?;
@@ -33,13 +30,13 @@ async fn filled(store: &FakeStore) -> (Server, usize) {
     let mut server = server(store.dialect(), &store.endpoint(), SETTING);
     server.start_again().await;
     let client = server.client().await;
-    let start = Instant::now();
     let mut round = 0;
-    while kinds(store).len() < 6 {
+    retry(60, async || {
         write(&client, round).await;
         round += 1;
-        assert!(start.elapsed() < WITHIN, "only {:?} came up", kinds(store));
-    }
+        if kinds(store).len() == 6 { Ok(()) } else { Err(format!("only {:?} came up", kinds(store))) }
+    })
+    .await;
     (server, round)
 }
 
@@ -80,12 +77,15 @@ async fn every_kind_of_object_by_its_url() {
                 text_ok && json_ok && !text.is_empty()
             };
             // A listed object may be garbage-collected at any moment, leaving none of its kind until more is written.
-            let start = Instant::now();
-            while !store.keys().iter().rev().filter(|key| kind(key) == Some(wanted)).any(inspects) {
-                assert!(start.elapsed() < WITHIN, "no {wanted} could be shown");
-                write(&server.client().await, round).await;
-                round += 1;
-            }
+            wait_for(&format!("a {wanted} that can be shown"), async || {
+                let is_shown = store.keys().iter().rev().filter(|key| kind(key) == Some(wanted)).any(inspects);
+                if !is_shown {
+                    write(&server.client().await, round).await;
+                    round += 1;
+                }
+                is_shown
+            })
+            .await;
         }
         let (ok, text) = inspect(&server, &env, &[&format!("{scheme}://{BUCKET}/all/none.netsy")]);
         assert!(!ok && text.contains("there is no such object"), "{text}");

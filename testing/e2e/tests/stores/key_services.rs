@@ -70,17 +70,6 @@ impl Fixture {
         self.run(&[args, &["--bucket", &bucket]].concat())
     }
 
-    fn log(&mut self) -> String {
-        std::fs::read_to_string(self.nodes.node(1).data_dir().with_file_name("server.log")).unwrap_or_default()
-    }
-
-    /// Starts the node without waiting, and returns the length of its earlier log.
-    fn spawn(&mut self) -> usize {
-        let length = self.log().len();
-        self.nodes.spawn();
-        length
-    }
-
     async fn write(&mut self) {
         self.nodes.node(1).client().await.put(self.written.to_string(), "value").await;
         self.written += 1;
@@ -108,25 +97,25 @@ impl Fixture {
 
     /// Starts the node, which must log `reason` and retry.
     async fn assert_waits(&mut self, reason: &str) {
-        let start = self.spawn();
+        self.nodes.spawn();
         let is_retry = |line: &&str| line.contains("start_waits") && line.contains(reason);
         eventually("two attempts to start", || {
             assert!(self.nodes.node(1).is_running(), "the node has exited");
-            self.log()[start..].lines().filter(is_retry).count() >= 2
+            self.nodes.node(1).log_since_start().lines().filter(is_retry).count() >= 2
         })
         .await;
     }
 
     /// Starts the node, which must exit with an error that has all of `texts`.
     async fn assert_exits(&mut self, texts: &[&str]) {
-        let start = self.spawn();
+        self.nodes.spawn();
         assert!(!self.nodes.node(1).wait_for_exit(Duration::from_secs(60)).await.expect("an exit").success());
         let is_error = |line: &str| !line.contains("start_waits") && texts.iter().all(|text| line.contains(text));
-        assert!(self.log()[start..].lines().any(is_error), "no line has {texts:?}");
+        assert!(self.nodes.node(1).log_since_start().lines().any(is_error), "no line has {texts:?}");
     }
 
     fn assert_reveals_none(&mut self, secrets: &[impl AsRef<str>]) {
-        let all = self.log() + &self.printed;
+        let all = self.nodes.node(1).whole_log() + &self.printed;
         assert!(all.contains(" TRACE "), "the log level is too low");
         for secret in secrets.iter().map(AsRef::as_ref).chain([WRONG_CREDENTIAL]) {
             assert_eq!(all.lines().find(|line| line.contains(secret)), None);

@@ -21,7 +21,7 @@ async fn a_node_restarts_from_its_disk_while_a_proxy_responds_with_404() {
     server.kill();
     server.spawn();
     logged(&server, 60, &["start_without_bucket"]).await;
-    assert!(!server.log_tail().contains("is missing"), "{}", server.log_tail());
+    assert!(!server.whole_log().contains("is missing"), "{}", server.log_tail());
 
     store.clear_faults();
     server.await_ready().await;

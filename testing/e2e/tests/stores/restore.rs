@@ -2,10 +2,10 @@
 
 use crate::stores::everything::{observe, write};
 use crate::stores::setup::{Setting, metric, server};
-use netsy_e2e::{Kind, Server, netsy_only};
+use netsy_e2e::{Kind, Server, netsy_only, wait_for};
 use netsy_fakestore::real::RealServer;
 use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// First `quorum` 0 with constant snapshots and garbage collection, then a single node's default quorum with a restore
 /// from the log alone.
@@ -43,11 +43,7 @@ async fn assert_restores(server: &mut Server, setting: Setting) {
 
 /// Waits until this process has written a snapshot.
 async fn await_snapshot(server: &Server) {
-    let start = Instant::now();
-    while metric(server, "netsy_snapshots_total").await < 1.0 {
-        assert!(start.elapsed() < Duration::from_secs(30), "no snapshot; it printed:\n{}", server.log_tail());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_for("a snapshot", async || metric(server, "netsy_snapshots_total").await >= 1.0).await;
 }
 
 async fn assert_restores_with_each_setting(dialect: Dialect, endpoint: &str) {
@@ -149,7 +145,7 @@ mod suite_stores {
         let mut server = server(Dialect::S3, &store.endpoint(), SETTINGS[0]);
         server.spawn();
         let ended = server.wait_for_exit(Duration::from_secs(60)).await.expect("it ends by itself");
-        let log = server.log_tail();
+        let log = server.log_since_start();
         assert!(!ended.success() && log.contains("failed the start-up check \"create-only write"), "{log}");
         assert!(log.contains("not Backblaze B2, Garage, s3s-fs or rclone serve s3"), "it says what to do: {log}");
     }

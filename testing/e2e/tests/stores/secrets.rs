@@ -22,8 +22,7 @@ async fn no_credential_of_the_bucket_is_logged_at_any_level() {
     assert!(store.last_authorization().ends_with(TOKEN), "the node uses other credentials");
     server.stop().await;
 
-    let path = server.data_dir().with_file_name("server.log");
-    let log = String::from_utf8_lossy(&std::fs::read(&path).expect("the node's log")).into_owned();
+    let log = server.whole_log();
     assert!(log.contains(" TRACE "), "it logs less than it was told to");
     for secret in [KEY, TOKEN] {
         assert_eq!(log.lines().find(|line| line.contains(secret)), None, "{secret} is logged");
@@ -51,8 +50,7 @@ async fn no_sas_token_is_logged_when_requests_fail() {
     assert_eq!(store.last_header("authorization"), None, "the node uses other credentials");
     server.stop().await;
 
-    let log = std::fs::read(server.data_dir().with_file_name("server.log")).expect("the node's log");
-    let log = String::from_utf8_lossy(&log);
+    let log = server.whole_log();
     assert!(log.contains("status code: 500"), "the failures are not logged");
     assert_eq!(log.lines().find(|line| line.contains(TOKEN)), None);
 }

@@ -39,5 +39,5 @@ async fn a_node_id_is_taken_over_only_from_an_unresponsive_process() {
 
 async fn fails_with(server: &mut Server, text: &str) {
     let ended = server.wait_for_exit(Duration::from_secs(60)).await.expect("it exits");
-    assert!(!ended.success() && server.log_tail().contains(text), "{}", server.log_tail());
+    assert!(!ended.success() && server.log_since_start().contains(text), "{}", server.log_tail());
 }

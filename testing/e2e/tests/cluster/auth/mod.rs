@@ -43,7 +43,7 @@ impl Cluster {
         let arguments = [&["--insecure-loopback-only", "--bcrypt-cost=4"], arguments].concat();
         let mut nodes = Nodes::with(3, settings, |_| arguments.iter().map(ToString::to_string).collect());
         nodes.start().await;
-        nodes.await_voters(1, 3).await;
+        nodes.await_voters(3).await;
         let primary = nodes.primary().await;
         let numbers = [primary, primary % 3 + 1, (primary + 1) % 3 + 1];
         let mut anonymous = vec![];

@@ -8,7 +8,7 @@ use netsy_api::etcdserverpb as pb;
 use netsy_e2e::watch::all_short;
 use netsy_e2e::{Client, Server, ops, retry};
 use prost::Message;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Runs `change` while `server` is stopped, and queues `requests` in its socket before it continues.
 async fn while_stopped<T>(server: &Server, change: impl Future<Output = ()>, requests: impl Future<Output = T>) -> T {
@@ -23,14 +23,11 @@ async fn while_stopped<T>(server: &Server, change: impl Future<Output = ()>, req
 
 /// Retries while the node is starting or has no Primary.
 async fn once_available(mut request: impl AsyncFnMut() -> String) -> String {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
+    retry(60, async || {
         let result = request().await;
-        if !result.starts_with("Unavailable") || Instant::now() > deadline {
-            return result;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+        if result.starts_with("Unavailable") { Err(result) } else { Ok(result) }
+    })
+    .await
 }
 
 #[tokio::test]
@@ -230,11 +227,11 @@ async fn a_node_with_an_empty_database_lets_only_root_recover() {
         let planned = nodes.command(1, &[&["recover", "--lost", "n1,n2,n3"], login].concat());
         planned.unwrap_or_else(|error| error)
     };
-    let began = std::time::Instant::now();
-    while !plan(&[&format!("--user=root:{ROOT_PASSWORD}")]).contains("Nothing was done.") {
-        assert!(began.elapsed().as_secs() < 60, "{}", plan(&[&format!("--user=root:{ROOT_PASSWORD}")]));
-        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-    }
+    retry(60, async || {
+        let output = plan(&[&format!("--user=root:{ROOT_PASSWORD}")]);
+        if output.contains("Nothing was done.") { Ok(()) } else { Err(output) }
+    })
+    .await;
     assert!(plan(&[]).contains("user name is empty"));
     assert!(plan(&[&format!("--user=alice:{ALICE_PASSWORD}")]).contains("permission denied"));
 }

@@ -2,7 +2,6 @@
 
 use super::user::User;
 use super::{ALICE_PASSWORD, ALLOWED, Cluster, DENIED, ROOT_PASSWORD, outcome};
-use crate::cluster::archive::log;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use netsy_e2e::etcdctl::Etcdctl;
@@ -25,7 +24,7 @@ async fn no_password_hash_or_token_is_logged() {
     let signatures = tokens.iter().map(|token| token.rsplit('.').next().expect("a signature"));
     let secrets: Vec<_> = signatures.chain([ROOT_PASSWORD, ALICE_PASSWORD, WRONG_PASSWORD, "$2a$04$"]).collect();
     for number in 1..=3 {
-        let log = log(cluster.nodes.node(number));
+        let log = cluster.nodes.node(number).whole_log();
         assert!(log.contains(" TRACE "));
         for secret in &secrets {
             let as_bytes = format!("{:?}", secret.as_bytes()).replace(['[', ']'], "");

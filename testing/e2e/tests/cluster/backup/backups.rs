@@ -7,28 +7,17 @@ fn bytes_in(directory: &Path) -> u64 {
     files(directory).iter().map(|file| file.metadata().unwrap().len()).sum()
 }
 
-/// The chunks after the newest segment. The keys of both end with the number of their last chunk.
-fn unmerged_chunks(store: &Path) -> u64 {
-    let last_chunk = |file: PathBuf| file.file_stem()?.to_str()?.rsplit('-').next()?.parse::<u64>().ok();
-    let end = |prefix: &str| files(&store.join(prefix)).into_iter().filter_map(last_chunk).max().unwrap_or(0);
-    end("log").saturating_sub(end("segments"))
-}
-
 #[tokio::test]
 async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
-    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let (to, mut random) = (source.directory().join("backup"), Random::new(1));
     let mut value = || (0..512).flat_map(|_| random.number().to_le_bytes()).collect::<Vec<_>>();
     for number in 0..300 {
         client.put(format!("key/{number}"), value()).await;
+        if number % 100 == 99 {
+            source.step("snapshots").await;
+        }
     }
-    // A segment across the end of the first backup would be copied whole. A merge needs 64 chunks.
-    netsy_e2e::retry(60, async || {
-        client.put("key/0", "rewritten").await;
-        let unmerged = unmerged_chunks(&source.store());
-        if unmerged <= 60 { Ok(()) } else { Err(format!("{unmerged} chunks are not merged")) }
-    })
-    .await;
     let (first, earlier) = (client.revision().await, keys_at(&client, 0).await);
     backup(&source, &to).unwrap();
     let before = bytes_in(&to);
@@ -50,13 +39,13 @@ async fn a_second_backup_copies_what_changed_and_keeps_earlier_points() {
 
 #[tokio::test]
 async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
-    let (source, client) = started(1, NO_RETENTION).await;
+    let (source, client) = started_with_snapshots_held(NO_RETENTION).await;
     let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
     backup(&source, &to).unwrap();
     let next_chunk = source.store().join(chunk(3));
     client.put("key", "second").await;
-    write_until(&client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+    write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
     assert!(backup(&source, &to).unwrap().contains(&format!("no longer has the log after revision {first},")));
     assert_eq!(run(&["verify", &text(&to)]).unwrap().matches("Restorable: ").count(), 2);
     assert_eq!(restored(&to, &["--at", &first.to_string()]).await.1.get("key").await.unwrap().value, "first");
@@ -108,10 +97,10 @@ async fn a_backup_that_lost_objects_is_reported_and_repaired() {
 
 #[tokio::test]
 async fn the_lost_objects_of_earlier_points_are_copied_again() {
-    let (mut source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (mut source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
-    write_until(&client, || manifests(&source.store()).len() >= 2).await;
+    write_until(&source, &client, || manifests(&source.store()).len() >= 2).await;
     source.node(1).stop().await;
     // With a retention, the backup also has the newest snapshot, so its latest state survives the loss of the early log.
     backup_with(&source, &to, &["--retention", "30d"]).unwrap();
@@ -127,7 +116,9 @@ async fn the_lost_objects_of_earlier_points_are_copied_again() {
             _ => random.chance(30),
         };
         let lost: Vec<_> = log.iter().filter(is_lost).collect();
-        lost.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+        for path in &lost {
+            std::fs::remove_file(path).unwrap();
+        }
         let output = backup(&source, &to).unwrap();
         assert!(run(&["verify", &text(&to)]).is_ok(), "after the loss of {lost:?}");
         assert!(round > 1 || output.contains("the backup had lost objects"), "{output}");
@@ -140,20 +131,16 @@ async fn the_lost_objects_of_earlier_points_are_copied_again() {
 
 /// A stopped cluster, and a backup with its whole log and its newest snapshot. The log is too short to be merged.
 async fn backup_with_a_snapshot() -> (Nodes, PathBuf) {
-    let (mut source, client) = started(1, r#""snapshot": { "threshold_records": 5 },"#).await;
+    let (mut source, client) = started_with_snapshots_held(r#""snapshot": { "threshold_records": 5 },"#).await;
     let to = source.directory().join("backup");
     for number in 0..10 {
         client.put(format!("key/{number}"), "").await;
     }
-    netsy_e2e::eventually("a snapshot", || !manifests(&source.store()).is_empty()).await;
+    source.step_until("snapshots", || !manifests(&source.store()).is_empty()).await;
     source.node(1).stop().await;
     backup_with(&source, &to, &["--retention", "30d"]).unwrap();
     assert_eq!(manifests(&to).len(), 1);
     (source, to)
-}
-
-fn chunk(seq: u64) -> String {
-    format!("log/{seq:020}.netsy")
 }
 
 #[tokio::test]
@@ -180,7 +167,9 @@ async fn a_damaged_original_of_a_lost_object_is_reported() {
 async fn an_object_that_several_repaired_stretches_need_is_copied_once() {
     let (source, to) = backup_with_a_snapshot().await;
     for prefix in ["log", "snapshots"] {
-        files(&to.join(prefix)).iter().for_each(|path| std::fs::remove_file(path).unwrap());
+        for path in &files(&to.join(prefix)) {
+            std::fs::remove_file(path).unwrap();
+        }
     }
     backup(&source, &to).unwrap();
     std::fs::remove_file(to.join(chunk(2))).unwrap();
@@ -191,9 +180,9 @@ async fn an_object_that_several_repaired_stretches_need_is_copied_once() {
 
 #[tokio::test]
 async fn every_damaged_object_of_a_backup_is_replaced_but_never_by_a_damaged_original() {
-    let (mut source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (mut source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
-    write_until(&client, || !manifests(&source.store()).is_empty()).await;
+    write_until(&source, &client, || !manifests(&source.store()).is_empty()).await;
     source.node(1).stop().await;
     let back_up = |flags: &[&str]| backup_with(&source, &to, flags).unwrap();
     back_up(&[]);
@@ -275,6 +264,6 @@ async fn targets_that_hold_something_else_are_refused_and_no_node_starts_on_a_ba
     }
     on_backup.spawn();
     assert!(!on_backup.node(1).wait_for_exit(Duration::from_secs(30)).await.unwrap().success());
-    assert!(on_backup.node(1).log_tail().contains("it marks a backup"));
+    assert!(on_backup.node(1).log_since_start().contains("it marks a backup"));
     assert_eq!(files(&on_backup.store()), objects);
 }

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::cluster::etcd_mode::members::assert_refused;
+use netsy_e2e::logged;
 
 #[tokio::test]
 async fn nodes_on_a_copy_do_not_disturb_the_original() {
     let (mut original, client) = started(3, "").await;
-    original.await_voters(1, 3).await;
+    original.await_voters(3).await;
     client.put("key", "original").await;
-    let term = client.status().await.unwrap().raft_term;
 
     // n1 has a copy of its namesake's database too, and so its incarnation.
     let mut copy = Nodes::new(3, "");
@@ -18,6 +18,10 @@ async fn nodes_on_a_copy_do_not_disturb_the_original() {
     original.node(1).signal(libc::SIGSTOP);
     copy_directory(&original.node(1).data_dir(), &copy.node(1).data_dir());
     original.node(1).signal(libc::SIGCONT);
+    // The pause may have caused an election.
+    original.primary().await;
+    let term = client.status().await.unwrap().raft_term;
+
     assert_refused(copy.node(1), "is a copy of the data directory of node n1").await;
     // Without its cache, the clone does not know where its original runs.
     std::fs::remove_file(copy.node(1).database_dir().join("cluster-cache.json")).unwrap();
@@ -28,29 +32,29 @@ async fn nodes_on_a_copy_do_not_disturb_the_original() {
             node["stopped"] = true.into()
         });
     }
-    let was_refused = |original: &mut Nodes, node: &str| {
-        (1..=3).any(|number| original.node(number).log_tail().contains(&format!("process of {node} is not registered")))
-    };
-    for (number, node) in [(1, "n1"), (2, "n2")] {
+
+    for number in 1..=2 {
         copy.node(number).spawn();
-        for attempt in 0.. {
-            if was_refused(&mut original, node) {
-                break;
-            }
-            assert!(attempt < 600, "{node} did not connect:\n{}", copy.node(number).log_tail());
+        let refusal = format!("process of n{number} is not registered");
+        wait_for(&refusal, async || {
             client.put("key", "original").await;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            (1..=3).any(|number| original.node(number).whole_log().contains(&refusal))
+        })
+        .await;
+        // The copy has no n3 of its own, so that address still leads to the original.
+        logged(copy.node(number), 60, &["peer_unreachable", "peer=n3", &refusal]).await;
     }
-    tokio::time::sleep(Duration::from_secs(3)).await;
+
+    client.put("key", "original").await;
     assert_eq!(client.status().await.unwrap().raft_term, term);
-    assert!(!copy.node(2).log_tail().contains("connected peer=n3"), "{}", copy.node(2).log_tail());
+    let log = copy.node(2).whole_log();
+    assert!(!log.lines().any(|line| line.contains("peer_up") && line.contains("peer=n3")), "{log}");
 }
 
 #[tokio::test]
 async fn a_primary_whose_registration_is_missing_is_still_admitted() {
     let (mut nodes, client) = started(3, "").await;
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
     client.put("key", "value").await;
     let primary = nodes.primary().await;
     std::fs::remove_file(nodes.store().join(format!("nodes/n{primary}.json"))).unwrap();

@@ -4,7 +4,7 @@ use super::*;
 use netsy_e2e::retry;
 
 async fn identity(cluster: &Nodes) -> String {
-    retry(30, async || {
+    retry(60, async || {
         let manifest = read_json(cluster.store().join("cluster.json"));
         manifest["cluster_uid"].as_str().map(str::to_owned).ok_or(format!("no identity in {manifest}"))
     })

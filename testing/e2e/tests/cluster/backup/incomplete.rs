@@ -56,7 +56,9 @@ async fn a_registration_shows_that_a_copy_with_an_old_manifest_is_incomplete() {
     }
     source.node(1).stop().await;
     copy_without_last_chunks(&store, &copy, 2);
-    old.iter().for_each(|(key, bytes)| std::fs::write(copy.join(key), bytes).unwrap());
+    for (key, bytes) in &old {
+        std::fs::write(copy.join(key), bytes).unwrap();
+    }
     assert!(run(&["verify", &text(&copy)]).unwrap_err().contains("reached revision 4 "));
 }
 

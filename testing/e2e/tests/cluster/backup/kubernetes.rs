@@ -1,6 +1,7 @@
 //! The commands on Kubernetes' objects. The tests play the API server and the controllers.
 
 use super::*;
+use netsy_harness::Process;
 use serde_json::{Value, json};
 
 const NAMESPACE: &str = "/registry/namespaces/shop";
@@ -119,14 +120,16 @@ async fn undelete_fails_if_an_object_does_not_stay() {
     let key = "/registry/secrets/shop/s";
     client.put(key, object("Secret", json!({}), json!({}))).await;
     client.delete(key).await;
-    let endpoints = nodes.endpoints();
-    let undelete = tokio::task::spawn_blocking(move || run(&["undelete", key, "--yes", "--endpoints", &endpoints]));
-    while client.get(key).await.is_none() {
-        assert!(!undelete.is_finished(), "{:?}", undelete.await);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    client.delete(key).await;
-    let output = undelete.await.unwrap().unwrap_err();
+
+    let mut undelete = Process::new("undelete", nodes.directory().join("undelete.log"));
+    undelete.hold("undelete.written");
+    undelete.start(&mut netsy(&["undelete", key, "--yes", "--endpoints", &nodes.endpoints()])).unwrap();
+    undelete.await_held("undelete.written").await;
+    assert_eq!(client.delete(key).await.1, 1);
+    undelete.release("undelete.written");
+
+    assert!(!undelete.wait(Duration::from_secs(60)).await.unwrap().expect("it exits").success());
+    let output = undelete.log_since_start();
     assert!(output.contains("it was deleted again") && output.contains("Undeleted 0 keys."), "{output}");
 }
 

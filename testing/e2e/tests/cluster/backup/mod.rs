@@ -20,7 +20,7 @@ use netsy_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use netsy_api::mvccpb::KeyValue;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::{range, watch_all};
-use netsy_e2e::{Client, Kind};
+use netsy_e2e::{Client, Kind, wait_for};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -34,6 +34,20 @@ async fn started(count: usize, settings: &str) -> (Nodes, Client) {
     nodes.start().await;
     let client = nodes.node(1).client().await;
     (nodes, client)
+}
+
+/// A lone node that writes snapshots, merges chunks and collects garbage only when the test steps `snapshots`.
+async fn started_with_snapshots_held(settings: &str) -> (Nodes, Client) {
+    let mut nodes = Nodes::new(1, settings);
+    nodes.hold("snapshots");
+    nodes.start().await;
+    let client = nodes.node(1).client().await;
+    (nodes, client)
+}
+
+/// The key of a chunk of the object log.
+fn chunk(seq: u64) -> String {
+    format!("log/{seq:020}.netsy")
 }
 
 fn text(path: impl AsRef<Path>) -> String {
@@ -120,15 +134,20 @@ fn manifests(store: &Path) -> Vec<PathBuf> {
     files(&store.join("snapshots")).into_iter().filter(|path| path.ends_with("manifest.json")).collect()
 }
 
-async fn write_until(client: &Client, done: impl Fn() -> bool) {
-    for number in 0..3000 {
-        if done() {
-            return;
+/// Alternates rounds of the held snapshots with writes, until `is_done`. Some writes follow the last round.
+async fn write_until(nodes: &Nodes, client: &Client, is_done: impl Fn() -> bool) {
+    let mut written = 0;
+    wait_for("the expected objects", async || {
+        nodes.step("snapshots").await;
+        for _ in 0..5 {
+            client.put(format!("filler/{}", written % 20), written.to_string()).await;
+            written += 1;
+            // Gives each write a timestamp of its own.
+            tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        client.put(format!("filler/{}", number % 20), number.to_string()).await;
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("the bucket did not reach the expected state");
+        is_done()
+    })
+    .await;
 }
 
 fn flip_a_bit(path: &Path) {

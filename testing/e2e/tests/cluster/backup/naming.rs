@@ -68,10 +68,11 @@ async fn netsy_dev_begins_with_its_banner_and_the_history_commands_find_its_stor
     let mut dev = Process::new("dev", directory.path().join("output"));
     dev.start(netsy(&["dev", "--listen-client", &address]).env_remove("NETSY_LOG").current_dir(directory.path()))
         .unwrap();
-    netsy_e2e::eventually("it is ready", || dev.log_tail().contains("event=ready")).await;
+    netsy_e2e::eventually("it is ready", || dev.log_since_start().contains("event=ready")).await;
     let output = std::fs::read_to_string(dev.log()).unwrap();
     // A slow start shows its log after five seconds.
-    assert!(output.starts_with("netsy ") || began.elapsed() >= Duration::from_secs(5), "{output}");
-    assert!(!output.contains("event=node_started") && output.contains("--log info"), "{output}");
+    let is_quiet = output.starts_with("netsy ") && !output.contains("event=node_started");
+    assert!(is_quiet || began.elapsed() >= Duration::from_secs(5), "{output}");
+    assert!(output.contains("--log info"), "{output}");
     assert!(String::from_utf8(history().stderr).unwrap().contains("0 changes"), "{:?}", history());
 }

@@ -3,20 +3,19 @@
 use super::*;
 use netsy_e2e::eventually;
 
-/// Writes just enough for one of the [`FREQUENT_SNAPSHOTS`], because more could make a second one due while the first is
-/// written. Returns the revision of a write after the snapshot.
+/// Writes enough for one of the [`FREQUENT_SNAPSHOTS`], and takes it. Returns the revision of a write after the snapshot.
 async fn take_snapshot(source: &Nodes, client: &Client) -> i64 {
     let newest = manifests(&source.store()).pop();
     for number in 0..40 {
         client.put(format!("filler/{}", number % 20), number.to_string()).await;
     }
-    eventually("a snapshot", || manifests(&source.store()).pop() != newest).await;
+    source.step_until("snapshots", || manifests(&source.store()).pop() != newest).await;
     client.put("key", "kept").await
 }
 
 #[tokio::test]
 async fn a_retention_deletes_old_points_and_is_remembered() {
-    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
     assert!(backup(&source, &to).unwrap().contains("It keeps every point"));
@@ -43,7 +42,7 @@ async fn a_retention_deletes_old_points_and_is_remembered() {
 
 #[tokio::test]
 async fn a_lost_part_is_copied_again_although_the_log_covers_it() {
-    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
     take_snapshot(&source, &client).await;
     backup_with(&source, &to, &["--retention", "1h"]).unwrap();
@@ -56,7 +55,7 @@ async fn a_lost_part_is_copied_again_although_the_log_covers_it() {
 
 #[tokio::test]
 async fn a_damaged_snapshot_keeps_the_points_before_it() {
-    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
     take_snapshot(&source, &client).await;
     backup_with(&source, &to, &["--retention", "1h"]).unwrap();
@@ -71,15 +70,15 @@ async fn a_damaged_snapshot_keeps_the_points_before_it() {
 
 #[tokio::test]
 async fn a_follower_replaces_chunks_by_their_segment() {
-    let (source, client) = started(1, "").await;
+    let (source, client) = started_with_snapshots_held("").await;
     let to = source.directory().join("backup");
     for value in ["1", "2", "3"] {
         client.put("key", value).await;
     }
     backup(&source, &to).unwrap();
-    let chunk = to.join(format!("log/{:020}.netsy", 3));
+    let chunk = to.join(chunk(3));
     assert!(chunk.exists());
-    write_until(&client, || !files(&source.store().join("segments")).is_empty()).await;
+    write_until(&source, &client, || !files(&source.store().join("segments")).is_empty()).await;
     let mut follower = netsy_harness::Process::new("follower", source.directory().join("follower.log"));
     follower.start(&mut netsy(&["backup", "--follow", "--bucket", &text(source.store()), "--to", &text(&to)])).unwrap();
     eventually("the chunk to be merged", || !chunk.exists()).await;
@@ -104,11 +103,11 @@ async fn a_follower_reports_a_deleted_backup_and_fills_it_again() {
 
 #[tokio::test]
 async fn a_snapshot_from_a_clock_that_is_behind_expires_no_recent_point() {
-    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
     client.put("key", "first").await;
     backup(&source, &to).unwrap();
-    write_until(&client, || !manifests(&source.store()).is_empty()).await;
+    write_until(&source, &client, || !manifests(&source.store()).is_empty()).await;
     backup_with(&source, &to, &["--retention", "1h"]).unwrap();
     assert!(!manifests(&to).is_empty());
     for manifest in manifests(&to) {

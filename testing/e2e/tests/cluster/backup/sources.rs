@@ -3,6 +3,7 @@
 use super::*;
 use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest};
 use netsy_e2e::ops::put;
+use netsy_harness::Process;
 
 async fn save_snapshot(client: &Client, path: &Path) {
     let mut stream = client.maintenance().snapshot(SnapshotRequest::default()).await.unwrap().into_inner();
@@ -42,7 +43,7 @@ async fn the_snapshot_of_a_running_member_keeps_revisions_history_and_leases() {
     assert!(history(&copy).await == history(&client).await);
     assert_eq!(copy.time_to_live(lease).await.unwrap().keys, client.time_to_live(lease).await.unwrap().keys);
     assert_eq!(copy.put("next", "").await, last + 1);
-    nodes.await_voters(1, 3).await;
+    nodes.await_voters(3).await;
 
     let (_nodes, bumped) = restored(&url, &["--bump-revision", "1000", "--mark-compacted"]).await;
     assert!(keys_at(&bumped, 0).await == keys_at(&client, 0).await);
@@ -103,18 +104,21 @@ async fn a_killed_restore_starts_no_cluster_and_can_be_run_again() {
     client.put("key", "value").await;
     let (mut target, keys) = (Nodes::new(1, ""), keys_at(&client, 0).await);
     let args = ["restore", "--from", &text(source.store()), "--config", &cluster_file(&target)];
-    // The placeholder, the part, the snapshot's manifest and the seal.
-    for objects in 1..=4 {
-        let mut restore = netsy(&args).env("NETSY_TEST_STORE_LATENCY", "200ms").spawn().unwrap();
-        while files(&target.store()).len() != objects {
-            assert!(restore.try_wait().unwrap().is_none());
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+    let mut restore = Process::new("restore", target.directory().join("restore.log"));
+
+    // Each point follows one more object: the placeholder, the part, the snapshot's manifest and the seal.
+    let points = ["restore.claimed", "snapshot.parts-written", "restore.snapshot-written", "restore.sealed"];
+    for (objects, point) in (1..).zip(points) {
+        restore.hold(point);
+        restore.start(&mut netsy(&args)).unwrap();
+        restore.await_held(point).await;
         restore.kill().unwrap();
-        restore.wait().unwrap();
+        restore.release(point);
+        assert_eq!(files(&target.store()).len(), objects, "{point}");
+
         target.spawn();
         assert!(!target.node(1).wait_for_exit(Duration::from_secs(30)).await.unwrap().success());
-        assert!(target.node(1).log_tail().contains("it marks an unfinished restore"));
+        assert!(target.node(1).log_since_start().contains("it marks an unfinished restore"));
     }
     run(&args).unwrap();
     target.start().await;

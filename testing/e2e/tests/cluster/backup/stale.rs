@@ -16,7 +16,7 @@ async fn a_bucket_that_is_behind_vouches_for_no_later_time() {
     // Only a time from after the restart shows that the node commits on its disk again.
     let before_restart = complete_until();
     source.start().await;
-    source.await_voters(1, 1).await;
+    source.await_voters(1).await;
     eventually("the cluster to vouch for its bucket", || complete_until() > before_restart).await;
     source.node(1).client().await.put("late", "").await;
     tokio::time::sleep(Duration::from_millis(2100)).await;
@@ -52,13 +52,13 @@ async fn a_bucket_that_is_behind_vouches_for_no_later_time() {
 #[tokio::test]
 async fn an_idle_cluster_vouches_for_its_bucket() {
     for (count, settings) in [(1, LONE_VOTER), (3, "")] {
-        let (mut source, client) = started(count, settings).await;
-        source.await_voters(1, count).await;
+        let (source, client) = started(count, settings).await;
+        source.await_voters(count).await;
         let revision = client.put("key", "").await;
         tokio::time::sleep(Duration::from_millis(100)).await;
         let since_1970 = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
         let (time, bucket) = (format!("@{:.3}", since_1970.as_secs_f64()), text(source.store()));
-        let output = retry(30, async || run(&["diff", "1", &time, "--bucket", &bucket])).await;
+        let output = retry(60, async || run(&["diff", "1", &time, "--bucket", &bucket])).await;
         assert!(output.contains(&format!("to revision {revision} (")), "{output}");
     }
 }

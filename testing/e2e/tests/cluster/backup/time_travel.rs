@@ -111,12 +111,12 @@ async fn history_and_diff_outlive_compaction_and_a_time_selects_a_point() {
 
 #[tokio::test]
 async fn a_time_selects_its_revision_between_any_two_snapshots() {
-    let (source, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let (bucket, to) = (text(source.store()), source.directory().join("backup"));
     // A bucket thins out its snapshots, so the backup is given each of them.
     for _ in 0..5 {
         let newest = manifests(&source.store()).pop();
-        write_until(&client, || manifests(&source.store()).pop() != newest).await;
+        write_until(&source, &client, || manifests(&source.store()).pop() != newest).await;
         backup(&source, &to).unwrap();
         copy_directory(&source.store().join("snapshots"), &to.join("snapshots"));
     }
@@ -130,13 +130,14 @@ async fn a_time_selects_its_revision_between_any_two_snapshots() {
 
 #[tokio::test]
 async fn a_point_before_the_retention_gets_the_available_range() {
-    let (source, client) = started(1, NO_RETENTION).await;
+    let (source, client) = started_with_snapshots_held(NO_RETENTION).await;
     client.put("first", "").await;
-    let early_chunk = source.store().join(format!("log/{:020}.netsy", 2));
-    write_until(&client, || !early_chunk.exists() && manifests(&source.store()).len() >= 2).await;
+    let early_chunk = source.store().join(chunk(2));
+    write_until(&source, &client, || !early_chunk.exists() && manifests(&source.store()).len() >= 2).await;
     // Segments are named by their first chunk.
     let after_early = source.store().join(format!("segments/{:020}", 3));
-    write_until(&client, || files(&source.store().join("segments")).iter().all(|file| *file >= after_early)).await;
+    write_until(&source, &client, || files(&source.store().join("segments")).iter().all(|file| *file >= after_early))
+        .await;
     let refused = restore_into(&Nodes::new(1, ""), source.store(), &["--at", "2"]).unwrap_err();
     assert!(refused.contains("revision 2 is not available") && !refused.contains("from revision 1 ("), "{refused}");
     assert!(run(&["verify", &text(source.store())]).unwrap().contains("is intact"));
@@ -182,7 +183,7 @@ async fn revert_asks_and_leaves_keys_that_changed_since_the_plan() {
 
 #[tokio::test]
 async fn diff_reads_back_only_to_the_earlier_values_of_the_changed_keys() {
-    let (mut nodes, client) = started(1, FREQUENT_SNAPSHOTS).await;
+    let (mut nodes, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     client.put("cold", "old").await;
     // More than the largest part.
     for number in 0..34 {
@@ -193,7 +194,7 @@ async fn diff_reads_back_only_to_the_earlier_values_of_the_changed_keys() {
     }
     let (store, warm) = (nodes.store(), client.revision().await);
     let covers_warm = |path: &PathBuf| read_json(path)["revision"].as_i64() >= Some(warm);
-    write_until(&client, || manifests(&store).iter().any(covers_warm)).await;
+    write_until(&nodes, &client, || manifests(&store).iter().any(covers_warm)).await;
     let before = client.put("hot", "old").await.to_string();
     for key in ["cold", "warm", "hot", "new"] {
         client.put(key, "new").await;

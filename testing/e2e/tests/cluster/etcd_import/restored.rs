@@ -160,7 +160,6 @@ async fn a_replacement_that_is_killed_at_any_step_continues_and_loses_nothing() 
     let store = bucket(&members);
     let server = &mut members.servers[0];
     restore(server, snapshot.path());
-    server.options_mut().env.push(("NETSY_TEST_STORE_LATENCY".into(), "150ms".into()));
     let has = |key: &str, text: &str| std::fs::read_to_string(store.join(key)).is_ok_and(|found| found.contains(text));
     let steps: [&dyn Fn() -> bool; 4] = [
         &|| has("cluster.json", "unfinished_restore"),
@@ -168,13 +167,15 @@ async fn a_replacement_that_is_killed_at_any_step_continues_and_loses_nothing() 
         &|| has("import/lock.json", "\"archive\": null"),
         &|| store.join("snapshots").read_dir().is_ok_and(|mut directories| directories.next().is_some()),
     ];
-    for is_reached in steps {
+    let points = ["import.claimed", "import.copied", "import.moved", "snapshot.parts-written"];
+    for (point, is_reached) in points.into_iter().zip(steps) {
+        server.process.hold(point);
         server.spawn();
-        // A busy machine may miss a step.
-        eventually("the next step", || is_reached() || has("cluster.json", "etcd_import")).await;
+        server.process.await_held(point).await;
         server.kill();
+        server.process.release(point);
+        assert!(is_reached(), "{point}");
     }
-    server.options_mut().env.pop();
     start(&mut members.servers, use_netsy).await;
     assert_eq!(value(&members.servers[0]), "saved");
     assert_eq!(replaced_values(&members), ["current"]);
@@ -199,6 +200,6 @@ async fn a_corrupt_alarm_is_refused_and_its_remedy_works() {
     restore(&mut servers[0], snapshot.path());
     start(servers, use_netsy).await;
     assert_eq!(value(&servers[0]), "saved");
-    assert!(servers[0].process.log_since_start().contains("etcd_snapshot_suspect"));
+    assert!(servers[0].log_since_start().contains("etcd_snapshot_suspect"));
     etcdctl(&servers[0], "put key later");
 }

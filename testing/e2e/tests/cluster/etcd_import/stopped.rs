@@ -17,7 +17,7 @@ async fn a_single_member_is_imported_once_and_can_roll_back() {
 
     start(servers, use_netsy).await;
     assert_eq!(contents(&servers[0]), expected);
-    assert!(!servers[0].process.log_since_start().contains("cluster_resumed"));
+    assert!(!servers[0].log_since_start().contains("cluster_resumed"));
     assert_eq!(etcdctl(&servers[0], "get key --rev 2 --print-value-only"), "old\n");
     assert!(etcdctl(&servers[0], &format!("lease timetolive {lease} --keys")).contains("[kept]"));
     etcdctl(&servers[0], "put key netsy");
@@ -99,7 +99,7 @@ async fn a_diverged_member_gets_the_data_of_the_majority() {
     for server in &members.servers {
         assert_eq!(value(server), "right-value");
     }
-    assert!(members.servers.iter().any(|server| server.process.log_since_start().contains("etcd_member_outvoted")));
+    assert!(members.servers.iter().any(|server| server.log_since_start().contains("etcd_member_outvoted")));
 }
 
 #[tokio::test]

@@ -30,7 +30,9 @@ async fn members_that_have_all_moved_refill_an_emptied_bucket() {
     cluster.serves(0, "before").await;
     cluster.members.servers.iter_mut().for_each(Server::kill);
     let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
-    store.keys().iter().for_each(|key| store.remove_object(key));
+    for key in &store.keys() {
+        store.remove_object(key);
+    }
 
     let addresses: Vec<_> = (0..3).map(|_| free_address()).collect();
     for (server, address) in cluster.members.servers.iter_mut().zip(&addresses) {
@@ -40,11 +42,9 @@ async fn members_that_have_all_moved_refill_an_emptied_bucket() {
         server.options_mut().env.push(("NETSY_PEERS".into(), addresses.join(",")));
         server.spawn();
     }
-    for at in 0..3 {
-        cluster.serves(at, "after").await;
-    }
+    cluster.all_serve("after").await;
     assert!(cluster.members.servers[0].client().await.get("before").await.is_some());
-    let has_registered = |server: &Server| server.process.log_since_start().contains("registered_late");
+    let has_registered = |server: &Server| server.log_since_start().contains("registered_late");
     eventually("the refill", || cluster.members.servers.iter().all(has_registered)).await;
 }
 
@@ -60,7 +60,7 @@ async fn empty_disks_need_a_majority_of_the_named_peers() {
         let before = std::fs::read(&manifest).ok();
         nodes.node(1).spawn();
         let first = nodes.node(1);
-        eventually("the warning", || first.process.log_since_start().contains("cluster_waits_for_peers")).await;
+        eventually("the warning", || first.log_since_start().contains("cluster_waits_for_peers")).await;
         assert!(std::fs::read(&manifest).ok() == before, "round {round}");
 
         nodes.node(2).start_again().await;

@@ -32,9 +32,8 @@ async fn start_together(servers: &mut [Server]) {
     }
 }
 
-/// Unlike the log's tail, this finds a line that a long outage has pushed back.
 pub(super) fn has_logged(server: &Server, text: &str) -> bool {
-    server.process.log_since_start().contains(text)
+    server.log_since_start().contains(text)
 }
 
 async fn keys(server: &Server, start: &str) -> Vec<KeyValue> {
@@ -45,7 +44,7 @@ async fn keys(server: &Server, start: &str) -> Vec<KeyValue> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_prefix_that_is_deleted_under_load_is_refilled() {
     let mut cluster = Cluster::start(3).await;
-    let client = cluster.members.servers[cluster.primary()].client().await;
+    let client = cluster.members.servers[cluster.primary().await].client().await;
     client.put("load/before", "value").await;
     let is_done = Arc::new(AtomicBool::new(false));
     let stops = is_done.clone();
@@ -63,10 +62,10 @@ async fn a_prefix_that_is_deleted_under_load_is_refilled() {
     });
 
     let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
-    store.keys().iter().for_each(|key| store.remove_object(key));
-    for at in 0..3 {
-        cluster.serves(at, "without a bucket").await;
+    for key in &store.keys() {
+        store.remove_object(key);
     }
+    cluster.all_serve("without a bucket").await;
     retry(120, async || {
         let refilled = cluster.members.servers.iter().find(|server| has_logged(server, "bucket_refilled"));
         let primary = refilled.ok_or("no member has refilled the bucket")?;
@@ -160,12 +159,17 @@ async fn a_member_update_survives_when_the_registrations_of_an_earlier_start_ret
 #[tokio::test(flavor = "multi_thread")]
 async fn member_calls_outlive_expired_and_rolled_back_registrations() {
     let mut cluster = Cluster::start(3).await;
-    let (primary, gone) = (cluster.primary(), (cluster.primary() + 1) % 3);
+    let primary = cluster.primary().await;
+    let gone = (primary + 1) % 3;
     let Store::Fake { store, .. } = &cluster.store else { panic!("the cluster runs on the mock") };
     let servers = &mut cluster.members.servers;
     let registrations = store.keys().into_iter().filter(|key| key.contains("nodes/"));
     let earlier: Vec<_> = registrations.map(|key| (store.object(&key).unwrap(), key)).collect();
-    let expire = || earlier.iter().for_each(|(_, key)| store.remove_object(key));
+    let expire = || {
+        for (_, key) in &earlier {
+            store.remove_object(key);
+        }
+    };
     let client = servers[primary].client().await;
     let list = async || {
         client.cluster().member_list(MemberListRequest { linearizable: true }).await.unwrap().into_inner().members
@@ -183,7 +187,9 @@ async fn member_calls_outlive_expired_and_rolled_back_registrations() {
     expire();
     retry(60, async || client.cluster().member_remove(MemberRemoveRequest { id }).await.map_err(|e| e.to_string()))
         .await;
-    earlier.iter().for_each(|(registration, key)| store.put_object(key, registration.clone()));
+    for (registration, key) in &earlier {
+        store.put_object(key, registration.clone());
+    }
     servers[gone].spawn();
     assert_eq!(list().await.len(), 2);
     servers[gone].wait_for_exit(Duration::from_secs(60)).await.expect("the removed member exits");
@@ -284,9 +290,7 @@ async fn a_stopped_cluster_starts_during_an_outage_once_its_members_keep_their_v
     cluster.members.servers.iter_mut().for_each(Server::kill);
     cluster.configure(&json!({ "keep_vote_on_stop": true }));
     cluster.members.servers.iter_mut().for_each(Server::spawn);
-    for at in 0..3 {
-        cluster.serves(at, "during").await;
-    }
+    cluster.all_serve("during").await;
     assert_eq!(keys(&cluster.members.servers[0], "before").await.len(), 1);
 
     cluster.store.heal();

@@ -82,6 +82,8 @@ async fn the_first_list_has_the_changes_from_before_feature_level_5() {
 #[tokio::test]
 async fn a_member_whose_bucket_is_the_authority_leaves_an_emptied_prefix_empty() {
     let mut members = Members::new(1, "http", &[]);
+    members.servers[0].process.hold("refill");
+    members.servers[0].process.hold("member-copy-timeout");
     members.start().await;
     let server = &members.servers[0];
     server.command(&["cluster", "set", "--elections=bucket", "--endpoints", server.address()]).unwrap();
@@ -89,13 +91,15 @@ async fn a_member_whose_bucket_is_the_authority_leaves_an_emptied_prefix_empty()
     let store = members.storage().1.trim_start_matches("file://").to_owned();
     let registrations =
         || std::fs::read_dir(format!("{store}/nodes")).into_iter().flatten().flatten().filter(is_json).count();
-    eventually("the learner's registration", || registrations() == 2).await;
+    assert_eq!(registrations(), 2);
+
     std::fs::remove_file(format!("{store}/cluster.json")).unwrap();
     std::fs::remove_dir_all(format!("{store}/nodes")).unwrap();
-    for _ in 0..3 {
+    // An attempt also depends on what the previous attempt has found.
+    for _ in 0..2 {
         // It lists the registrations.
         drop(server.command(&["member", "list", "--endpoints", server.address()]));
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        server.process.step("refill").await;
     }
     assert_eq!(registrations(), 0);
 }
@@ -110,10 +114,10 @@ async fn an_operator_keeps_the_history_of_a_disk_whose_image_has_taken_its_place
     cluster.serves(0, "common").await;
     let data_dir = cluster.members.servers[0].data_dir();
     let [image, original] = ["image", "original"].map(|name| data_dir.with_file_name(name));
-    cluster.members.servers[0].process.pause().unwrap();
+    cluster.members.servers[0].signal(libc::SIGSTOP);
     copy(&data_dir, &image);
     cluster.store.set(Mode::Refuse).unwrap();
-    cluster.members.servers[0].process.resume().unwrap();
+    cluster.members.servers[0].signal(libc::SIGCONT);
     for key in ["original-1", "original-2"] {
         cluster.serves(0, key).await;
     }

@@ -1,6 +1,7 @@
 //! Starts members with etcd's flags.
 
 use netsy_e2e::etcdctl::Etcdctl;
+use netsy_e2e::nodes::voters_in;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Options, Server, eventually};
 use std::time::Duration;
@@ -67,18 +68,29 @@ impl Members {
         }
     }
 
-    /// For restarts, where the log already has a `ready` line.
+    /// Waits until every member serves a read.
     pub async fn await_serving(&self, etcdctl: impl Fn(&str) -> Etcdctl) {
         for server in &self.servers {
             eventually("it serves", || etcdctl(server.address()).try_run(&["get", "ready?"]).ok).await;
         }
     }
+
+    /// Waits until every running member lists this many voters.
+    pub async fn await_voters(&self, count: usize) {
+        let running = || self.servers.iter().filter(|server| server.process.can_respond());
+        eventually(&format!("{count} voters"), || running().all(|server| voters(server) == count)).await;
+    }
 }
 
+pub fn voters(server: &Server) -> usize {
+    voters_in(&server.command(&["member", "list", "--endpoints", server.address()]).unwrap())
+}
+
+/// Waits until the member has logged `text` since its latest start.
 pub async fn await_log(server: &mut Server, text: &str) {
     eventually(text, || {
         let ended = server.process.exit_status();
-        let found = server.log_tail().contains(text);
+        let found = server.log_since_start().contains(text);
         assert!(found || ended.is_none(), "it exited with {ended:?} before it logged {text:?}");
         found
     })
@@ -89,5 +101,5 @@ pub async fn await_log(server: &mut Server, text: &str) {
 pub async fn assert_refused(server: &mut Server, text: &str) {
     server.spawn();
     let status = server.wait_for_exit(PATIENCE).await.expect("it exits");
-    assert!(!status.success() && server.log_tail().contains(text), "{status}, expected {text:?}");
+    assert!(!status.success() && server.log_since_start().contains(text), "{status}, expected {text:?}");
 }

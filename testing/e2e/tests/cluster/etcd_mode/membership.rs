@@ -1,6 +1,7 @@
 //! MemberAdd, MemberPromote, MemberUpdate and MemberRemove.
 
-use super::members::{Members, assert_refused, member, member_at};
+use super::members::{Members, assert_refused, member, member_at, voters};
+use super::outages::cached_voters;
 use crate::cluster::metrics;
 use netsy_api::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -8,11 +9,6 @@ use netsy_api::etcdserverpb::{
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually, retry};
 use std::time::Duration;
-
-fn voters(server: &Server) -> usize {
-    let list = server.command(&["member", "list", "--endpoints", server.address()]).unwrap();
-    list.lines().filter(|line| line.contains("  voter  ") || line.contains("  Primary  ")).count()
-}
 
 fn joiner(members: &Members, peer_url: &str) -> Server {
     let initial = format!("--initial-cluster=second={peer_url}");
@@ -44,7 +40,11 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     members.servers[0].start_again().await;
     let client = second.client().await;
     client.put("key", "value").await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    metrics::until(&members.servers[0], "the learner and the bucket to catch up", |found| {
+        let lag = found.iter().find(|(series, _)| series.starts_with("netsy_primary_replica_lag_entries"));
+        lag.is_some_and(|(_, entries)| *entries == 0.0) && found["netsy_primary_chunk_buffer_records"] == 0.0
+    })
+    .await;
     let status = client.status().await.unwrap();
     assert_eq!((status.header.unwrap().member_id, status.is_learner, voters(&members.servers[0])), (id, true, 1));
 
@@ -55,7 +55,7 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
         other => Ok(other),
     });
     promoted.await.unwrap();
-    eventually("it votes", || voters(&members.servers[0]) == 2).await;
+    eventually("it votes", || voters(&members.servers[0]) == 2 && voters(&second) == 2).await;
     assert_eq!(metrics::scrape(&members.servers[0]).await["etcd_server_learner_promote_successes"], 1.0);
     let settings = second.command(&["cluster", "show", "--endpoints", members.servers[0].address()]).unwrap();
     assert!(settings.contains("copies_min 2:"), "{settings}");
@@ -63,7 +63,7 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
         let output = second.command(&[command, &["--endpoints", second.address()]].concat()).unwrap();
         assert!(output.lines().any(|line| line.trim_start().starts_with("second ")), "{output}");
     }
-    assert!(!std::fs::read_to_string(members.servers[0].process.log()).unwrap().contains("config_differs"));
+    assert!(!members.servers[0].whole_log().contains("config_differs"));
     let again = cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
     assert_eq!(again.message(), "etcdserver: can only promote a learner member");
 
@@ -77,7 +77,7 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     assert_eq!((&*own.name, own.is_learner, &own.peer_ur_ls), ("second", false, &renamed));
 
     // The Primary's removal goes through a replica, as in `kubeadm reset`.
-    eventually("it votes again", || voters(&members.servers[0]) == 2).await;
+    eventually("it votes again", || voters(&members.servers[0]) == 2 && voters(&second) == 2).await;
     let first = listed.iter().find(|member| member.id != id).unwrap().id;
     cluster.member_remove(MemberRemoveRequest { id: first }).await.unwrap();
     assert!(members.servers[0].wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());
@@ -108,7 +108,7 @@ async fn a_process_that_was_not_added_cannot_join_or_take_a_running_members_name
 async fn a_member_that_is_removed_while_it_hangs_loses_its_vote() {
     let mut members = Members::new(3, "http", &["--strict-reconfig-check=false".into()]);
     members.start().await;
-    eventually("all vote", || voters(&members.servers[0]) == 3).await;
+    members.await_voters(3).await;
     let mut ids = vec![];
     for server in &members.servers {
         let status = server.client().await.status().await.unwrap();
@@ -120,7 +120,7 @@ async fn a_member_that_is_removed_while_it_hangs_loses_its_vote() {
     let mut cluster = members.servers[primary].client().await.cluster();
     cluster.member_remove(MemberRemoveRequest { id: ids[hung].0 }).await.unwrap();
     members.servers[hung].kill();
-    eventually("two vote", || voters(&members.servers[primary]) == 2).await;
+    members.await_voters(2).await;
 }
 
 /// `kubeadm reset` empties the directory of a running member, and `kubeadm join` requires an empty one.
@@ -137,8 +137,10 @@ async fn a_data_directory_that_is_emptied_during_a_membership_change_stays_empty
     std::fs::create_dir(&data_dir).unwrap();
     let learner = MemberAddRequest { peer_ur_ls: vec![format!("http://{}", free_address())], is_learner: true };
     server.client().await.cluster().member_add(learner).await.unwrap();
-    eventually("the cache is due", || !files().is_empty() || server.log_tail().contains("cluster_cache_not_saved"))
-        .await;
+    eventually("the cache is due", || {
+        !files().is_empty() || server.log_since_start().contains("cluster_cache_not_saved")
+    })
+    .await;
     server.stop().await;
     assert!(files().is_empty(), "{:?}", files());
 }
@@ -146,6 +148,9 @@ async fn a_data_directory_that_is_emptied_during_a_membership_change_stays_empty
 #[tokio::test]
 async fn removed_members_do_not_accumulate_in_the_bucket() {
     let mut members = Members::new(1, "http", &[]);
+    // A change whose copy to the bucket times out leaves its deletions to the next change.
+    members.servers[0].process.hold("member-copy-timeout");
+    members.servers[0].process.hold("refill");
     members.start().await;
     let (mut cluster, url) = (members.servers[0].client().await.cluster(), format!("http://{}", free_address()));
     for _ in 0..25 {
@@ -164,9 +169,9 @@ async fn removed_members_do_not_accumulate_in_the_bucket() {
 async fn members_that_are_declared_lost_leave_the_list_until_they_return() {
     let mut members = Members::new(3, "http", &[]);
     members.start().await;
-    eventually("all vote", || voters(&members.servers[0]) == 3).await;
+    members.await_voters(3).await;
     let listed = members.servers[0].data_dir().join("cluster-cache.json");
-    eventually("the cluster is cached", || listed.exists()).await;
+    eventually("the cluster is cached", || cached_voters(&members.servers[0]) == Some(3)).await;
     members.servers.iter_mut().for_each(Server::kill);
     members.servers[0].spawn();
     let cache: serde_json::Value = serde_json::from_slice(&std::fs::read(listed).unwrap()).unwrap();

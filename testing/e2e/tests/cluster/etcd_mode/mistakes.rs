@@ -76,7 +76,7 @@ async fn staging_on_productions_bucket_is_refused_and_changes_nothing() {
     for server in [&mut production, &mut staging] {
         server.start_again().await;
         assert!(server.client().await.get("store").await.is_some());
-        assert!(!server.log_tail().contains("database_set_aside"));
+        assert!(!server.whole_log().contains("database_set_aside"));
     }
 }
 
@@ -161,7 +161,7 @@ async fn empty_disks_resume_a_cluster_under_another_ca_only_on_request() {
         await_log(&mut server, "ready to serve client requests").await;
         if round > 0 {
             let keys = format!("{round} keys, last write");
-            logged(&server, 30, &["cluster_resumed", &identity(store.path()), &keys, "seconds ago"]).await;
+            logged(&server, 60, &["cluster_resumed", &identity(store.path()), &keys, "seconds ago"]).await;
         }
         ca.etcdctl(server.address(), "app").run(&["put", &format!("key{round}"), "value"]);
         server.stop().await;

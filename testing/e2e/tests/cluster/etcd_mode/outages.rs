@@ -5,7 +5,7 @@ use crate::cluster::metrics;
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::ports::free_address;
-use netsy_e2e::{Server, eventually, served};
+use netsy_e2e::{Server, eventually, retry, served};
 use netsy_fakestore::real::{KEY_ID, SECRET};
 use netsy_fakestore::{Calls, Fault, FaultKind, Op};
 use netsy_harness::proxy::Mode;
@@ -55,12 +55,25 @@ impl Cluster {
         std::fs::write(self.directory.path().join("cluster.json"), config.to_string()).unwrap();
     }
 
-    pub(super) fn primary(&self) -> usize {
-        let is_primary = |server: &Server| {
-            let status = status(server);
-            !status.is_null() && status["cluster"]["primary"] == status["seen_by"]
-        };
-        self.members.servers.iter().position(is_primary).expect("a Primary")
+    /// Waits until every running member reports the same running Primary, and returns the Primary's index.
+    pub(super) async fn primary(&self) -> usize {
+        retry(60, async || {
+            let running = self.members.servers.iter().enumerate().filter(|(_, server)| server.process.can_respond());
+            let views: Vec<_> = running.map(|(at, server)| (at, status(server))).collect();
+            let is_primary =
+                |name: &Value| name.is_string() && views.iter().all(|(_, view)| view["cluster"]["primary"] == *name);
+
+            let primary = views.iter().find(|(_, view)| is_primary(&view["seen_by"]));
+            primary.map(|(at, _)| *at).ok_or_else(|| format!("no common Primary: {views:?}"))
+        })
+        .await
+    }
+
+    /// Writes and reads `key` through every member.
+    pub(super) async fn all_serve(&self, key: &str) {
+        for at in 0..self.members.servers.len() {
+            self.serves(at, key).await;
+        }
     }
 
     /// Writes `key` through member `at`, and reads it back linearizably.
@@ -130,9 +143,7 @@ async fn members_restart_while_the_store_is_over_its_quota() {
     store.inject(Fault::new(Calls::new(Op::Put, "*"), FaultKind::Rejected(403, "QuotaExceeded")));
     cluster.members.servers.iter_mut().for_each(Server::kill);
     cluster.members.servers.iter_mut().for_each(Server::spawn);
-    for at in 0..3 {
-        cluster.serves(at, "after all restarted").await;
-    }
+    cluster.all_serve("after all restarted").await;
     cluster.store.heal();
     for server in &mut cluster.members.servers {
         await_log(server, "registered_late").await;
@@ -142,7 +153,7 @@ async fn members_restart_while_the_store_is_over_its_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_gave_up_its_vote_before_an_outage_is_not_ready() {
     let mut cluster = Cluster::start(3).await;
-    let primary = cluster.primary();
+    let primary = cluster.primary().await;
     let (other, replica) = ((primary + 1) % 3, (primary + 2) % 3);
     // Only the stop that costs the quorum changes the voters.
     for (at, event) in [(other, "drain_vote_kept"), (replica, "drain_done")] {
@@ -158,7 +169,7 @@ async fn a_member_that_gave_up_its_vote_before_an_outage_is_not_ready() {
     cluster.store.set(Mode::Refuse).unwrap();
     cluster.members.servers[replica].spawn();
     cluster.serves(replica, "without a vote").await;
-    served(&cluster.members.servers[replica], 30, "/readyz", "[-]non_learner").await;
+    served(&cluster.members.servers[replica], 60, "/readyz", "[-]non_learner").await;
     cluster.store.heal();
     served(&cluster.members.servers[replica], 60, "/readyz?verbose", "[+]non_learner").await;
 }
@@ -172,13 +183,13 @@ async fn fail_over_restart_and_catch_up(begin_outage: fn(&Store)) {
     let mut cluster = Cluster::start(3).await;
     begin_outage(&cluster.store);
 
-    let killed = cluster.primary();
+    let killed = cluster.primary().await;
     cluster.members.servers[killed].kill();
     cluster.serves((killed + 1) % 3, "after a kill").await;
     cluster.members.servers[killed].spawn();
     cluster.serves(killed, "after a restart").await;
 
-    let (before, endpoints) = (cluster.primary(), format!("--endpoints={}", cluster.members.endpoints()));
+    let (before, endpoints) = (cluster.primary().await, format!("--endpoints={}", cluster.members.endpoints()));
     let old = status(&cluster.members.servers[before])["cluster"].take();
     cluster.members.servers[0].command(&["member", "move-primary", &endpoints]).unwrap();
     cluster.serves(before, "after a transfer").await;
@@ -189,9 +200,7 @@ async fn fail_over_restart_and_catch_up(begin_outage: fn(&Store)) {
 
     cluster.members.servers.iter_mut().for_each(Server::kill);
     cluster.members.servers.iter_mut().for_each(Server::spawn);
-    for at in 0..3 {
-        cluster.serves(at, "after all restarted").await;
-    }
+    cluster.all_serve("after all restarted").await;
 
     cluster.store.heal();
     for server in &mut cluster.members.servers {
@@ -241,7 +250,7 @@ async fn an_operator_switches_who_elects() {
 async fn a_change_during_an_outage_fails_with_its_cause() {
     let cluster = Cluster::start(3).await;
     cluster.store.set(Mode::Hang).unwrap();
-    let primary = cluster.primary();
+    let primary = cluster.primary().await;
     let both: &[&str] = &["--elections=bucket", "--quorum=1"];
     for (at, changes) in [((primary + 1) % 3, both), (primary, &["--quorum=1"])] {
         let server = &cluster.members.servers[at];
@@ -259,7 +268,7 @@ async fn a_longer_election_timeout_delays_the_failover() {
     let flags = ["--election-timeout=8000", "--heartbeat-interval=100"].map(String::from);
     let mut cluster = Cluster::start_with(3, &flags).await;
     cluster.store.set(Mode::Refuse).unwrap();
-    let (primary, paused_at) = (cluster.primary(), Instant::now());
+    let (primary, paused_at) = (cluster.primary().await, Instant::now());
     cluster.members.servers[primary].process.pause().unwrap();
     cluster.serves((primary + 1) % 3, "after a pause").await;
     assert!(paused_at.elapsed() > Duration::from_secs(6), "{:?}", paused_at.elapsed());
@@ -273,7 +282,7 @@ mod suite_large {
         let cluster = Cluster::start(3).await;
         cluster.store.set(Mode::Refuse).unwrap();
         let servers = &cluster.members.servers;
-        let mut kv = servers[cluster.primary()].client().await.kv();
+        let mut kv = servers[cluster.primary().await].client().await.kv();
         let (mut resident, value) = (vec![], bytes::Bytes::from(vec![b'v'; 1 << 20]));
         for _half in 0..2 {
             for number in 0..512 {
@@ -284,6 +293,8 @@ mod suite_large {
             resident.push(servers.iter().map(Server::resident_bytes).collect::<Vec<_>>());
         }
         assert!(resident[0].iter().zip(&resident[1]).all(|(half, all)| *all < half + (64 << 20)), "{resident:?}");
-        assert!(metrics::scrape(&servers[cluster.primary()]).await["netsy_primary_chunk_buffer_records"] >= 1024.0);
+        assert!(
+            metrics::scrape(&servers[cluster.primary().await]).await["netsy_primary_chunk_buffer_records"] >= 1024.0
+        );
     }
 }

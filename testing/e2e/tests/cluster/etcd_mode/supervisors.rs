@@ -1,7 +1,6 @@
 //! What service managers, load balancers and start-up scripts expect of etcd.
 
 use super::members::{Members, assert_refused, await_log, member};
-use crate::cluster::archive;
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
@@ -35,7 +34,7 @@ async fn a_member_reports_readiness_only_once_its_cluster_serves() {
     members.servers[0].client().await.put("key", "value").await;
     // The entry point of Bitnami's image waits for this line.
     let line = "established TCP streaming connection";
-    eventually(line, || archive::log(&members.servers[1]).contains(line)).await;
+    eventually(line, || members.servers[1].whole_log().contains(line)).await;
     members.servers[0].stop().await;
     assert_eq!(received(&inbox), ["STOPPING=1"]);
 }
@@ -98,7 +97,7 @@ async fn the_bucket_may_be_named_by_an_etcd_variable() {
     first.options_mut().env.push(variable("ETCD_NETSY_STORAGE_URL", ""));
     first.start_again().await;
     first.client().await.put("key", "value").await;
-    assert!(!first.log_tail().contains("ETCD_NETSY_STORAGE_URL is unknown"));
+    assert!(!first.whole_log().contains("ETCD_NETSY_STORAGE_URL is unknown"));
     first.stop().await;
 
     let mut replacement = member("a", "http", &[]);
