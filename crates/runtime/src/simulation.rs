@@ -26,6 +26,11 @@ pub trait Simulator: Send + Sync {
     fn boot_id(&self) -> u64 {
         0
     }
+    /// If a script holds this process at `point`, a future that resolves on its release.
+    #[doc(hidden)]
+    fn hold(&self, _point: Point) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
     /// See [`is_contended`].
     fn is_contended(&self) -> bool;
     /// See [`disk_error`].
@@ -65,6 +70,30 @@ pub enum Work {
     Apply,
     /// Building the index from an installed snapshot.
     Load,
+}
+
+/// A step before which a script can hold a task.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Point {
+    /// The apply thread executes the step that it has chosen.
+    Apply,
+    /// The process exits, which ends the threads that outlive its node.
+    Exit,
+    /// The log thread commits entries to the local database.
+    LocalCommit,
+    /// The driver executes the engine's outputs, except for those that go to the log thread.
+    Outputs,
+    /// The Primary renews a lease.
+    Renewal,
+    /// The Primary confirms its leadership for a lease that it has renewed.
+    RenewalConfirmation,
+    /// A compaction deletes a batch of released rows.
+    RowDeletion,
+    /// The log thread truncates the log.
+    Truncation,
+    /// The Primary uploads the chunk that it has encoded.
+    Upload,
 }
 
 #[cfg(feature = "simulation")]
@@ -115,6 +144,14 @@ pub async fn delay(work: Work) {
         Poll::Pending
     })
     .await;
+}
+
+/// Waits while a script holds this process at `point`. Otherwise it does not yield, so a new point shifts no schedule.
+#[doc(hidden)]
+pub async fn hold_at(point: Point) {
+    if let Some(released) = current().and_then(|simulator| simulator.hold(point)) {
+        released.await;
+    }
 }
 
 /// Whether to take the path for a lock that another thread holds. With one thread, no lock is ever contended.

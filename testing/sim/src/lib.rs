@@ -17,6 +17,7 @@ pub mod rare;
 pub mod rng;
 pub mod run;
 pub mod scenario;
+pub mod script;
 pub mod staged;
 mod workload;
 mod world;

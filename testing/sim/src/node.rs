@@ -14,7 +14,7 @@ use netsy_node::{
     wait_for_storage,
 };
 use netsy_peer::net::Listener;
-use netsy_runtime::simulation::Simulator;
+use netsy_runtime::simulation::{self, Point, Simulator};
 use netsy_service::auth::AuthOptions;
 use netsy_service::metrics::Metrics;
 use netsy_service::{Client, Limits, Options, Service};
@@ -120,6 +120,7 @@ async fn main(process: Arc<Process>) {
         Err(error) => world.journal.violation(format!("{name} cannot start: {error}")),
     }
     // A real exit takes a moment, in which the node's other threads keep running.
+    simulation::hold_at(Point::Exit).await;
     sleep(world.between((0, if world.chance(300) { 1_000 } else { 20 }))).await;
     process.kill();
     let is_calm = world.clients.lock().calm;

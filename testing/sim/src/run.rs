@@ -129,6 +129,11 @@ async fn direct(world: &Arc<World>) -> RunResult {
     world.spawn(World::inject_faults);
     workload::start(world);
     suffer_faults(world).await;
+    heal_and_check(world).await
+}
+
+/// Ends the faults, waits until the cluster serves the workload again, and makes the final checks.
+pub(crate) async fn heal_and_check(world: &Arc<World>) -> RunResult {
     world.calm_down();
     if let Some(fault) = world.scenario.last_store_fault.filter(|_| world.is_delegated_for_good()) {
         serve_without_store(world, fault).await;
@@ -221,7 +226,7 @@ async fn settle(world: &World) -> Option<u64> {
     wait_until(SETTLE_MAX - (settled_at - calm_at).min(SETTLE_MAX), has_served).await.then_some(settled_at - calm_at)
 }
 
-fn is_settled(world: &World) -> bool {
+pub(crate) fn is_settled(world: &World) -> bool {
     let Some(primary) = world.primary().and_then(|primary| primary.status()) else { return false };
     let follows = |index| {
         let status = world.process(index).and_then(|process| process.status());
@@ -274,7 +279,7 @@ pub(crate) async fn wait_until(millis: u64, condition: impl Fn() -> bool) -> boo
     condition()
 }
 
-fn describe(world: &World) -> String {
+pub(crate) fn describe(world: &World) -> String {
     let node = |index| match world.process(index).and_then(|process| process.status()) {
         Some(s) => format!(
             "n{index} {:?} term {} promised {} primary {:?} ready {} elector {:?} applied {} end {} stopping {}",

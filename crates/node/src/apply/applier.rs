@@ -9,7 +9,7 @@ use crate::apply::rules;
 use crate::error::StartError;
 use crate::host::observation::Observation;
 use netsy_runtime::Signal;
-use netsy_runtime::simulation::{self, Work, limit, observe};
+use netsy_runtime::simulation::{self, Point, Work, limit, observe};
 
 use crate::host::failpoint;
 use crate::log::LocalLog;
@@ -196,6 +196,7 @@ impl Applier {
     }
 
     async fn execute(&self, step: Step, driver: &dyn ApplyEvents) -> Result<(), StepError> {
+        simulation::hold_at(Point::Apply).await;
         simulation::delay(Work::Apply).await;
         match step {
             Step::Apply(entries) => self.apply(&entries),

@@ -21,6 +21,7 @@ use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::Entry;
 use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::read::ReadError;
+use netsy_runtime::simulation::{self, Point};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -163,6 +164,7 @@ impl Uploader {
                 .map_err(|e| UploadEnd::Failed(e.to_string()))?
         };
         let chunk = encoded.map_err(|e| UploadEnd::Failed(format!("chunk {}: {e}", next.seq)))?;
+        simulation::hold_at(Point::Upload).await;
         failpoint::hit("upload.chunk-encoded");
         let started = Instant::now();
         let size = chunk.file.bytes.len() as u64;

@@ -14,6 +14,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use netsy_api::ids::{LogIndex, Revision};
 use netsy_localdb as localdb;
+use netsy_runtime::simulation::{self, Point};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -137,6 +138,7 @@ impl RowDeleter {
         }
         self.record_uploaded(state, visible).await?;
         self.state.store.readers_passed().await;
+        simulation::hold_at(Point::RowDeletion).await;
         // Wait while a hash or a state load reads the rows.
         let _deletions_guard = self.local.deletions.lock().await;
         if matches!(released.cause, Cause::Superseded) {

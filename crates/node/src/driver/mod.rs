@@ -47,7 +47,7 @@ use netsy_protocol::command::Command;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, LocalSeq};
 use netsy_protocol::step::{self, Input};
-use netsy_runtime::simulation::{self, Work};
+use netsy_runtime::simulation::{self, Point, Work};
 use parking_lot::Mutex;
 use quorum_loss::QuorumLoss;
 use role::Role;
@@ -302,6 +302,7 @@ impl Driver {
         if simulation::is_contended() && !std::mem::replace(&mut self.outputs.lock().draining, true) {
             // Stands for another thread that is draining.
             return self.spawn("outputs", |driver| async move {
+                simulation::hold_at(Point::Outputs).await;
                 simulation::delay(Work::Preemption).await;
                 driver.outputs.lock().draining = false;
                 driver.drain();

@@ -23,7 +23,7 @@ use netsy_localdb as localdb;
 use netsy_peer::message_wire::{encode_record, encode_stamps};
 use netsy_protocol::event::LocalSeq;
 use netsy_protocol::step::Note;
-use netsy_runtime::simulation::{self, Work, observe};
+use netsy_runtime::simulation::{self, Point, Work, observe};
 use netsy_runtime::{activity, inline, sleep_thread};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -222,6 +222,7 @@ impl LogWorker {
                 }
             }
             Op::Truncate(after) => {
+                simulation::hold_at(Point::Truncation).await;
                 self.write_with_retry(|db| db.truncate_after(after)).await?;
                 self.local.term_starts.truncated(after);
             }
@@ -468,6 +469,7 @@ impl LogWorker {
                 uploaded: self.uploaded(),
                 ..localdb::Batch::default()
             };
+            simulation::hold_at(Point::LocalCommit).await;
             simulation::delay(Work::DiskWrite).await;
             match self.db.commit(&batch) {
                 Ok(()) => break,

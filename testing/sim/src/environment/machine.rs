@@ -1,5 +1,6 @@
 //! What outlives a node's process: its disk, its clocks, and the faults that are in force.
 
+use super::holds::Holds;
 use super::network;
 use super::process::Process;
 use crate::mistakes::{Mistake, Turn};
@@ -45,6 +46,7 @@ pub(crate) struct Machine {
     /// Until this time the machine is off, so connections to it get no response, not even a reset.
     pub(crate) off_until: u64,
     pub(crate) faults: Faults,
+    pub(crate) holds: Holds,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -110,6 +112,7 @@ impl Machine {
             clock_rate_ppm: 1_000_000 - scenario.drift_ppm / 2 + rng.below(scenario.drift_ppm + 1),
             off_until: 0,
             faults: Faults::none(scenario.nodes),
+            holds: Holds::default(),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::world::{World, sleep};
 use futures::future::BoxFuture;
 use netsy_api::ids::Term;
 use netsy_node::{Node, Observation};
-use netsy_runtime::simulation::{self, Clock, Simulator, Socket, Work};
+use netsy_runtime::simulation::{self, Clock, Point, Simulator, Socket, Work};
 use parking_lot::Mutex;
 use std::any::Any;
 use std::io;
@@ -207,8 +207,14 @@ impl Simulator for Process {
         self.world.machine(self.machine).boot_id
     }
 
+    fn hold(&self, point: Point) -> Option<BoxFuture<'static, ()>> {
+        self.world.machine(self.machine).holds.arrive(point)
+    }
+
     fn is_contended(&self) -> bool {
-        self.world.chance(self.world.weather().contention)
+        // Only under contention does the driver leave its outputs to a task, which can be held.
+        let holds_outputs = self.world.machine(self.machine).holds.is_held(Point::Outputs);
+        holds_outputs || self.world.chance(self.world.weather().contention)
     }
 
     fn disk_error(&self) -> Option<io::Error> {

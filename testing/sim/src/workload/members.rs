@@ -67,7 +67,7 @@ pub(crate) async fn list(node: Node) -> Option<Vec<MemberInfo>> {
 }
 
 /// Adds a member, or else updates the one with this `id`, or removes it if there are no `urls`.
-async fn change(node: Node, id: Option<u64>, urls: Urls) -> Option<()> {
+pub(crate) async fn change(node: Node, id: Option<u64>, urls: Urls) -> Option<()> {
     node.read_index().await.ok()?;
     let Some(id) = id else { return node.add_member(&urls, true, false).await.ok().map(drop) };
     let member = node.node_of_member(node.member(id).await?.id)?;

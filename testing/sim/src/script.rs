@@ -1,0 +1,220 @@
+//! Runs in which a script forces an interleaving: it holds tasks at named points, and waits for states instead of times.
+
+use crate::environment::machine::Faults;
+use crate::node::{boot_after, node_id};
+use crate::run::{RunResult, describe, heal_and_check, is_settled, simulate};
+use crate::scenario::{Fault, Scenario};
+use crate::workload::{self, client, members};
+use crate::world::{World, sleep};
+use netsy_history::{Done, Request};
+use netsy_node::ClusterCache;
+use netsy_objects::keys;
+use netsy_objects::manifest::Registration;
+use netsy_protocol::mutant::Mutant;
+use netsy_protocol::status::Status;
+use netsy_runtime::simulation::Point;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The node that is Primary when a script begins.
+pub const PRIMARY: usize = 0;
+/// Milliseconds after which a script's wait is a violation.
+const WAIT_MAX: u64 = 30_000;
+/// Above the numbers of the workload's clients.
+const FIRST_CLIENT: u32 = 1 << 16;
+
+/// Runs `script` on an idle cluster of three or more voters. Then releases all holds, starts the scenario's clients, and
+/// heals and checks the cluster as in any other run. The scenario's own faults are not injected.
+pub fn run<F: Future<Output = ()> + Send + 'static>(
+    scenario: Scenario,
+    mutant: Option<Mutant>,
+    script: fn(Cluster) -> F,
+) -> RunResult {
+    simulate(scenario, mutant, false, |world| async move {
+        let cluster = Cluster { world: world.clone(), next_client: AtomicU32::new(FIRST_CLIENT) };
+        cluster.form().await;
+        script(cluster).await;
+
+        for node in 0..world.scenario.nodes {
+            world.machine(node).holds.release_all();
+        }
+        workload::start(&world);
+        heal_and_check(&world).await
+    })
+}
+
+/// A script's handle on the simulated cluster.
+pub struct Cluster {
+    world: Arc<World>,
+    next_client: AtomicU32,
+}
+
+/// A request that a script has sent.
+#[derive(Clone, Copy)]
+pub struct Sent {
+    client: u32,
+}
+
+impl Cluster {
+    async fn form(&self) {
+        let world = &self.world;
+        let is_formed = || {
+            let all_vote = world.manifest().is_some_and(|manifest| manifest.voters.len() == world.scenario.nodes);
+            let may_elect = !world.scenario.may_delegate() || world.has_every_vote();
+            all_vote && may_elect && is_settled(world)
+        };
+
+        // The future Primary starts last, so that another node is the Elector with every seed.
+        for node in PRIMARY + 1..world.scenario.nodes {
+            self.start(node);
+        }
+        self.until("a Primary is elected", || self.primary().is_some()).await;
+        self.start(PRIMARY);
+        self.until("the cluster has formed", is_formed).await;
+
+        self.inject(Fault::MoveTo { node: PRIMARY });
+        self.until("leadership has moved", || self.primary() == Some(PRIMARY) && is_formed()).await;
+    }
+
+    /// Ends the run with `violation` unless `condition` is true.
+    pub fn check(&self, condition: bool, violation: &str) {
+        if !condition {
+            self.world.journal.violation(violation.to_owned());
+        }
+    }
+
+    /// Waits until `condition` holds. `what` describes the condition in the trace, and in the violation after a timeout.
+    pub async fn until(&self, what: &str, condition: impl Fn() -> bool) {
+        let deadline = self.world.now() + WAIT_MAX;
+        while !condition() {
+            if self.world.now() >= deadline {
+                self.world.journal.violation(format!("timed out waiting until {what}: {}", describe(&self.world)));
+            }
+            sleep(1).await;
+        }
+        self.world.journal.print(format_args!("SCRIPT {what}"));
+    }
+
+    /// Lets the tasks that are not held run for `millis` of simulated time.
+    pub async fn run_for(&self, millis: u64) {
+        sleep(millis).await;
+    }
+
+    /// Stops each task of `node` that arrives at `point`, also after a restart.
+    pub fn hold(&self, node: usize, point: Point) {
+        self.world.machine(node).holds.hold(point);
+    }
+
+    /// Waits until a task of `node` is held at `point`.
+    pub async fn reached(&self, node: usize, point: Point) {
+        self.until(&format!("n{node} is held at {point:?}"), || self.world.machine(node).holds.is_reached(point)).await;
+    }
+
+    /// Ends a hold.
+    pub fn release(&self, node: usize, point: Point) {
+        self.world.machine(node).holds.release(point);
+    }
+
+    /// Lets the held tasks pass `point` once, and waits until a task arrives there again.
+    pub async fn step(&self, node: usize, point: Point) {
+        self.release(node, point);
+        self.hold(node, point);
+        self.reached(node, point).await;
+    }
+
+    /// Injects a fault, which must have an effect.
+    pub fn inject(&self, fault: Fault) {
+        self.world.journal.print(format_args!("FAULT {fault:?}"));
+        self.check(self.world.inject(fault), &format!("{fault:?} had no effect"));
+    }
+
+    /// Ends the faults of the network, the disks and the bucket. Holds stay in force.
+    pub fn end_faults(&self) {
+        let nodes = self.world.scenario.nodes;
+        for node in 0..nodes {
+            self.world.machine(node).faults = Faults::none(nodes);
+        }
+    }
+
+    /// Starts a node that is down.
+    pub fn start(&self, node: usize) {
+        boot_after(&self.world, node, 0);
+    }
+
+    /// Takes the volume away from a node that is down, or puts it back.
+    pub fn mount(&self, node: usize, is_mounted: bool) {
+        self.world.machine(node).mount(is_mounted).expect("a writable directory");
+    }
+
+    /// Deletes a node's registration from the bucket.
+    pub fn lose_registration(&self, node: usize) {
+        self.world.store.lock().objects.remove(&keys::node(&node_id(node)));
+    }
+
+    /// Adds a learner that never starts, so that the bucket has its reservation.
+    pub async fn add_learner(&self) {
+        let primary = self.world.primary().expect("a Primary");
+        let urls = vec!["http://added:2380".to_owned()];
+        let added = members::on(&primary, |node| members::change(node, None, urls)).await;
+        self.check(added.is_some(), "the learner was not added");
+    }
+
+    /// Sends a request from a new client, and records it in the history.
+    pub fn send(&self, node: usize, request: Request) -> Sent {
+        let client = self.next_client.fetch_add(1, Ordering::Relaxed);
+        let process = self.world.process(node).expect("a running node");
+        self.world.spawn(|world| async move { client::send(&world, client, &process, request).await });
+        Sent { client }
+    }
+
+    /// The response to a request, if it has succeeded by now.
+    pub fn response(&self, sent: Sent) -> Option<Done> {
+        self.world.clients.lock().ops.iter().find(|op| op.client == sent.client)?.done().cloned()
+    }
+
+    /// Waits until a request has succeeded.
+    pub async fn succeeded(&self, sent: Sent) -> Done {
+        self.until("the request has succeeded", || self.response(sent).is_some()).await;
+        self.response(sent).expect("a response")
+    }
+
+    /// Sends a request to [`PRIMARY`], and waits until it has succeeded.
+    pub async fn call(&self, request: Request) -> Done {
+        self.succeeded(self.send(PRIMARY, request)).await
+    }
+
+    /// Waits until the object log has every committed entry.
+    pub async fn uploaded(&self) {
+        let is_uploaded = || {
+            let log = self.world.log.lock();
+            log.uploaded.len() as u64 == log.last_index().0
+        };
+        self.until("the log is uploaded", is_uploaded).await;
+    }
+
+    /// The node that acts as Primary in the greatest term.
+    fn primary(&self) -> Option<usize> {
+        self.world.primary().map(|process| process.machine)
+    }
+
+    /// Whether a node has finished its start.
+    pub fn is_running(&self, node: usize) -> bool {
+        self.world.process(node).is_some_and(|process| process.node().is_some())
+    }
+
+    /// The engine's status on a running node.
+    pub fn status(&self, node: usize) -> Status {
+        self.world.process(node).and_then(|process| process.status()).expect("a running node")
+    }
+
+    /// The registration of `node` in the cache on the disk of `observer`.
+    pub fn cached_registration(&self, observer: usize, node: usize) -> Option<Registration> {
+        let cache = ClusterCache::read(&self.world.machine(observer).data_dir())?;
+        cache.registrations.into_iter().find(|registration| registration.node_id == node_id(node))
+    }
+
+    /// The current value of one of [`RunResult::counters`].
+    pub fn count(&self, event: &str) -> u64 {
+        self.world.journal.counted(event)
+    }
+}
