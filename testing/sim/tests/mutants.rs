@@ -66,7 +66,7 @@ const SEEDS: &[(Mutant, u64)] = &[
 ];
 
 /// Races that no known seed catches. They show where the simulator's faults or checks are too weak.
-const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot, Mutant::SealBeforeTruncate];
+const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot];
 
 /// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[
