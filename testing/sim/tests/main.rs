@@ -10,6 +10,7 @@ mod mistakes;
 mod mutants;
 mod outages;
 mod plans;
+mod races;
 mod rules;
 mod scenarios;
 mod slow_members;

@@ -1,4 +1,4 @@
-//! Every mutant must be caught: by a random schedule here, or by a script in `rules/` or `scenarios.rs`.
+//! Every mutant must be caught: by a random schedule here, or by a script in another module.
 
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::run::run;
@@ -37,11 +37,9 @@ fn each_seeded_mutant_is_caught() {
 }
 
 const SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::ApplyIgnoresInstall, 108),
     (Mutant::BlindManifestWrite, 3),
     (Mutant::CommitQuorumMinusOne, 9),
     (Mutant::DeposedSendsNewCommit, 14),
-    (Mutant::DurableAfterFailedCommit, 65),
     (Mutant::ForwardAgain, 2),
     (Mutant::GcNewest, 8),
     (Mutant::LeasedReadBeforeApply, 17),
@@ -50,23 +48,15 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::NoTailUpload, 1),
     (Mutant::OverwriteChunks, 1),
     (Mutant::OwnRegistrationLooksNewer, 10),
-    (Mutant::PartialListingLooksStopped, 32_630),
     (Mutant::ProofAlone, 2),
     (Mutant::ReadAcrossInstall, 8),
     (Mutant::ReadBeforeReady, 2),
     (Mutant::RecoverByTimer, 9),
     (Mutant::ReplicaAheadOfPrimary, 5),
-    (Mutant::ReturnedDatabaseStaysReplaced, 68_054),
-    (Mutant::RollbackBeforeApply, 33),
     (Mutant::RowsGoBeforeLogged, 1),
-    (Mutant::RowsOfNewestGo, 50),
-    (Mutant::SealsDeleted, 33),
     (Mutant::SkipOnConflict, 9),
     (Mutant::SnapshotPastObjectLog, 2),
 ];
-
-/// Races that no known seed catches. They show where the simulator's faults or checks are too weak.
-const UNCAUGHT: &[Mutant] = &[Mutant::CompactionDeletesFromSnapshot];
 
 /// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[
@@ -148,6 +138,15 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::LackingPrimaryLeads,
     Mutant::LearnerPromiseIgnored,
     Mutant::LearnerPromiseUnreported,
+    // In `races/`.
+    Mutant::ApplyIgnoresInstall,
+    Mutant::CompactionDeletesFromSnapshot,
+    Mutant::DurableAfterFailedCommit,
+    Mutant::PartialListingLooksStopped,
+    Mutant::ReturnedDatabaseStaysReplaced,
+    Mutant::RollbackBeforeApply,
+    Mutant::RowsOfNewestGo,
+    Mutant::SealsDeleted,
     // In `staged.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.
@@ -204,7 +203,7 @@ fn every_mutant_is_accounted_for() {
     for (mutant, name, _) in Mutant::ALL {
         let scripted = SCRIPTED.contains(mutant);
         let seeded = SEEDS.iter().any(|(seeded, _)| seeded == mutant);
-        assert!(scripted || seeded || UNCAUGHT.contains(mutant), "{name} is caught by nothing");
+        assert!(scripted || seeded, "{name} is caught by nothing");
         // Being listed is not enough: a test must use the mutant.
         assert!(!scripted || scripts.contains(&format!("Mutant::{name}")), "no scripted schedule has {name}");
     }
@@ -215,7 +214,8 @@ fn scripts() -> String {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).expect("a file of tests");
     let rules = std::fs::read_dir(directory.join("tests/rules")).expect("the rules' tests");
-    let mut all: String = rules.map(|file| read(file.expect("a file").path())).collect();
+    let races = std::fs::read_dir(directory.join("tests/races")).expect("the races' tests");
+    let mut all: String = rules.chain(races).map(|file| read(file.expect("a file").path())).collect();
     all += &read(directory.join("tests/scenarios.rs"));
     all += &read(directory.join("tests/mistakes.rs"));
     all += &read(directory.join("tests/disks_first.rs"));

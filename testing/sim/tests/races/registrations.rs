@@ -1,0 +1,68 @@
+//! A process starts just after the bucket has lost registrations (R23, R27).
+
+use super::{A_WHILE, FOR_GOOD, catches, crash, put, scenario};
+use netsy_protocol::delegation::Elections;
+use netsy_protocol::mutant::Mutant;
+use netsy_runtime::simulation::Point;
+use netsy_sim::scenario::{Fault, Scenario};
+use netsy_sim::script::PRIMARY;
+
+/// Members of one `--initial-cluster`, which elect without the bucket.
+fn listed_members() -> Scenario {
+    Scenario { elections: Elections::Voters, listed: true, ..scenario() }
+}
+
+#[test]
+fn a_cluster_with_only_a_reservation_left_does_not_count_as_stopped() {
+    catches(Mutant::PartialListingLooksStopped, "was not refused", &listed_members(), |cluster| async move {
+        cluster.add_learner().await;
+        cluster.run_for(A_WHILE).await;
+
+        // The members cannot register again before the second installation has listed the registrations.
+        cluster.inject(Fault::SecondInstallation);
+        for node in 0..3 {
+            cluster.lose_registration(node);
+            cluster.inject(Fault::CutStore { node, length: A_WHILE });
+        }
+        cluster.until("the installation is refused", || cluster.count("second installation refused") > 0).await;
+    });
+}
+
+#[test]
+fn a_returned_database_outdates_the_candidate_that_replaced_it() {
+    const VOTER: usize = 1;
+    const MISTAKEN: &str = "the voter takes the candidate's database for its own";
+
+    catches(Mutant::ReturnedDatabaseStaysReplaced, MISTAKEN, &listed_members(), |cluster| async move {
+        let database_known_to = |node| cluster.cached_registration(node, VOTER).map(|known| known.incarnation);
+        let original = database_known_to(VOTER);
+
+        // A candidate registers from an empty directory. It stores no entries, so it does not get the vote.
+        cluster.inject(crash(VOTER));
+        cluster.mount(VOTER, false);
+        cluster.hold(VOTER, Point::LocalCommit);
+        cluster.call(put("a")).await;
+        cluster.start(VOTER);
+        cluster.until("the Primary knows the candidate", || database_known_to(PRIMARY) != original).await;
+        cluster.run_for(A_WHILE).await;
+
+        // The original database finds no registration, so its own does not name the candidate as replaced. The other
+        // nodes cannot write the candidate's registration again.
+        cluster.inject(Fault::CutStore { node: PRIMARY, length: FOR_GOOD });
+        cluster.inject(Fault::CutStore { node: 2, length: FOR_GOOD });
+        cluster.inject(crash(VOTER));
+        cluster.mount(VOTER, true);
+        cluster.lose_registration(VOTER);
+
+        // The voter applies the candidate's record. The record of its own return cannot commit yet.
+        let recorded = cluster.status(PRIMARY).visible;
+        cluster.hold(2, Point::LocalCommit);
+        cluster.start(VOTER);
+        cluster.until("the voter runs", || cluster.is_running(VOTER)).await;
+        cluster.until("the voter applies the record", || cluster.status(VOTER).visible >= recorded).await;
+
+        // A node saves its cache twice a second.
+        cluster.run_for(1_000).await;
+        cluster.check(database_known_to(VOTER) == original, MISTAKEN);
+    });
+}
