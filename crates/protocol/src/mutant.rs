@@ -208,4 +208,6 @@ mutants! {
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";
+    ForwardedRenewalUnchecked "R9: a replica returns a forwarded renewal although it has promised a later term meanwhile";
+    LateRenewalUnchecked "race: a keep-alive reports a full TTL although the lease expired while the response waited";
 }

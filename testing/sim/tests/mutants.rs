@@ -142,6 +142,8 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::ApplyIgnoresInstall,
     Mutant::CompactionDeletesFromSnapshot,
     Mutant::DurableAfterFailedCommit,
+    Mutant::ForwardedRenewalUnchecked,
+    Mutant::LateRenewalUnchecked,
     Mutant::PartialListingLooksStopped,
     Mutant::ReturnedDatabaseStaysReplaced,
     Mutant::RollbackBeforeApply,

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use netsy_api::ids::{LeaseId, LogIndex, Session, Term};
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{Outcome, Renewal, WriteRequest};
-use netsy_runtime::simulation::is_mutant;
+use netsy_runtime::simulation::{self, Point, is_mutant};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -38,6 +38,11 @@ const LATE_RESPONSE_MS: u64 = 100;
 /// R9: without an entry in this term, a former Primary that has since expired the lease could be elected again.
 fn renewal_needs_entry(term_has_entry: bool) -> bool {
     !term_has_entry && !is_mutant("RenewalLeavesNoEntry")
+}
+
+/// Clients count a TTL from the response, so a lease is checked and renewed again if the response is late.
+fn is_late(waited_ms: u64) -> bool {
+    waited_ms >= LATE_RESPONSE_MS && !is_mutant("LateRenewalUnchecked")
 }
 
 /// A lease, as LeaseTimeToLive reports it.
@@ -121,6 +126,7 @@ impl Leases {
         id: LeaseId,
         confirmer: Option<(Session, Term)>,
     ) -> Result<Option<i64>, NodeError> {
+        simulation::hold_at(Point::Renewal).await;
         let (renewed, depends_on) = self.renew(primary, id).await?;
         // The lease's grant or revocation may not be committed yet (R8).
         tokio::select! {
@@ -128,6 +134,7 @@ impl Leases {
         applied = self.state.wait_applied(depends_on) => applied?,
         () = primary.ended() => return Err(Unavailable::NotPrimary.into()),
         }
+        simulation::hold_at(Point::RenewalConfirmation).await;
         // Confirm after renewing: a renewal by a deposed Primary has no effect.
         if !confirmer
             .is_some_and(|(session, term)| term == primary.term && self.driver.is_confirmed_with(session, term))
@@ -140,7 +147,7 @@ impl Leases {
     /// Renews the lease again if the response is late, for example after waiting for a commit, because clients count
     /// the TTL from the response. Returns false if the lease has already expired.
     fn renew_if_late(&self, id: LeaseId, began_ms: u64) -> bool {
-        if boot_millis().saturating_sub(began_ms) < LATE_RESPONSE_MS {
+        if !is_late(boot_millis().saturating_sub(began_ms)) {
             return true;
         }
         if self.driver.role().primary().is_some_and(|primary| self.renew_timer(&primary, id).is_some()) {

@@ -14,7 +14,7 @@ use crate::status::{Code, Status};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use netsy_api::etcdserverpb::{CompactionRequest, ResponseHeader};
-use netsy_api::ids::{NodeId, Revision};
+use netsy_api::ids::{NodeId, Revision, Term};
 use netsy_node::Reservation;
 use netsy_node::trace::{self, Span};
 use netsy_peer::{CallError, ForwardRequest, NoResponse, Outcome};
@@ -91,8 +91,12 @@ pub(super) async fn forward_to_primary(
 async fn forward_renewal(service: &Service, cx: &RequestContext, body: Bytes, primary: &NodeId) -> ForwardOutcome {
     let term = service.node.confirmed_term();
     let attempt = send(service, cx, Rpc::LeaseKeepAlive, confirmation::offer(&body, term), primary, 0).await;
-    // R9: the confirmation must follow the renewal.
-    if term.is_some() && service.node.confirmed_term() != term { ForwardOutcome::Retry } else { attempt }
+    if term.is_none_or(|offered| still_confirms(service, offered)) { attempt } else { ForwardOutcome::Retry }
+}
+
+/// R9: a confirmation must follow the renewal, so the replica checks the `offered` term again when the response arrives.
+fn still_confirms(service: &Service, offered: Term) -> bool {
+    service.node.confirmed_term() == Some(offered) || is_mutant("ForwardedRenewalUnchecked")
 }
 
 /// Clears `physical` in a compaction, so that the Primary responds once it commits. If it was set, also returns the

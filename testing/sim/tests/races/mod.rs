@@ -2,6 +2,7 @@
 
 mod compactions;
 mod failovers;
+mod keep_alives;
 mod registrations;
 mod snapshots;
 
