@@ -9,33 +9,6 @@ use std::collections::BTreeSet;
 /// How many seeds are tried for a mutant whose own seed no longer catches it.
 const SEARCHED: u64 = 400;
 
-#[test]
-#[cfg_attr(debug_assertions, ignore = "slow: run by scripts/test --full mutants")]
-fn each_seeded_mutant_is_caught() {
-    let fails = |mutant, seed| !run(Scenario::of_seed(seed), mutant, false).violations.is_empty();
-    // Any change to the simulated crates shifts all schedules.
-    let catching_seed = |mutant, named| [named].into_iter().chain(1..=SEARCHED).find(|seed| fails(Some(mutant), *seed));
-    let (queue, passed, missed) = (Mutex::new(SEEDS.iter()), Mutex::new(BTreeSet::new()), Mutex::new(vec![]));
-    let next = || queue.lock().next().copied();
-    let work = || {
-        while let Some((mutant, named)) = next() {
-            let Some(seed) = catching_seed(mutant, named) else {
-                missed.lock().push(mutant);
-                continue;
-            };
-            let is_new = passed.lock().insert(seed);
-            assert!(!is_new || !fails(None, seed), "seed {seed} fails without a mutant");
-            if seed != named {
-                println!("{mutant:?} is now caught by seed {seed}, not {named}");
-            }
-        }
-    };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
-    let missed = missed.into_inner();
-    assert!(missed.is_empty(), "not caught: {missed:?}; look for other seeds with --mutants");
-}
-
 const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::BlindManifestWrite, 3),
     (Mutant::CommitQuorumMinusOne, 9),
@@ -294,4 +267,36 @@ fn misplaced_switches_are_found() {
     assert!(misplaced_switches(expression).is_empty());
     assert_eq!(misplaced_switches(&format!("async {expression}")), [2]);
     assert_eq!(misplaced_switches(&expression.replace("real()", "step();\n    real()")), [3]);
+}
+
+mod suite_mutants {
+    use super::*;
+
+    #[test]
+    #[cfg_attr(debug_assertions, ignore = "slow: run by scripts/test --full mutants")]
+    fn each_seeded_mutant_is_caught() {
+        let fails = |mutant, seed| !run(Scenario::of_seed(seed), mutant, false).violations.is_empty();
+        // Any change to the simulated crates shifts all schedules.
+        let catching_seed =
+            |mutant, named| [named].into_iter().chain(1..=SEARCHED).find(|seed| fails(Some(mutant), *seed));
+        let (queue, passed, missed) = (Mutex::new(SEEDS.iter()), Mutex::new(BTreeSet::new()), Mutex::new(vec![]));
+        let next = || queue.lock().next().copied();
+        let work = || {
+            while let Some((mutant, named)) = next() {
+                let Some(seed) = catching_seed(mutant, named) else {
+                    missed.lock().push(mutant);
+                    continue;
+                };
+                let is_new = passed.lock().insert(seed);
+                assert!(!is_new || !fails(None, seed), "seed {seed} fails without a mutant");
+                if seed != named {
+                    println!("{mutant:?} is now caught by seed {seed}, not {named}");
+                }
+            }
+        };
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+        let missed = missed.into_inner();
+        assert!(missed.is_empty(), "not caught: {missed:?}; look for other seeds with --mutants");
+    }
 }
