@@ -1,28 +1,17 @@
 //! Waits and a clock for tests that must pass on a stalling machine. The tests under `crates/` include this file by path.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
+#![allow(dead_code, unused_imports, reason = "each test binary uses a part")]
+
+#[path = "harness/src/wait.rs"]
+mod wait;
 
 use std::time::{Duration, Instant};
+pub(crate) use wait::{eventually, wait_for};
 
 /// Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const CLOCK_TICK: Duration = Duration::from_millis(2);
 const CLOCK_STEP_MAX: Duration = Duration::from_millis(10);
-
-/// Polls `condition` for up to a minute.
-pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(what, async || condition()).await;
-}
-
-/// Like [`eventually`], for a condition that awaits.
-pub(crate) async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let began = Instant::now();
-    while !condition().await {
-        assert!(began.elapsed() < PATIENCE, "timed out waiting for {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
 
 /// Makes Tokio's clock follow real time in small steps, so that a stall of any length counts as one step.
 ///
