@@ -177,6 +177,7 @@ mutants! {
     SnapshotAcrossInstall "race: a replica finishes writing a snapshot although another snapshot replaced its database meanwhile";
     LeasedReadBeforeApply "race: a Primary that needs no confirmation round reads without waiting until its commit index is applied";
     DurableAfterFailedCommit "race: the log thread continues after a failed commit, so a later operation reported as durable covers the lost entries";
+    SealBeforeTruncate "race: a new Primary seals and starts uploading before the truncation of discarded entries has reached its database";
     ReadAcrossInstall "race: a range or read-only transaction continues in the new state when a snapshot is applied between two of its steps";
     OwnRegistrationLooksNewer "race: a starting node mistakes its own registration, marked as stopped meanwhile, for that of a later start";
     IgnoreClusterIdentity "R13: a database runs on the bucket of any cluster with its cluster's name";

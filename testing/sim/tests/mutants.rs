@@ -31,6 +31,9 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::SnapshotPastObjectLog, 2),
 ];
 
+/// Mutants that remove a second line of defence. A script in `races/` forces the race, and shows that the first line holds.
+const HARMLESS: &[Mutant] = &[Mutant::SealBeforeTruncate];
+
 /// Mutants that a scripted schedule catches: in `rules/`, unless noted otherwise.
 const SCRIPTED: &[Mutant] = &[
     Mutant::AckBeforeSync,
@@ -176,7 +179,7 @@ const SCRIPTED: &[Mutant] = &[
 fn every_mutant_is_accounted_for() {
     let scripts = scripts();
     for (mutant, name, _) in Mutant::ALL {
-        let scripted = SCRIPTED.contains(mutant);
+        let scripted = SCRIPTED.contains(mutant) || HARMLESS.contains(mutant);
         let seeded = SEEDS.iter().any(|(seeded, _)| seeded == mutant);
         assert!(scripted || seeded, "{name} is caught by nothing");
         // Being listed is not enough: a test must use the mutant.

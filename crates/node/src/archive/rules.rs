@@ -1,10 +1,16 @@
-//! What must hold before a Primary-elect seals the object log (R14, R29).
+//! What must hold before a Primary-elect seals the object log (R12, R14, R29).
 
 use netsy_runtime::simulation::is_mutant;
 
 /// R14: a Primary-elect, unlike a replica, may use the object log only if it extends to the recorded reach.
 pub(super) fn must_check_reach(is_elected: bool) -> bool {
     is_elected && !is_mutant("IgnoreReach")
+}
+
+/// R12: entries that the takeover discards leave the database before anything is uploaded. This is a second line of
+/// defence, because every reader stops before them (docs/decisions/0009-recovery-log.md).
+pub(super) fn seal_awaits_truncation() -> bool {
+    !is_mutant("SealBeforeTruncate")
 }
 
 /// R29: a Primary that the voters elected does not need the chunks that the bucket has lost.

@@ -2,6 +2,7 @@
 
 use super::loader::fact;
 use super::restore_sink::EngineSink;
+use super::rules;
 use crate::archive::chunk::ChunkWriter;
 use crate::archive::loader::{LoadEvents, Loader};
 use crate::cluster::convert::failed_call;
@@ -23,9 +24,7 @@ impl Loader {
         seq: ChunkSeq,
         term: Term,
     ) -> StoreResult {
-        // R12: waits until discarded entries have left the database. This is a second line of defence, because every
-        // reader stops before them (docs/decisions/0009-recovery-log.md).
-        if self.log_thread.with(|_| ()).await.is_err() {
+        if rules::seal_awaits_truncation() && self.log_thread.with(|_| ()).await.is_err() {
             return StoreResult::Unknown;
         }
         let state = &self.progress;

@@ -5,6 +5,7 @@ use netsy_protocol::mutant::Mutant;
 use netsy_protocol::status::Role;
 use netsy_runtime::simulation::Point;
 use netsy_sim::scenario::Fault;
+use netsy_sim::script::Cluster;
 use netsy_sim::script::PRIMARY;
 
 #[test]
@@ -54,7 +55,7 @@ fn a_deposed_primary_applies_committed_entries_before_it_rolls_back() {
 fn a_new_primary_spreads_no_discarded_entries_that_await_truncation() {
     const KEEPER: usize = 1;
 
-    passes(&scenario(), |cluster| async move {
+    let script = |cluster: Cluster| async move {
         // The object log lacks a committed entry, so each takeover reads the log's tail from its database.
         cluster.hold(PRIMARY, Point::Upload);
         cluster.hold(KEEPER, Point::Upload);
@@ -86,5 +87,9 @@ fn a_new_primary_spreads_no_discarded_entries_that_await_truncation() {
         cluster.end_faults();
         cluster.start(2);
         cluster.run_for(3_500).await;
-    });
+    };
+
+    passes(None, &scenario(), script);
+    // Without the seal's wait, the takeover continues while the discarded entry is still in the database.
+    passes(Some(Mutant::SealBeforeTruncate), &scenario(), script);
 }

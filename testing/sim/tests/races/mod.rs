@@ -33,13 +33,13 @@ fn seeds() -> impl Iterator<Item = u64> {
 }
 
 /// The script must cause no violation.
-fn passes<F>(scenario: &Scenario, script: fn(Cluster) -> F)
+fn passes<F>(mutant: Option<Mutant>, scenario: &Scenario, script: fn(Cluster) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
     for seed in seeds() {
-        let violations = run(Scenario { seed, ..scenario.clone() }, None, script).violations;
-        assert!(violations.is_empty(), "seed {seed} without a mutant: {violations:?}");
+        let violations = run(Scenario { seed, ..scenario.clone() }, mutant, script).violations;
+        assert!(violations.is_empty(), "seed {seed} with {mutant:?}: {violations:?}");
     }
 }
 
@@ -48,7 +48,7 @@ fn catches<F>(mutant: Mutant, reason: &str, scenario: &Scenario, script: fn(Clus
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    passes(scenario, script);
+    passes(None, scenario, script);
 
     for seed in seeds() {
         let violations = run(Scenario { seed, ..scenario.clone() }, Some(mutant), script).violations;
