@@ -17,8 +17,11 @@ TABLE = Path("scripts/suite-modules")
 TEST = re.compile(r"#\[(?:\w+::)?test\b")
 PATH = re.compile(r'#\[path = "([^"]+)"\]')
 FENCE = re.compile(r"^\s*//[/!]\s*```(.*)", re.MULTILINE)
-# Core runs a debug build without optional features.
-NOT_IN_CORE = re.compile(r"#\[(ignore|cfg_attr\(debug_assertions, ignore|cfg\((all\(test, )?feature)")
+CONDITION = re.compile(r"#!?\[(ignore|cfg\([^]]*|cfg_attr\([^]]*\bignore)")
+# Core runs on Linux without optional features. Any other condition may leave a test out.
+HOLDS_IN_CORE = re.compile(
+    r'cfg\((test|unix|target_os = "linux"|not\(feature = "[\w-]+"\))\)|cfg_attr\(not\(target_os = "linux"\), ignore'
+)
 # Such a function is a generator that a developer runs for a new format version.
 WRITES_FIXTURES = '#[ignore = "writes the fixture'
 
@@ -59,6 +62,8 @@ def suites_of(test: Test, rows: list[Row]) -> set[str]:
     (['core', 'crash'], ['crash'])
     >>> suites("objects", "real::a"), suites("e2e", "a", "#[ignore]"), suites("e2e", "a", '#[cfg(feature = "x")]')
     ([], [], [])
+    >>> suites("e2e", "a", "#![cfg(not(debug_assertions))]"), suites("e2e", "a", "#[cfg_attr(unix, ignore)]")
+    ([], [])
     """
     matching = [row for row in rows if row.matches(test)]
     suites = {row.suite for row in matching if row.target == test.target}
@@ -66,7 +71,8 @@ def suites_of(test: Test, rows: list[Row]) -> set[str]:
         if row.module.startswith("suite_"):
             suites &= {row.suite}
 
-    if all(row.also == "core" for row in matching) and not NOT_IN_CORE.search(test.attributes):
+    is_enabled = all(HOLDS_IN_CORE.fullmatch(condition) for condition in CONDITION.findall(test.attributes))
+    if is_enabled and all(row.also == "core" for row in matching):
         suites.add("core")
     return suites
 
@@ -93,6 +99,9 @@ class Target:
         own = ""
         for item in module.named_children:
             if item.is_extra:
+                continue
+            if item.type == "inner_attribute_item":
+                inherited += text(item)
                 continue
             if item.type == "attribute_item":
                 own += text(item)
