@@ -551,10 +551,14 @@ mod tests {
         let reads = || metrics.of(ObjectKind::Other).reads.count_of(CallOutcome::Success);
         let config = crate::config::tests::config(&directory.path().join("node"));
         let node = Node::start(config, buckets, None).await.expect("starts");
+        let began = std::time::Instant::now();
         let before = reads();
         crate::test_nodes::eventually("the first read", || reads() > before).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(reads() - before <= 8, "{} reads in a second", reads() - before);
+        let count = reads() - before;
+        let seconds = began.elapsed().as_secs();
+        assert!(count <= 8 * seconds, "{count} reads in {seconds} s");
+
         std::fs::remove_file(&file).expect("removed");
         node.serving().await.expect("serves");
         node.finish().await;

@@ -1,7 +1,7 @@
 //! The real `etcdctl`, end to end. Works with Debian's 3.4 and with newer ones.
 
 use netsy_e2e::etcdctl::Etcdctl;
-use netsy_e2e::{Server, eventually, logged};
+use netsy_e2e::{Server, logged, retry};
 use serde_json::Value;
 
 async fn start() -> (Server, Etcdctl) {
@@ -179,7 +179,11 @@ async fn lease() {
     assert_eq!(ctl.run(&["get", "b"]), "b\n1\n", "kept alive");
 
     drop(keeping);
-    eventually("the lease to expire", || ctl.run(&["get", "b"]).is_empty()).await;
+    retry(15, async || {
+        let found = ctl.run(&["get", "b"]);
+        if found.is_empty() { Ok(()) } else { Err(format!("the lease has not expired: {found}")) }
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -37,6 +37,15 @@ async fn keys_of(client: &Client, lease: i64) -> Vec<String> {
     keys
 }
 
+/// Waits until no key has `prefix`. Unlike the limit of other waits, `seconds` is an assertion about the server.
+async fn expires_within(seconds: u64, client: &Client, prefix: &str) {
+    retry(seconds, async || match client.range(netsy_e2e::ops::prefix(prefix)).await.expect("range").count {
+        0 => Ok(()),
+        count => Err(format!("{count} keys with the prefix {prefix:?} have not expired")),
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn keys_follow_their_last_put() {
     let server = Server::start().await;
@@ -159,7 +168,7 @@ async fn leases_survive_a_restart_with_their_keys() {
     assert_eq!(left.granted_ttl, 500);
     assert!((450..=501).contains(&left.ttl), "{} s left", left.ttl);
     assert_eq!(keys_of(&client, long).await, ["long"]);
-    wait_for("the short lease to expire", async || client.get("short").await.is_none()).await;
+    expires_within(15, &client, "short").await;
     assert!(client.get("long").await.is_some());
 }
 
@@ -172,9 +181,6 @@ async fn a_thousand_leases_expire() {
         async move { put_with_short_lease(&client, &[&format!("k/{at}")]).await }
     });
     futures::future::join_all(grants).await;
-    wait_for("every lease to expire", async || {
-        client.range(netsy_e2e::ops::prefix("k/")).await.expect("range").count == 0
-    })
-    .await;
+    expires_within(20, &client, "k/").await;
     assert_eq!(client.revision().await, 2001, "one revision for each lease's end");
 }

@@ -45,6 +45,8 @@ async fn nodes_on_a_copy_do_not_disturb_the_original() {
         logged(copy.node(number), 60, &["peer_unreachable", "peer=n3", &refusal]).await;
     }
 
+    // The copies' election timeouts must pass, and no hold steps the engine's clock.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     client.put("key", "original").await;
     assert_eq!(client.status().await.unwrap().raft_term, term);
     let log = copy.node(2).whole_log();

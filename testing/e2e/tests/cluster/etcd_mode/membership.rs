@@ -45,6 +45,8 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
         lag.is_some_and(|(_, entries)| *entries == 0.0) && found["netsy_primary_chunk_buffer_records"] == 0.0
     })
     .await;
+    // A wrong promotion would begin at the engine's next tick, which no hold steps.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let status = client.status().await.unwrap();
     assert_eq!((status.header.unwrap().member_id, status.is_learner, voters(&members.servers[0])), (id, true, 1));
 
