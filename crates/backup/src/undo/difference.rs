@@ -178,7 +178,7 @@ fn items(place: &str, old: &[Value], new: &[Value], by_name: bool, output: &mut 
         }
     }
 
-    for (from, to) in align(old, new) {
+    for (from, to) in differing_positions(old, new) {
         let place = format!("{place}[{}]", to.or(from).unwrap_or_default());
         fields(&place, from.map(|at| &old[at]), to.map(|at| &new[at]), by_name, output);
     }
@@ -251,7 +251,7 @@ fn lines(field: &str, before: &[u8], after: &[u8], output: &mut Vec<Difference>)
     let new: Vec<&[u8]> = after.split(|byte| *byte == b'\n').collect();
     let is_single_line = old.len() == 1 && new.len() == 1;
 
-    for (from, to) in align(&old, &new) {
+    for (from, to) in differing_positions(&old, &new) {
         let number = to.or(from).unwrap_or_default() + 1;
         let place = if is_single_line {
             field.to_owned()
@@ -268,7 +268,7 @@ fn lines(field: &str, before: &[u8], after: &[u8], output: &mut Vec<Difference>)
 }
 
 /// The old and new position of each item that was replaced. A removed or added item has only one of the two.
-fn align<T: Eq + Hash>(old: &[T], new: &[T]) -> Vec<(Option<usize>, Option<usize>)> {
+fn differing_positions<T: Eq + Hash>(old: &[T], new: &[T]) -> Vec<(Option<usize>, Option<usize>)> {
     let prefix = common_prefix_length(old, new);
     let from_end = std::iter::zip(old[prefix..].iter().rev(), new[prefix..].iter().rev());
     let suffix = from_end.take_while(|(a, b)| a == b).count();
@@ -331,7 +331,7 @@ mod tests {
     fn what_an_alignment_leaves_out_is_equal() {
         let sequence = |bits: u32| -> Vec<u32> { (0..bits.ilog2()).map(|at| (bits >> at) & 1).collect() };
         for (old, new) in (1..64).flat_map(|old| (1..64).map(move |new| (sequence(old), sequence(new)))) {
-            let pairs = align(&old, &new);
+            let pairs = differing_positions(&old, &new);
             let kept_old = (0..old.len()).filter(|at| pairs.iter().all(|pair| pair.0 != Some(*at))).map(|at| old[at]);
             let kept_new = (0..new.len()).filter(|at| pairs.iter().all(|pair| pair.1 != Some(*at))).map(|at| new[at]);
             assert!(kept_old.eq(kept_new), "{old:?} {new:?} {pairs:?}");

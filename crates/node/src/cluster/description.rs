@@ -134,7 +134,7 @@ pub(crate) async fn describe_all(tls: Option<&PeerTls>, urls: &[String]) -> Vec<
 /// The descriptions of `nodes`, which are asked at their registered URLs and wherever they were found since.
 pub(crate) async fn describe_nodes(peers: &PeerLinks, nodes: &[&Registration]) -> Vec<Description> {
     let with_all_urls = |node: &&Registration| Registration {
-        peer_urls: peers.urls_of(&node.node_id, &node.peer_urls),
+        peer_urls: peers.with_discovered_urls(&node.node_id, &node.peer_urls),
         ..(*node).clone()
     };
     let nodes: Vec<_> = nodes.iter().map(with_all_urls).collect();
@@ -150,7 +150,7 @@ pub(crate) async fn responding_voters(registry: &Registry, peers: &PeerLinks, vo
     for node in registrations.iter() {
         let is_voter = voters.iter().any(|voter| voter.node_id == node.node_id);
         if is_voter && node.node_id != registry.me.node_id {
-            urls.extend(peers.urls_of(&node.node_id, &node.peer_urls));
+            urls.extend(peers.with_discovered_urls(&node.node_id, &node.peer_urls));
         }
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long one attempt to form the cluster waits, and the pause between surveys of the missing members.
-const ATTEMPT: Duration = Duration::from_secs(1);
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// The next start withdraws this node's identity from the bucket, so that the members can refill it (R20).
 const AFTER_LOSS: &str = "If they share a bucket that was emptied, start this node again";
 
@@ -75,7 +75,8 @@ impl Founders {
     /// members. Two buckets cannot each have such a majority.
     pub(crate) async fn are_present(&self, registry: &Registry, peers: &PeerLinks, is_new: bool) -> bool {
         let has_listed_members = || !is_new || self.reaches_listed(registry, peers);
-        let are_present = wait_until(ATTEMPT, || reaches_named(peers, self.named) && has_listed_members()).await;
+        let are_present =
+            wait_until(ATTEMPT_INTERVAL, || reaches_named(peers, self.named) && has_listed_members()).await;
 
         // The warning is logged once in the life of the process.
         let lacks_named = !reaches_named(peers, self.named);
@@ -116,12 +117,12 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
     let connected = peers.connected();
     let could_run = |node: &&Registration| !node.is_removed() && node.incarnation != UNSTARTED;
     let nodes: Vec<_> = registrations.iter().filter(could_run).collect();
-    let is_here = |node: &Registration| is_present(node, registry, &connected);
+    let is_self_or_connected = |node: &Registration| is_present(node, registry, &connected);
 
     // A connected peer shares this bucket, so it is queried only if it could have resumed from its disk.
     let voters_elect = registry.store.authority() != Authority::Bucket;
     let mut queried = nodes.clone();
-    queried.retain(|node| node.node_id != registry.me.node_id && (voters_elect || !is_here(node)));
+    queried.retain(|node| node.node_id != registry.me.node_id && (voters_elect || !is_self_or_connected(node)));
 
     let mut on_a_copy = vec![];
     // The newest manifest version under which any node of this bucket may be in a term that the bucket does not show.
@@ -131,11 +132,11 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
         let Some(other) = response.description else { continue };
         let is_other_cluster = other.cluster_uid != registry.store.cluster_uid();
         if is_other_cluster {
-            check_not_claimed(registry, &nodes, &other)?;
+            fail_if_listed_by_other_cluster(registry, &nodes, &other)?;
             continue;
         }
 
-        let shares_bucket = if is_here(response.registration) {
+        let shares_bucket = if is_self_or_connected(response.registration) {
             true
         } else {
             // A node registers before it responds, so only a fresh read shows whether it registered in this bucket.
@@ -150,14 +151,16 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
     }
 
     if !on_a_copy.is_empty() {
-        report_copy(registry, &on_a_copy, nodes.len())?;
-        tokio::time::sleep(ATTEMPT).await;
+        warn_or_fail_on_copy(registry, &on_a_copy, nodes.len())?;
+        tokio::time::sleep(ATTEMPT_INTERVAL).await;
         return Ok(false);
     }
 
-    // A resumption from the disks would be known to the last Primary, which starts it, and within any majority.
+    // The caller has seen that the cluster is stopped, so the newest manifest is the one that the stop wrote.
     let Some(stopped) = registry.store.newest() else { return Ok(false) };
-    let (present, missing): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(|node| is_here(node));
+
+    // A resumption from the disks would be known to the last Primary, which starts it, and within any majority.
+    let (present, missing): (Vec<_>, Vec<_>) = nodes.iter().copied().partition(|node| is_self_or_connected(node));
     let has_last_primary = present.iter().any(|node| node.incarnation == stopped.primary.incarnation);
     let would_learn_of_resumption = has_last_primary || present.len() > missing.len();
     let is_unsure = may_have_agreed && voters_elect && !would_learn_of_resumption;
@@ -172,7 +175,7 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
     // A version below that of the `stopped` manifest is from before the stop.
     let may_run_from_disks = leads_under.is_some_and(|version| version >= stopped.config_version);
     if is_unsure || may_run_from_disks {
-        tokio::time::sleep(ATTEMPT).await;
+        tokio::time::sleep(ATTEMPT_INTERVAL).await;
         return Ok(false);
     }
     Ok(true)
@@ -180,7 +183,11 @@ pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_
 
 /// Fails if `other`, a node of another cluster, shows that this node has the wrong bucket: that cluster has elected a
 /// Primary, and lists this node's peer URL as a member's. Otherwise `other` may merely reuse an address of one of the `nodes`.
-fn check_not_claimed(registry: &Registry, nodes: &[&Registration], other: &Description) -> Result<(), String> {
+fn fail_if_listed_by_other_cluster(
+    registry: &Registry,
+    nodes: &[&Registration],
+    other: &Description,
+) -> Result<(), String> {
     let this_node = nodes.iter().find(|node| node.node_id == registry.me.node_id);
     let lists_this_node = this_node.is_some_and(|node| share_a_url(&node.peer_urls, &other.member_urls));
     if other.formed && lists_this_node {
@@ -198,7 +205,7 @@ fn check_not_claimed(registry: &Registry, nodes: &[&Registration], other: &Descr
 
 /// Warns of the nodes that run `on_a_copy` of this node's bucket. Fails instead if most of the cluster's `node_count` nodes
 /// use another bucket URL, because this node is then on the wrong side.
-fn report_copy(registry: &Registry, on_a_copy: &[Description], node_count: usize) -> Result<(), String> {
+fn warn_or_fail_on_copy(registry: &Registry, on_a_copy: &[Description], node_count: usize) -> Result<(), String> {
     let store = registry.store.describe();
     let elsewhere: Vec<_> = on_a_copy.iter().map(|other| format!("{} uses {:?}", other.node_id, other.store)).collect();
     let elsewhere = elsewhere.join(", ");
@@ -227,7 +234,7 @@ pub(crate) async fn watch(registry: Arc<Registry>, peers: Arc<PeerLinks>, named:
     let is_formed = || has_formed(registry.store.newest().as_ref());
     let mut reported = String::new();
     while !is_formed() {
-        tokio::time::sleep(ATTEMPT).await;
+        tokio::time::sleep(ATTEMPT_INTERVAL).await;
         let (present, missing) = attendance(&registry, &peers);
         if is_formed() {
             continue;

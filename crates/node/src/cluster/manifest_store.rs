@@ -203,14 +203,15 @@ impl ManifestStore {
         *self.reach.lock()
     }
 
-    fn observe_reach(&self, fields: &Extra) {
+    /// Raises [`Self::reach`] to the end of the object log that a control object records in its `fields`.
+    fn observe_object_log_end(&self, fields: &Extra) {
         let mut known = self.reach.lock();
         *known = (*known).max(LogReach::of(fields));
     }
 
     /// Learns from a manifest that was read or written, and caches it unless the cached manifest is at least as new.
     pub(crate) fn observe(&self, manifest: &ClusterManifest) {
-        self.observe_reach(&manifest.extra);
+        self.observe_object_log_end(&manifest.extra);
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
 
         let mut newest = self.newest.lock();
@@ -330,7 +331,7 @@ impl ManifestStore {
                 self.unreadable.lock().remove(node);
                 let stored = result?;
                 if let Some((registration, _)) = &stored {
-                    self.observe_reach(&registration.extra);
+                    self.observe_object_log_end(&registration.extra);
                 }
                 Ok(stored)
             }
@@ -407,7 +408,7 @@ impl ManifestStore {
     pub(crate) async fn read_lock(&self) -> Result<Option<(ElectorLock, Version)>, ManifestStoreError> {
         let stored = self.get::<ElectorLock>(keys::ELECTOR).await?;
         if let Some((lock, _)) = &stored {
-            self.observe_reach(&lock.extra);
+            self.observe_object_log_end(&lock.extra);
         }
         Ok(stored)
     }

@@ -29,7 +29,7 @@ pub(crate) struct MemberList {
 }
 
 /// What the Primary knows when it compares the list with the registrations.
-pub(crate) struct Witnessed<'a> {
+pub(crate) struct SeenByPrimary<'a> {
     pub(crate) voters: &'a [VoterId],
     /// Whether the voters commit and elect without the bucket. Otherwise the bucket is the authority on nodes that join
     /// by themselves, and the list omits them.
@@ -38,7 +38,7 @@ pub(crate) struct Witnessed<'a> {
     pub(crate) is_running: &'a dyn Fn(&Registration) -> bool,
 }
 
-impl Witnessed<'_> {
+impl SeenByPrimary<'_> {
     fn is_voter(&self, node: &NodeId) -> bool {
         self.voters.iter().any(|voter| voter.node_id == *node)
     }
@@ -96,81 +96,85 @@ impl MemberList {
         }
     }
 
-    /// The changes that bring the list up to date with the `known` registrations, which [`Self::correct`] has corrected.
-    pub(crate) fn changes(&self, known: &[Registration], seen: &Witnessed<'_>) -> Changes {
-        let is_first_list = !self.has_members();
+    /// The changes that bring the list up to date with the bucket's `registrations`, which [`Self::correct`] has
+    /// corrected.
+    pub(crate) fn changes(&self, registrations: &[Registration], primary: &SeenByPrimary<'_>) -> Changes {
         let mut changes = Changes::new();
-        for announced in known {
-            let record = self.get(&announced.node_id);
-            if !belongs_in_list(announced, seen) {
-                if record.is_some() {
-                    // `None` deletes the record.
-                    changes.insert(announced.node_id.clone(), None);
-                }
-                continue;
-            }
-
-            let new_record = match record {
-                Some(record) => updated_record(record, announced, seen),
-                None => first_record(announced, is_first_list, seen),
+        for announced in registrations {
+            let node = announced.node_id.clone();
+            match self.change_for(announced, primary) {
+                Change::Keep => continue,
+                Change::Delete => changes.insert(node, None),
+                Change::Record(record) => changes.insert(node, Some(record)),
             };
-            if let Some(new_record) = new_record {
-                changes.insert(announced.node_id.clone(), Some(new_record));
-            }
         }
         changes
     }
-}
 
-/// Whether the member list may hold a record of the node of `announced`.
-fn belongs_in_list(announced: &Registration, seen: &Witnessed<'_>) -> bool {
-    let is_etcd_member = announced.membership().is_some();
-    if is_etcd_member {
-        return true;
+    /// What becomes of the record of the node that has `announced` this registration (R26).
+    fn change_for(&self, announced: &Registration, primary: &SeenByPrimary<'_>) -> Change {
+        let record = self.get(&announced.node_id);
+
+        // A member in etcd mode keeps its record even after its removal. A node that joins by itself has a record only
+        // where the voters elect without the bucket, and only while the node runs or votes.
+        let is_etcd_member = announced.membership().is_some();
+        let runs_or_votes = !announced.stopped || primary.is_voter(&announced.node_id);
+        let may_have_record = is_etcd_member || (primary.rests_on_disks && runs_or_votes);
+        if !may_have_record {
+            return if record.is_some() { Change::Delete } else { Change::Keep };
+        }
+
+        if let Some(record) = record {
+            return update_record(record, announced, primary);
+        }
+
+        // The first list takes every etcd-mode member from the registrations, whether it runs or not.
+        let is_initial_member = is_etcd_member && !self.has_members();
+        if is_initial_member || primary.is_voter(&announced.node_id) {
+            return Change::Record(announced.clone());
+        }
+
+        // After that, a registration alone adds nobody: the Primary must see the process running.
+        if !(primary.is_running)(announced) {
+            return Change::Keep;
+        }
+        Change::Record(started(announced, None, primary.voters))
     }
-
-    // R26: a node that joins by itself is listed only where the voters elect without the bucket, and only while the
-    // node runs or votes.
-    let runs_or_votes = !announced.stopped || seen.is_voter(&announced.node_id);
-    seen.rests_on_disks && runs_or_votes
 }
 
-/// The record for a node that the member list lacks, or `None` if the node stays unlisted.
-///
-/// R26: the first list takes every etcd-mode member from the registrations. After that, a registration alone adds
-/// nobody: its node must be a voter, or be seen running by the Primary.
-fn first_record(announced: &Registration, is_first_list: bool, seen: &Witnessed<'_>) -> Option<Registration> {
-    let is_initial_member = is_first_list && announced.membership().is_some();
-    if is_initial_member || seen.is_voter(&announced.node_id) {
-        return Some(announced.clone());
-    }
-
-    let is_running = (seen.is_running)(announced);
-    is_running.then(|| started(announced, None, seen.voters))
+/// What happens to one node's record.
+#[allow(clippy::large_enum_variant, reason = "only a return value")]
+enum Change {
+    /// The record stays as it is, or stays absent.
+    Keep,
+    Delete,
+    Record(Registration),
 }
 
-/// What replaces a member's `record`, given the registration that its node has `announced`. `None` keeps the record.
-fn updated_record(record: &Registration, announced: &Registration, seen: &Witnessed<'_>) -> Option<Registration> {
+/// What becomes of a member's `record`, given the registration that its node has `announced`.
+fn update_record(record: &Registration, announced: &Registration, primary: &SeenByPrimary<'_>) -> Change {
     // Nothing undoes a removal.
     if record.is_removed() {
-        return None;
+        return Change::Keep;
     }
 
     // Any node may run a recovery from quorum loss, so the recovery marks lost members in the bucket, not in the log.
     // The Primary copies that mark to the list, unless the member turns out to be running.
-    let is_lost = announced.is_lost() && !(seen.is_running)(announced);
+    let is_lost = announced.is_lost() && !(primary.is_running)(announced);
     if is_lost {
-        return if record.is_lost() { None } else { Some(announced.clone()) };
+        return if record.is_lost() { Change::Keep } else { Change::Record(announced.clone()) };
     }
 
     let is_up_to_date = is_same_start(record, announced) && !record.is_lost();
     if is_up_to_date {
-        return None;
+        return Change::Keep;
     }
 
     // A new start, or the return of a lost member, counts only once the Primary sees the process running.
-    let is_running = (seen.is_running)(announced);
-    is_running.then(|| started(announced, Some(record), seen.voters))
+    if !(primary.is_running)(announced) {
+        return Change::Keep;
+    }
+    Change::Record(started(announced, Some(record), primary.voters))
 }
 
 /// Whether both registrations are from the same start (boot counter) of the same database (incarnation).
@@ -288,7 +292,7 @@ mod tests {
         let known = [plain("a", 1, 2), plain("b", 9, 1), removed(2), plain("stray", 4, 1), plain("voter", 5, 1)];
         let voters = [VoterId { node_id: known[4].node_id.clone(), incarnation: Incarnation(5) }];
         let changes = |list: &MemberList, runs: bool| {
-            list.changes(&known, &Witnessed { voters: &voters, rests_on_disks: true, is_running: &|_| runs })
+            list.changes(&known, &SeenByPrimary { voters: &voters, rests_on_disks: true, is_running: &|_| runs })
         };
         let names = |changes: &Changes| changes.keys().map(NodeId::to_string).collect::<Vec<_>>();
         assert_eq!(changes(&list(&[]), false).len(), known.len(), "the first list has everyone");
@@ -306,7 +310,7 @@ mod tests {
             let node = Registration { stopped, ..registration(1, 1) };
             let voters =
                 Vec::from_iter(votes.then(|| VoterId { node_id: node.node_id.clone(), incarnation: node.incarnation }));
-            let seen = Witnessed { voters: &voters, rests_on_disks, is_running: &|_| !stopped };
+            let seen = SeenByPrimary { voters: &voters, rests_on_disks, is_running: &|_| !stopped };
             let known = [node];
             let is_wanted = rests_on_disks && (votes || !stopped);
             let added: Vec<_> = list(&[]).changes(&known, &seen).into_values().map(|r| r.is_some()).collect();

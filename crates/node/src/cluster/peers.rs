@@ -130,7 +130,7 @@ impl PeerLinks {
     }
 
     /// The `advertised` URLs of `node`, followed by the others at which it was found.
-    pub(crate) fn urls_of(&self, node: &NodeId, advertised: &[String]) -> Vec<String> {
+    pub(crate) fn with_discovered_urls(&self, node: &NodeId, advertised: &[String]) -> Vec<String> {
         let found = self.found.lock();
         let mut urls = advertised.to_vec();
         for (url, responder) in found.iter() {
@@ -168,7 +168,7 @@ impl PeerLinks {
         if !urls.contains(&address) {
             urls.push(address);
         }
-        self.urls_of(node, &urls)
+        self.with_discovered_urls(node, &urls)
     }
 
     /// Makes a request on this node's own behalf. `None` if `to` is unreachable or refuses it.

@@ -57,24 +57,25 @@ pub(crate) async fn overtake(evaluator: Weak<Mutex<Evaluator>>, handle: Arc<LogT
         let may_evaluate = handle.is_overtaken() && !handle.queue.is_full();
         if !may_evaluate {
             drop(shared);
-            handle.overtaking.wait(None).await;
+            handle.evaluator_wakeup.wait(None).await;
             continue;
         }
 
         handle.wait_for_larger_batch().await;
         let mut evaluator = shared.lock_owned().await;
         let last_created = evaluator.next_batch().await;
-        let appended = last_created.zip(evaluator.leading.clone());
+        let queued = last_created.zip(evaluator.leading.clone());
         let has_more = evaluator.has_more();
         let state = evaluator.state.clone();
         let local = evaluator.local.clone();
         drop(evaluator);
 
-        if let Some((last, primary)) = appended {
+        if let Some((last, primary)) = queued {
             handle.wake_for_queue();
 
-            // Proposals that arrive while this batch is in flight form the next batch. A wait fails only if the node
-            // has ended.
+            // Group commit: proposals that arrive while this batch is in flight form the next batch. That batch starts
+            // when the quorum or the local disk has this batch, whichever is faster. A wait fails only if the node has
+            // ended.
             tokio::select! {
                 biased;
                 _ = state.wait_applied(last) => {}
@@ -82,7 +83,7 @@ pub(crate) async fn overtake(evaluator: Weak<Mutex<Evaluator>>, handle: Arc<LogT
                 () = primary.ended() => {}
             }
         } else if !has_more {
-            handle.overtaking.wait(None).await;
+            handle.evaluator_wakeup.wait(None).await;
         }
     }
 }

@@ -90,7 +90,7 @@ pub(crate) struct LogThread {
     /// The second thread evaluates the proposals.
     is_overtaken: AtomicBool,
     /// Wakes the second thread.
-    overtaking: Signal,
+    evaluator_wakeup: Signal,
     /// Incremented when a task starts and when it ends, so it is odd while one runs.
     tasks: AtomicU64,
     /// Proposals are waiting for a leadership transfer or a stop.
@@ -112,7 +112,7 @@ impl LogThread {
             commands,
             proposals,
             is_overtaken: AtomicBool::new(false),
-            overtaking: Signal::default(),
+            evaluator_wakeup: Signal::default(),
             tasks: AtomicU64::new(0),
             paused: AtomicBool::new(false),
             durable: watch::Sender::new(LocalSeq(0)),
@@ -196,7 +196,7 @@ impl LogThread {
 
     /// Wakes the thread that evaluates proposals: the log thread, unless a second thread has overtaken its slow disk.
     fn wake_evaluator(&self) {
-        if self.is_overtaken() { self.overtaking.raise() } else { self.wake_for_queue() }
+        if self.is_overtaken() { self.evaluator_wakeup.raise() } else { self.wake_for_queue() }
     }
 
     /// Lets proposals that wait for a leadership transfer or a stop check whether they can proceed.

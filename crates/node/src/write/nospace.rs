@@ -30,7 +30,7 @@ impl Evaluator {
 
         // Only the quotas of key prefixes list the puts that they refuse.
         if let Some(first_refused) = refused.first() {
-            if overdraft.allows_updates(&refused, compacted, free_bytes) {
+            if overdraft.try_charge(&refused, compacted, free_bytes) {
                 return store.waiving_quotas(&refused, evaluate);
             }
             overdraft.note_refusal(first_refused);

@@ -84,8 +84,9 @@ impl Overdraft {
     /// Whether the `puts` of one request may exceed the quotas of their key prefixes. If so, charges them to the
     /// overdraft, which each compaction renews. The overdraft never exceeds the database's remaining `free_bytes`, so
     /// it takes at most half of the space that was free.
-    pub(crate) fn allows_updates(&self, puts: &[RefusedPut], compacted: Revision, free_bytes: u64) -> bool {
-        if puts.iter().any(|put| self.has_grown_too_far(put, free_bytes)) {
+    pub(crate) fn try_charge(&self, puts: &[RefusedPut], compacted: Revision, free_bytes: u64) -> bool {
+        // Compactions that free nothing must not let a prefix exceed its quota by more and more.
+        if puts.iter().any(|put| self.has_excess_grown_by_more_than(free_bytes, put)) {
             return false;
         }
 
@@ -111,8 +112,7 @@ impl Overdraft {
     }
 
     /// Whether the excess over `put`'s quota has grown by more than the database's `free_bytes` since its lowest point.
-    /// Without this limit, compactions that free nothing would renew the overdraft forever.
-    fn has_grown_too_far(&self, put: &RefusedPut, free_bytes: u64) -> bool {
+    fn has_excess_grown_by_more_than(&self, free_bytes: u64, put: &RefusedPut) -> bool {
         let mut least_excess = self.least_excess.lock();
         let least = least_excess.entry(put.pattern.clone()).or_insert(put.excess_bytes);
         *least = put.excess_bytes.min(*least);
@@ -184,9 +184,9 @@ mod tests {
             let overdraft = Overdraft::default();
             let mut free = 1_u64 << 20;
             let mut passed = 0;
-            assert!(!overdraft.allows_updates(&put(0, 1, None), Revision(1), free));
+            assert!(!overdraft.try_charge(&put(0, 1, None), Revision(1), free));
             for n in 0..50_000 {
-                if overdraft.allows_updates(&put(n % keys, size + growth, Some(size)), Revision(1), free) {
+                if overdraft.try_charge(&put(n % keys, size + growth, Some(size)), Revision(1), free) {
                     free -= u64::from(size + growth);
                     passed += 1;
                 }
@@ -194,7 +194,7 @@ mod tests {
             assert!(free >= (1 << 19) - u64::from(size + growth), "{keys} keys left {free} bytes");
             assert!((1..=keys * u64::from(UPDATES_PER_KEY_MAX)).contains(&passed));
             assert!(passed * u64::from(growth) <= keys * GROWTH_BYTES_MAX);
-            assert!(overdraft.allows_updates(&put(0, size, Some(size)), Revision(2), free), "a compaction renews it");
+            assert!(overdraft.try_charge(&put(0, size, Some(size)), Revision(2), free), "a compaction renews it");
         }
     }
 
@@ -205,7 +205,7 @@ mod tests {
         let mut excess_bytes = 5 << 20;
         for round in 0..5_000 {
             let [update] = put(round, 1_000, Some(1_000));
-            if overdraft.allows_updates(&[RefusedPut { excess_bytes, ..update }], Revision(round as i64), free) {
+            if overdraft.try_charge(&[RefusedPut { excess_bytes, ..update }], Revision(round as i64), free) {
                 free -= 1_000;
                 excess_bytes += 1_000;
             }
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn a_flood_on_one_key_does_not_block_another() {
         let overdraft = Overdraft::default();
-        let allows = |key| overdraft.allows_updates(&put(key, 1_020, Some(1_000)), Revision(0), 1 << 20);
+        let allows = |key| overdraft.try_charge(&put(key, 1_020, Some(1_000)), Revision(0), 1 << 20);
         let mut passed = 0;
         for _ in 0..10_000 {
             if allows(0) {

@@ -69,7 +69,7 @@ pub(crate) struct WorkerProgress {
     /// The newest term from which this process has stepped down.
     retired_term: Term,
     /// The last incomplete entry, as reported to the engine.
-    partial: LogIndex,
+    partial_through: LogIndex,
     /// Whether the engine was last told that the disk is full.
     disk_full: bool,
 }
@@ -89,7 +89,7 @@ struct EndsOvertaking(Arc<LogThread>);
 
 impl Drop for EndsOvertaking {
     fn drop(&mut self) {
-        self.0.overtaking.raise();
+        self.0.evaluator_wakeup.raise();
     }
 }
 
@@ -351,7 +351,7 @@ impl LogWorker {
 
         if self.handle.is_overtaken() {
             // The second thread evaluates the proposals, and may be waiting for space in the log thread's queue.
-            self.handle.overtaking.raise();
+            self.handle.evaluator_wakeup.raise();
         }
         Ok(())
     }
@@ -444,13 +444,13 @@ impl LogWorker {
         self.local.observe_database(&self.db);
         observe(|| Observation::Marked { applied: self.db.progress().visible_index, stored: self.db.end().index });
 
-        // Entries through `partial` may have lost rows to compaction or a snapshot, so they cannot be replicated. Tell
-        // the engine when that bound moves.
-        let partial = self.db.progress().partial_through;
-        if partial != self.progress.partial {
-            observe(|| Observation::Trimmed(partial));
-            self.progress.partial = partial;
-            self.driver.first_entry_changed(partial.next());
+        // Entries up to this index may have lost rows to compaction or a snapshot, so they cannot be replicated. The
+        // driver tells the engine when that bound moves.
+        let partial_through = self.db.progress().partial_through;
+        if partial_through != self.progress.partial_through {
+            observe(|| Observation::Trimmed(partial_through));
+            self.progress.partial_through = partial_through;
+            self.driver.first_entry_changed(partial_through.next());
         }
     }
 

@@ -160,8 +160,8 @@ impl ElectionHandler<'_> {
         let Some(election) = self.failover.election_with_id(id) else { return false };
         let has_winner = election.step != Step::Requesting;
         // A recovery may have raised its term since the request.
-        let is_outdated = promised <= election.term;
-        if has_winner || is_outdated {
+        let refuses_earlier_request = promised <= election.term;
+        if has_winner || refuses_earlier_request {
             return false;
         }
         election.refused.insert(from);
@@ -351,10 +351,12 @@ impl Engine {
         }
     }
 
-    /// Completes an election whose swap of the manifest took effect, and announces the new Primary.
+    /// Completes an election whose swap of the manifest took effect, and announces the new Primary. That may be
+    /// another node.
     fn elected(&mut self) {
         let Some(election) = self.failover.end_election(ElectionEnd::Won, "", &mut self.outbox) else { return };
         let is_recovery = election.is_recovery();
+        // The swap wrote this manifest, so it is always there.
         let Some(new) = election.proposed else { return };
         let term = new.term;
         let primary = new.primary.clone();

@@ -2,7 +2,7 @@
 
 use crate::api::Node;
 use crate::cluster::authority::Authority;
-use crate::cluster::member_list::{Changes, MemberList, Witnessed};
+use crate::cluster::member_list::{Changes, MemberList, SeenByPrimary};
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::registrations::{Claim, publish};
 use crate::error::StartError;
@@ -63,7 +63,7 @@ impl Node {
         let is_running = |r: &Registration| {
             registry.is_own(r) || connected.iter().any(|to| r.names_process(to.incarnation, to.session))
         };
-        let seen = Witnessed {
+        let seen = SeenByPrimary {
             voters: manifest.as_ref().map_or(&[], |manifest| &manifest.voters),
             rests_on_disks: registry.store.authority() == Authority::Disks,
             is_running: &is_running,

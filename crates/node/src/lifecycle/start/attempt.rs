@@ -300,32 +300,38 @@ impl Attempt {
         let store = &access.store;
         let limit = self.limit();
         let binding = self.binding();
+
+        // Only a node that could start from its disk has a deadline for the bucket.
         let may_skip_bucket = self.deadline.is_some();
 
-        // R25: a node that the voters may elect must not serve with a shorter log than the bucket's.
+        // R25: a node that the voters may elect must not serve with a shorter log than the bucket's. A delegation in
+        // its database lets the voters elect without consulting the bucket.
         let voters_may_elect_this_node = may_skip_bucket || binding.holds_delegation;
         let log = self.object_log(access);
         let (log_end, reading_log) =
-            abortable(limit.reads(voters_may_elect_this_node, read_log_end(&log, binding.uploaded)));
+            abortable(limit.read_if(voters_may_elect_this_node, read_log_end(&log, binding.uploaded)));
 
         // The log's end counts only beside this cluster's manifest. Otherwise its read, whose timeout is longer, is
         // aborted.
-        let has_read_own_manifest = || store.newest().is_some_and(|manifest| manifest.cluster_uid() == binding.uid);
+        let has_read_clusters_manifest =
+            || store.newest().is_some_and(|manifest| manifest.cluster_uid() == binding.uid);
         let view = async {
-            let view = limit.all(async { Ok(BucketView::read(store).await?) }).await;
-            if !has_read_own_manifest() {
+            let view = limit.run(async { Ok(BucketView::read(store).await?) }).await;
+            if !has_read_clusters_manifest() {
                 reading_log.abort();
             }
             view
         };
 
-        // A store that is slow, or whose listings fail, may still return the registration that exposes a backup.
+        // A node that starts from its disk must not run an old copy of its database. Its registration would show a
+        // later start, and a store that is slow, or whose listings fail, may still return that one object. This read
+        // bypasses the guard, which fails every request once the bucket looks emptied or rolled back.
         let unguarded = ManifestStore::new(self.buckets.control.clone());
         let node = self.settings.config.node_id.clone();
-        let registration = limit.reads(may_skip_bucket, async { unguarded.registration(&node).await.ok()? });
+        let registration = limit.read_if(may_skip_bucket, async { unguarded.registration(&node).await.ok()? });
 
         let (view, registration, log_end) = tokio::join!(view, registration, log_end);
-        if has_read_own_manifest()
+        if has_read_clusters_manifest()
             && let Ok(Some(log_end)) = log_end
         {
             self.log_end = self.log_end.max(log_end);
@@ -366,7 +372,7 @@ impl Attempt {
         }
 
         let inquiry = self.inquiry(access);
-        self.limit().all(inquiry.gather(view, &mut findings.facts)).await
+        self.limit().run(inquiry.gather(view, &mut findings.facts)).await
     }
 
     /// Checks the database when the bucket could not be read in full. Uses the cache, and whatever the bucket did
@@ -377,6 +383,7 @@ impl Attempt {
         registration: Option<Registration>,
         findings: &mut Findings,
     ) -> Result<(), StartFailure> {
+        // Without a cache the node cannot start from its disk, so it only waits for the bucket.
         let Some(cache) = self.cache.as_ref() else { return Ok(()) };
 
         // In etcd mode, the node ID follows from the flags and the cached members.
@@ -394,7 +401,7 @@ impl Attempt {
             None => true,
             // A member's removal stays true although the bucket has lost other objects.
             Some(Mismatch::Emptied | Mismatch::RolledBack) if registration.is_removed() => true,
-            // Otherwise a bucket that has changed can show only that this very database has run since.
+            // Otherwise such a bucket can show only that this disk is an old copy of a database that has run later.
             Some(_) => database == Some(registration.incarnation),
         };
         let registration = registration.filter(is_evidence);
@@ -453,7 +460,7 @@ impl Attempt {
             let registration = inquiry.register(view, &mut database).await?;
             Ok((registration, store.registrations().await?))
         };
-        let registered = self.limit().all(registering).await;
+        let registered = self.limit().run(registering).await;
 
         // The database goes back even after a failure, because the node may still start from it.
         self.database = Some(database);
@@ -550,7 +557,7 @@ struct Limit {
 
 impl Limit {
     /// Runs `step`. If there is a deadline, fails as in an outage once that passes or the store keeps failing requests.
-    async fn all<T>(&self, step: impl Future<Output = Result<T, StartFailure>>) -> Result<T, StartFailure> {
+    async fn run<T>(&self, step: impl Future<Output = Result<T, StartFailure>>) -> Result<T, StartFailure> {
         let Some(deadline) = self.deadline else { return step.await };
         let late = || {
             StoreError::unavailable("check", keys::CLUSTER, "the store is failing, or too slow for startup's checks")
@@ -563,7 +570,7 @@ impl Limit {
 
     /// Runs `reads` that a start can do without. Returns `None` if they are not needed, take too long, or the store
     /// keeps failing to read objects. Failing writes and listings do not end the wait.
-    async fn reads<T>(&self, is_needed: bool, reads: impl Future<Output = Option<T>>) -> Option<T> {
+    async fn read_if<T>(&self, is_needed: bool, reads: impl Future<Output = Option<T>>) -> Option<T> {
         if !is_needed {
             return None;
         }

@@ -68,7 +68,8 @@ impl<'a> Removal<'a> {
     }
 }
 
-/// Fails if elections need this database under another node id, and no Primary removes that voter.
+/// If elections need this database under another node ID, asks the Primary to remove that voter, and waits for the
+/// removal. Fails if the time runs out, or if no other node runs.
 pub(super) async fn check_renamed(
     settings: &NodeSettings,
     store: &ManifestStore,

@@ -216,7 +216,8 @@ impl Engine {
         self.outbox.send(&from, Message::Hears { query, incarnation, hears, primary_store_age });
     }
 
-    /// Records whether a node still `hears` the suspected Primary. A response to an earlier query is ignored.
+    /// Records whether the node `from`, which runs the database `incarnation`, still `hears` the suspected Primary. A
+    /// response to an earlier query is ignored.
     pub(crate) fn on_hears(
         &mut self,
         from: NodeId,
