@@ -192,6 +192,12 @@ impl Cluster {
         self.until("the log is uploaded", is_uploaded).await;
     }
 
+    /// How many seals of the object log `node` has written.
+    pub fn seals_by(&self, node: usize) -> usize {
+        let store = self.world.store.lock();
+        store.checks.as_ref().expect("the cluster's store").seals_by(&node_id(node))
+    }
+
     /// The node that acts as Primary in the greatest term.
     fn primary(&self) -> Option<usize> {
         self.world.primary().map(|process| process.machine)

@@ -4,7 +4,7 @@ use super::keys::KeyChecks;
 use super::log::CommittedLog;
 use crate::journal::Journal;
 use bytes::Bytes;
-use netsy_api::ids::{ChunkSeq, Revision};
+use netsy_api::ids::{ChunkSeq, NodeId, Revision};
 use netsy_api::log::{Entry, Mutation, Row};
 use netsy_objects::encryption::EncryptedSnapshotManifest;
 use netsy_objects::format::chunk::decode_chunk_with;
@@ -75,6 +75,11 @@ impl ObjectChecks {
         if seq.0 == self.chunks.len() as u64 {
             self.journal.violation(format!("chunk {seq} was deleted although it is the newest"));
         }
+    }
+
+    /// How many seals of the object log `node` has written.
+    pub(crate) fn seals_by(&self, node: &NodeId) -> usize {
+        self.chunks.iter().filter(|chunk| chunk.meta.is_seal() && chunk.meta.node_id == *node).count()
     }
 
     fn chunk(&self, seq: ChunkSeq) -> Option<&ChunkFile> {

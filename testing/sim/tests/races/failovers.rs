@@ -55,7 +55,8 @@ fn a_deposed_primary_applies_committed_entries_before_it_rolls_back() {
 fn a_new_primary_spreads_no_discarded_entries_that_await_truncation() {
     const KEEPER: usize = 1;
 
-    let script = |cluster: Cluster| async move {
+    /// Returns whether the new Primary sealed its term while its truncation was held.
+    async fn take_over(cluster: &Cluster) -> bool {
         // The object log lacks a committed entry, so each takeover reads the log's tail from its database.
         cluster.hold(PRIMARY, Point::Upload);
         cluster.hold(KEEPER, Point::Upload);
@@ -80,6 +81,7 @@ fn a_new_primary_spreads_no_discarded_entries_that_await_truncation() {
         cluster.release(KEEPER, Point::Upload);
         cluster.release(PRIMARY, Point::Upload);
         cluster.hold(PRIMARY, Point::Truncation);
+        let earlier_seals = cluster.seals_by(PRIMARY);
         cluster.start(PRIMARY);
         cluster.reached(PRIMARY, Point::Truncation).await;
 
@@ -87,9 +89,16 @@ fn a_new_primary_spreads_no_discarded_entries_that_await_truncation() {
         cluster.end_faults();
         cluster.start(2);
         cluster.run_for(3_500).await;
-    };
+        cluster.seals_by(PRIMARY) > earlier_seals
+    }
 
-    passes(None, &scenario(), script);
+    passes(None, &scenario(), |cluster| async move {
+        let has_sealed = take_over(&cluster).await;
+        cluster.check(!has_sealed, "the seal did not wait for the truncation");
+    });
     // Without the seal's wait, the takeover continues while the discarded entry is still in the database.
-    passes(Some(Mutant::SealBeforeTruncate), &scenario(), script);
+    passes(Some(Mutant::SealBeforeTruncate), &scenario(), |cluster| async move {
+        let has_sealed = take_over(&cluster).await;
+        cluster.check(has_sealed, "the script missed its race: no seal was written before the truncation");
+    });
 }
