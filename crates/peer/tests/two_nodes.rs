@@ -414,6 +414,14 @@ async fn calls_are_cancelled_at_their_deadline_or_when_dropped() {
     .await;
 }
 
+/// Sends a message from `a` to `b` and back, over the connection that carries their calls.
+async fn round_trip(a: &TestNode, b: &TestNode) {
+    a.peers.send_engine(&b.id, Bytes::from_static(b"there")).expect("space");
+    b.message().await;
+    b.peers.send_engine(&a.id, Bytes::from_static(b"back")).expect("space");
+    a.message().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_max_bounds_concurrent_calls() {
     let watched = Watched::default();
@@ -422,11 +430,14 @@ async fn calls_max_bounds_concurrent_calls() {
     let calls: Vec<_> = (0..10)
         .map(|_| {
             let peer = a.peer(&b);
-            tokio::spawn(async move { peer.forward(request("/s/m", b"")).await })
+            let mut call = Box::pin(async move { peer.forward(request("/s/m", b"")).await });
+            // The first poll queues the call, so every call precedes the round trip.
+            assert!(call.as_mut().now_or_never().is_none());
+            tokio::spawn(call)
         })
         .collect();
     watched.until(3, 0).await;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    round_trip(&a, &b).await;
     watched.until(3, 0).await;
     // Waiting calls then start, and those that were already cancelled end immediately.
     calls[0].abort();
@@ -465,10 +476,12 @@ async fn calls_bytes_max_bounds_running_calls_and_the_rest_run_later() {
             tokio::spawn(async move { peer.forward(request("/s/m", &vec![7; 1 << 20])).await })
         })
         .collect();
+    let received_mib = || b.peers.traffic().iter().map(|(_, traffic)| traffic.received()).sum::<u64>() >> 20;
     for count in [2, 3] {
         until(count).await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        until(count).await;
+        eventually("the next request to arrive", || received_mib() > count as u64).await;
+        round_trip(&a, &b).await;
+        assert_eq!(begun.load(Ordering::SeqCst), count);
         done.add_permits(1);
     }
     done.add_permits(3);

@@ -339,6 +339,15 @@ mod tests {
     use super::*;
     use std::sync::atomic::AtomicBool;
 
+    /// Blocks until a thread waits for one of `slots`. That thread wakes, finds no free slot, and waits again.
+    fn await_waiter(slots: &Slots) {
+        let begun = Instant::now();
+        while !slots.released.notify_one() {
+            assert!(begun.elapsed() < Duration::from_secs(60), "no thread waits for a slot");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
     #[test]
     #[cfg(target_os = "linux")]
     fn work_runs_at_idle_priority_unless_awaited() {
@@ -361,7 +370,7 @@ mod tests {
         let taken: Vec<_> = (0..places).map(|_| SLOTS.take()).collect();
         scope(|scope| {
             let waits = scope.spawn(|| at_low_priority(policy).expect("a thread"));
-            std::thread::sleep(Duration::from_millis(20));
+            await_waiter(&SLOTS);
             let _awaited = Urgent::begin();
             drop(taken);
             assert_eq!(waits.join().expect("no panic"), before);
@@ -385,7 +394,7 @@ mod tests {
                 let _second = places.take();
                 taken.store(true, Ordering::SeqCst);
             });
-            std::thread::sleep(Duration::from_millis(20));
+            await_waiter(&places);
             assert!(!taken.load(Ordering::SeqCst), "there is one slot");
             drop(first);
         });

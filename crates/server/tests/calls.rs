@@ -17,6 +17,7 @@ use netsy_mvcc::auth::{AuthChange, Caller};
 use netsy_node::NodeConfig;
 use netsy_objects::StorageConfig;
 use netsy_server::ServerConfig;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tonic::{Code, Request};
 
@@ -27,6 +28,22 @@ fn op(request: Op) -> RequestOp {
 fn status_of<T: std::fmt::Debug>(result: Result<T, tonic::Status>) -> (Code, String) {
     let status = result.expect_err("an error");
     (status.code(), status.message().to_owned())
+}
+
+/// Waits until the server has read `count` requests of `method`.
+pub(crate) async fn await_received(server: &Running, method: &str, count: u64) {
+    let series = format!("grpc_server_msg_received_total{{grpc_method=\"{method}\"");
+    wait_for(&format!("{count} requests of {method}"), async || {
+        let (_, page) = server.get("/metrics").await;
+        let value = page.lines().find(|line| line.starts_with(&series)).and_then(|line| line.rsplit(' ').next());
+        value.is_some_and(|value| value.parse::<u64>().unwrap() >= count)
+    })
+    .await;
+}
+
+/// Waits until a stopping server refuses connections. By then it has notified every call of the drain.
+pub(crate) async fn await_refusal(addr: SocketAddr) {
+    wait_for("the listener to close", async || tokio::net::TcpStream::connect(addr).await.is_err()).await;
 }
 
 #[tokio::test]
@@ -273,9 +290,21 @@ async fn a_physical_compaction_waits_for_the_rows_of_an_earlier_one() {
     assert!(unread.message().await.unwrap().is_some());
     let revision = kv.put(put("k0000", "new")).await.unwrap().into_inner().header.unwrap().revision;
     kv.compact(CompactionRequest { revision, physical: false }).await.unwrap();
-    let again = kv.compact(CompactionRequest { revision, physical: true });
-    let told = tokio::time::timeout(Duration::from_millis(500), again).await;
-    assert!(told.is_err(), "rows are there yet: {told:?}");
+
+    // Writes are evaluated in order, so the response to a later one shows that the compaction waits for the rows.
+    let mut same_connection = kv.clone();
+    let later_write = async {
+        await_received(&server, "Compact", 2).await;
+        same_connection.put(put("later", "1")).await.unwrap();
+    };
+    tokio::select! {
+        biased;
+        response = kv.compact(CompactionRequest { revision, physical: true }) => {
+            panic!("the rows still exist: {response:?}")
+        }
+        () = later_write => {}
+    }
+
     drop(unread);
     let again = status_of(kv.compact(CompactionRequest { revision, physical: true }).await);
     assert_eq!(again, (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted".into()));
@@ -291,8 +320,7 @@ async fn a_graceful_stop_waits_for_a_range_stream() {
     // More than the client buffers without reading.
     let mut slices = kv.range_stream(all()).await.unwrap().into_inner();
     let stop = tokio::spawn(server.server.stop());
-    // Wait until every call has seen the drain.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    await_refusal(server.addr).await;
     let mut keys = 0;
     while let Some(slice) = slices.message().await.unwrap() {
         keys += slice.range_response.unwrap().kvs.len();

@@ -1,7 +1,9 @@
 //! gzip requests and unsupported encodings are accepted or rejected as by grpc-go's server, which etcd uses.
 //! `malformed_timeouts` is here because `grpc-timeout` is the other header that is checked before the call.
 
+use crate::calls::{await_received, await_refusal};
 use crate::common;
+use crate::timing::PATIENCE;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use common::{Running, key, put, start, start_with};
@@ -274,12 +276,12 @@ async fn a_graceful_stop_leaves_no_request_half_read() {
     // Decompressing them takes longer than the stop needs to reach their stream.
     let renewals = vec![long_renewal(); 200];
     tokio::spawn(async move { raw.call("Lease/LeaseKeepAlive", GZIP, renewals).await });
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    await_received(&running, "LeaseKeepAlive", 1).await;
     let _stopping = tokio::spawn(running.server.stop());
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    await_refusal(running.addr).await;
     // The rejection is a trailers-only response, which flow control does not block.
     stream.send_data(frame(1, &zip(&put("", "1").encode_to_vec())), true).unwrap();
-    let refused = tokio::time::timeout(Duration::from_secs(10), response).await.expect("an answer").unwrap();
+    let refused = tokio::time::timeout(PATIENCE, response).await.expect("an answer").unwrap();
     assert_eq!(refused.headers()["grpc-status"], "3");
 }
 

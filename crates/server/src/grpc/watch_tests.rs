@@ -495,7 +495,13 @@ async fn a_half_closed_stream_stays_open_and_a_dropped_one_is_removed() {
     let mut watching = world.open().await;
     watching.create(create("k", "")).await;
     watching.requests = None;
-    tokio::time::sleep(Duration::from_millis(50)).await;
+
+    // A later stream on the same connection shows that the server has read the half-close.
+    let mut later = world.open().await;
+    later.create(create("other", "")).await;
+    drop(later);
+    eventually("the later stream to be removed", || world.hub.stats().streams <= 1).await;
+
     let at = world.put("k", "v");
     assert_eq!(revision(&watching.next().await), at);
     assert_eq!(world.hub.stats().streams, 1);

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use netsy_api::etcdserverpb as pb;
 use netsy_e2e::ops::{prefix, put, watch_prefix};
 use netsy_e2e::raw_h2::{self, RawH2, frame};
-use netsy_e2e::{Client, Server, raw_grpc};
+use netsy_e2e::{Client, Server, raw_grpc, wait_for};
 use prost::Message;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
@@ -215,6 +215,15 @@ async fn large_headers() {
     serves_others(&mut server).await;
 }
 
+/// How many ranges the server has handled, with any status. A range counts before its response is sent.
+async fn handled_ranges(server: &Server) -> u64 {
+    let page = netsy_e2e::http::get(server.address(), "/metrics").await.expect("metrics");
+    page.lines()
+        .filter(|line| line.starts_with("grpc_server_handled_total{") && line.contains(r#"grpc_method="Range""#))
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+        .sum()
+}
+
 #[tokio::test]
 async fn readers_that_do_not_read() {
     let mut server = Server::start().await;
@@ -223,6 +232,7 @@ async fn readers_that_do_not_read() {
         client.put(format!("k/{at:02}"), vec![b'v'; 256 << 10]).await;
     }
     let before = server.resident_bytes();
+    let earlier_ranges = handled_ranges(&server).await;
     // Ranges of 16 MiB each, on connections that never read the response.
     let mut open = Vec::new();
     let range = prefix("k/").encode_to_vec();
@@ -250,7 +260,7 @@ async fn readers_that_do_not_read() {
     for at in 0..64 {
         client.put(format!("k/{at:02}"), vec![b'w'; 256 << 10]).await;
     }
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    wait_for("the unread ranges to be handled", async || handled_ranges(&server).await >= earlier_ranges + 8).await;
     serves_others(&mut server).await;
     let grown = server.resident_bytes().saturating_sub(before);
     println!("memory grew by {} MiB", grown >> 20);
