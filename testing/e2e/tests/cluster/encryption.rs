@@ -212,6 +212,9 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
     netsy_only!();
     let mut nodes = Nodes::new(3, r#""snapshot": { "threshold_records": 40, "retention": "0s" },"#);
     let key = generate(&nodes, "key");
+    for number in 1..=3 {
+        nodes.node(number).process.allow_holds();
+    }
     nodes.start().await;
     nodes.await_voters(3).await;
     nodes.node(1).client().await.put(MARKER, MARKER).await;
@@ -239,15 +242,22 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
         for round in 0..3 {
             let (keys, store, endpoints) = (key.clone(), text(nodes.store()), nodes.endpoints());
             let rotate = move || run(&keys, &["keys", "rotate", "--bucket", &store, "--endpoints", &endpoints]);
-            let rotation = tokio::task::spawn_blocking(rotate);
             if round == 1 {
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                // A rotation begins by creating its key, and cannot finish before the Primary has uploaded a chunk.
+                let key_directory = nodes.store().join("keys");
+                let earlier_keys = files(&key_directory, ".json");
+                let has_new_key = || files(&key_directory, ".json").iter().any(|file| !earlier_keys.contains(file));
+                nodes.node(primary).process.hold("upload.chunk-encoded");
+                let rotation = tokio::task::spawn_blocking(rotate);
+                eventually("the rotation's key", has_new_key).await;
+
                 nodes.node(primary).kill();
+                nodes.node(primary).process.release("upload.chunk-encoded");
                 drop(rotation.await);
                 nodes.start().await;
                 nodes.await_voters(3).await;
             } else {
-                rotation.await.unwrap().unwrap();
+                tokio::task::spawn_blocking(rotate).await.unwrap().unwrap();
             }
         }
         retry(60, async || {
