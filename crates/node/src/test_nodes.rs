@@ -3,7 +3,7 @@
 #[path = "../../../testing/timing.rs"]
 mod timing;
 
-pub(crate) use timing::{eventually, wait_for};
+pub(crate) use timing::{PATIENCE, eventually, wait_for};
 
 use crate::api::Node;
 use crate::config::NodeConfig;

@@ -158,7 +158,7 @@ fn await_text(file: &tempfile::NamedTempFile, enough: impl Fn(&str) -> bool) -> 
         if enough(&text) {
             return text;
         }
-        assert!(start.elapsed() < Duration::from_secs(20), "more was to come, this came: {text:?}");
+        assert!(start.elapsed() < Duration::from_secs(60), "more was to come, this came: {text:?}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -3,7 +3,7 @@ use crate::api::Node;
 use crate::lifecycle::peers::handler::PeerHandler;
 use crate::lifecycle::peers::handler::PeerListen;
 use crate::telemetry::metrics::ObjectKind;
-use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
+use crate::test_nodes::{HungDisk, alone, buckets, eventually, member, wait_for};
 use crate::write::window::{LARGE_BYTES, WINDOW_BYTES_MAX};
 use futures::FutureExt;
 use netsy_api::etcdserverpb::PutRequest;
@@ -15,7 +15,6 @@ use netsy_protocol::message::{Hello, ReplicaHeartbeat, ToPrimary, ToReplica};
 use netsy_protocol::reconcile::Runs;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -127,12 +126,15 @@ async fn bare_peer(node: &Node, address: String) -> (Peers, ProcessId, PrimarySt
     let nobody = Arc::new(PeerHandler::default());
     let peers = Peers::start(PeerConfig::default(), local, loopback, None, nobody).await.expect("a port");
     peers.set_addresses([(node.identity().node_id.clone(), address)]);
-    loop {
-        match peers.peer(&node.identity().node_id).expect("it is called").follow().await {
-            Ok(stream) => return (peers, me, stream),
-            Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-        }
-    }
+
+    let peer = peers.peer(&node.identity().node_id).expect("it is called");
+    let mut stream = None;
+    wait_for("a replication stream", async || {
+        stream = peer.follow().await.ok();
+        stream.is_some()
+    })
+    .await;
+    (peers, me, stream.expect("a stream"))
 }
 
 /// The handshake of a replica with an empty log.

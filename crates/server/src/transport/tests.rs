@@ -12,7 +12,7 @@ use super::{Incoming, Routes, Work};
 use crate::grpc::call::{Call, CallLimits, CallSite, unary};
 use crate::grpc::status::{Code, Status};
 use crate::metrics::Metrics;
-use crate::timing::{eventually, ignore_stalls};
+use crate::timing::{PATIENCE, eventually, ignore_stalls};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -278,7 +278,7 @@ async fn a_silent_client_is_disconnected() {
         let mut socket = TcpStream::connect(server.addr).await.unwrap();
         socket.write_all(greeting).await.unwrap();
         let mut rest = Vec::new();
-        let read = tokio::time::timeout(Duration::from_secs(5), socket.read_to_end(&mut rest)).await;
+        let read = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut rest)).await;
         assert!(read.is_ok(), "still open after {greeting:?}");
     }
 }
@@ -317,14 +317,16 @@ async fn put_over(h2: h2::client::SendRequest<Bytes>) -> h2::client::SendRequest
     let mut h2 = h2.ready().await.unwrap();
     let (response, mut send) = h2.send_request(grpc_request("/etcdserverpb.KV/Put"), false).unwrap();
     send.send_data(framed(&key("a")), true).unwrap();
-    let response = tokio::time::timeout(Duration::from_secs(10), response).await.expect("an answer").unwrap();
+    let response = tokio::time::timeout(PATIENCE, response).await.expect("an answer").unwrap();
     assert_eq!(response.status(), 200);
     h2
 }
 
 #[tokio::test]
 async fn only_connections_without_a_handshake_are_evicted() {
-    let server = start_with(ConnectionLimits::default(), 2).await;
+    // Only an eviction can close a silent connection while the test waits.
+    let limits = ConnectionLimits { handshake_timeout: 10 * PATIENCE, ..ConnectionLimits::default() };
+    let server = start_with(limits, 2).await;
     let mut silent = Vec::new();
     for _ in 0..3 {
         silent.push(TcpStream::connect(server.addr).await.unwrap());
@@ -335,7 +337,7 @@ async fn only_connections_without_a_handshake_are_evicted() {
     }
     // It was evicted by one of the later connections.
     let mut rest = Vec::new();
-    let closed = tokio::time::timeout(Duration::from_secs(5), silent[3].read_to_end(&mut rest)).await;
+    let closed = tokio::time::timeout(PATIENCE, silent[3].read_to_end(&mut rest)).await;
     assert!(closed.is_ok(), "it keeps its place");
     put_over(client).await;
 }
@@ -549,7 +551,7 @@ async fn a_thousand_calls_may_be_reset_before_they_are_accepted() {
     socket.write_all(&sent).await.unwrap();
     let mut came = Vec::new();
     while !came.windows(8).any(|part| part == b"pingping") {
-        let read = tokio::time::timeout(Duration::from_secs(5), socket.read_buf(&mut came)).await;
+        let read = tokio::time::timeout(PATIENCE, socket.read_buf(&mut came)).await;
         assert!(read.expect("an answer").unwrap() > 0, "the server ended the connection");
     }
 }

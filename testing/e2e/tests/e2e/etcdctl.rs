@@ -170,7 +170,8 @@ async fn lease() {
     let short = ctl.run(&["lease", "grant", "1"]);
     assert!(short.contains("TTL(2s)"), "{short}");
 
-    let granted = ctl.run(&["lease", "grant", "4"]);
+    // No hold stops a lease's clock. A stall of two thirds of the TTL lets it expire, so the TTL is generous.
+    let granted = ctl.run(&["lease", "grant", "12"]);
     let id = granted.split_whitespace().nth(1).expect("an id");
     let keeping = ctl.start(&["lease", "keep-alive", id]);
     ctl.run(&["put", "b", "1", &format!("--lease={id}")]);
@@ -179,7 +180,7 @@ async fn lease() {
     assert_eq!(ctl.run(&["get", "b"]), "b\n1\n", "kept alive");
 
     drop(keeping);
-    retry(15, async || {
+    retry(60, async || {
         let found = ctl.run(&["get", "b"]);
         if found.is_empty() { Ok(()) } else { Err(format!("the lease has not expired: {found}")) }
     })

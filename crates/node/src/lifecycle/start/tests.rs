@@ -166,11 +166,15 @@ async fn a_running_voter_takes_its_name_back_unless_a_copy_of_it_has_run() {
         other.set_replaced(&Registration { boot: own.boot + u64::from(copy_has_run), ..own }, &[]);
         store.swap_registration(Some(&version), &other).await.expect("written");
         let is_back = async || store.registrations().await.expect("listed")[0].incarnation == me.incarnation;
-        while !node.has_ended() && !is_back().await {
+        wait_for("the node to exit or to take its name back", async || {
+            if node.has_ended() || is_back().await {
+                return true;
+            }
             // Makes the engine read the registrations.
             node.0.driver.peer_up(NodeId::new("unknown").expect("a name"));
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            false
+        })
+        .await;
         assert_eq!((node.has_ended(), is_back().await), (copy_has_run, !copy_has_run));
         node.finish().await;
     }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::error::Unavailable;
-use crate::test_nodes::{HungDisk, alone, buckets, eventually, member};
+use crate::test_nodes::{HungDisk, PATIENCE, alone, buckets, eventually, member};
 use crate::write::queue::Payload;
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_api::ids::{Revision, UnixMillis};
@@ -92,7 +92,7 @@ async fn a_write_queued_behind_a_hung_disk_is_abandoned_when_the_term_ends() {
     assert!(futures::poll!(&mut written).is_pending());
     let term = node.term();
     node.0.driver.depose(term);
-    let result = tokio::time::timeout(Duration::from_secs(5), written).await;
+    let result = tokio::time::timeout(PATIENCE, written).await;
     assert_eq!(result, Ok(Err(Unavailable::NotPrimary.into())), "it is forwarded to the next Primary");
     disk.resume().await;
     node.serving().await.expect("serves again");
