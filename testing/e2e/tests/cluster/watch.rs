@@ -103,16 +103,20 @@ async fn streams_that_require_a_leader_survive_failover_but_not_quorum_loss() {
     client.kv().put(late).await.expect_err("nobody to pass it on to");
     await_metric(nodes.node(own), "etcd_server_proposals_failed_total 1").await;
     // A write with `hasleader` fails at once. One without waits 7 s for a leader.
+    let wait_min = Duration::from_millis(6_500);
     let mut wishes = tonic::Request::new(ops::put("k", "wishes"));
     wishes.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
     let began = Instant::now();
     let refused = client.kv().put(wishes).await.expect_err("nobody leads");
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: no leader"));
-    assert!(began.elapsed() < Duration::from_secs(7), "{:?}", began.elapsed());
+    assert!(began.elapsed() < wait_min, "{:?}", began.elapsed());
+    // Only a write that has begun to wait counts as a proposal.
+    await_metric(nodes.node(own), "etcd_server_proposals_failed_total 1").await;
     let began = Instant::now();
     let refused = client.try_put(ops::put("k", "waits")).await.expect_err("nobody leads");
     assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "etcdserver: request timed out"));
-    assert!(began.elapsed() > Duration::from_millis(6_500), "{:?}", began.elapsed());
+    assert!(began.elapsed() > wait_min, "{:?}", began.elapsed());
+    await_metric(nodes.node(own), "etcd_server_proposals_failed_total 2").await;
     // A watch without `hasleader` stays open, and gets events again when the quorum returns.
     nodes.node(first).spawn();
     nodes.node(first).await_ready().await;
