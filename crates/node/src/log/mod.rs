@@ -12,6 +12,7 @@ use netsy_localdb as localdb;
 use netsy_objects::object_log::LogPoint;
 use netsy_runtime::simulation;
 use parking_lot::Mutex;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use term_starts::TermStarts;
@@ -114,9 +115,8 @@ impl LocalLog {
         let readers = self.readers.clone();
         let metrics = self.metrics.clone();
         let sizes = blocking(move || {
-            // A shrink takes effect only at a checkpoint, on whose thread a simulation must not depend. The open
-            // database keeps working if its path is gone, and so must the quota.
-            let file_bytes = if simulation::is_active() { 0 } else { readers.file_bytes().unwrap_or(0) };
+            // A shrink takes effect only at a checkpoint, on whose thread a simulation must not depend.
+            let file_bytes = if simulation::is_active() { 0 } else { file_bytes_or_zero(&readers) };
             Ok((readers.size_bytes()?.max(file_bytes), metrics.usage.in_use(&readers)?))
         });
         match sizes.await.flatten() {
@@ -129,6 +129,19 @@ impl LocalLog {
             Err(error) => {
                 tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");
             }
+        }
+    }
+}
+
+/// The length of the database file, or 0 if it is unknown. The open database keeps working if its path is gone or
+/// unreadable, and so must the quota.
+fn file_bytes_or_zero(readers: &localdb::Readers) -> u64 {
+    match readers.file_bytes() {
+        Ok(bytes) => bytes,
+        Err(localdb::Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => 0,
+        Err(error) => {
+            tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");
+            0
         }
     }
 }
