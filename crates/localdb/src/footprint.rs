@@ -40,6 +40,7 @@ impl Readers {
 
     /// By how much deleting these rows lowers [`footprint`](Self::footprint). Reads no values of keys.
     pub fn footprint_of(&self, mut rows: Vec<Position>) -> Result<u64, Error> {
+        // Callers pass rows in deletion order. Sorting lets one walk read each run of adjacent rows.
         rows.sort_unstable();
         let pooled = self.acquire()?;
         let of_run = |run: &[Position]| {

@@ -21,6 +21,8 @@ pub(crate) fn selected(world: &World, machines: u8) -> Vec<usize> {
 
 impl World {
     /// Whether the machine has the current database of a voter, in a cluster that elects without the bucket.
+    ///
+    /// This restates the node's conditions on purpose: a checker that called the node's code would share its mistakes.
     pub(crate) fn has_voters_disk(&self, machine: usize) -> bool {
         let Some(cache) = ClusterCache::read(&self.machine(machine).data_dir()) else { return false };
         let (manifest, Some(own)) = (&cache.manifest, cache.own()) else { return false };

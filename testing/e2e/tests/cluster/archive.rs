@@ -1,5 +1,6 @@
 //! Objects that vanish from the bucket or rot in it, and commits lost to a rolled-back disk.
 
+use crate::cluster::backup::chunk;
 use crate::cluster::metrics::{scrape, until};
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{Kind, Server, eventually, netsy_only, ops, wait_for};
@@ -276,7 +277,7 @@ async fn an_uncommitted_entry_is_dropped_without_an_error() {
     let client = nodes.node(primary).client().await;
     let durable = scrape(nodes.node(primary)).await["netsy_entries_total"];
     // A directory in the place of the next chunk keeps the object log from committing the write.
-    let obstacle = nodes.store().join(format!("log/{:020}.netsy", chunks(&nodes).len() + 1));
+    let obstacle = nodes.store().join(chunk(chunks(&nodes).len() as u64 + 1));
     fs::create_dir(&obstacle).expect("create");
     nodes.node(a).kill();
     nodes.node(b).kill();

@@ -46,7 +46,7 @@ async fn started_with_snapshots_held(settings: &str) -> (Nodes, Client) {
 }
 
 /// The key of a chunk of the object log.
-fn chunk(seq: u64) -> String {
+pub fn chunk(seq: u64) -> String {
     format!("log/{seq:020}.netsy")
 }
 
