@@ -95,7 +95,7 @@ impl Node {
         self.members_of(&found)
     }
 
-    fn members_of(&self, found: &[Registration]) -> Vec<MemberInfo> {
+    pub(crate) fn members_of(&self, found: &[Registration]) -> Vec<MemberInfo> {
         let node = &self.0;
         let manifest = self.0.registry.manifest();
         let is_voter = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
@@ -191,8 +191,11 @@ mod tests {
         }
         // Only one call waited, and not for the whole stall.
         assert!(began.elapsed() < HANGS / 2, "{:?}", began.elapsed());
-        let linearizable = tokio::time::timeout(Duration::from_secs(1), node.members_linearizable()).await;
-        assert!(linearizable.is_err(), "it used the cache");
+
+        // A linearizable listing reads the bucket, so it returns the bucket's error.
+        bucket.clear();
+        bucket.inject(BucketOp::List, netsy_objects::keys::NODES, 0, u64::MAX, BucketFault::Refused);
+        assert!(node.members_linearizable().await.is_err(), "it used the cache");
         bucket.clear();
         node.finish().await;
     }
