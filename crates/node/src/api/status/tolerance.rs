@@ -78,25 +78,19 @@ impl Voters {
     }
 }
 
-/// The bucket commits what too few disks cannot (R5).
-fn needed(
-    voters: usize,
-    rule: QuorumRule,
-    elections: Elections,
-    has_bucket: bool,
-    is_delegated: bool,
-) -> Option<usize> {
-    let electing =
-        if elections == Elections::Voters { rule.election.max(voters / 2 + 1) } else { rule.election.max(1) };
+/// How many voters can elect a Primary and commit writes. `None` if no number can.
+fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool) -> Option<usize> {
+    // The Elector takes over if too few voters remain to elect by themselves (R6), and the bucket commits what too few
+    // disks cannot (R5).
     if has_bucket {
-        return Some(electing);
+        return Some(rule.election.max(1));
     }
 
-    // Without the bucket, the voters must both elect and commit by themselves.
+    // Without the bucket, the voters must both elect (R17) and commit by themselves.
     if !is_delegated {
         return None;
     }
-    rule.commit.map(|commit| commit.max(electing))
+    rule.commit.map(|commit| commit.max(rule.election))
 }
 
 impl Node {
@@ -128,7 +122,12 @@ impl Node {
         let voters = Voters::of_view(cluster, elections);
         let count = voters.incarnations.len();
         let rule = QuorumRule::new(count, cluster.quorum, cluster.copies_min);
-        let needed = needed(count, rule, elections, overview.bucket.trouble.is_none(), is_delegated);
+
+        // Any of the healthy voters may be the one that remains, so each of them must reach the bucket.
+        let lacks_bucket = |node: &NodeId| health.get(node).is_some_and(|report| report.bucket_trouble.is_some());
+        let has_bucket = overview.bucket.trouble.is_none() && !healthy.iter().any(lacks_bucket);
+        let needed = needed(rule, has_bucket, is_delegated);
+
         let is_serving = cluster.primary.is_some() && cluster.quorum_lost.is_none();
         let of_primary = cluster.primary.as_ref().and_then(|primary| health.get(primary)?.voters.as_ref());
         Tolerance {
@@ -148,15 +147,17 @@ mod tests {
     fn the_needed_voters_can_elect_and_without_the_bucket_also_commit() {
         for (voters, quorum) in (1..=7).flat_map(|voters| (-1..=4).map(move |quorum| (voters, quorum))) {
             let rule = QuorumRule::new(voters, quorum, 2);
-            for elections in [Elections::Bucket, Elections::Voters] {
-                let usual = needed(voters, rule, elections, true, false).expect("the bucket works");
-                assert!((rule.election.max(1)..=voters).contains(&usual), "{voters} {quorum}");
-                assert!(elections == Elections::Bucket || 2 * usual > voters);
-                assert_eq!(needed(voters, rule, elections, false, false), None);
-                assert!(needed(voters, rule, elections, false, true) >= rule.commit);
-            }
+            let with_bucket = needed(rule, true, false).expect("the bucket works");
+            assert!((rule.election.max(1)..=voters).contains(&with_bucket), "{voters} {quorum}");
+            assert_eq!(needed(rule, false, false), None);
+
+            let without_bucket = needed(rule, false, true);
+            assert!(without_bucket >= rule.commit);
+            assert!(without_bucket.is_none_or(|needed| 2 * needed > voters));
         }
-        let of = |voters| needed(voters, QuorumRule::new(voters, -1, 2), Elections::Voters, true, true);
-        assert_eq!([1, 2, 3, 5].map(of), [1, 2, 2, 3].map(Some));
+
+        let of = |has_bucket| [2, 3, 4, 5].map(|voters| needed(QuorumRule::new(voters, -1, 2), has_bucket, true));
+        assert_eq!(of(true), [1, 2, 2, 3].map(Some));
+        assert_eq!(of(false), [2, 2, 3, 3].map(Some));
     }
 }
