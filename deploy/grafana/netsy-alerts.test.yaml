@@ -422,6 +422,21 @@ tests:
         exp_samples:
           - { labels: '{alertname="NetsyDiskSlow", job="netsy"}', value: 1 }
 
+  - name: NetsyConditionLasts
+    # A member is away for a restart, a warning lasts, and then a problem lasts too.
+    interval: 1m
+    input_series:
+      - { series: 'netsy_condition{job="netsy", instance="a", condition="member_absent", severity="problem"}', values: 1x9 0x34 }
+      - { series: 'netsy_condition{job="netsy", instance="a", condition="peer_entry_dead", severity="warning"}', values: 1x44 }
+      - { series: 'netsy_condition{job="netsy", instance="b", condition="settings_unusable", severity="problem"}', values: 0x19 1x24 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: *firing, exp_samples: [] }
+      - { eval_time: 34m, expr: *firing, exp_samples: [] }
+      - eval_time: 35m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyConditionLasts", job="netsy"}', value: 1 }
+
   - name: NetsySlowMember
     # One node is slow for a few minutes, and another one stays slow.
     interval: 1m

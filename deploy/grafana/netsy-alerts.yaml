@@ -158,6 +158,20 @@ groups:
             Read the last lines of its log before the latest start, which give the reason, and the kernel log.
           runbook: docs/runbooks.md#netsynoderestarts
 
+  - name: netsy-conditions
+    rules:
+      - alert: NetsyConditionLasts
+        expr: max by (namespace, job, condition) (netsy_condition{severity="problem"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: a node reports {{ $labels.condition }}"
+          description: >-
+            The cluster serves now, but would not survive some restart or failover.
+          action: >-
+            Keep the nodes running. `netsy status` names the node, the cause and the remedy.
+          runbook: docs/runbooks.md#netsyconditionlasts
+
   - name: netsy-certificates
     rules:
       - alert: NetsyCertificateNearlyExpired

@@ -113,8 +113,7 @@ fn lines<W>(args: &LogArgs, style: Style, writer: W) -> anyhow::Result<Dispatch>
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
-    let filter = EnvFilter::try_new(without_retry_logs(&args.log))
-        .with_context(|| format!("log filter {:?} (--log, NETSY_LOG)", args.log))?;
+    let filter = parse_filter(&args.log)?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)
@@ -128,6 +127,16 @@ where
             builder.map_writer(Escaping).json().flatten_event(true).finish().with(filter_fn(has_no_secrets)).into()
         }
     })
+}
+
+fn parse_filter(directives: &str) -> anyhow::Result<EnvFilter> {
+    EnvFilter::try_new(without_retry_logs(directives))
+        .with_context(|| format!("log filter {directives:?} (--log, NETSY_LOG)"))
+}
+
+/// Fails if [`start`] would refuse this filter.
+pub fn check_filter(filter: &str) -> anyhow::Result<()> {
+    parse_filter(&crate::log_filter::directives(filter, &mut vec![])).map(drop)
 }
 
 /// Reports the error with which the process exits.

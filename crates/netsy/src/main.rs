@@ -10,7 +10,7 @@ mod logs;
 mod memory;
 mod traces;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use netsy::{config, input};
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -165,9 +165,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Dev(args) => command::dev::run(args),
         Command::Server(args) => command::server::run(*args),
-        Command::Etcd { flags } => {
-            etcd::run(&flags, &command::server::ServerArgs::augment_args(clap::Command::new("server")))
-        }
+        Command::Etcd { flags } => etcd::run(&flags),
         Command::Status(args) => command::status::run(&args),
         Command::Usage(args) => command::usage::run(&args),
         Command::Top(args) => command::top::run(&args),

@@ -9,7 +9,7 @@
 //! | `refusal` | Why a process may not start |
 //! | `admission` | Fair turns for writes |
 //! | `host` | Tasks, clocks, randomness and shutdown signals |
-//! | `telemetry` | Metrics, traces and the bucket's health |
+//! | `telemetry` | Metrics, traces, conditions and the bucket's health |
 //! | `watch` | The watch hub |
 //! | `log` | The local log's progress and its readers |
 //! | `cluster` | The manifest, registrations and peer connections |
@@ -100,12 +100,14 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,
+    lifecycle::settings::{SettingsReader, StartFiles},
     lifecycle::start::ask_members::ask_members,
     netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,
     read::budget::SHORT_BYTES_MAX,
     refusal::{Refusal, StartFailure},
     snapshot::verdict::{Restorability, RestoreState},
+    telemetry::conditions::Condition,
 };
 
 /// Deprecated: the former name of [`stats`].

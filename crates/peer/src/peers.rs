@@ -180,6 +180,12 @@ impl Peer {
         self.0.outgoing().is_some()
     }
 
+    /// The addresses at which it is dialed.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> Vec<String> {
+        self.0.addresses.borrow().clone()
+    }
+
     /// Connections that were closed because a message from it could not be decoded.
     #[doc(hidden)]
     pub fn receive_failures(&self) -> u64 {

@@ -3,7 +3,7 @@
 use crate::support;
 
 use bytes::Bytes;
-use netsy_peer::tls::{Expiry, OperatorTls, Reload, TlsFiles, TlsStore};
+use netsy_peer::tls::{CertificateFiles, Expiry, OperatorTls, Reload, TlsFiles, TlsStore};
 use netsy_peer::{Direction, PeerEvent};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::pki_types::pem::PemObject;
@@ -60,6 +60,40 @@ fn certificates_that_peers_would_reject_fail_to_load() {
     let files = sound_files();
     std::fs::write(&files.ca_cert, vec![b'x'; 2 << 20]).expect("written");
     assert!(load(files).expect_err("too large").contains("ca.crt"));
+}
+
+#[test]
+fn the_check_of_a_running_nodes_files_fails_whenever_a_start_would() {
+    let dir = TempDir::new().expect("a directory");
+    let ca = Ca::new();
+    let sound = || Leaf::of("netsy://test/peer/a");
+    let store = TlsStore::load(ca.write(dir.path(), &sound()), CLUSTER, &node_id("a")).expect("valid");
+    let assert_agrees = |files: TlsFiles, starts: bool| {
+        let started = load(files);
+        assert_eq!(started.is_ok(), starts, "{started:?}");
+        assert_eq!(store.check().map_err(|error| error.to_string()), started);
+    };
+
+    for leaf in [Leaf { until: 2021, ..sound() }, Leaf::of("netsy://test/peer/b")] {
+        assert_agrees(ca.write(dir.path(), &leaf), false);
+    }
+    for name in ["ca.crt", "node.crt", "node.key"] {
+        let path = dir.path().join(name);
+        let files = ca.write(dir.path(), &sound());
+        assert_agrees(files.clone(), true);
+
+        for contents in [String::new(), "malformed".to_owned(), Ca::new().pem] {
+            std::fs::write(&path, contents).expect("written");
+            assert_agrees(files.clone(), false);
+        }
+        std::fs::remove_file(&path).expect("removed");
+        assert_agrees(files.clone(), false);
+
+        // Root reads any file, so a directory stands for an unreadable file.
+        std::fs::create_dir(&path).expect("created");
+        assert_agrees(files, false);
+        std::fs::remove_dir(&path).expect("removed");
+    }
 }
 
 #[test]

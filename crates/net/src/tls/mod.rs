@@ -25,6 +25,8 @@ pub use files::{TlsError, TlsFiles, normalize_pem};
 pub use material::Expiry;
 pub use operator::OperatorTls;
 pub use presented::Presented;
+#[doc(hidden)]
+pub use reload::CertificateFiles;
 pub use reload::{RELOAD_INTERVAL, Reload};
 pub use store::{ClientTls, TlsStore};
 pub use verify::{CaIdentity, ca_identity, identity_of};

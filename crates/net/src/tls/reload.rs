@@ -44,8 +44,10 @@ impl<T> Reloadable<T> {
 
     /// `load` returns `None` if nothing changed.
     pub(super) fn update(&self, load: impl FnOnce(&T) -> Result<Option<T>, TlsError>) -> Reload {
+        // This lock also keeps two reloads from both replacing the settings.
+        let mut rejected = self.rejected.lock();
         let loaded = load(&self.get());
-        let previous = std::mem::replace(&mut *self.rejected.lock(), loaded.as_ref().err().cloned());
+        let previous = std::mem::replace(&mut *rejected, loaded.as_ref().err().cloned());
         match loaded {
             Ok(None) => Reload::Unchanged,
             Ok(Some(value)) => {
@@ -73,21 +75,25 @@ impl<T> Reloadable<T> {
 }
 
 /// Certificates that come from files.
-pub(super) trait Source: Send + Sync + 'static {
+#[doc(hidden)]
+pub trait CertificateFiles: Send + Sync + 'static {
     fn reload(&self) -> Reload;
+
+    /// Reloads the files, and fails if a node that started with them now would exit or be refused. Blocks.
+    fn check(&self) -> Result<(), TlsError>;
 
     /// Describes the certificates that expire soon. `now` is in seconds of Unix time.
     fn warnings(&self, now: i64) -> Vec<String>;
 }
 
-pub(super) fn warn(source: &impl Source) {
+pub(super) fn warn(source: &impl CertificateFiles) {
     for warning in source.warnings(UnixTime::now().as_secs() as i64) {
         tracing::warn!(target: LOG_TARGET, event = "certificate_warning", "{warning}");
     }
 }
 
 /// Reloads every `interval`, and repeats expiry warnings daily.
-pub(super) async fn watch(source: Arc<impl Source>, interval: Duration) {
+pub(super) async fn watch(source: Arc<impl CertificateFiles>, interval: Duration) {
     let mut warned = Instant::now();
     loop {
         tokio::time::sleep(interval).await;

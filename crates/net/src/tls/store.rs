@@ -4,7 +4,7 @@ use super::files::{Contents, TlsError, TlsFiles};
 use super::material::{Expiry, Material, Owner, ca_warning};
 use super::not_before::valid_in;
 use super::presented::{Presented, claims_identity};
-use super::reload::{self, Reload, Reloadable, Source};
+use super::reload::{self, CertificateFiles, Reload, Reloadable};
 use super::verify::{identity_of, with_remedy};
 use crate::identity::Identity;
 use crate::net::{Socket, Stream};
@@ -132,9 +132,19 @@ impl TlsStore {
     }
 }
 
-impl Source for TlsStore {
+impl CertificateFiles for TlsStore {
     fn reload(&self) -> Reload {
         Self::reload(self)
+    }
+
+    fn check(&self) -> Result<(), TlsError> {
+        if let Reload::Rejected(error) = self.reload() {
+            return Err(error);
+        }
+
+        // A reload skips files that have not changed, but they may have expired.
+        let contents = self.material.get().contents.clone();
+        Material::load(&self.files, contents, &self.owner).map(drop)
     }
 
     fn warnings(&self, now: i64) -> Vec<String> {

@@ -3,7 +3,37 @@
 use super::status::list;
 use anyhow::{Context, bail, ensure};
 use netsy_api::printable;
+use netsy_node::Condition;
 use serde_json::Value;
+use std::time::Duration;
+
+/// Empty for a node of an earlier release.
+pub fn conditions(status: &Value) -> anyhow::Result<Vec<Condition>> {
+    let Some(conditions) = status.get("conditions") else { return Ok(vec![]) };
+    serde_json::from_value(conditions.clone()).context("the conditions in the node's status are invalid")
+}
+
+/// The nodes whose last restart check began more than `age_max` ago. A node of an earlier release makes no such check.
+pub fn with_old_restart_check(status: &Value, age_max: Duration) -> Vec<String> {
+    let mut names = vec![];
+    for node in list(&status["nodes"]) {
+        let age = node["restart_checked_seconds_ago"].as_f64();
+        if age.is_some_and(|age| age > age_max.as_secs_f64()) {
+            names.extend(node["name"].as_str().map(str::to_owned));
+        }
+    }
+    names
+}
+
+/// Fails if one of the `unchecked` nodes has not shown that it could restart.
+pub fn require_restart_checks(unchecked: &[String]) -> anyhow::Result<()> {
+    ensure!(
+        unchecked.is_empty(),
+        "the check that {} could restart has no recent result: check that node's disk and its load",
+        printable::line(&unchecked.join(", "))
+    );
+    Ok(())
+}
 
 pub fn is_primary_too_old(status: &Value) -> bool {
     status["bucket"]["verdict"]["primary_too_old"].as_bool() == Some(true)
@@ -11,6 +41,8 @@ pub fn is_primary_too_old(status: &Value) -> bool {
 
 /// Fails unless the status has no problem, and evidence that the bucket is restorable.
 pub fn judge(status: &Value) -> anyhow::Result<()> {
+    ensure!(status["trouble"].is_array(), "the node's status has no list of problems: is it netsy?");
+
     match (list(&status["trouble"]).len(), status["bucket"]["verdict"]["state"].as_str()) {
         (0, _) if status["bucket"]["in_data_directory"] == true => bail!(
             "the store is inside the data directory, so losing that directory loses every key: move the cluster to a \
@@ -120,6 +152,15 @@ pub fn can_stop(status: &Value, id: &str) -> anyhow::Result<()> {
         status["bucket"]["verdict"]["state"] != "unrestorable",
         "the bucket is not restorable, so the disks may hold the only copy: keep the nodes running, and fix the problem above"
     );
+    for condition in conditions(status)? {
+        let blocks_restart = condition.blocks_restart_of.iter().any(|blocked| blocked == id);
+        ensure!(
+            !blocks_restart,
+            "that node could not rejoin after a stop: fix the problem {} above",
+            printable::line(&condition.name)
+        );
+    }
+
     let others = nodes.iter().filter(|node| node["name"] != id && node["healthy"] == true).count() as u64;
     ensure!(
         needed.as_u64().is_some_and(|needed| others >= needed),
@@ -162,6 +203,28 @@ mod tests {
         }
         let old = json!({ "bucket": { "verdict": { "state": "unknown", "primary_too_old": true } } });
         assert!(judge(&old).is_err_and(|error| error.to_string().contains("the Primary is too old")));
+    }
+
+    #[test]
+    fn a_status_without_its_list_of_problems_is_no_all_clear() {
+        assert!(judge(&json!({ "bucket": { "verdict": { "state": "restorable" } } })).is_err());
+    }
+
+    #[test]
+    fn a_condition_keeps_only_the_nodes_that_it_blocks_from_stopping() {
+        let nodes = ["a", "b", "c"].map(|name| json!({ "name": name, "healthy": true }));
+        let condition = Condition { blocks_restart_of: vec!["a".into(), "c".into()], ..Condition::default() };
+        let status = json!({ "nodes": nodes, "cluster": { "needed_voters": 2 }, "conditions": [condition] });
+        assert_eq!(["a", "b", "c"].map(|id| can_stop(&status, id).is_ok()), [false, true, false]);
+    }
+
+    #[test]
+    fn a_restart_check_from_before_the_command_does_not_count() {
+        let node = |name, age: Option<f64>| json!({ "name": name, "restart_checked_seconds_ago": age });
+        let status = json!({ "nodes": [node("new", Some(0.9)), node("old", Some(1.1)), node("released", None)] });
+        let unchecked = with_old_restart_check(&status, Duration::from_secs(1));
+        assert_eq!(unchecked, ["old"]);
+        assert!(require_restart_checks(&unchecked).is_err());
     }
 
     /// As n3 sees a cluster in which the Primary n1, and n2, run an earlier release.

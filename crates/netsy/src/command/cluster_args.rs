@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct ClusterArgs {
     /// The cluster's JSONC file, or just its bucket: an s3://, gs://, az:// or file:// URL. Defaults to NETSY_STORAGE_URL.
     #[arg(long, env = "NETSY_CONFIG", value_name = "FILE|URL")]

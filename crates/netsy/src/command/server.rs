@@ -1,6 +1,7 @@
 //! `netsy server`: runs a cluster node.
 
 use super::auth::AuthArgs;
+use super::cluster_args::ClusterArgs;
 use super::listen::NetsyMode;
 use super::run_node;
 use super::terminal::say;
@@ -11,6 +12,7 @@ use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use netsy::launch::{Launch, Listen};
 use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_node::SettingsReader;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::Options;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -19,7 +21,7 @@ use std::path::PathBuf;
 #[derive(Args)]
 pub struct ServerArgs {
     #[command(flatten)]
-    cluster: super::cluster_args::ClusterArgs,
+    cluster: ClusterArgs,
     /// Node name, unique in the cluster, such as the host name.
     #[arg(long, env = "NETSY_NODE_ID", value_name = "NAME")]
     node_id: String,
@@ -190,6 +192,15 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
     })
 }
 
+fn settings_reader(cluster: ClusterArgs, auth: AuthArgs) -> Option<SettingsReader> {
+    let files = [cluster.config.clone()];
+    run_node::settings_reader(&files, move || {
+        cluster.load()?;
+        auth.options()?;
+        Ok(())
+    })
+}
+
 pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let mut loaded = args.cluster.load()?;
     loaded.warnings.extend(set_on_creation(&mut loaded.config, args.copies_min, args.quorum)?);
@@ -212,6 +223,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         resume_cluster: args.resume_cluster,
         peers,
         options,
+        read_settings: settings_reader(args.cluster, args.auth),
         ..Launch::new(loaded.config, args.data_dir, listen.endpoints())
     };
     run_node::run(&launch, &NetsyMode(listen), &|_| {})

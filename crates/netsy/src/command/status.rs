@@ -13,15 +13,15 @@ use netsy_api::operator::{PrefixesRequest, PrefixesResponse, UsageRequest, Usage
 use netsy_api::printable;
 use serde_json::Value;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The interval between the two samples from which rates are computed.
 const PAUSE: Duration = Duration::from_secs(1);
 /// With authentication enabled, the request for prefixes waits for a Primary. The rest of the status must not.
 const PREFIXES_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long `--check` waits for a verdict on the bucket. A new Primary begins its first check after five seconds.
+/// How long `--check` and `--can-stop` wait for their evidence. A new Primary begins its first bucket check after five
+/// seconds, a restart check may dial for five seconds, and a replica reads the voters every two seconds.
 const VERDICT_WAIT_MAX: Duration = Duration::from_secs(15);
-/// How long `--can-stop` waits for a replica to learn of a change of the voters. It reads the manifest every two seconds.
-const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(10);
 const UNKNOWN: &str = "unknown";
 
 #[derive(Args)]
@@ -81,43 +81,67 @@ async fn largest_prefixes(node: &NodeArgs) -> String {
     })
 }
 
+/// Returns the status, and the nodes whose restart check predates the command that `began` then. Each request for the
+/// status makes the nodes check again.
+async fn fetch_with_unchecked(node: &NodeArgs, began: Instant) -> anyhow::Result<(Value, Vec<String>)> {
+    let age_max = began.elapsed();
+    let status = fetch(node).await?;
+    let unchecked = all_clear::with_old_restart_check(&status, age_max);
+    Ok((status, unchecked))
+}
+
 async fn check(args: &StatusArgs) -> anyhow::Result<()> {
-    let began = tokio::time::Instant::now();
-    let mut status = fetch(&args.node).await?;
-    while list(&status["trouble"]).is_empty()
-        && status["bucket"]["verdict"]["state"] == UNKNOWN
-        && !is_primary_too_old(&status)
-        && began.elapsed() < VERDICT_WAIT_MAX
-    {
+    let began = Instant::now();
+    let (mut status, unchecked) = loop {
+        let (status, unchecked) = fetch_with_unchecked(&args.node, began).await?;
+        let lacks_only_verdict = list(&status["trouble"]).is_empty()
+            && status["bucket"]["verdict"]["state"] == UNKNOWN
+            && !is_primary_too_old(&status);
+        let is_complete = unchecked.is_empty() && !lacks_only_verdict;
+        if is_complete || began.elapsed() >= VERDICT_WAIT_MAX {
+            break (status, unchecked);
+        }
         tokio::time::sleep(PAUSE).await;
-        status = fetch(&args.node).await?;
-    }
+    };
+
     if args.json {
         say(&format!("{status:#}\n"))?;
     } else {
         MemberNames::of(&status).apply(&mut status);
-        say(&(problems(&status) + &tolerance(&status)))?;
+        say(&(problems(&status) + &warnings(&status) + &tolerance(&status)))?;
     }
     judge(&status)?;
+    all_clear::require_restart_checks(&unchecked)?;
     if args.json { Ok(()) } else { say(&format!("no problems; restorable {}\n", restorable(&status["bucket"]))) }
 }
 
 async fn can_stop(args: &StatusArgs, name: &str) -> anyhow::Result<()> {
-    let began = tokio::time::Instant::now();
+    let began = Instant::now();
     // A node keeps the reports of the others for a second, so those in the first status may predate this command.
     fetch(&args.node).await?;
-    let status = loop {
+    let (status, mut unchecked) = loop {
         tokio::time::sleep(PAUSE).await;
-        let mut status = fetch(&args.node).await?;
+        let (mut status, unchecked) = fetch_with_unchecked(&args.node, began).await?;
         for (id, client_urls) in all_clear::unreported(&status) {
             all_clear::add_own_status(&mut status, &id, fetch(&args.node.for_member(&client_urls)).await);
         }
-        if !all_clear::is_unconfirmed(&status) || began.elapsed() >= CONFIRMATION_WAIT_MAX {
-            break status;
+
+        let is_complete = unchecked.is_empty() && !all_clear::is_unconfirmed(&status);
+        if is_complete || began.elapsed() >= VERDICT_WAIT_MAX {
+            break (status, unchecked);
         }
     };
-    say(&if args.json { format!("{status:#}\n") } else { problems(&status) + &tolerance(&status) })?;
-    all_clear::can_stop(&status, &MemberNames::of(&status).id(name))?;
+
+    if args.json {
+        say(&format!("{status:#}\n"))?;
+    } else {
+        say(&(problems(&status) + &warnings(&status) + &tolerance(&status)))?;
+    }
+
+    let id = MemberNames::of(&status).id(name);
+    all_clear::can_stop(&status, &id)?;
+    unchecked.retain(|node| *node == id);
+    all_clear::require_restart_checks(&unchecked)?;
     if args.json { Ok(()) } else { say(&format!("{name} can be stopped\n")) }
 }
 
@@ -126,6 +150,18 @@ fn problems(status: &Value) -> String {
     let mut out = String::new();
     for problem in list(&status["trouble"]) {
         out.push_str(&format!("PROBLEM: {}\n", printable::line(text(problem))));
+    }
+    out
+}
+
+/// The conditions that are no problems, and so are not in the status's list of problems.
+fn warnings(status: &Value) -> String {
+    let mut out = String::new();
+    for condition in all_clear::conditions(status).unwrap_or_default() {
+        if !condition.is_problem() {
+            let line = format!("WARNING: node {} reports: {}", condition.node, condition.sentence());
+            out.push_str(&format!("{}\n", printable::line(&line)));
+        }
     }
     out
 }
@@ -191,8 +227,9 @@ fn format_status(before: &Value, now: &Value) -> String {
     if let Some(state) = cluster["migration"]["state"].as_str() {
         out.push_str(&format!("migration from etcd: {}\n", state.escape_debug()));
     }
-    if !list(&now["trouble"]).is_empty() {
-        out.push_str(&format!("\n{}", problems(now)));
+    let findings = problems(now) + &warnings(now);
+    if !findings.is_empty() {
+        out.push_str(&format!("\n{findings}"));
     }
     out.push_str(&slow_nodes(now));
     let head = ["NODE", "ROLE", "CONNECTED", "LAG", "UPLOAD LAG", "VERSION", "CLIENT URLS"];

@@ -2,15 +2,15 @@
 
 use super::cluster::{Cluster, Sources};
 use super::flags::{self, Flags, Request};
+use super::guards;
 use super::member::Member;
-use super::security::{self, TlsPlan};
+use super::settings::Settings;
 use crate::command::cluster_args::{ClusterArgs, as_url};
-use crate::command::server::ServerArgs;
 use crate::config::sources::Overlap;
 use crate::config::{ClusterConfig, Effective, Source, document, in_file, values};
 use crate::input;
-use anyhow::{bail, ensure};
-use clap::Args;
+use anyhow::{Context, bail, ensure};
+use netsy_localdb::LocalDb;
 use netsy_node::Elections;
 use serde_json::Value;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub fn is_members_environment(is_live: bool) -> bool {
     (has_alias || has_both || !sets_no_flag) && std::env::var_os("NETSY_NODE_ID").is_none()
 }
 
-/// Validates `arguments` and the environment as a starting member does, but loads no certificate and writes nothing.
+/// Validates `arguments` and the environment as a starting member does, but writes nothing.
 pub fn settings(
     named: &ClusterArgs,
     arguments: &[String],
@@ -38,10 +38,7 @@ pub fn settings(
     let Request::Run(flags) = flags::parse(arguments)? else {
         bail!("--help and --version are not settings: pass them to `netsy etcd`");
     };
-    let flags = flags.complete(&input::variables().collect::<Vec<_>>(), warnings)?;
-    super::check_unsupported(&flags, warnings)?;
-    super::check_server_variables(&ServerArgs::augment_args(clap::Command::new("server")), warnings)?;
-    super::feature_level_max()?;
+
     let mut sources = super::sources()?;
     // A member reads NETSY_CONFIG as a path, so only the flag may be a URL.
     if let Some(value) = named.config.as_ref().filter(|value| sources.cluster_file.as_ref() != Some(*value)) {
@@ -50,18 +47,29 @@ pub fn settings(
             None => sources.cluster_file = Some(value.clone()),
         }
     }
-    let member = Member::new(&flags)?;
-    let cluster = Cluster::new(&flags, &member, &sources, warnings)?;
-    TlsPlan::for_clients(&flags, &member, warnings)?;
-    TlsPlan::for_peers(&flags, &member, warnings)?;
-    security::auth_options(&flags, warnings)?;
+
+    let Settings { flags, member, cluster, client_tls, peer_tls, .. } = Settings::read(flags, &sources, warnings)?;
+    for plan in [client_tls, peer_tls].into_iter().flatten() {
+        plan.check()?;
+    }
+    check_first_start(&member)?;
+
     if cluster.uses_local_store {
         warnings.push("NETSY_STORAGE_URL is not set: all data stays in the data directory".to_owned());
     }
-    warnings.sort();
-    warnings.dedup();
     let effective = effective(&flags, &sources, &cluster)?;
     Ok((cluster.config, effective))
+}
+
+/// As in etcd, the `--initial-*` flags count only while the data directory has neither netsy's data nor etcd's.
+fn check_first_start(member: &Member) -> anyhow::Result<()> {
+    let has_etcd_data = member.data_dir.join("member").exists();
+    if LocalDb::is_in(&member.data_dir) || has_etcd_data {
+        return Ok(());
+    }
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
+    runtime.block_on(guards::check_initial_cluster(member))
 }
 
 fn effective(flags: &Flags, sources: &Sources, cluster: &Cluster) -> anyhow::Result<Vec<Effective>> {

@@ -2,7 +2,7 @@
 
 use super::flags::Flags;
 use super::member::{ListenUrl, Member};
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
 use netsy_net::tls::EtcdTls;
 use netsy_net::tls::PeerTls;
 use netsy_net::{Address, Listener};
@@ -11,18 +11,20 @@ use netsy_objects::encryption::KeySettings;
 use netsy_server::{Endpoint, Endpoints, Latencies, Security, Tls};
 use std::sync::Arc;
 
-pub fn for_clients(flags: &Flags, member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Endpoints> {
+/// Validates the client URLs, and returns the settings that all their listeners share.
+pub fn without_listeners(flags: &Flags, member: &Member, warnings: &mut Vec<String>) -> anyhow::Result<Endpoints> {
+    for urls in [&member.listen_client, &member.listen_http, &member.listen_metrics] {
+        check_unix_sockets(urls)?;
+    }
+
     let mut endpoints = Endpoints::default();
-    endpoints.clients = merged(&member.listen_client, tls)?;
-    endpoints.http = merged(&member.listen_http, tls)?;
-    endpoints.metrics = merged(&member.listen_metrics, tls)?;
     endpoints.latencies = match flags.text("metrics") {
         None => Latencies::default(),
         Some("extensive") => Latencies::All,
         Some("basic") => Latencies::None,
         // etcd starts with any value.
         Some(other) => {
-            crate::logs::config_warnings(&[format!("--metrics {other:?} has no effect: use basic or extensive")]);
+            warnings.push(format!("--metrics {other:?} has no effect: use basic or extensive"));
             Latencies::default()
         }
     };
@@ -34,6 +36,22 @@ pub fn for_clients(flags: &Flags, member: &Member, tls: Option<&Arc<EtcdTls>>) -
     Ok(endpoints)
 }
 
+/// Unlike a port, a unix socket cannot serve both with and without TLS.
+fn check_unix_sockets(urls: &[ListenUrl]) -> anyhow::Result<()> {
+    for ListenUrl { url, address } in urls.iter().filter(|listen| matches!(listen.address, Address::Unix(_))) {
+        let has_both = urls.iter().any(|other| other.address == *address && other.url.is_tls() != url.is_tls());
+        ensure!(!has_both, "{address} is listed with unix and unixs: use two sockets");
+    }
+    Ok(())
+}
+
+pub fn add_listeners(endpoints: &mut Endpoints, member: &Member, tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<()> {
+    endpoints.clients = merged(&member.listen_client, tls)?;
+    endpoints.http = merged(&member.listen_http, tls)?;
+    endpoints.metrics = merged(&member.listen_metrics, tls)?;
+    Ok(())
+}
+
 /// An `http` and an `https` URL may share a port, as in etcd.
 fn merged(urls: &[ListenUrl], tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Vec<Endpoint>> {
     let mut endpoints: Vec<Endpoint> = vec![];
@@ -43,11 +61,10 @@ fn merged(urls: &[ListenUrl], tls: Option<&Arc<EtcdTls>>) -> anyhow::Result<Vec<
         }
         let serves = |tls| urls.iter().any(|other| other.address == *address && other.url.is_tls() == tls);
         let tls = || tls.cloned().map(Tls::Etcd).with_context(|| format!("{url} has no certificate: set --cert-file"));
-        let security = match (serves(false), serves(true), address) {
-            (true, true, Address::Unix(_)) => bail!("{address} is listed with unix and unixs: use two sockets"),
-            (true, true, Address::Tcp(_)) => Security::Either(tls()?),
-            (false, true, _) => Security::Tls(tls()?),
-            (_, false, _) => Security::Plain,
+        let security = match (serves(false), serves(true)) {
+            (true, true) => Security::Either(tls()?),
+            (false, true) => Security::Tls(tls()?),
+            (_, false) => Security::Plain,
         };
         endpoints.push(Endpoint { address: address.clone(), security });
     }

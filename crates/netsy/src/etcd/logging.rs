@@ -3,15 +3,16 @@
 use super::flags::Flags;
 use crate::command::run_node;
 use crate::logs::{self, LogArgs, LogFormat};
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::sync::Arc;
 
 /// `NETSY_LOG` and `NETSY_LOG_FORMAT` take precedence over the flags.
-pub fn start(flags: &Flags) -> anyhow::Result<()> {
+pub fn settings(flags: &Flags) -> anyhow::Result<LogArgs> {
     let level = match flags.text("log-level").unwrap_or("info").to_ascii_lowercase().as_str() {
         // The libraries log every frame and request at this level.
         "debug" => "info,netsy=debug".to_owned(),
@@ -27,13 +28,23 @@ pub fn start(flags: &Flags) -> anyhow::Result<()> {
     };
     // Supervisors wait for the `ready` line, so it and the durability line are printed at every level.
     let log = format!("{},{}=info", std::env::var("NETSY_LOG").unwrap_or(level), run_node::LOG_TARGET);
-    let args = LogArgs { log, log_format };
+    logs::check_filter(&log)?;
+
+    for output in flags.list("log-outputs") {
+        let directory = Path::new(&output).parent().filter(|parent| !parent.as_os_str().is_empty());
+        let is_missing = !is_stderr(&output) && directory.is_some_and(|directory| !directory.is_dir());
+        ensure!(!is_missing, "--log-outputs {output:?}: its directory does not exist: create it");
+    }
+    Ok(LogArgs { log, log_format })
+}
+
+pub fn start(flags: &Flags, args: &LogArgs) -> anyhow::Result<()> {
     let outputs = flags.list("log-outputs");
     if outputs.iter().all(|output| is_stderr(output)) {
-        return logs::start(&args);
+        return logs::start(args);
     }
     let files = outputs.iter().map(|output| open(output).with_context(|| format!("--log-outputs {output:?}")));
-    logs::start_to(&args, logs::Style::PLAIN, Arc::new(Outputs(files.collect::<anyhow::Result<_>>()?)))
+    logs::start_to(args, logs::Style::PLAIN, Arc::new(Outputs(files.collect::<anyhow::Result<_>>()?)))
 }
 
 /// systemd connects standard error to its journal.

@@ -1,7 +1,7 @@
 //! `netsy etcd`, and the binary under the name `etcd`: a node configured as an etcd member (docs/replace-etcd.md).
 //!
 //! [`flags`] reads the command line, variables and file. [`member`], [`cluster`] and [`security`] turn them into
-//! settings, and [`mode`] runs a node with those.
+//! [`settings`], and [`mode`] runs a node with those.
 
 mod catalog;
 pub mod check;
@@ -16,21 +16,26 @@ mod member;
 mod mode;
 mod security;
 mod self_signed;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod yaml;
 
+use crate::command::server::ServerArgs;
 use crate::command::{run_node, say};
-use crate::{input, logs};
+use crate::logs;
 use anyhow::{Context, anyhow, bail, ensure};
+use clap::Args;
 use cluster::{Cluster, Sources};
 use flags::{Flags, Request};
 use member::Member;
 use mode::EtcdMode;
 use netsy::launch::Launch;
+use netsy_node::SettingsReader;
 use netsy_objects::feature_level::FeatureLevel;
-use netsy_server::{GatewayOptions, Options};
+use netsy_server::GatewayOptions;
 use security::TlsPlan;
+use settings::Settings;
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -46,57 +51,46 @@ pub fn arguments(line: &[OsString]) -> Option<&[OsString]> {
     line.iter().take(2).position(is_etcd).map(|at| &line[at + 1..])
 }
 
-/// `server` is the `netsy server` command, whose variables mostly have no effect here.
-pub fn run(arguments: &[OsString], server: &clap::Command) -> anyhow::Result<()> {
+pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
     let arguments = arguments.iter().map(|argument| {
         argument.to_str().map(str::to_owned).with_context(|| format!("{argument:?} is not valid UTF-8: rename it"))
     });
-    let flags = match flags::parse(&arguments.collect::<anyhow::Result<Vec<_>>>()?)? {
+    let command_line = match flags::parse(&arguments.collect::<anyhow::Result<Vec<_>>>()?)? {
         Request::Help => return say(&catalog::help()),
         Request::Version => return say(&version()),
         Request::Run(flags) => flags,
     };
+
     let mut warnings = vec![];
-    let flags = flags.complete(&input::variables().collect::<Vec<_>>(), &mut warnings)?;
-    check_unsupported(&flags, &mut warnings)?;
-    check_server_variables(server, &mut warnings)?;
+    let settings = Settings::read(command_line.clone(), &sources()?, &mut warnings)?;
+    let Settings { flags, member, cluster, mut endpoints, .. } = settings;
+    logging::start(&flags, &settings.log)?;
+    report(&flags, &member, &cluster, &warnings);
 
-    let member = Member::new(&flags)?;
-    let mut cluster = Cluster::new(&flags, &member, &sources()?, &mut warnings)?;
-    cluster.config.storage.extra_latency = run_node::store_latency_from_environment()?;
-    let client_tls = TlsPlan::for_clients(&flags, &member, &mut warnings)?;
-    let peer_tls = TlsPlan::for_peers(&flags, &member, &mut warnings)?;
-    let options = Options {
-        auth: security::auth_options(&flags, &mut warnings)?,
-        plain_clients_operate: true,
-        strict_reconfig_check: !flags.is_false("strict-reconfig-check"),
-    };
-    let feature_level_max = feature_level_max()?;
-    let resume_cluster = std::env::var("NETSY_RESUME_CLUSTER").ok().map(|text| run_node::cluster_uid(&text));
-    let resume_cluster = resume_cluster.transpose().map_err(|e| anyhow!("NETSY_RESUME_CLUSTER: {e}"))?;
-    let scheme = if member.advertise_peer.iter().any(netsy_net::Url::is_tls) { "https" } else { "http" };
-    let peers = run_node::peer_urls("NETSY_PEERS", &std::env::var("NETSY_PEERS").unwrap_or_default(), scheme)?;
-    guards::check_directories(&member, &cluster)?;
+    let client_tls = settings.client_tls.map(TlsPlan::load).transpose()?;
+    let peer_tls = settings.peer_tls.map(TlsPlan::load).transpose()?;
+    endpoints::add_listeners(&mut endpoints, &member, client_tls.as_ref())?;
 
-    logging::start(&flags)?;
-    warnings.extend(input::path_warning("--data-dir", &member.data_dir));
-    report(&flags, &member, &cluster, warnings);
-    let client_tls = client_tls.map(TlsPlan::load).transpose()?;
-    let peer_tls = peer_tls.map(TlsPlan::load).transpose()?;
-    let endpoints = endpoints::for_clients(&flags, &member, client_tls.as_ref())?;
     let launch = Launch {
-        feature_level_max,
-        resume_cluster,
-        peers,
-        options,
+        feature_level_max: settings.feature_level_max,
+        resume_cluster: settings.resume_cluster,
+        peers: settings.peers,
+        options: settings.options,
         gateway: GatewayOptions {
             enabled: !flags.is_false("enable-grpc-gateway"),
             cors: flags.list("cors"),
             host_whitelist: flags.list("host-whitelist"),
         },
+        read_settings: settings_reader(command_line, sources()?),
         ..Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints)
     };
     run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, &|_| {})
+}
+
+fn settings_reader(command_line: Flags, sources: Sources) -> Option<SettingsReader> {
+    let config_file = command_line.path("config-file").or_else(|| std::env::var_os("ETCD_CONFIG_FILE").map(Into::into));
+    let files = [config_file, sources.cluster_file.clone()];
+    run_node::settings_reader(&files, move || Settings::read(command_line.clone(), &sources, &mut vec![]).map(drop))
 }
 
 pub fn sources() -> anyhow::Result<Sources> {
@@ -141,7 +135,9 @@ fn check_unsupported(flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Resul
     Ok(())
 }
 
-fn check_server_variables(server: &clap::Command, warnings: &mut Vec<String>) -> anyhow::Result<()> {
+/// Most variables of `netsy server` have no effect here.
+fn check_server_variables(warnings: &mut Vec<String>) -> anyhow::Result<()> {
+    let server = ServerArgs::augment_args(clap::Command::new("server"));
     let variables = server.get_arguments().filter_map(|argument| argument.get_env()?.to_str());
     for name in variables.filter(|name| !SHARED_VARIABLES.contains(name) && std::env::var_os(name).is_some()) {
         let problem = format!("{name} applies only to `netsy server`: unset it, and use etcd's flag instead");
@@ -159,11 +155,8 @@ fn feature_level_max() -> anyhow::Result<FeatureLevel> {
     level.map(FeatureLevel).with_context(|| format!("NETSY_FEATURE_LEVEL_MAX {text:?} is unknown: use {min} to {max}"))
 }
 
-fn report(flags: &Flags, member: &Member, cluster: &Cluster, mut warnings: Vec<String>) {
-    // Clients and peers share the cipher suites, so both report them.
-    warnings.sort();
-    warnings.dedup();
-    logs::config_warnings(&warnings);
+fn report(flags: &Flags, member: &Member, cluster: &Cluster, warnings: &[String]) {
+    logs::config_warnings(warnings);
     let without_effect = flags.without_effect();
     if !without_effect.is_empty() {
         let flags = format!("--{}", without_effect.join(" --"));

@@ -56,7 +56,8 @@ impl EtcdMode {
         is_imported: bool,
     ) -> anyhow::Result<NodeSettings> {
         let Self { cluster, client_tls, peer_tls, .. } = self;
-        let mut settings = launch.settings(NodeId::new("member")?);
+        let certificates = client_tls.iter().chain(peer_tls).map(|tls| tls.clone() as _);
+        let mut settings = launch.settings(NodeId::new("member")?, certificates.collect());
         settings.config.advertise_client = texts(&self.member.advertise_client);
         settings.config.advertise_peer = texts(&member.advertise_peer);
         settings.member = Some(MemberFlags {

@@ -161,6 +161,14 @@ impl TlsPlan {
         Ok(Some(Self { config, self_signed }))
     }
 
+    /// Reads the files without creating any. A self-signed certificate passes, because a start generates it.
+    pub fn check(self) -> anyhow::Result<()> {
+        if self.self_signed.is_some() {
+            return Ok(());
+        }
+        self.load().map(drop)
+    }
+
     /// Reads the files, after generating a self-signed certificate if there is none yet.
     pub fn load(self) -> anyhow::Result<Arc<EtcdTls>> {
         if let Some((hosts, years)) = self.self_signed {

@@ -65,7 +65,8 @@ impl Listen {
 #[async_trait]
 impl Mode for Listen {
     async fn prepare(&self, launch: &Launch, _: &Buckets, _: &StartStatus) -> anyhow::Result<Prepared> {
-        let mut settings = launch.settings(self.node_id.clone());
+        let certificates = self.tls.iter().map(|tls| tls.clone() as _);
+        let mut settings = launch.settings(self.node_id.clone(), certificates.collect());
         settings.config.advertise_client = match self.client {
             Some(client) if self.advertise_client.is_empty() => vec![self.url(client)],
             _ => self.advertise_client.clone(),

@@ -14,11 +14,13 @@ pub use supervise::{Outcome, run};
 use crate::config::ClusterConfig;
 use async_trait::async_trait;
 use netsy_api::ids::{ClusterUid, NodeId};
-use netsy_node::{Node, NodeSettings, PeerEndpoint};
+use netsy_net::tls::CertificateFiles;
+use netsy_node::{Node, NodeSettings, PeerEndpoint, SettingsReader, StartFiles};
 use netsy_objects::Buckets;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::{Endpoints, GatewayOptions, Options, Server};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// In the data directory: the URL of the node's bucket, for `--data-dir` of `netsy history` and its like.
 pub const BUCKET_URL_FILE: &str = "bucket-url";
@@ -36,6 +38,8 @@ pub struct Launch {
     pub gateway: GatewayOptions,
     /// The process outlives the node. It must survive the node's panics, and get its ports, threads and files back.
     pub is_embedded: bool,
+    /// Reads the files of the settings again, as the next start would.
+    pub read_settings: Option<SettingsReader>,
 }
 
 impl Launch {
@@ -51,16 +55,18 @@ impl Launch {
             options: Options::default(),
             gateway: GatewayOptions::default(),
             is_embedded: false,
+            read_settings: None,
         }
     }
 
-    /// The node's settings, for its [`Mode`] to complete.
-    pub fn settings(&self, node_id: NodeId) -> NodeSettings {
+    /// The settings of a node that has these `certificates`, for its [`Mode`] to complete.
+    pub fn settings(&self, node_id: NodeId, certificates: Vec<Arc<dyn CertificateFiles>>) -> NodeSettings {
         let mut settings = self.cluster.node_settings(node_id, self.data_dir.clone());
         settings.feature_level_max = self.feature_level_max;
         settings.resume_cluster = self.resume_cluster;
         settings.peers.clone_from(&self.peers);
         settings.contains_panics = self.is_embedded;
+        settings.start_files = Some(StartFiles { read_settings: self.read_settings.clone(), certificates });
         settings
     }
 }

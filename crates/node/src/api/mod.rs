@@ -36,6 +36,7 @@ use crate::read::Reader;
 use crate::replication::Streams;
 use crate::snapshot::check::{ArchiveStatus, BucketChecker};
 use crate::telemetry::BucketHealth;
+use crate::telemetry::conditions::Conditions;
 use crate::telemetry::metrics::Metrics;
 use crate::watch::WatchHub;
 use crate::write::LogThread;
@@ -78,6 +79,7 @@ pub(crate) struct Components {
     pub(crate) integrity: Arc<Integrity>,
     pub(crate) bucket_checker: Arc<BucketChecker>,
     pub(crate) status_cache: StatusCache,
+    pub(crate) conditions: Conditions,
     /// Holds a `Node` itself, so `finish` removes it.
     pub(crate) forwarded: RwLock<Option<Arc<dyn Forwarded>>>,
     /// Held during a membership change, so that its checks stay valid.

@@ -114,9 +114,15 @@ async fn request<'a>(tls: Option<&PeerTls>, registration: &'a Registration) -> O
 
 /// `None` if the request fails or the response is invalid. `Some(None)` from an older release, which sends no description.
 async fn request_at(tls: Option<&PeerTls>, url: &str) -> Option<Option<Description>> {
-    let response = netsy_peer::describe(tls, url, TIMEOUT).await;
-    let body = response.inspect_err(|error| tracing::debug!(%error, "a node did not describe itself")).ok()?;
-    body.map(|body| serde_json::from_slice(&body)).transpose().ok()
+    let response = probe(tls, url, TIMEOUT).await;
+    response.inspect_err(|error| tracing::debug!(%error, "a node did not describe itself")).ok()
+}
+
+/// Opens a new connection to `url`, and requests the description of the node there. An older release sends none.
+pub(crate) async fn probe(tls: Option<&PeerTls>, url: &str, timeout: Duration) -> Result<Option<Description>, String> {
+    let response = netsy_peer::describe(tls, url, timeout).await.map_err(|error| error.to_string())?;
+    let Some(body) = response else { return Ok(None) };
+    serde_json::from_slice(&body).map(Some).map_err(|error| format!("{url} sent an invalid description: {error}"))
 }
 
 /// The description of the node at a peer URL. `None` if none arrives in time, or if the node runs an older release.

@@ -7,8 +7,9 @@ use netsy_mvcc::PrefixQuota;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_peer::net::Url;
-use netsy_peer::tls::PeerTls;
+use netsy_peer::tls::{CertificateFiles, PeerTls};
 use netsy_protocol::delegation::Elections;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Longer than the longest pause between a peer's attempts to connect.
@@ -16,6 +17,18 @@ const CLAIM_WAIT: Duration = Duration::from_millis(1_200);
 
 /// The default of [`NodeSettings::bucket_wait`].
 const BUCKET_WAIT: Duration = Duration::from_secs(5);
+
+/// Reads and validates a node's settings as its next start would. Blocks.
+pub type SettingsReader = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+
+/// The files that a start reads outside the data directory.
+#[derive(Clone)]
+pub struct StartFiles {
+    /// `None` if the settings come from no file that can be read again.
+    pub read_settings: Option<SettingsReader>,
+    /// The certificates for clients and for peers.
+    pub certificates: Vec<Arc<dyn CertificateFiles>>,
+}
 
 /// A node's settings. New ones go here, because a field in [`NodeConfig`] would break the programs that build it.
 #[doc(hidden)]
@@ -66,6 +79,8 @@ pub struct NodeSettings {
     pub revisions_kept: Option<i64>,
     /// `slow_request_threshold`; with zero, no request is logged.
     pub slow_request_threshold: Duration,
+    /// With these, the node checks periodically that it could come back after a restart.
+    pub start_files: Option<StartFiles>,
 }
 
 impl NodeSettings {
@@ -97,6 +112,7 @@ impl NodeSettings {
             learners_max: None,
             revisions_kept: None,
             slow_request_threshold: Self::SLOW_REQUEST_THRESHOLD,
+            start_files: None,
         }
     }
 

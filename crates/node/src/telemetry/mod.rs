@@ -1,6 +1,7 @@
 //! What a node measures and reports about itself.
 
 pub(crate) mod alarm_causes;
+pub(crate) mod conditions;
 pub(crate) mod elections;
 pub(crate) mod etcd;
 pub(crate) mod faults;

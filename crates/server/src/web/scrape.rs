@@ -30,6 +30,7 @@ pub(super) fn scrape(service: &Service) -> Response<Bytes> {
     integrity(service, &mut page);
     prefix_quotas(service, &mut page);
     slowness(service, &mut page);
+    conditions(service, &mut page);
     writes(metrics, &stats, &mut page);
     replication(metrics, &stats, &mut page);
     peers(&stats, &mut page);
@@ -233,6 +234,13 @@ fn slowness(service: &Service, page: &mut Page) {
     page.head(MetricType::GAUGE, "netsy_slow_member", "1 while this node is clearly slower than the other voters.");
     for (reason, is_slow) in service.node().slow_by_reason() {
         page.sample(&[("reason", reason)], u64::from(is_slow));
+    }
+}
+
+fn conditions(service: &Service, page: &mut Page) {
+    page.head(MetricType::GAUGE, "netsy_condition", "This node's conditions that an operator must attend to.");
+    for (name, severity, count) in service.node().condition_counts() {
+        page.sample(&[("condition", name), ("severity", severity)], count);
     }
 }
 

@@ -91,8 +91,9 @@ fn to_json(service: &Service, overview: &Overview, verdict: Restorability, healt
             "revision": service.node().revision().0,
         },
         "trouble": with_reports(own.concat(), overview, health),
+        "conditions": health.values().flat_map(|report| &report.conditions).collect::<Vec<_>>(),
         "slow": health.iter().filter_map(slow_node).collect::<Vec<_>>(),
-        "nodes": nodes.map(|(node, progress)| node_of(service, overview, &tolerance, node, progress.as_ref())).collect::<Vec<_>>(),
+        "nodes": nodes.map(|(node, progress)| node_of(service, overview, &tolerance, health, node, progress.as_ref())).collect::<Vec<_>>(),
         "database": {
             "size_bytes": status.db_size,
             "in_use_bytes": status.db_size_in_use,
@@ -197,12 +198,14 @@ fn node_of(
     service: &Service,
     overview: &Overview,
     tolerance: &Tolerance,
+    health: &Health,
     node: &NodeView,
     progress: Option<&Progress>,
 ) -> Value {
     let cluster = &overview.cluster;
     let is = |role: &Option<NodeId>| role.as_ref() == Some(&node.node_id);
     let has_lost_vote = has_lost_vote(node);
+    let restart_check_age_ms = health.get(&node.node_id).and_then(|report| report.restart_check_age_ms);
     json!({
         "name": node.node_id.as_str(),
         "member_name": service.node().member_name(&node.node_id),
@@ -213,6 +216,7 @@ fn node_of(
         "connected": node.answers,
         "stopped": node.stopped,
         "healthy": (!tolerance.unreported.contains(&node.node_id)).then(|| tolerance.healthy.contains(&node.node_id)),
+        "restart_checked_seconds_ago": restart_check_age_ms.map(Duration::from_millis).map(seconds),
         "version": text(&node.version),
         "client_urls": node.client_urls,
         "log_end": progress.map(|p| p.held.0),

@@ -1,6 +1,7 @@
 //! `netsy status --check` and `--can-stop` answer for the whole cluster.
 
 use super::etcd_mode::members::{await_log, member};
+use super::metrics;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{netsy_only, retry};
 
@@ -64,4 +65,25 @@ async fn a_store_in_the_data_directory_gets_no_all_clear() {
     server.stop().await;
     let log = server.whole_log();
     assert!(log.contains("drain_store_kept") && !log.contains("drain_done"), "{log}");
+}
+
+#[tokio::test]
+async fn a_cluster_file_that_no_longer_loads_is_a_problem_whose_details_only_the_log_has() {
+    netsy_only!();
+    let mut nodes = Nodes::new(1, "");
+    nodes.start().await;
+    let path = nodes.node(1).data_dir().with_file_name("config.jsonc");
+    let original = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, original.replacen('{', r#"{ "a_secret": 1,"#, 1)).unwrap();
+
+    // No wait: the command must not rely on a check from before the change.
+    assert!(nodes.command(1, &["status", "--check"]).is_err());
+    let status = nodes.command(1, &["status", "--json"]).unwrap();
+    assert!(status.contains("settings_unusable") && !status.contains("a_secret"), "{status}");
+    assert!(nodes.node(1).whole_log().contains("a_secret"));
+    let gauge = r#"netsy_condition{condition="settings_unusable",severity="problem"}"#;
+    assert_eq!(metrics::scrape_at(nodes.node(1).health_address()).await.get(gauge), Some(&1.0));
+
+    std::fs::write(&path, original).unwrap();
+    retry(60, async || nodes.command(1, &["status", "--check"])).await;
 }

@@ -11,6 +11,7 @@ mod mistakes;
 mod monitoring;
 mod outages;
 mod pki;
+mod restart_check;
 mod supervisors;
 
 use crate::cluster::metrics;

@@ -8,8 +8,8 @@ use crate::tls::files::{TlsError, certificates, key, read, read_bytes};
 use crate::tls::material::{Expiry, earliest_expiry};
 use crate::tls::provider::provider;
 use rustls::client::Resumption;
-use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateRevocationListDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
@@ -37,6 +37,21 @@ impl Contents {
             trusted_ca: config.trusted_ca.as_deref().map(read).transpose()?,
             crl: config.crl.as_deref().map(|path| read_bytes(path, CRL_BYTES_MAX)).transpose()?,
         })
+    }
+
+    /// As etcd does, a member starts with an expired certificate, but then nobody accepts its connections.
+    pub(super) fn check_unexpired(&self) -> Result<(), TlsError> {
+        let now = UnixTime::now().as_secs() as i64;
+        for pair in std::iter::once(&self.server).chain(&self.outgoing) {
+            let path = &pair.files.cert;
+            let chain = certificates(path, &pair.cert)?;
+
+            // Only the leaf counts, because a verifier may find a path around an expired intermediate.
+            if earliest_expiry(path, &chain[..1])? < now {
+                return Err(TlsError::new(path, "the certificate has expired"));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -21,7 +21,7 @@ use super::files::TlsError;
 use super::fingerprint::ca_fingerprints;
 use super::material::{Expiry, ca_warning};
 use super::presented::Presented;
-use super::reload::{self, Reload, Reloadable, Source};
+use super::reload::{self, CertificateFiles, Reload, Reloadable};
 use super::verify::with_remedy;
 use crate::net::{Socket, Stream};
 use loaded::{Contents, Loaded};
@@ -104,9 +104,21 @@ impl EtcdTls {
     }
 }
 
-impl Source for EtcdTls {
+impl CertificateFiles for EtcdTls {
     fn reload(&self) -> Reload {
         Self::reload(self)
+    }
+
+    fn check(&self) -> Result<(), TlsError> {
+        // A start generates a self-signed certificate if it is missing, and no peer verifies it.
+        if self.config.self_signed {
+            return Ok(());
+        }
+
+        if let Reload::Rejected(error) = self.reload() {
+            return Err(error);
+        }
+        self.loaded.get().contents.check_unexpired()
     }
 
     fn warnings(&self, now: i64) -> Vec<String> {

@@ -4,13 +4,16 @@ use super::tolerance::Voters;
 use crate::api::Node;
 use crate::cluster::peer_call::PeerCall;
 use crate::latency::Slowness;
+use crate::telemetry::conditions::Condition;
 use bytes::Bytes;
 use futures::future::join_all;
 use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
+use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,6 +43,34 @@ pub struct NodeHealth {
     /// Why it is clearly slower than the other voters.
     #[prost(string, optional, tag = "6")]
     pub slow: Option<String>,
+    /// Its conditions. `problems` repeats those that are problems, for the nodes of earlier releases.
+    #[prost(message, repeated, tag = "7")]
+    pub conditions: Vec<Condition>,
+    /// The time since the start of its last complete restart check. `None` from a node that makes no such check.
+    #[prost(uint64, optional, tag = "8")]
+    pub restart_check_age_ms: Option<u64>,
+}
+
+/// How recent the restart check's result is.
+#[derive(Default)]
+pub(crate) struct Freshness {
+    /// Somebody has read the result, and may be waiting for a newer one.
+    pub(crate) requested: Notify,
+    began: Mutex<Option<Instant>>,
+}
+
+impl Freshness {
+    /// Records that a check that `began` then is complete. A node's own start counts as the first check.
+    pub(crate) fn record(&self, began: Instant) {
+        *self.began.lock() = Some(began);
+    }
+
+    /// The age of the last result. Also requests the next check.
+    fn age_ms(&self) -> Option<u64> {
+        let age = self.began.lock().map(|began| began.elapsed());
+        self.requested.notify_one();
+        age.map(|age| age.as_millis() as u64)
+    }
 }
 
 type Reports = BTreeMap<NodeId, NodeHealth>;
@@ -57,9 +88,21 @@ impl Node {
             let reports = join_all(remotes.iter().map(|remote| self.request_health(&remote.node_id))).await;
             *cache = Some((Instant::now(), reports.into_iter().flatten().collect()));
         }
-        let mut reports = cache.as_ref().map(|(_, reports)| reports.clone()).unwrap_or_default();
+
+        let (received, mut reports) = cache.clone().unwrap_or_else(|| (Instant::now(), Reports::new()));
+        let cached_ms = received.elapsed().as_millis() as u64;
+        for age_ms in reports.values_mut().filter_map(|report| report.restart_check_age_ms.as_mut()) {
+            *age_ms = age_ms.saturating_add(cached_ms);
+        }
+
         reports.insert(self.0.config.node_id.clone(), self.own_health());
         reports
+    }
+
+    /// The name and the severity of every kind of condition, and how many of that kind this node has.
+    #[doc(hidden)]
+    pub fn condition_counts(&self) -> Vec<(&'static str, &'static str, usize)> {
+        self.0.conditions.counts()
     }
 
     /// Whether this node is clearly slower than the other voters, for each possible reason.
@@ -90,13 +133,22 @@ impl Node {
         let damage = self.damage().map(|damage| format!("the local database is damaged: {damage}"));
         let full =
             self.0.metrics.disk().lacks(DISK_FREE_BYTES_MIN).then(|| "its disk is full: free some space".to_owned());
+
+        // The age is read first, so that the conditions are at least as recent.
+        let restart_check_age_ms = self.0.status_cache.restart_check.age_ms();
+        let conditions = self.0.conditions.all();
+
+        let mut problems = [self.archive_status().trouble(), self.integrity_status().trouble()].concat();
+        problems.extend(conditions.iter().filter(|condition| condition.is_problem()).map(Condition::sentence));
         NodeHealth {
             unfit: damage.or(self.status().ready.err()).or(full),
-            problems: [self.archive_status().trouble(), self.integrity_status().trouble()].concat(),
+            problems,
             refusing_quotas: self.0.log_thread.overdraft.refusing(),
             slow: self.0.latency.slowness().map(|slowness| slowness.to_string()),
             bucket_trouble: self.0.health.faults.of_bucket().or_else(|| self.0.health.outage()),
             voters: Voters::of_primary(self),
+            conditions,
+            restart_check_age_ms,
         }
     }
 }

@@ -57,6 +57,7 @@ pub(crate) struct StatusCache {
     /// Held while an overview reads the database.
     reading: tokio::sync::Mutex<()>,
     health: health::Cache,
+    pub(crate) restart_check: health::Freshness,
     primary_view: primary_view::Cache,
     snapshots: snapshots::SnapshotList,
 }
@@ -67,6 +68,7 @@ impl StatusCache {
             started: Instant::now(),
             reading: Default::default(),
             health: Default::default(),
+            restart_check: Default::default(),
             primary_view: Default::default(),
             snapshots: Default::default(),
         }

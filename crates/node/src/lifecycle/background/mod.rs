@@ -6,4 +6,5 @@ pub(super) mod feature_level;
 pub(super) mod housekeeping;
 pub(super) mod nospace;
 pub(super) mod refill;
+pub(super) mod restart_check;
 pub(super) mod stall;

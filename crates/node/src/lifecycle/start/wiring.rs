@@ -35,7 +35,9 @@ use crate::integrity::{DAMAGE_REPORTS, Integrity};
 use crate::latency::LatencyMonitor;
 use crate::lease::Leases;
 use crate::lifecycle::background::refill::Refiller;
-use crate::lifecycle::background::{complete_until, discovery, feature_level, housekeeping, nospace, stall};
+use crate::lifecycle::background::{
+    complete_until, discovery, feature_level, housekeeping, nospace, restart_check, stall,
+};
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::lifecycle::settings::NodeSettings;
 use crate::log::LocalLog;
@@ -47,6 +49,7 @@ use crate::replication::Streams;
 use crate::snapshot::Snapshotter;
 use crate::snapshot::check::BucketChecker;
 use crate::telemetry::BucketHealth;
+use crate::telemetry::conditions::Conditions;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::evaluator::{Evaluator, overtake};
@@ -114,6 +117,10 @@ impl Node {
         }
         if must_switch_elections_to_voters {
             host.spawn_until_stop("first elections", first_elections::let_voters_elect(node.clone()));
+        }
+
+        if let Some(files) = settings.start_files.clone() {
+            host.spawn_until_stop("restart check", restart_check::run(node.clone(), files, settings.peers.clone()));
         }
 
         let stable_peer_urls = settings.stable_peer_urls();
@@ -241,6 +248,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, latency, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
+        conditions: Conditions::new(config.node_id.clone()),
         cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keep_vote_on_stop,
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
         slow_request_threshold: settings.slow_request_threshold, has_prefix_quotas: !settings.prefix_quotas.is_empty()

@@ -24,7 +24,16 @@ impl Ca {
 
     /// A certificate for 127.0.0.1, and its key.
     pub fn issue(&self, common_name: &str) -> (PathBuf, PathBuf) {
+        self.issue_until(common_name, 4096)
+    }
+
+    pub fn issue_expired(&self, common_name: &str) -> (PathBuf, PathBuf) {
+        self.issue_until(common_name, 2020)
+    }
+
+    fn issue_until(&self, common_name: &str, year: i32) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
         params.distinguished_name.push(DnType::CommonName, common_name);
         let key = KeyPair::generate().unwrap();
         let path = |ending| self.directory.path().join(common_name).with_extension(ending);

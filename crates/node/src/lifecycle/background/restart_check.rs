@@ -1,0 +1,205 @@
+//! Checks that this node could come back after a restart.
+//!
+//! Open connections and loaded files hide what a start needs. So this task reads the files again, and opens new
+//! connections, with the functions that a start uses. It makes no request to the bucket.
+
+use crate::api::{Components, Node};
+use crate::cluster::description::{Description, probe};
+use crate::host::blocking;
+use crate::host::clock::unix_millis;
+use crate::lifecycle::settings::StartFiles;
+use crate::telemetry::conditions::{Finding, Kind};
+use futures::future::{join_all, select_ok};
+use netsy_api::ids::NodeId;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The time between checks while nobody requests the status.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// The status port is unauthenticated: this pause bounds the work that its clients cause.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Long enough that a busy peer does not look unreachable.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checks periodically, and after each request for this node's report. `peer_list` is `NETSY_PEERS`.
+pub(crate) async fn run(node: Node, files: StartFiles, peer_list: Vec<String>) {
+    let components = &*node.0;
+    let freshness = &components.status_cache.restart_check;
+    freshness.record(Instant::now());
+
+    loop {
+        tokio::select! {
+            biased;
+            () = freshness.requested.notified() => {}
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+        let began = Instant::now();
+
+        // The files come first: their check reloads the certificates, so the new connections use those on disk.
+        if !check_files(components, &files).await {
+            continue;
+        }
+        tokio::join!(check_peers(components), check_peer_list(components, &peer_list));
+        check_members(&node);
+
+        freshness.record(began);
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns whether the check had a result.
+async fn check_files(node: &Components, files: &StartFiles) -> bool {
+    let files = files.clone();
+    let me = node.config.node_id.clone();
+    let read = move || (unusable_settings(&files, &me), unusable_certificates(&files, &me), expiring(&files));
+    let Ok((settings, certificates, expiring)) = blocking(read).await else { return false };
+
+    node.conditions.set(Kind::SettingsUnusable, settings);
+    node.conditions.set(Kind::CertificateUnusable, certificates);
+    node.conditions.set(Kind::CertificateExpiring, expiring);
+    true
+}
+
+fn unusable_settings(files: &StartFiles, me: &NodeId) -> Option<Finding> {
+    let read_settings = files.read_settings.as_ref()?;
+    let error = read_settings().err()?;
+    Some(Finding {
+        subject: "settings".to_owned(),
+        message: "a restart would fail, because a file of settings or keys is now missing or invalid".to_owned(),
+        // The error may quote the file.
+        private_error: Some(error),
+        blocks_restart_of: vec![me.clone()],
+    })
+}
+
+fn unusable_certificates(files: &StartFiles, me: &NodeId) -> Vec<Finding> {
+    let errors = files.certificates.iter().filter_map(|certificates| certificates.check().err());
+    let findings = errors.map(|error| Finding {
+        subject: error.path.display().to_string(),
+        message: format!("the node could not serve after a restart: {error}"),
+        private_error: None,
+        blocks_restart_of: vec![me.clone()],
+    });
+    findings.collect()
+}
+
+fn expiring(files: &StartFiles) -> Vec<Finding> {
+    let now = unix_millis().0 / 1000;
+    let mut findings = Vec::new();
+    for warning in files.certificates.iter().flat_map(|certificates| certificates.warnings(now)) {
+        // A warning begins with its file's path.
+        let path = warning.split(": ").next().unwrap_or_default().to_owned();
+        findings.push(Finding { subject: path, message: warning, ..Finding::default() });
+    }
+    findings
+}
+
+/// Opens a new connection to each connected peer. A peer that is down is no fault of this node.
+async fn check_peers(node: &Components) {
+    let connected = node.peers.connected();
+    let results = join_all(connected.iter().map(|peer| dial(node, &peer.node_id))).await;
+
+    let still_connected = node.peers.connected();
+    let mut findings = Vec::new();
+    for (peer, result) in connected.iter().zip(results) {
+        let Err(error) = result else { continue };
+        let has_stopped_meanwhile = still_connected.iter().all(|remote| remote.session != peer.session);
+        if has_stopped_meanwhile {
+            continue;
+        }
+
+        findings.push(Finding {
+            subject: peer.node_id.to_string(),
+            message: format!("{} is connected, but a new connection to it fails: {error}", peer.node_id),
+            private_error: None,
+            // A restart of either end closes the connections that still work.
+            blocks_restart_of: vec![node.config.node_id.clone(), peer.node_id.clone()],
+        });
+    }
+    node.conditions.set(Kind::PeerNotDialable, findings);
+}
+
+/// Fails unless `peer` itself responds at one of its URLs.
+async fn dial(node: &Components, peer: &NodeId) -> Result<(), String> {
+    let link = node.peers.get().and_then(|peers| peers.peer(peer));
+    let urls = link.map(|link| link.addresses()).unwrap_or_default();
+    if urls.is_empty() {
+        // This node does not dial a peer that is stopping, or whose start it has not heard of yet.
+        return Ok(());
+    }
+
+    let attempts = urls.iter().map(|url| {
+        Box::pin(async move {
+            match find_node(node, url).await? {
+                Some(other) if other.node_id != *peer => Err(format!("{} responds at {url}", other.node_id)),
+                _ => Ok(()),
+            }
+        })
+    });
+    select_ok(attempts).await.map(drop)
+}
+
+/// The node of this cluster at `url`. `None` is a node of an older release, which does not describe itself.
+async fn find_node(node: &Components, url: &str) -> Result<Option<Description>, String> {
+    match probe(node.peers.tls(), url, DIAL_TIMEOUT).await? {
+        Some(other) if other.cluster_uid != node.registry.store.cluster_uid() => {
+            Err(format!("a node of another cluster responds at {url}"))
+        }
+        found => Ok(found),
+    }
+}
+
+/// Opens a new connection to each entry of `NETSY_PEERS`.
+async fn check_peer_list(node: &Components, urls: &[String]) {
+    let results = join_all(urls.iter().map(|url| find_node(node, url))).await;
+
+    let mut dead_entries = Vec::new();
+    let mut leads_to_a_peer = false;
+    for (url, result) in urls.iter().zip(results) {
+        match result {
+            Ok(Some(found)) if found.node_id == node.config.node_id => {}
+            Ok(_) => leads_to_a_peer = true,
+            Err(error) => dead_entries.push(Finding {
+                subject: url.clone(),
+                message: format!("the entry {url} of NETSY_PEERS leads to no node of this cluster: {error}"),
+                ..Finding::default()
+            }),
+        }
+    }
+    node.conditions.set(Kind::PeerEntryDead, dead_entries);
+
+    let misses_running_peers = !urls.is_empty() && !leads_to_a_peer && node.peers.any_connected();
+    let finding = misses_running_peers.then(|| Finding {
+        subject: "NETSY_PEERS".to_owned(),
+        message: "no entry of NETSY_PEERS leads to a peer, so only the bucket can tell this node where its peers are"
+            .to_owned(),
+        ..Finding::default()
+    });
+    node.conditions.set(Kind::PeerListDead, finding);
+}
+
+/// On the Primary, finds the etcd-mode members that neither run nor vote. The status reports missing voters itself.
+fn check_members(node: &Node) {
+    let Components { registry, peers, conditions, .. } = &*node.0;
+    if !node.is_primary() || !node.has_membership() {
+        conditions.set(Kind::MemberAbsent, []);
+        return;
+    }
+
+    let mut running_or_voting = vec![registry.member_id(&registry.me.node_id)];
+    for peer in peers.connected() {
+        running_or_voting.push(registry.member_id(&peer.node_id));
+    }
+    if let Some(manifest) = registry.manifest() {
+        running_or_voting.extend(manifest.voters.iter().map(|voter| registry.member_id(&voter.node_id)));
+    }
+
+    let mut members = node.members_of(&registry.registrations());
+    members.retain(|member| !running_or_voting.contains(&member.id));
+    let findings = members.iter().map(|member| Finding {
+        subject: format!("{:x}", member.id),
+        message: format!("member {:x} at {} is listed, but does not run", member.id, member.peer_urls.join(",")),
+        ..Finding::default()
+    });
+    conditions.set(Kind::MemberAbsent, findings);
+}

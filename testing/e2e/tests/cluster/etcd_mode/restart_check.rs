@@ -1,0 +1,193 @@
+//! The all-clears of `netsy status` and `netsy config check` agree with what a restart then does.
+
+use super::members::{Members, assert_refused, await_log, member};
+use super::pki::Ca;
+use netsy_e2e::ports::free_address;
+use netsy_e2e::{Server, eventually, netsy_only, retry, wait_for};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+
+const READY: &str = "ready to serve client requests";
+
+fn status(server: &Server, flags: &[&str]) -> Result<String, String> {
+    server.command(&[&["status", "--endpoints", server.address()], flags].concat())
+}
+
+async fn await_all_clear(server: &Server, flags: &[&str]) -> String {
+    retry(120, async || status(server, flags)).await
+}
+
+/// The names of the conditions of all nodes.
+fn conditions(server: &Server) -> Vec<String> {
+    let status: Value = serde_json::from_str(&status(server, &["--json"]).unwrap()).unwrap();
+    let conditions = status["conditions"].as_array().unwrap().iter();
+    conditions.map(|condition| condition["name"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Waits for the condition, and expects it to fail `--check`.
+async fn await_problem(server: &Server, name: &str) {
+    eventually(name, || conditions(server).iter().any(|found| found == name)).await;
+    let refusal = status(server, &["--check"]).unwrap_err();
+    assert!(refusal.contains("problem"), "{refusal}");
+}
+
+/// New contents for some of a member's files. `None` deletes the file.
+type Fault = Vec<(PathBuf, Option<Vec<u8>>)>;
+
+fn apply(fault: &Fault) {
+    for (path, contents) in fault {
+        match contents {
+            Some(contents) => std::fs::write(path, contents).unwrap(),
+            None => std::fs::remove_file(path).unwrap(),
+        }
+    }
+}
+
+fn contents(path: &Path) -> Option<Vec<u8>> {
+    Some(std::fs::read(path).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_member_can_stop_whose_files_would_keep_it_from_rejoining() {
+    netsy_only!();
+    let ca = Ca::new();
+    let other_ca = Ca::new();
+    let peer_urls: Vec<_> = (0..3).map(|_| format!("https://{}", free_address())).collect();
+    let mut members = Members::at(&peer_urls, "http", &ca.flags("peer-"));
+
+    // Only the last member reads these.
+    let directory = tempfile::tempdir().unwrap();
+    let (cert, key) = ca.issue("last");
+    let trusted = directory.path().join("ca.crt");
+    let cluster_file = directory.path().join("cluster.jsonc");
+    std::fs::copy(ca.cert(), &trusted).unwrap();
+    std::fs::write(&cluster_file, "{}").unwrap();
+    let options = members.servers[2].options_mut();
+    options.env.push(("NETSY_CONFIG".into(), cluster_file.display().to_string()));
+    for (flag, path) in [("cert-file", &cert), ("key-file", &key), ("trusted-ca-file", &trusted)] {
+        options.extra_args.push(format!("--peer-{flag}={}", path.display()));
+    }
+
+    let files = [&cert, &key, &trusted, &cluster_file];
+    let repair: Fault = files.iter().map(|path| (path.to_path_buf(), contents(path))).collect();
+    let mut faults: Vec<Fault> = vec![vec![(trusted.clone(), contents(&other_ca.cert()))]];
+    for (new_cert, new_key) in [ca.issue_expired("expired"), other_ca.issue("stranger")] {
+        faults.push(vec![(cert.clone(), contents(&new_cert)), (key.clone(), contents(&new_key))]);
+    }
+    for path in files {
+        faults.push(vec![(path.clone(), None)]);
+        faults.push(vec![(path.clone(), Some(b"{ malformed".to_vec()))]);
+    }
+
+    members.start().await;
+    let [asked, _, last] = &mut members.servers[..] else { unreachable!() };
+    let can_stop = ["--can-stop", "Member-2"];
+    for fault in &faults {
+        let files: Vec<_> = fault.iter().map(|(path, contents)| (path, contents.as_ref().map(Vec::len))).collect();
+        await_all_clear(asked, &can_stop).await;
+
+        // The first command after the fault must already refuse.
+        apply(fault);
+        assert!(status(asked, &can_stop).is_err(), "{files:?}");
+        assert!(!conditions(asked).is_empty(), "{files:?}");
+
+        last.kill();
+        last.spawn();
+        let is_shut_out = || !last.is_running() || last.log_since_start().contains("peer_connection_refused");
+        eventually(&format!("the restart fails with {files:?}"), is_shut_out).await;
+        assert!(!last.log_since_start().contains(READY), "{files:?}");
+
+        last.kill();
+        apply(&repair);
+        last.spawn();
+        await_log(last, READY).await;
+    }
+    await_all_clear(asked, &["--check"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_its_peers_cannot_dial_is_a_problem() {
+    netsy_only!();
+    let mut members = Members::new(3, "http", &[]);
+    let [first, second, hidden] = &mut members.servers[..] else { unreachable!() };
+    hidden.options_mut().extra_args.push(format!("--listen-peer-urls=http://{}", free_address()));
+
+    // The others elect a Primary first.
+    first.spawn();
+    second.spawn();
+    await_log(first, READY).await;
+    await_problem(first, "member_absent").await;
+
+    hidden.spawn();
+    await_problem(first, "peer_not_dialable").await;
+    wait_for("the member counts as running", async || !conditions(first).contains(&"member_absent".into())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_entry_of_the_peer_list_is_a_warning_and_a_dead_list_is_a_problem() {
+    netsy_only!();
+    let peer_urls: Vec<_> = (0..2).map(|_| format!("http://{}", free_address())).collect();
+    let dead = format!("http://{}", free_address());
+    let mut members = Members::at(&peer_urls, "http", &[]);
+    members.servers[0].options_mut().env.push(("NETSY_PEERS".into(), format!("{},{dead}", peer_urls.join(","))));
+    members.start().await;
+    let output = await_all_clear(&members.servers[0], &["--check"]).await;
+    assert!(output.lines().any(|line| line.starts_with("WARNING: ") && line.contains(&dead)), "{output}");
+
+    let server = &mut members.servers[0];
+    server.kill();
+    server.options_mut().env.push(("NETSY_PEERS".into(), format!("{},{dead}", peer_urls[0])));
+    server.start_again().await;
+    await_problem(server, "peer_list_dead").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn either_of_two_members_can_stop_and_the_other_keeps_serving() {
+    netsy_only!();
+    let mut members = Members::new(2, "http", &[]);
+    members.start().await;
+
+    for (stopped, other) in [(0, 1), (1, 0)] {
+        members.await_voters(2).await;
+        await_all_clear(&members.servers[other], &["--can-stop", &format!("Member-{stopped}")]).await;
+
+        members.servers[stopped].kill();
+        let client = members.servers[other].client().await;
+        wait_for("a write", async || client.try_put(netsy_e2e::ops::put("k", "v")).await.is_ok()).await;
+        assert!(status(&members.servers[other], &["--can-stop", &format!("Member-{other}")]).is_err());
+        members.servers[stopped].start_again().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_of_the_settings_refuses_what_a_member_exits_with() {
+    netsy_only!();
+    let https = ["--listen-client-urls=https://127.0.0.1:1", "--cert-file=/absent/crt", "--key-file=/absent/key"];
+    type Variable = Option<(&'static str, &'static str)>;
+    let mistakes: [(&[&str], Variable, &str); 10] = [
+        (&["--log-level=loud"], None, "--log-level"),
+        (&["--log-format=xml"], None, "--log-format"),
+        (&["--log-outputs=/absent/log"], None, "--log-outputs"),
+        (&["--max-concurrent-streams=99999999999"], None, "max-concurrent-streams"),
+        (&["--initial-cluster=other=http://127.0.0.1:1"], None, "does not list --name"),
+        (&["--initial-cluster=solo=http://127.0.0.1:1"], None, "give both the same URLs"),
+        (&https, None, "/absent/crt"),
+        (&[], Some(("NETSY_PEERS", "no-port")), "NETSY_PEERS"),
+        (&[], Some(("NETSY_RESUME_CLUSTER", "yes")), "NETSY_RESUME_CLUSTER"),
+        (&[], Some(("NETSY_LOG_FORMAT", "xml")), "xml"),
+    ];
+
+    for (flags, variable, expected) in mistakes {
+        let mut server = member("solo", "http", flags);
+        server.options_mut().env.extend(variable.map(|(name, value)| (name.to_owned(), value.to_owned())));
+
+        let arguments = server.options_mut().extra_args.clone();
+        let arguments: Vec<_> =
+            ["config", "check", "--"].into_iter().chain(arguments.iter().map(String::as_str)).collect();
+        let refusal = server.command(&arguments).expect_err(expected);
+        let (_, error) = refusal.split_once(" ended with ").unwrap();
+        assert!(error.contains(expected), "{refusal}");
+
+        assert_refused(&mut server, expected).await;
+    }
+}
