@@ -97,6 +97,21 @@ fn the_check_of_a_running_nodes_files_fails_whenever_a_start_would() {
 }
 
 #[test]
+fn the_error_about_a_key_without_line_breaks_does_not_quote_the_key() {
+    let dir = TempDir::new().expect("a directory");
+    let files = Ca::new().write(dir.path(), &Leaf::of("netsy://test/peer/a"));
+    let key = std::fs::read_to_string(&files.server_key).expect("read");
+    let secret = &key.lines().nth(2).expect("a line of the key")[..8];
+    let as_numbers = format!("{:?}", secret.as_bytes());
+
+    for damaged in [key.replace('\n', " "), key.replacen('\n', " ", 3)] {
+        std::fs::write(&files.server_key, damaged).expect("written");
+        let error = load(files.clone()).expect_err("no key");
+        assert!(!error.contains(secret) && !error.contains(as_numbers.trim_matches(['[', ']'])), "{error}");
+    }
+}
+
+#[test]
 fn covers_matches_the_host_names_in_the_certificate() {
     let dir = TempDir::new().expect("a directory");
     let files = Ca::new().write(dir.path(), &Leaf::of("netsy://test/peer/a"));

@@ -1,6 +1,6 @@
 //! Reads certificate and key files.
 
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::fs::File;
 use std::io::{self, Read};
@@ -90,8 +90,9 @@ pub fn normalize_pem(file: &[u8]) -> String {
 
 /// Parses all certificates in a file, in order. Fails if there is none.
 pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Vec<_> =
-        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|e| TlsError::new(path, e))?;
+    let found: Vec<_> = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<_, _>>()
+        .map_err(|e| TlsError::new(path, pem_problem(e)))?;
     if found.is_empty() {
         return Err(TlsError::new(path, "holds no certificate in PEM (-----BEGIN CERTIFICATE-----)"));
     }
@@ -101,5 +102,15 @@ pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
 /// Parses the private key in a file.
 pub(super) fn key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|e| TlsError::new(path, format!("holds no usable private key in PEM: {e}")))
+        .map_err(|e| TlsError::new(path, format!("holds no usable private key in PEM: {}", pem_problem(e))))
+}
+
+/// Some of the parser's errors quote a line, which is the whole key if the file has lost its line breaks.
+pub(super) fn pem_problem(error: pem::Error) -> String {
+    match error {
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            "a BEGIN or END line is missing or malformed: restore the file's line breaks".to_owned()
+        }
+        other => other.to_string(),
+    }
 }
