@@ -13,23 +13,41 @@ pub fn conditions(status: &Value) -> anyhow::Result<Vec<Condition>> {
     serde_json::from_value(conditions.clone()).context("the conditions in the node's status are invalid")
 }
 
-/// The nodes whose last restart check began more than `age_max` ago. A node of an earlier release makes no such check.
-pub fn with_old_restart_check(status: &Value, age_max: Duration) -> Vec<String> {
+/// The releases whose nodes make no restart check.
+const WITHOUT_RESTART_CHECK: [&str; 4] = ["0.1.", "0.2.", "0.3.", "0.4."];
+
+/// The connected nodes that report no restart check, or only one that began more than `age_max` ago.
+pub fn without_recent_restart_check(status: &Value, age_max: Duration) -> Vec<String> {
     let mut names = vec![];
     for node in list(&status["nodes"]) {
-        let age = node["restart_checked_seconds_ago"].as_f64();
-        if age.is_some_and(|age| age > age_max.as_secs_f64()) {
+        // A responding node of an earlier release lacks the field.
+        let Some(age) = node.get("restart_checked_seconds_ago") else { continue };
+
+        let version = node["version"].as_str().unwrap_or_default();
+        let makes_no_check = WITHOUT_RESTART_CHECK.iter().any(|release| version.starts_with(release));
+        if makes_no_check || node["connected"] == false {
+            continue;
+        }
+
+        let is_recent = age.as_f64().is_some_and(|age| age <= age_max.as_secs_f64());
+        if !is_recent {
             names.extend(node["name"].as_str().map(str::to_owned));
         }
     }
     names
 }
 
+/// Whether the verdict on stopping the node `id` rests on the restart check of the node `name`. A peer may be the only
+/// one to notice that `id` cannot be dialed.
+pub fn stop_rests_on(status: &Value, id: &str, name: &str) -> bool {
+    name == id || list(&status["nodes"]).iter().any(|node| node["name"] == name && node["healthy"] == true)
+}
+
 /// Fails if one of the `unchecked` nodes has not shown that it could restart.
 pub fn require_restart_checks(unchecked: &[String]) -> anyhow::Result<()> {
     ensure!(
         unchecked.is_empty(),
-        "the check that {} could restart has no recent result: check that node's disk and its load",
+        "the check that {} could restart has no recent result: check that node's disk, its load and its peer port",
         printable::line(&unchecked.join(", "))
     );
     Ok(())
@@ -219,11 +237,17 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_check_from_before_the_command_does_not_count() {
-        let node = |name, age: Option<f64>| json!({ "name": name, "restart_checked_seconds_ago": age });
-        let status = json!({ "nodes": [node("new", Some(0.9)), node("old", Some(1.1)), node("released", None)] });
-        let unchecked = with_old_restart_check(&status, Duration::from_secs(1));
-        assert_eq!(unchecked, ["old"]);
+    fn a_restart_check_that_is_missing_or_predates_the_command_does_not_count() {
+        let node = |name: &str, version: &str, connected: bool, age: Option<f64>| json!({ "name": name, "version": version, "connected": connected, "restart_checked_seconds_ago": age });
+        let nodes = [
+            node("recent", "0.5.0", true, Some(0.9)),
+            node("old", "0.5.0", true, Some(1.1)),
+            node("silent", "0.10.0", true, None),
+            node("down", "0.5.0", false, None),
+            node("released", "0.4.0", true, None),
+        ];
+        let unchecked = without_recent_restart_check(&json!({ "nodes": nodes }), Duration::from_secs(1));
+        assert_eq!(unchecked, ["old", "silent"]);
         assert!(require_restart_checks(&unchecked).is_err());
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct AuthArgs {
     /// Token type: "simple", or "jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=5m".
     #[arg(long, env = "NETSY_AUTH_TOKEN", default_value = "simple", value_name = "OPTIONS")]
-    auth_token: String,
+    pub auth_token: String,
     /// Lifetime of a simple token.
     #[arg(long, env = "NETSY_AUTH_TOKEN_TTL", default_value_t = 300, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     auth_token_ttl: u32,

@@ -57,13 +57,18 @@ pub fn peer_urls(what: &str, list: &str, scheme: &str) -> anyhow::Result<Vec<Str
     Ok(urls)
 }
 
-/// Lets a running node `read` its settings again. `None` if one of their `files` is a pipe, which can be read only once.
+/// Lets a running node `read` its settings again. `None` if one of their `files`, or a key that the option `auth_token`
+/// names, is a pipe, which can be read only once.
 pub fn settings_reader(
     files: &[Option<PathBuf>],
+    auth_token: &str,
     read: impl Fn() -> anyhow::Result<()> + Send + Sync + 'static,
 ) -> Option<SettingsReader> {
-    let is_pipe = |path: &PathBuf| path.exists() && !path.is_file();
-    if files.iter().flatten().any(is_pipe) {
+    let token_keys = auth_token.split(',').filter_map(|option| option.split_once("-key="));
+    let token_keys = token_keys.map(|(_, path)| PathBuf::from(path));
+
+    let is_pipe = |path: PathBuf| path.exists() && !path.is_file();
+    if files.iter().flatten().cloned().chain(token_keys).any(is_pipe) {
         return None;
     }
     Some(Arc::new(move || read().map_err(|error| format!("{error:#}"))))

@@ -194,7 +194,8 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
 
 fn settings_reader(cluster: ClusterArgs, auth: AuthArgs) -> Option<SettingsReader> {
     let files = [cluster.config.clone()];
-    run_node::settings_reader(&files, move || {
+    let auth_token = auth.auth_token.clone();
+    run_node::settings_reader(&files, &auth_token, move || {
         cluster.load()?;
         auth.options()?;
         Ok(())

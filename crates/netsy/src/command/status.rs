@@ -81,12 +81,12 @@ async fn largest_prefixes(node: &NodeArgs) -> String {
     })
 }
 
-/// Returns the status, and the nodes whose restart check predates the command that `began` then. Each request for the
+/// Returns the status, and the nodes that have made no restart check since the command `began`. Each request for the
 /// status makes the nodes check again.
 async fn fetch_with_unchecked(node: &NodeArgs, began: Instant) -> anyhow::Result<(Value, Vec<String>)> {
     let age_max = began.elapsed();
     let status = fetch(node).await?;
-    let unchecked = all_clear::with_old_restart_check(&status, age_max);
+    let unchecked = all_clear::without_recent_restart_check(&status, age_max);
     Ok((status, unchecked))
 }
 
@@ -140,7 +140,7 @@ async fn can_stop(args: &StatusArgs, name: &str) -> anyhow::Result<()> {
 
     let id = MemberNames::of(&status).id(name);
     all_clear::can_stop(&status, &id)?;
-    unchecked.retain(|node| *node == id);
+    unchecked.retain(|node| all_clear::stop_rests_on(&status, &id, node));
     all_clear::require_restart_checks(&unchecked)?;
     if args.json { Ok(()) } else { say(&format!("{name} can be stopped\n")) }
 }

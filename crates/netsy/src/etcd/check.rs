@@ -63,8 +63,9 @@ pub fn settings(
 
 /// As in etcd, the `--initial-*` flags count only while the data directory has neither netsy's data nor etcd's.
 fn check_first_start(member: &Member) -> anyhow::Result<()> {
-    let has_etcd_data = member.data_dir.join("member").exists();
-    if LocalDb::is_in(&member.data_dir) || has_etcd_data {
+    // A directory that this user cannot read may have either.
+    let may_have_etcd_data = member.data_dir.join("member").try_exists().unwrap_or(true);
+    if LocalDb::is_in(&member.data_dir) || may_have_etcd_data {
         return Ok(());
     }
 

@@ -81,16 +81,18 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
             cors: flags.list("cors"),
             host_whitelist: flags.list("host-whitelist"),
         },
-        read_settings: settings_reader(command_line, sources()?),
+        read_settings: settings_reader(command_line, sources()?, flags.text("auth-token").unwrap_or_default()),
         ..Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints)
     };
     run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, &|_| {})
 }
 
-fn settings_reader(command_line: Flags, sources: Sources) -> Option<SettingsReader> {
+fn settings_reader(command_line: Flags, sources: Sources, auth_token: &str) -> Option<SettingsReader> {
     let config_file = command_line.path("config-file").or_else(|| std::env::var_os("ETCD_CONFIG_FILE").map(Into::into));
     let files = [config_file, sources.cluster_file.clone()];
-    run_node::settings_reader(&files, move || Settings::read(command_line.clone(), &sources, &mut vec![]).map(drop))
+    run_node::settings_reader(&files, auth_token, move || {
+        Settings::read(command_line.clone(), &sources, &mut vec![]).map(drop)
+    })
 }
 
 pub fn sources() -> anyhow::Result<Sources> {

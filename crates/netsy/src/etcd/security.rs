@@ -161,9 +161,11 @@ impl TlsPlan {
         Ok(Some(Self { config, self_signed }))
     }
 
-    /// Reads the files without creating any. A self-signed certificate passes, because a start generates it.
+    /// Reads the files without creating any. A start generates a self-signed certificate that is missing.
     pub fn check(self) -> anyhow::Result<()> {
-        if self.self_signed.is_some() {
+        let KeyPairFiles { cert, key } = &self.config.server;
+        let has_files = cert.exists() && key.exists();
+        if self.self_signed.is_some() && !has_files {
             return Ok(());
         }
         self.load().map(drop)

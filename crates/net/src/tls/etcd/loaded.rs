@@ -4,7 +4,7 @@ use super::chain::Trust;
 use super::config::{Allowed, EtcdTlsConfig, KeyPairFiles, Side};
 use super::suites::Protocols;
 use super::verify::Verifier;
-use crate::tls::files::{TlsError, certificates, key, read, read_bytes};
+use crate::tls::files::{TlsError, certificates, key, pem_problem, read, read_bytes};
 use crate::tls::material::{Expiry, earliest_expiry};
 use crate::tls::provider::provider;
 use rustls::client::Resumption;
@@ -40,7 +40,7 @@ impl Contents {
     }
 
     /// As etcd does, a member starts with an expired certificate, but then nobody accepts its connections.
-    pub(super) fn check_unexpired(&self) -> Result<(), TlsError> {
+    pub(super) fn check_unexpired(&self, config: &EtcdTlsConfig) -> Result<(), TlsError> {
         let now = UnixTime::now().as_secs() as i64;
         for pair in std::iter::once(&self.server).chain(&self.outgoing) {
             let path = &pair.files.cert;
@@ -51,7 +51,15 @@ impl Contents {
                 return Err(TlsError::new(path, "the certificate has expired"));
             }
         }
-        Ok(())
+
+        // During a rotation, the file may have an expired CA beside a current one.
+        let Some((path, pem)) = config.trusted_ca.as_deref().zip(self.trusted_ca.as_deref()) else { return Ok(()) };
+        for authority in certificates(path, pem)? {
+            if earliest_expiry(path, &[authority])? >= now {
+                return Ok(());
+            }
+        }
+        Err(TlsError::new(path, "every CA in the file has expired"))
     }
 }
 
@@ -174,7 +182,7 @@ fn outgoing_config(
 fn revoked_serials(path: &Path, bytes: &[u8]) -> Result<BTreeSet<Vec<u8>>, TlsError> {
     let invalid = |why: String| TlsError::new(path, format!("is not a revocation list ({why}): provide DER or PEM"));
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(bytes).collect();
-    let mut lists = lists.map_err(|e| invalid(e.to_string()))?;
+    let mut lists = lists.map_err(|e| invalid(pem_problem(e)))?;
     if lists.is_empty() {
         lists.push(bytes.to_vec().into());
     }

@@ -110,15 +110,22 @@ impl CertificateFiles for EtcdTls {
     }
 
     fn check(&self) -> Result<(), TlsError> {
-        // A start generates a self-signed certificate if it is missing, and no peer verifies it.
-        if self.config.self_signed {
+        // A start generates a self-signed certificate if one of its files is missing.
+        let KeyPairFiles { cert, key } = &self.config.server;
+        let has_files = cert.exists() && key.exists();
+        if self.config.self_signed && !has_files {
             return Ok(());
         }
 
         if let Reload::Rejected(error) = self.reload() {
             return Err(error);
         }
-        self.loaded.get().contents.check_unexpired()
+
+        // No peer verifies a self-signed certificate, and clients rarely do.
+        if self.config.self_signed {
+            return Ok(());
+        }
+        self.loaded.get().contents.check_unexpired(&self.config)
     }
 
     fn warnings(&self, now: i64) -> Vec<String> {

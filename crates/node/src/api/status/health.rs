@@ -46,7 +46,7 @@ pub struct NodeHealth {
     /// Its conditions. `problems` repeats those that are problems, for the nodes of earlier releases.
     #[prost(message, repeated, tag = "7")]
     pub conditions: Vec<Condition>,
-    /// The time since the start of its last complete restart check. `None` from a node that makes no such check.
+    /// The time since the start of its last complete restart check. `None` if it has made no such check.
     #[prost(uint64, optional, tag = "8")]
     pub restart_check_age_ms: Option<u64>,
 }
@@ -60,7 +60,7 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// Records that a check that `began` then is complete. A node's own start counts as the first check.
+    /// Records that a check that `began` then is complete.
     pub(crate) fn record(&self, began: Instant) {
         *self.began.lock() = Some(began);
     }
@@ -85,16 +85,17 @@ impl Node {
         let mut cache = self.0.status_cache.health.0.lock().await;
         if cache.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TIME) {
             let remotes = self.0.peers.connected();
+            let requested = Instant::now();
             let reports = join_all(remotes.iter().map(|remote| self.request_health(&remote.node_id))).await;
-            *cache = Some((Instant::now(), reports.into_iter().flatten().collect()));
+
+            // A report may have waited for the slowest one.
+            let mut reports: Reports = reports.into_iter().flatten().collect();
+            add_to_ages(&mut reports, requested.elapsed());
+            *cache = Some((Instant::now(), reports));
         }
 
         let (received, mut reports) = cache.clone().unwrap_or_else(|| (Instant::now(), Reports::new()));
-        let cached_ms = received.elapsed().as_millis() as u64;
-        for age_ms in reports.values_mut().filter_map(|report| report.restart_check_age_ms.as_mut()) {
-            *age_ms = age_ms.saturating_add(cached_ms);
-        }
-
+        add_to_ages(&mut reports, received.elapsed());
         reports.insert(self.0.config.node_id.clone(), self.own_health());
         reports
     }
@@ -150,6 +151,12 @@ impl Node {
             conditions,
             restart_check_age_ms,
         }
+    }
+}
+
+fn add_to_ages(reports: &mut Reports, time: Duration) {
+    for age_ms in reports.values_mut().filter_map(|report| report.restart_check_age_ms.as_mut()) {
+        *age_ms = age_ms.saturating_add(time.as_millis() as u64);
     }
 }
 

@@ -11,6 +11,7 @@ use crate::lifecycle::settings::StartFiles;
 use crate::telemetry::conditions::{Finding, Kind};
 use futures::future::{join_all, select_ok};
 use netsy_api::ids::NodeId;
+use netsy_peer::Remote;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,7 +26,6 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn run(node: Node, files: StartFiles, peer_list: Vec<String>) {
     let components = &*node.0;
     let freshness = &components.status_cache.restart_check;
-    freshness.record(Instant::now());
 
     loop {
         tokio::select! {
@@ -65,7 +65,7 @@ fn unusable_settings(files: &StartFiles, me: &NodeId) -> Option<Finding> {
     let error = read_settings().err()?;
     Some(Finding {
         subject: "settings".to_owned(),
-        message: "a restart would fail, because a file of settings or keys is now missing or invalid".to_owned(),
+        message: "a restart would fail, because the settings no longer load".to_owned(),
         // The error may quote the file.
         private_error: Some(error),
         blocks_restart_of: vec![me.clone()],
@@ -99,12 +99,15 @@ async fn check_peers(node: &Components) {
     let connected = node.peers.connected();
     let results = join_all(connected.iter().map(|peer| dial(node, &peer.node_id))).await;
 
-    let still_connected = node.peers.connected();
+    // A peer that stops closes its port before its connections.
+    if results.iter().any(Result::is_err) {
+        tokio::time::sleep(PAUSE).await;
+    }
+
     let mut findings = Vec::new();
     for (peer, result) in connected.iter().zip(results) {
         let Err(error) = result else { continue };
-        let has_stopped_meanwhile = still_connected.iter().all(|remote| remote.session != peer.session);
-        if has_stopped_meanwhile {
+        if !is_still_connected(node, peer) {
             continue;
         }
 
@@ -117,6 +120,10 @@ async fn check_peers(node: &Components) {
         });
     }
     node.conditions.set(Kind::PeerNotDialable, findings);
+}
+
+fn is_still_connected(node: &Components, peer: &Remote) -> bool {
+    node.peers.connected().iter().any(|remote| remote.session == peer.session)
 }
 
 /// Fails unless `peer` itself responds at one of its URLs.
@@ -151,6 +158,7 @@ async fn find_node(node: &Components, url: &str) -> Result<Option<Description>, 
 
 /// Opens a new connection to each entry of `NETSY_PEERS`.
 async fn check_peer_list(node: &Components, urls: &[String]) {
+    let connected = node.peers.connected();
     let results = join_all(urls.iter().map(|url| find_node(node, url))).await;
 
     let mut dead_entries = Vec::new();
@@ -168,7 +176,8 @@ async fn check_peer_list(node: &Components, urls: &[String]) {
     }
     node.conditions.set(Kind::PeerEntryDead, dead_entries);
 
-    let misses_running_peers = !urls.is_empty() && !leads_to_a_peer && node.peers.any_connected();
+    let has_peer_throughout = connected.iter().any(|peer| is_still_connected(node, peer));
+    let misses_running_peers = !urls.is_empty() && !leads_to_a_peer && has_peer_throughout;
     let finding = misses_running_peers.then(|| Finding {
         subject: "NETSY_PEERS".to_owned(),
         message: "no entry of NETSY_PEERS leads to a peer, so only the bucket can tell this node where its peers are"

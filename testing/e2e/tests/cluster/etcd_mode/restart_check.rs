@@ -89,7 +89,7 @@ async fn no_member_can_stop_whose_files_would_keep_it_from_rejoining() {
         // The first command after the fault must already refuse.
         apply(fault);
         assert!(status(asked, &can_stop).is_err(), "{files:?}");
-        assert!(!conditions(asked).is_empty(), "{files:?}");
+        eventually(&format!("a condition with {files:?}"), || !conditions(asked).is_empty()).await;
 
         last.kill();
         last.spawn();
