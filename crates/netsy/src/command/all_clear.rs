@@ -219,7 +219,8 @@ mod tests {
                 assert_eq!(judge(&status).is_ok(), state == "restorable" && problems == 0 && !is_inside, "{status}");
             }
         }
-        let old = json!({ "bucket": { "verdict": { "state": "unknown", "primary_too_old": true } } });
+        let verdict = json!({ "state": "unknown", "primary_too_old": true });
+        let old = json!({ "trouble": [], "bucket": { "verdict": verdict } });
         assert!(judge(&old).is_err_and(|error| error.to_string().contains("the Primary is too old")));
     }
 
