@@ -4,7 +4,7 @@
 
 use netsy_e2e::ports::free_ports;
 use netsy_e2e::server::Kind;
-use netsy_e2e::{Client, eventually, netsy_only, wait_for};
+use netsy_e2e::{Client, eventually, netsy_only, retry, wait_for};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -108,8 +108,13 @@ async fn three_nodes_in_one_command_to_try_failover_by_hand() {
     let primary: u16 = primary.rsplit("dev-").next().expect("a node").trim().parse().expect("a node's number");
     dev.await_line("kill -9");
     dev.await_line("Ctrl-C stops all");
-    let shown = Command::new(Kind::Netsy.binary()).args(["cluster", "show", "--endpoints", &first]).output();
-    let shown = String::from_utf8(shown.expect("netsy cluster show").stdout).expect("text");
+    // The first node may hear of the Primary before it has read the manifest.
+    let shown = retry(60, async || {
+        let shown = Command::new(Kind::Netsy.binary()).args(["cluster", "show", "--endpoints", &first]).output();
+        let shown = String::from_utf8(shown.expect("netsy cluster show").stdout).expect("text");
+        if shown.contains("not known yet") { Err(shown) } else { Ok(shown) }
+    })
+    .await;
     assert!(shown.contains("elections voters"), "{shown}");
     // The log flags apply to the nodes.
     let log = std::fs::read_to_string(directory.path().join("dev-2.log")).expect("a log");
