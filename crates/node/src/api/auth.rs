@@ -2,6 +2,7 @@
 
 use crate::api::Node;
 use crate::apply::records::{MARGIN_MS, STALENESS_MS_MAX};
+use crate::cluster::members::Member;
 use crate::cluster::token_keys::TokenKeys;
 use crate::error::NodeError;
 use crate::host::clock::boot_millis;
@@ -38,7 +39,8 @@ impl Node {
     /// Whether a member may know only the token key in the auth state. A restored cluster starts below the level, so the
     /// level alone would honour that key without need.
     pub fn uses_stored_token_key(&self) -> bool {
-        let has_older = || self.0.registry.registrations().iter().any(|r| r.feature_level_max() < KEYS_IN_MEMORY);
+        let is_older = |member: &Member| member.announced.feature_level_max < KEYS_IN_MEMORY;
+        let has_older = || self.0.registry.members().known().any(is_older);
         self.feature_level() < KEYS_IN_MEMORY && (self.feature_level_max() < KEYS_IN_MEMORY || has_older())
     }
 }

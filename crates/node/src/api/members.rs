@@ -2,9 +2,9 @@
 
 use crate::api::Node;
 use crate::cluster::authority::Authority;
+use crate::cluster::members::{Member, MemberRole, Members};
 use crate::error::ManifestStoreError;
 use netsy_api::ids::{ClusterUid, Incarnation, NodeId};
-use netsy_objects::manifest::Registration;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::time::Duration;
@@ -76,53 +76,44 @@ impl Node {
             found = node.registry.store.registrations() => node.driver.observe_registrations(began, found?),
             () = outage => {}
         }
-        Ok(self.members_of(&self.0.registry.registrations()))
+        Ok(self.members_of(&node.registry.members()))
     }
 
     async fn members_as_of(&self, age_max: Duration) -> Vec<MemberInfo> {
         let node = &self.0;
-        let has_all = || node.registry.registrations().iter().all(|r| r.membership().is_some());
-        if node.driver.member_list().has_members() && has_all() {
-            return self.members_of(&node.registry.registrations());
+        let has_only_etcd_members = || node.registry.members().known().all(Member::is_etcd_member);
+        if node.driver.adopt_member_list().has_members() && has_only_etcd_members() {
+            return self.members_of(&node.registry.members());
         }
-        let mut found = node.driver.registrations(age_max).await;
+
+        let mut found = node.driver.recent_members(age_max).await;
         let manifest = node.registry.manifest();
-        let voters = manifest.iter().flat_map(|m| &m.voters);
-        if !age_max.is_zero() && voters.clone().any(|voter| found.iter().all(|r| r.node_id != voter.node_id)) {
+        let lacks_voter = manifest.is_some_and(|m| m.voters.iter().any(|voter| found.get(&voter.node_id).is_none()));
+        if !age_max.is_zero() && lacks_voter {
             // A node has registered and become a voter since the registrations were cached.
-            found = node.driver.registrations(Duration::ZERO).await;
+            found = node.driver.recent_members(Duration::ZERO).await;
         }
         self.members_of(&found)
     }
 
-    pub(crate) fn members_of(&self, found: &[Registration]) -> Vec<MemberInfo> {
+    pub(crate) fn members_of(&self, found: &Members) -> Vec<MemberInfo> {
         let node = &self.0;
-        let manifest = self.0.registry.manifest();
-        let is_voter = |name: &NodeId| manifest.as_ref().is_none_or(|m| m.voters.iter().any(|v| v.node_id == *name));
-        let list = node.registry.member_list();
-        let mut members: Vec<MemberInfo> = found
-            .iter()
-            .filter(|r| !list.omits(r) || node.registry.is_own(r))
-            .filter_map(|r| {
-                let (listed, name, learner) = match r.membership() {
-                    Some(member) => (!member.removed && !r.is_lost(), member.name, member.learner),
-                    None => (
-                        !r.stopped || (manifest.is_some() && is_voter(&r.node_id)),
-                        r.node_id.to_string(),
-                        is_learner(manifest.as_deref(), &r.node_id, r.incarnation),
-                    ),
-                };
-                let peer_urls = r.peer_urls.clone();
-                let client_urls = r.client_urls.clone();
-                listed.then(|| MemberInfo {
-                    id: node.registry.member_id(&r.node_id),
-                    name,
-                    peer_urls,
-                    client_urls,
-                    learner,
-                })
-            })
-            .collect();
+        let manifest = node.registry.manifest();
+        let has_vote = |name: &NodeId| manifest.as_ref().is_some_and(|m| m.voters.iter().any(|v| v.node_id == *name));
+        let describe = |member: &Member| MemberInfo {
+            id: node.registry.member_id(&member.id),
+            name: member.announced.name.clone(),
+            peer_urls: member.decided.peer_urls.clone(),
+            client_urls: member.announced.client_urls.clone(),
+            learner: match member.decided.role {
+                MemberRole::Automatic => is_learner(manifest.as_deref(), &member.id, member.announced.incarnation),
+                MemberRole::Learner => true,
+                MemberRole::Full => false,
+            },
+        };
+
+        let listed = found.listed(&node.registry.me.voter(), has_vote);
+        let mut members: Vec<MemberInfo> = listed.into_iter().map(describe).collect();
         if members.is_empty() {
             let me = &node.registry.identity;
             members.push(MemberInfo {
@@ -222,7 +213,7 @@ mod tests {
         let began = Instant::now();
         assert_eq!(node.members_linearizable().await.expect("listed").len(), 1);
         node.0.driver.observe_registrations(began, vec![]);
-        assert_eq!(node.0.registry.registrations().len(), 1);
+        assert_eq!(node.0.registry.members().known().len(), 1);
     }
 
     #[tokio::test]
@@ -230,7 +221,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |_| ()).await;
         let me = node.identity();
-        let mut other = node.0.driver.registrations(Duration::ZERO).await.first().cloned().expect("its own");
+        node.0.driver.recent_members(Duration::ZERO).await;
+        let mut other = node.0.registry.known_registrations().first().cloned().expect("its own");
         other.node_id = NodeId::new("other").expect("a name");
         // A voter is listed, however stale the cache is.
         node.0.driver.observe_registrations(Instant::now(), vec![other.clone()]);

@@ -1,11 +1,11 @@
 //! Operator requests: the cluster view, leadership transfer, quorum settings (R10) and node removal.
 
 use crate::api::{Components, Node};
+use crate::cluster::members::{Member, Members};
 use crate::driver::requests::{OperatorRequest, Rejection};
 use crate::error::ChangeError;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
 use netsy_objects::elections;
-use netsy_objects::manifest::Registration;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::status::Status;
@@ -102,26 +102,27 @@ pub struct ClusterView {
 impl Node {
     /// The cluster as this node sees it.
     pub async fn cluster_view(&self) -> ClusterView {
-        let registrations = self.0.driver.registrations(REGISTRATIONS_AGE_MAX).await;
+        let members = self.0.driver.recent_members(REGISTRATIONS_AGE_MAX).await;
         let status = self.0.driver.status();
-        self.view_of(&registrations, &status).await
+        self.view_of(&members, &status).await
     }
 
-    /// Builds the cluster view from `registrations` and the engine's `status`.
-    pub(crate) async fn view_of(&self, registrations: &[Registration], status: &Status) -> ClusterView {
+    /// Builds the cluster view from `members` and the engine's `status`. The view has every node, whatever its standing.
+    pub(crate) async fn view_of(&self, members: &Members, status: &Status) -> ClusterView {
         let node = &self.0;
         let manifest = status.manifest.clone();
         let voters = manifest.as_ref().map(|m| m.voters.clone()).unwrap_or_default();
         let kept = manifest.as_ref().and_then(|m| m.kept.clone());
         let connected = node.peers.connected();
-        let names: std::collections::BTreeSet<NodeId> = registrations
-            .iter()
-            .map(|r| r.node_id.clone())
+        let names: std::collections::BTreeSet<NodeId> = members
+            .known()
+            .map(|member| member.id.clone())
             .chain(voters.iter().chain(&kept).map(|v| v.node_id.clone()))
             .chain([node.config.node_id.clone()])
             .collect();
         let nodes = names.into_iter().map(|node_id| {
-            let registered = registrations.iter().find(|r| r.node_id == node_id);
+            let member = members.get(&node_id);
+            let announced = member.map(|member| &member.announced);
             let known = status.nodes.iter().find(|n| n.node.node_id == node_id);
             let me = node_id == node.config.node_id;
             // A live connection is newer evidence than a cached registration.
@@ -129,14 +130,14 @@ impl Node {
             let running = if me { Some(node.registry.me.incarnation) } else { remote.map(|remote| remote.incarnation) };
             NodeView {
                 member_id: node.registry.member_id(&node_id),
-                client_urls: registered.map(|r| r.client_urls.clone()).unwrap_or_default(),
-                peer_urls: registered.map(|r| r.peer_urls.clone()).unwrap_or_default(),
-                version: registered.map(|r| r.version.clone()).unwrap_or_default(),
-                database: running.or(registered.map(|r| r.incarnation)),
+                client_urls: announced.map(|announced| announced.client_urls.clone()).unwrap_or_default(),
+                peer_urls: member.map(|member| member.decided.peer_urls.clone()).unwrap_or_default(),
+                version: announced.map(|announced| announced.version.clone()).unwrap_or_default(),
+                database: running.or(announced.map(|announced| announced.incarnation)),
                 votes_with: voters.iter().find(|v| v.node_id == node_id).map(|v| v.incarnation),
                 kept: kept.as_ref().filter(|v| v.node_id == node_id).map(|v| v.incarnation),
                 answers: running.is_some(),
-                stopped: running.is_none() && registered.is_some_and(|r| r.stopped),
+                stopped: running.is_none() && announced.is_some_and(|announced| announced.is_stopped),
                 log_end: if me {
                     Some(status.end)
                 } else {
@@ -259,9 +260,8 @@ impl Node {
 
     /// Removes a node that is not running from the voters and the member list, and waits until both are done.
     pub async fn remove_node(&self, gone: NodeId) -> Result<(), String> {
-        if !self.0.driver.refresh_registrations().await.iter().any(|r| r.node_id == gone)
-            && !self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|v| v.node_id == gone))
-        {
+        let is_known = self.0.driver.refresh_registrations().await.get(&gone).is_some();
+        if !is_known && !self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|v| v.node_id == gone)) {
             return Err(format!("there is no node {gone}: `netsy member list` shows the members"));
         }
         if self.0.peers.connected().iter().any(|remote| remote.node_id == gone) {
@@ -275,7 +275,8 @@ impl Node {
             })
             .await?;
         // The registration is marked as stopped separately. The caller's timeout bounds this wait.
-        while self.0.driver.refresh_registrations().await.iter().any(|r| r.node_id == name && !r.stopped) {
+        let lacks_mark = |member: &Member| !member.announced.is_stopped;
+        while self.0.driver.refresh_registrations().await.get(&name).is_some_and(lacks_mark) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())

@@ -5,11 +5,10 @@ use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::description::responding_voters;
 use crate::cluster::identity::fnv1a;
-use crate::cluster::member_list::is_same_start;
+use crate::cluster::registrations::mark_lost;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
-use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::read::ReadError;
 use netsy_protocol::manifest::Manifest;
@@ -138,14 +137,11 @@ impl Node {
         let node = &self.0;
         let connected = self.0.peers.connected();
         let is_running = |name: &NodeId| *name == node.config.node_id || connected.iter().any(|to| to.node_id == *name);
-        let known = node.registry.registrations();
-        for gone in known.iter().filter(|r| lost.contains(&r.node_id) && !is_running(&r.node_id)) {
-            let mark = |found: &mut Registration| {
-                if is_same_start(found, gone) {
-                    found.set_lost(true);
-                }
-            };
-            node.registry.store.amend(&gone.node_id, mark).await?;
+        let members = node.registry.members();
+        for member in members.known() {
+            if lost.contains(&member.id) && !is_running(&member.id) {
+                mark_lost(&node.registry.store, member).await?;
+            }
         }
         self.announce_membership().await;
         Ok(())

@@ -143,7 +143,7 @@ impl CacheWriter {
     /// What the file should hold now. `None` until this node knows a manifest.
     pub(crate) fn current(&self) -> Option<CacheFile> {
         let Registry { me, store, .. } = &*self.registry;
-        let registrations = self.registry.registrations().to_vec();
+        let registrations = self.registry.known_registrations().to_vec();
         let cache = ClusterCache { node_id: me.node_id.clone(), manifest: store.newest()?, registrations };
         Some(CacheFile { cache, data_key: store.keyring.current_object() })
     }

@@ -440,7 +440,7 @@ impl ControlCalls {
 
         // The registry has just adopted the listing, except for old registrations that a rollback of the bucket brought
         // back. Those must not stop this node.
-        let is_adopted = registry.registration(&me.node_id).is_some_and(|known| is_same_start(&known, &stored));
+        let is_adopted = registry.known_registration(&me.node_id).is_some_and(|known| is_same_start(&known, &stored));
         if is_adopted && let Some(why) = displaced(me.incarnation, registry.boot(), &stored) {
             driver.displaced(why);
         }

@@ -36,7 +36,7 @@ pub(crate) fn has_formed(manifest: Option<&ClusterManifest>) -> bool {
 
 /// Splits the etcd-mode members that may vote into the present ones (this node and its connected peers) and the missing ones.
 fn attendance(registry: &Registry, peers: &PeerLinks) -> (Vec<Registration>, Vec<Registration>) {
-    let registrations = registry.registrations();
+    let registrations = registry.known_registrations();
     let connected = peers.connected();
     let may_vote = |node: &&Registration| node.membership().is_some_and(|member| !member.removed && !member.learner);
     let members = registrations.iter().filter(may_vote).cloned();
@@ -113,7 +113,7 @@ impl Founders {
 /// Where the voters elect, the members may also have resumed from their disks, which the bucket does not show (R21). A node
 /// that `may_have_agreed` to that in an earlier process does not remember whether it did.
 pub(crate) async fn may_resume(registry: &Registry, peers: &PeerLinks, may_have_agreed: bool) -> Result<bool, String> {
-    let registrations = registry.registrations();
+    let registrations = registry.known_registrations();
     let connected = peers.connected();
     let could_run = |node: &&Registration| !node.is_removed() && node.incarnation != UNSTARTED;
     let nodes: Vec<_> = registrations.iter().filter(could_run).collect();
@@ -311,7 +311,7 @@ pub(crate) fn yield_to_claim(
 
     let is_other_started_node =
         |node: &Registration| node.node_id != registry.me.node_id && node.incarnation != UNSTARTED;
-    if registry.registrations().iter().any(is_other_started_node) {
+    if registry.known_registrations().iter().any(is_other_started_node) {
         return None;
     }
 

@@ -50,6 +50,12 @@ impl MemberList {
         Ok(Self { records, members })
     }
 
+    /// A list with these members, which no log has stored.
+    #[cfg(test)]
+    pub(super) fn of(members: Vec<Registration>) -> Self {
+        Self { records: Arc::default(), members }
+    }
+
     /// Encodes each change as a system record. An empty value deletes the record.
     pub(crate) fn encode(changes: &Changes) -> Result<Vec<Mutation>, serde_json::Error> {
         let mut mutations = Vec::new();
@@ -199,7 +205,7 @@ fn started(announced: &Registration, record: Option<&Registration>, voters: &[Vo
 
 /// Copies what only the cluster decides about a member from its committed `record` to the registration that its process
 /// has `announced`. The process keeps its name, and the addresses that no MemberUpdate has set.
-pub(crate) fn impose(record: &Registration, announced: &mut Registration) {
+pub(super) fn impose(record: &Registration, announced: &mut Registration) {
     announced.raise_boots(record);
 
     // A recovery declares one start lost. Another start shows that the node has returned.

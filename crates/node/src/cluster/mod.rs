@@ -1,4 +1,4 @@
-//! This node's view of the cluster: the manifest, the registrations and the peer connections.
+//! This node's view of the cluster: the manifest, the members and the peer connections.
 
 pub(crate) mod authority;
 pub(crate) mod broadcast;
@@ -13,6 +13,8 @@ pub(crate) mod guard;
 pub(crate) mod identity;
 pub(crate) mod manifest_store;
 pub(crate) mod member_list;
+pub(crate) mod members;
+pub(crate) mod merge;
 pub(crate) mod peer_call;
 pub(crate) mod peers;
 pub(crate) mod registrations;
@@ -21,11 +23,11 @@ pub(crate) mod token_keys;
 use crate::cluster::identity::Identity;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::member_list::MemberList;
+use crate::cluster::members::Members;
 use crate::config::NodeConfig;
 use netsy_api::ids::NodeId;
 use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::manifest::Registration;
-use netsy_objects::member::Membership;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::{Manifest, ProcessId, default_member_id};
 use parking_lot::Mutex;
@@ -73,6 +75,8 @@ struct Registrations {
     /// The last listing and the registrations that the bucket has lost, corrected by `list`.
     known: Arc<Vec<Registration>>,
     list: Arc<MemberList>,
+    /// Built from `list` and `known` whenever either changes.
+    members: Arc<Members>,
     /// The last registration of this node's database. It is kept even while the bucket and `known` lack it.
     own: Option<Registration>,
     read_at: Option<Instant>,
@@ -158,16 +162,26 @@ impl Registry {
     }
 
     pub(crate) fn set_member_list(&self, list: MemberList) {
-        self.registrations.lock().list = Arc::new(list);
+        let cached = &mut *self.registrations.lock();
+        cached.list = Arc::new(list);
+        cached.members = Arc::new(Members::new(&cached.list, &cached.known));
     }
 
-    pub(crate) fn registration(&self, node: &NodeId) -> Option<Registration> {
-        let registrations = self.registrations();
+    /// The members, according to the applied member list and the registrations last read. The engine reads the
+    /// registrations at least every five minutes.
+    pub(crate) fn members(&self) -> Arc<Members> {
+        self.registrations.lock().members.clone()
+    }
+
+    /// One of the [`Self::known_registrations`].
+    pub(crate) fn known_registration(&self, node: &NodeId) -> Option<Registration> {
+        let registrations = self.known_registrations();
         registrations.iter().find(|known| known.node_id == *node).cloned()
     }
 
-    /// The registrations last read, as the member list has corrected them. The engine reads them at least every five minutes.
-    pub(crate) fn registrations(&self) -> Arc<Vec<Registration>> {
+    /// The stored form of [`Self::members`], with tombstones and unlisted nodes. It is for callers that write a
+    /// registration or a record, or that compare one with the bucket's.
+    pub(crate) fn known_registrations(&self) -> Arc<Vec<Registration>> {
         self.registrations.lock().known.clone()
     }
 
@@ -185,16 +199,14 @@ impl Registry {
         self.registrations.lock().own.clone()
     }
 
-    /// This node's membership, if it runs in etcd mode.
-    pub(crate) fn membership(&self) -> Option<Membership> {
-        let registrations = self.registrations();
-        let this_node = registrations.iter().find(|known| known.node_id == self.me.node_id)?;
-        this_node.membership()
+    /// Whether this node runs in etcd mode.
+    pub(crate) fn is_etcd_mode(&self) -> bool {
+        self.members().is_etcd_member(&self.me.node_id)
     }
 
     /// Caches `registrations`, corrected by the member list. `is_listing` is true if they were just read from the bucket,
     /// and false if only the member list has changed.
-    pub(crate) fn set_registrations(&self, mut registrations: Vec<Registration>, is_listing: bool) {
+    fn set_registrations(&self, mut registrations: Vec<Registration>, is_listing: bool) {
         let cached = &mut *self.registrations.lock();
         cached.list.correct(&mut registrations);
 
@@ -210,6 +222,7 @@ impl Registry {
         }
 
         cached.known = Arc::new(registrations);
+        cached.members = Arc::new(Members::new(&cached.list, &cached.known));
         self.changed.notify_one();
         if is_listing {
             cached.read_at = Some(Instant::now());
@@ -224,7 +237,7 @@ impl Registry {
     /// Caches the registration of a known node's new process at once. The bucket may lose that registration before the
     /// next listing, and only a cached registration can be written again (R27).
     pub(crate) fn observe_start(&self, mut started: Registration) {
-        let Registrations { known, list, own, .. } = &mut *self.registrations.lock();
+        let Registrations { known, list, members, own, .. } = &mut *self.registrations.lock();
 
         // The committed member list overrides the role that a process claims.
         if let Some(record) = list.get(&started.node_id) {
@@ -242,6 +255,7 @@ impl Registry {
         };
         if let Some(index) = known.iter().position(is_superseded) {
             Arc::make_mut(known)[index] = started;
+            *members = Arc::new(Members::new(list, known));
             self.changed.notify_one();
         }
     }

@@ -1,10 +1,10 @@
 //! The connections to other nodes.
 
 use super::Registry;
+use super::members::Members;
 use super::peer_call::PeerCall;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
-use netsy_objects::manifest::Registration;
 use netsy_peer::tls::PeerTls;
 use netsy_peer::{ForwardRequest, Outcome, Peers, Remote};
 use netsy_protocol::config::RegisteredNode;
@@ -73,10 +73,10 @@ impl PeerLinks {
     /// The nodes that are or should be connected: those that this node dials, and the other etcd-mode members. A member
     /// counts until it is removed, even while it is stopped.
     pub(crate) fn expected(&self, registry: &Registry) -> BTreeSet<NodeId> {
-        let registrations = registry.registrations();
-        let others = registrations.iter().filter(|other| other.node_id != registry.me.node_id);
-        let members = others.filter(|other| other.membership().is_some_and(|member| !member.removed));
-        let mut expected: BTreeSet<_> = members.map(|member| member.node_id.clone()).collect();
+        let members = registry.members();
+        let others = members.known().filter(|other| other.id != registry.me.node_id);
+        let etcd_members = others.filter(|other| other.is_etcd_member() && !other.is_removed());
+        let mut expected: BTreeSet<_> = etcd_members.map(|member| member.id.clone()).collect();
 
         let dialed = self.get().map(Peers::traffic).unwrap_or_default();
         expected.extend(dialed.into_iter().map(|(node_id, _)| node_id));
@@ -143,24 +143,23 @@ impl PeerLinks {
 
     /// Connects to the nodes that have not stopped and have a peer address. Does nothing until this node listens.
     pub(crate) fn set_nodes(&self, nodes: Vec<RegisteredNode>, registry: &Registry) {
-        let registrations = registry.registrations();
+        let members = registry.members();
         let Some(peers) = self.get() else { return };
 
         let running = nodes.into_iter().filter(|node| !node.stopped && !node.address.is_empty());
         peers.set_address_lists(running.map(|RegisteredNode { node_id, address, .. }| {
-            let urls = self.urls_to_dial(&node_id, address, &registrations);
+            let urls = self.urls_to_dial(&node_id, address, &members);
             (node_id, urls)
         }));
     }
 
     /// All URLs at which to dial `node`. The engine knows only its first URL, `address`, from the bucket or from the node.
-    fn urls_to_dial(&self, node: &NodeId, address: String, registrations: &[Registration]) -> Vec<String> {
+    fn urls_to_dial(&self, node: &NodeId, address: String, members: &Members) -> Vec<String> {
         let mut urls = Vec::new();
-        if let Some(cached) = registrations.iter().find(|cached| cached.node_id == *node) {
+        if let Some(cached) = members.get(node).map(|member| &member.decided) {
             // A registration with another first URL is stale, unless a MemberUpdate set its URLs: `address` may predate that.
             let matches_address = cached.peer_urls.first() == Some(&address);
-            let has_updated_urls = cached.membership().is_some_and(|member| member.peer_urls_updated);
-            if matches_address || has_updated_urls {
+            if matches_address || cached.has_updated_urls {
                 urls.clone_from(&cached.peer_urls);
             }
         }

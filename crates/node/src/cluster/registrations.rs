@@ -4,6 +4,7 @@ use super::Registry;
 use super::authority::Authority;
 use super::manifest_store::{ManifestStore, Swapped};
 use super::member_list::impose;
+use super::members::Member;
 use super::peers::PeerLinks;
 use crate::error::StartError;
 use crate::host::random::nonce;
@@ -64,7 +65,7 @@ pub(crate) fn add_lacking(listing: &mut Vec<Registration>, known: impl IntoItera
 
 /// Adds to `listing` the cached registrations that the bucket has lost, and that the member list may not have yet. This
 /// applies only where the voters' disks are the authority. Otherwise the bucket's listing is final.
-pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Registration>) {
+pub(super) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Registration>) {
     let authority = registry.store.authority();
     let Some(manifest) = registry.store.newest() else { return };
     if authority != Authority::Disks {
@@ -80,7 +81,7 @@ pub(crate) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Reg
     // The oldest tombstones of removed members are deleted on purpose. So a missing registration returns only if its node
     // is still in use, or the bucket has lost objects.
     let mut kept = Vec::new();
-    for cached in registry.registrations().iter() {
+    for cached in registry.known_registrations().iter() {
         let may_be_removed = !is_listed(&cached.node_id) && !has_lost_objects;
         if !may_be_removed || is_voter(cached.incarnation) || is_connected(cached.incarnation) {
             kept.push(cached.clone());
@@ -166,6 +167,17 @@ pub(crate) async fn restore(store: &ManifestStore, known: &Registration, claim: 
     Ok(())
 }
 
+/// Marks the registration of `member` as lost (R12), unless the bucket has another start of that node.
+pub(crate) async fn mark_lost(store: &ManifestStore, member: &Member) -> Result<(), StartError> {
+    let mark = |stored: &mut Registration| {
+        let is_same_start = stored.incarnation == member.announced.incarnation && stored.boot == member.announced.boot;
+        if is_same_start {
+            stored.set_lost(true);
+        }
+    };
+    store.amend(&member.id, mark).await
+}
+
 /// R27: a registration that the bucket has lost is written again.
 fn restores_registrations() -> bool {
     !is_mutant("LostRegistrationStays")
@@ -177,9 +189,9 @@ pub(crate) async fn repair(
     store: &ManifestStore,
     select: impl Fn(&Registration) -> Option<Claim>,
 ) -> Result<(), StartError> {
-    for node in registry.registrations().iter().map(|known| &known.node_id) {
+    for node in registry.known_registrations().iter().map(|known| &known.node_id) {
         // The registration is looked up again, because the member list may have changed during the previous write.
-        if let Some(known) = registry.registration(node)
+        if let Some(known) = registry.known_registration(node)
             && let Some(claim) = select(&known)
         {
             restore(store, &known, claim).await?;
@@ -203,7 +215,11 @@ mod tests {
         registry.set_registrations(vec![registration(1, 5)], true);
         for (started, known) in [((1, 4), (1, 5)), ((1, 6), (1, 6)), ((2, 1), (2, 1))] {
             registry.observe_start(registration(started.0, started.1));
-            assert_eq!(*registry.registrations(), [registration(known.0, known.1)]);
+            assert_eq!(*registry.known_registrations(), [registration(known.0, known.1)]);
+
+            let members = registry.members();
+            let announced = &members.known().next().expect("a member").announced;
+            assert_eq!((announced.incarnation.0, announced.boot), known);
         }
     }
 

@@ -2,7 +2,8 @@
 //! vote.
 
 use crate::cluster::member_list::MemberList;
-use crate::cluster::registrations::{keep, keeps_name};
+use crate::cluster::members::{Member, Members};
+use crate::cluster::merge::{Merged, Update, check_listing, merge};
 use crate::driver::Driver;
 use netsy_objects::manifest::Registration;
 use netsy_protocol::step::Input;
@@ -22,24 +23,13 @@ impl Driver {
             return;
         }
         *newest = Some(began);
-        let registry = &self.context.registry;
-        let peers = &self.workers.peers;
-        let mut found = listed.clone();
-        keep(registry, peers, &mut found);
-        self.adopt(found, true);
-        if registry.registrations().iter().any(|known| !listed.contains(known)) {
-            registry.store.guard.suspected.notify_one();
-        }
-        // R26: no peer admits a member that was removed in its absence, so its log will never tell it.
-        let me = &registry.me;
-        let votes = || registry.store.newest().is_some_and(|newest| keeps_name(&newest, &me.node_id, me.incarnation));
-        if listed.iter().any(|r| r.node_id == me.node_id && r.is_removed()) && !peers.any_connected() && !votes() {
-            registry.set_removed();
-        }
+
+        self.adopt(&Update::Listing(&listed));
+        check_listing(&self.context.registry, &self.workers.peers, &listed);
     }
 
     /// Adopts the applied member list, and returns it.
-    pub(crate) fn member_list(&self) -> Arc<MemberList> {
+    pub(crate) fn adopt_member_list(&self) -> Arc<MemberList> {
         let registry = &self.context.registry;
         let _in_order = self.newest_listing.lock();
         let records = self.context.state.store.records().all().members.clone();
@@ -49,18 +39,7 @@ impl Driver {
                 Ok(list) => registry.set_member_list(list),
                 Err(error) => self.halt(format!("the member list in the log cannot be decoded: {error}")),
             }
-
-            let list = registry.member_list();
-            let mut known = registry.registrations().to_vec();
-            let has_left = |r: &Registration| {
-                let runs = registry.is_own(r) || self.workers.peers.connected_for(&r.node_id).is_some();
-                before.get(&r.node_id).is_some() && list.get(&r.node_id).is_none() && !runs
-            };
-            known.retain(|r| !has_left(r) || !r.is_removed());
-            for registration in &mut known {
-                registration.stopped |= has_left(registration);
-            }
-            self.adopt(known, false);
+            self.adopt(&Update::MemberList { previous: &before });
         }
         registry.member_list()
     }
@@ -68,33 +47,35 @@ impl Driver {
     pub(crate) async fn follow_member_list(self: Arc<Self>) {
         let mut applied = self.context.state.store.records().watch_members();
         loop {
-            self.member_list();
+            self.adopt_member_list();
             if applied.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    fn adopt(&self, found: Vec<Registration>, is_listing: bool) {
-        let registry = &self.context.registry;
-        let before = self.context.registry.registrations();
-        registry.set_registrations(found, is_listing);
-        let known = registry.registrations();
-        for (node_id, member) in known.iter().filter_map(|r| Some((&r.node_id, r.membership()?))) {
-            self.handle(Input::HoldLearner { node: node_id.clone(), held: member.learner || member.removed });
+    /// Merges `update` into the registry, and passes the resulting roles and URLs to the engine and the connections.
+    fn adopt(&self, update: &Update<'_>) {
+        let Merged { before, after } = merge(&self.context.registry, &self.workers.peers, update);
+        for member in after.known().filter(|member| member.is_etcd_member()) {
+            let held = member.is_learner() || member.is_removed();
+            self.handle(Input::HoldLearner { node: member.id.clone(), held });
         }
+
         // The engine notices only a new first URL in the bucket.
-        let must_dial = |now: &Registration| {
-            (now.peer_urls.len() > 1 || now.membership().is_some_and(|member| member.peer_urls_updated))
-                && before.iter().all(|r| r.node_id != now.node_id || r.peer_urls != now.peer_urls)
+        let must_dial = |member: &Member| {
+            let urls = &member.decided.peer_urls;
+            let engine_may_miss_urls = urls.len() > 1 || member.decided.has_updated_urls;
+            let had_urls = before.known().any(|earlier| earlier.id == member.id && earlier.decided.peer_urls == *urls);
+            engine_may_miss_urls && !had_urls
         };
-        if known.iter().any(must_dial) {
+        if after.known().any(must_dial) {
             self.dial_peers();
         }
     }
 
-    /// The registrations, read again if they are older than `age_max` and the bucket responds promptly.
-    pub(crate) async fn registrations(&self, age_max: Duration) -> Arc<Vec<Registration>> {
+    /// The members. The registrations are read again if they are older than `age_max` and the bucket responds promptly.
+    pub(crate) async fn recent_members(&self, age_max: Duration) -> Arc<Members> {
         let registry = &self.context.registry;
         if registry.should_read_registrations(age_max) {
             let began = Instant::now();
@@ -107,11 +88,11 @@ impl Driver {
                 registry.registrations_unavailable(began);
             }
         }
-        registry.registrations()
+        registry.members()
     }
 
-    /// The current registrations, or the cached ones if the read fails.
-    pub(crate) async fn refresh_registrations(&self) -> Arc<Vec<Registration>> {
+    /// Reads the registrations again, and returns the members. If the read fails, those are the cached members.
+    pub(crate) async fn refresh_registrations(&self) -> Arc<Members> {
         let registry = &self.context.registry;
         let began = Instant::now();
         match registry.store.registrations().await {
@@ -126,6 +107,6 @@ impl Driver {
                 self.handle(Input::ListNodes);
             }
         }
-        registry.registrations()
+        registry.members()
     }
 }

@@ -97,12 +97,7 @@ impl Driver {
     fn witness_message(&self, from: NodeId, message: WitnessMessage) {
         // Such a backup is quarantined when the bucket returns, and with it every copy that it acknowledged.
         if let WitnessMessage::Request { process, boot } = &message
-            && self
-                .context
-                .registry
-                .registrations()
-                .iter()
-                .any(|r| r.incarnation == process.incarnation && r.boot > *boot)
+            && self.context.registry.members().has_later_start(process.incarnation, *boot)
         {
             return;
         }

@@ -1,14 +1,13 @@
 //! MemberAdd, MemberPromote, MemberUpdate and MemberRemove, on the Primary.
 
-use super::record::Draft;
 use super::{node_id_like, share_a_url, unstarted};
 use crate::api::Node;
+use crate::cluster::members::{Member, Members};
 use crate::cluster::wait_until;
 use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
 use netsy_api::ids::NodeId;
-use netsy_objects::manifest::Registration;
 use netsy_objects::member::Membership;
 use netsy_peer::net::Url;
 use std::time::Duration;
@@ -48,28 +47,15 @@ pub enum MemberError {
     TooManyLearners,
 }
 
-/// The registrations of the listed members, and of those that a recovery declared lost.
-struct Members(Vec<Registration>, Vec<Registration>);
-
-impl Members {
-    fn of(draft: &Draft<'_>) -> Self {
-        let present = draft.members.iter().filter(|r| r.membership().map_or(!r.stopped, |member| !member.removed));
-        let (lost, listed) = present.cloned().partition(Registration::is_lost);
-        Self(listed, lost)
+/// Fails unless `urls` are valid, and no current member other than `except` has one of them.
+fn check_urls(members: &Members, urls: &[String], except: Option<&NodeId>) -> Result<(), MemberError> {
+    if urls.is_empty() || !urls.iter().all(|url| url.parse::<Url>().is_ok()) {
+        return Err(MemberError::InvalidUrls);
     }
 
-    fn check_urls(&self, urls: &[String], except: Option<&NodeId>) -> Result<(), MemberError> {
-        if urls.is_empty() || !urls.iter().all(|url| url.parse::<Url>().is_ok()) {
-            return Err(MemberError::InvalidUrls);
-        }
-        let taken = self.0.iter().any(|r| Some(&r.node_id) != except && share_a_url(&r.peer_urls, urls));
-        if taken { Err(MemberError::UrlsExist) } else { Ok(()) }
-    }
-
-    fn get(&self, node_id: &NodeId) -> Result<(Registration, Membership), MemberError> {
-        let found = self.0.iter().chain(&self.1).find(|r| r.node_id == *node_id);
-        found.and_then(|r| Some((r.clone(), r.membership()?))).ok_or(MemberError::NotFound)
-    }
+    let mut others = members.current().filter(|member| Some(&member.id) != except);
+    let is_taken = others.any(|member| share_a_url(&member.decided.peer_urls, urls));
+    if is_taken { Err(MemberError::UrlsExist) } else { Ok(()) }
 }
 
 impl Node {
@@ -78,15 +64,14 @@ impl Node {
     pub async fn add_member(&self, peer_urls: &[String], learner: bool, strict: bool) -> Result<u64, MemberError> {
         let node = &self.0;
         let draft = self.draft().await?;
-        let members = Members::of(&draft);
-        members.check_urls(peer_urls, None)?;
+        check_urls(&draft.members, peer_urls, None)?;
 
-        let learners = members.0.iter().filter_map(Registration::membership).filter(|member| member.learner).count();
+        let learners = draft.members.current().filter(|member| member.is_learner()).count();
         if learner && node.learners_max.is_some_and(|max| learners >= max) {
             return Err(MemberError::TooManyLearners);
         }
 
-        let (voting, healthy) = self.count_voting(&members, None);
+        let (voting, healthy) = self.count_voting(&draft.members, None);
         let would_lack_majority = voting > 1 && healthy * 2 <= voting + 1;
         if strict && would_lack_majority {
             return Err(MemberError::Unhealthy);
@@ -100,10 +85,11 @@ impl Node {
             node_id_like(url.as_ref().map_or("", Url::server_name), random_128().map_err(StartError::from)? as u32)?;
 
         // A lost member could otherwise return to a URL that is taken.
-        let mut records: Vec<_> =
-            members.1.into_iter().filter(|lost| share_a_url(&lost.peer_urls, peer_urls)).collect();
-        for lost in &mut records {
-            lost.remove(unix_millis());
+        let mut records = Vec::new();
+        for lost in draft.members.lost().filter(|lost| share_a_url(&lost.decided.peer_urls, peer_urls)) {
+            let (mut record, _) = draft.record_of(&lost.id).ok_or(MemberError::NotFound)?;
+            record.remove(unix_millis());
+            records.push(record);
         }
 
         let member = Membership { learner, ..Membership::default() };
@@ -117,8 +103,7 @@ impl Node {
     pub async fn promote_member(&self, node_id: &NodeId) -> Result<(), MemberError> {
         let node = &self.0;
         let draft = self.draft().await?;
-        let members = Members::of(&draft);
-        let (mut record, member) = members.get(node_id)?;
+        let (mut record, member) = draft.record_of(node_id).ok_or(MemberError::NotFound)?;
         if !member.learner {
             return Err(MemberError::NotLearner);
         }
@@ -131,7 +116,7 @@ impl Node {
         if !in_sync() {
             return Err(MemberError::LearnerBehind);
         }
-        if self.count_voting(&members, None).0 == 1 {
+        if self.count_voting(&draft.members, None).0 == 1 {
             self.require_second_copy().await?;
         }
         record.set_membership(&Membership { learner: false, ..member });
@@ -145,9 +130,8 @@ impl Node {
     /// Sets the URLs at which the other nodes reach a member.
     pub async fn update_member(&self, node_id: &NodeId, peer_urls: &[String]) -> Result<(), MemberError> {
         let draft = self.draft().await?;
-        let members = Members::of(&draft);
-        let (mut record, member) = members.get(node_id)?;
-        members.check_urls(peer_urls, Some(node_id))?;
+        let (mut record, member) = draft.record_of(node_id).ok_or(MemberError::NotFound)?;
+        check_urls(&draft.members, peer_urls, Some(node_id))?;
         record.set_membership(&Membership { peer_urls_updated: true, ..member });
         record.peer_urls = peer_urls.to_vec();
         draft.commit(vec![record]).await?;
@@ -159,14 +143,13 @@ impl Node {
     pub async fn remove_member(&self, node_id: &NodeId, strict: bool) -> Result<(), MemberError> {
         let node = &self.0;
         let draft = self.draft().await?;
-        let members = Members::of(&draft);
-        let (mut record, member) = members.get(node_id)?;
+        let (mut record, member) = draft.record_of(node_id).ok_or(MemberError::NotFound)?;
         let is_self = *node_id == node.config.node_id;
-        let can_lead = |r: &Registration| self.is_connected(&r.node_id) && r.membership().is_none_or(|m| !m.learner);
-        if is_self && !members.0.iter().any(can_lead) {
+        let can_lead = |other: &Member| self.is_connected(&other.id) && !other.is_learner();
+        if is_self && !draft.members.current().any(can_lead) {
             return Err(MemberError::LastMember);
         }
-        let (voting, healthy) = self.count_voting(&members, Some(node_id));
+        let (voting, healthy) = self.count_voting(&draft.members, Some(node_id));
         if strict && !member.learner && (is_self || self.is_connected(node_id)) && healthy * 2 <= voting {
             return Err(MemberError::Unhealthy);
         }
@@ -187,7 +170,7 @@ impl Node {
 
     /// Whether the node with this id runs in etcd mode, according to the registrations last read.
     pub fn is_etcd_member(&self, node_id: &NodeId) -> bool {
-        self.0.registry.registration(node_id).is_some_and(|r| r.membership().is_some())
+        self.0.registry.members().is_etcd_member(node_id)
     }
 
     /// A single member acknowledges from its own disk. A cluster that has grown must not, also when the others have stopped.
@@ -201,14 +184,15 @@ impl Node {
 
     /// Counts the members that are not learners, and the healthy ones among them.
     fn count_voting(&self, members: &Members, except: Option<&NodeId>) -> (usize, usize) {
-        let voting =
-            members.0.iter().filter(|r| Some(&r.node_id) != except && r.membership().is_none_or(|m| !m.learner));
+        let is_voting = |member: &&Member| Some(&member.id) != except && !member.is_learner();
+        let voting: Vec<&Member> = members.current().filter(is_voting).collect();
 
-        let is_healthy = |r: &&Registration| {
-            r.node_id == self.0.config.node_id
-                || self.0.peers.connected_for(&r.node_id).is_some_and(|time| time >= HEALTHY_AFTER)
+        let is_healthy = |node_id: &NodeId| {
+            *node_id == self.0.config.node_id
+                || self.0.peers.connected_for(node_id).is_some_and(|time| time >= HEALTHY_AFTER)
         };
-        (voting.clone().count(), voting.filter(is_healthy).count())
+        let healthy = voting.iter().filter(|member| is_healthy(&member.id)).count();
+        (voting.len(), healthy)
     }
 
     pub(super) fn is_connected(&self, node_id: &NodeId) -> bool {

@@ -10,6 +10,7 @@ mod join;
 mod record;
 
 use crate::api::Node;
+use crate::cluster::members::MemberRole;
 use crate::error::StartError;
 use netsy_api::ids::{NODE_ID_CHARS_MAX, NodeId, Nonce};
 use netsy_objects::feature_level::FeatureLevel;
@@ -30,25 +31,33 @@ impl Node {
 
     /// Whether this node runs in etcd mode.
     pub fn has_membership(&self) -> bool {
-        self.0.registry.membership().is_some()
+        self.0.registry.is_etcd_mode()
     }
 
     /// Whether MemberList reports this node as a learner.
     pub fn is_listed_as_learner(&self) -> bool {
-        self.0.registry.membership().map_or_else(|| self.is_learner(), |member| member.learner)
+        let registry = &self.0.registry;
+        let role = registry.members().get(&registry.me.node_id).map(|member| member.decided.role);
+        match role {
+            Some(MemberRole::Learner) => true,
+            Some(MemberRole::Full) => false,
+            Some(MemberRole::Automatic) | None => self.is_learner(),
+        }
     }
 
     /// etcd's `--name` of a node. A member that was added has a generated node id, so this is what its operator knows.
     #[doc(hidden)]
     pub fn member_name(&self, node_id: &NodeId) -> Option<String> {
-        let member = self.0.registry.registration(node_id)?.membership()?;
-        Some(member.name).filter(|name| !name.is_empty())
+        let members = self.0.registry.members();
+        let member = members.get(node_id)?;
+        let has_name = member.is_etcd_member() && !member.announced.name.is_empty();
+        has_name.then(|| member.announced.name.clone())
     }
 
     /// The node with this member id, among the registrations last read.
     pub fn node_of_member(&self, id: u64) -> Option<NodeId> {
-        let known = self.0.registry.registrations();
-        known.iter().map(|r| &r.node_id).find(|node_id| self.0.registry.member_id(node_id) == id).cloned()
+        let members = self.0.registry.members();
+        members.known().map(|member| &member.id).find(|node_id| self.0.registry.member_id(node_id) == id).cloned()
     }
 }
 

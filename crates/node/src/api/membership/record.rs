@@ -3,6 +3,7 @@
 use crate::api::Node;
 use crate::cluster::authority::Authority;
 use crate::cluster::member_list::{Changes, MemberList, SeenByPrimary};
+use crate::cluster::members::Members;
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::registrations::{Claim, publish};
 use crate::error::StartError;
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId};
 use netsy_mvcc::auth::Caller;
 use netsy_objects::manifest::Registration;
+use netsy_objects::member::Membership;
 use netsy_runtime::hold;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +30,10 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Draft<'a> {
     node: &'a Node,
     list: Arc<MemberList>,
-    /// The members, with the starts that the list lacks.
-    pub(super) members: Vec<Registration>,
+    /// The members, with the starts that the list lacks. None of them is unlisted.
+    pub(super) members: Members,
+    /// The stored form of `members`.
+    records: Vec<Registration>,
     starts: Changes,
     _turn: MutexGuard<'a, ()>,
 }
@@ -39,21 +43,24 @@ impl Node {
     pub(super) async fn draft(&self) -> Result<Draft<'_>, StartError> {
         let node = &self.0;
         let turn = node.membership_change.lock().await;
-        if !node.driver.member_list().has_members() {
+        if !node.driver.adopt_member_list().has_members() {
             let began = tokio::time::Instant::now();
             node.driver.observe_registrations(began, node.registry.store.registrations().await?);
         }
-        let list = node.driver.member_list();
-        let mut members = node.registry.registrations().to_vec();
-        let starts = self.unrecorded_starts(&list, &members);
-        members.retain(|r| !list.omits(r) || r.is_removed() || starts.contains_key(&r.node_id));
+        let list = node.driver.adopt_member_list();
+        let mut records = node.registry.known_registrations().to_vec();
+        let starts = self.unrecorded_starts(&list, &records);
+        records.retain(|r| !list.omits(r) || r.is_removed() || starts.contains_key(&r.node_id));
         // A change must not commit the registration of a process that has not connected.
-        for member in members.iter_mut().filter(|r| r.membership().is_some()) {
+        for member in records.iter_mut().filter(|r| r.membership().is_some()) {
             if let Some(record) = starts.get(&member.node_id).and_then(Option::as_ref).or(list.get(&member.node_id)) {
                 member.clone_from(record);
             }
         }
-        Ok(Draft { node: self, list, members, starts, _turn: turn })
+
+        // A node whose start this change records is a member already. An empty list omits nobody.
+        let members = Members::new(&MemberList::default(), &records);
+        Ok(Draft { node: self, list, members, records, starts, _turn: turn })
     }
 
     fn unrecorded_starts(&self, list: &MemberList, known: &[Registration]) -> Changes {
@@ -82,12 +89,12 @@ impl Node {
             if !node.registry.lists_in_log() {
                 continue;
             }
-            if node.registry.membership().is_some() && !node.driver.member_list().has_members() {
-                node.driver.registrations(Duration::ZERO).await;
+            if node.registry.is_etcd_mode() && !node.driver.adopt_member_list().has_members() {
+                node.driver.recent_members(Duration::ZERO).await;
             }
             let _turn = node.membership_change.lock().await;
-            let list = node.driver.member_list();
-            let starts = self.unrecorded_starts(&list, &node.registry.registrations());
+            let list = node.driver.adopt_member_list();
+            let starts = self.unrecorded_starts(&list, &node.registry.known_registrations());
             if !starts.is_empty()
                 && let Err(error) = self.propose_records(&list, &starts).await
             {
@@ -111,12 +118,19 @@ impl Node {
         let records = MemberList::encode(changes).map_err(|error| StartError::Local(error.to_string()))?;
         let proposal = Proposal::new(Caller::Node, Change::Members(list.records.clone(), records));
         let written = self.0.proposer.propose(proposal, &mut Reservation::default()).await;
-        self.0.driver.member_list();
+        self.0.driver.adopt_member_list();
         written.map(drop).map_err(|error| StartError::Local(error.to_string()))
     }
 }
 
 impl Draft<'_> {
+    /// The record of an etcd-mode member that is current or lost, for the caller to change and commit.
+    pub(super) fn record_of(&self, node: &NodeId) -> Option<(Registration, Membership)> {
+        let record = self.records.iter().find(|record| record.node_id == *node)?;
+        let membership = record.membership().filter(|membership| !membership.removed)?;
+        Some((record.clone(), membership))
+    }
+
     /// Commits the `changed` records, and copies them to the bucket. Below feature level 5, the copy is the commit.
     pub(super) async fn commit(mut self, changed: Vec<Registration>) -> Result<(), StartError> {
         let node = &self.node.0;
@@ -156,7 +170,7 @@ impl Draft<'_> {
         let is_needed = |node: &NodeId| {
             manifest.election_participants().any(|voter| voter.node_id == *node) || self.node.is_connected(node)
         };
-        let mut removed: Vec<_> = changed.iter().chain(&self.members).filter(|r| r.is_removed()).collect();
+        let mut removed: Vec<_> = changed.iter().chain(&self.records).filter(|r| r.is_removed()).collect();
         removed.sort_by_key(|r| std::cmp::Reverse(r.removed_at()));
         removed
             .into_iter()

@@ -7,11 +7,11 @@ use super::primary_view::PrimaryView;
 use crate::api::operator::{ClusterView, end_at};
 use crate::api::status::snapshots::SnapshotSeen;
 use crate::api::{Components, Node};
+use crate::cluster::members::Members;
 use crate::host::clock::unix_millis;
 use crate::snapshot::verdict::{Restorability, RestoreState};
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision};
-use netsy_objects::manifest::Registration;
 use netsy_objects::snapshot::HistoryStart;
 use netsy_protocol::status::Status;
 use std::collections::BTreeMap;
@@ -115,9 +115,9 @@ impl Node {
         let primary = primary.as_ref();
 
         let _looking = node.status_cache.reading.lock().await;
-        let registrations = current_registrations(node).await;
+        let members = current_members(node).await;
         let status = node.driver.status();
-        let mut cluster = self.view_of(&registrations, &status).await;
+        let mut cluster = self.view_of(&members, &status).await;
         let verdict = verdict_of(node, primary).state;
         cluster.survives = node.bucket_checker.durability(verdict).unwrap_or_default();
 
@@ -208,14 +208,14 @@ pub(super) async fn progress_of(
     progress.collect()
 }
 
-/// Returns the cached registrations, refreshed if a peer appears to have started or stopped since they were read.
-async fn current_registrations(node: &Arc<Components>) -> Arc<Vec<Registration>> {
-    let cached = node.registry.registrations();
-    let running = cached.iter().filter(|r| !r.stopped && r.node_id != node.config.node_id);
-    let registered: BTreeMap<_, _> = running.map(|r| (&r.node_id, r.incarnation)).collect();
+/// Returns the cached members, refreshed if a peer appears to have started or stopped since the registrations were read.
+async fn current_members(node: &Arc<Components>) -> Arc<Members> {
+    let cached = node.registry.members();
+    let running = cached.known().filter(|member| !member.announced.is_stopped && member.id != node.config.node_id);
+    let registered: BTreeMap<_, _> = running.map(|member| (&member.id, member.announced.incarnation)).collect();
     let remotes = node.peers.connected();
     let connected: BTreeMap<_, _> = remotes.iter().map(|remote| (&remote.node_id, remote.incarnation)).collect();
-    if registered == connected { cached } else { node.driver.registrations(SUSPECT_REGISTRATIONS_AGE_MAX).await }
+    if registered == connected { cached } else { node.driver.recent_members(SUSPECT_REGISTRATIONS_AGE_MAX).await }
 }
 
 /// A node's durable index, if this node knows it.

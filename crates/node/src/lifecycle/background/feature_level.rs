@@ -132,7 +132,7 @@ async fn accepted_level(
     let is_active = |member: &Registration| {
         !member.stopped || manifest.election_participants().any(|voter| voter.node_id == member.node_id)
     };
-    let cached = registry.registrations();
+    let cached = registry.known_registrations();
     let active_are_ready = common_level(store, cached.iter().filter(|member| is_active(member))) > level;
     if active_are_ready {
         active_ready_since.get_or_insert_with(Instant::now);

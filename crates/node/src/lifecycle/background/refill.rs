@@ -9,13 +9,13 @@ use crate::cluster::convert::{from_stored, to_stored};
 use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::member_list::MemberList;
+use crate::cluster::members::Member;
 use crate::cluster::registrations::{self, Claim};
 use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
 use crate::host::random::nonce;
 use crate::lifecycle::rules;
 use netsy_objects::manifest::{ClusterManifest, Registration};
-use netsy_objects::member::UNSTARTED;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::{Buckets, Version, elections};
@@ -59,8 +59,7 @@ impl Refiller {
         tracing::debug!(%error, "could not compare or repair the bucket");
 
         let registry = &self.node.0.registry;
-        let awaits_copy = |member: &Registration| member.incarnation == UNSTARTED && !member.is_removed();
-        if self.node.is_primary() && registry.registrations().iter().any(awaits_copy) {
+        if self.node.is_primary() && registry.members().known().any(Member::awaits_first_start) {
             registry.store.guard.suspected.notify_one();
         }
     }
@@ -99,7 +98,7 @@ impl Refiller {
         } else if let Some(manifest) = manifest
             && node.registry.is_registered()
         {
-            let list = node.driver.member_list();
+            let list = node.driver.adopt_member_list();
 
             // Without an expectation nothing was compared, and an operator may have put other objects into the bucket.
             // Registrations are then repaired only from a member list, and only under this cluster's current manifest.

@@ -203,7 +203,7 @@ fn check_members(node: &Node) {
         running_or_voting.extend(manifest.voters.iter().map(|voter| registry.member_id(&voter.node_id)));
     }
 
-    let mut members = node.members_of(&registry.registrations());
+    let mut members = node.members_of(&registry.members());
     members.retain(|member| !running_or_voting.contains(&member.id));
     let findings = members.iter().map(|member| Finding {
         subject: format!("{:x}", member.id),

@@ -115,7 +115,7 @@ pub(crate) async fn run(
 
         let is_primary = driver.role().is_primary();
         let knows_primary = driver.role().has_leader();
-        let is_alone = || !knows_primary && registry.registrations().len() <= 1;
+        let is_alone = || !knows_primary && registry.members().known().len() <= 1;
         let reason = detector.observe(Sample {
             is_last_resort: is_primary || is_alone(),
             knows_primary,

@@ -39,7 +39,7 @@ impl Admission {
         }
 
         let voter = Voter { node_id: remote.node_id.clone(), incarnation: remote.incarnation };
-        let known = node.registry.registration(&voter.node_id);
+        let known = node.registry.known_registration(&voter.node_id);
         let is_delegated_voter = node.driver.is_delegated_voter(&voter);
         let applicant = Applicant { node, remote, known, is_delegated_voter };
 

@@ -110,15 +110,13 @@ fn describe_node(node: &Components) -> Description {
 
 /// Replicates the log to `replica` until its stream ends.
 async fn serve_replica(node: Arc<Components>, replica: Arc<Remote>, stream: FollowerStream) {
-    // This call brings the registrations up to date with the applied member list.
-    node.driver.member_list();
+    node.driver.adopt_member_list();
 
     // In etcd mode, an unknown replica may have been added as a learner. The engine must know that before the replica
     // catches up and would get a vote, so the registrations are read again.
-    let is_unknown = node.registry.registrations().iter().all(|known| known.node_id != replica.node_id);
-    let is_etcd_mode = || node.registry.membership().is_some();
-    if is_unknown && is_etcd_mode() {
-        node.driver.registrations(Duration::ZERO).await;
+    let is_unknown = node.registry.members().get(&replica.node_id).is_none();
+    if is_unknown && node.registry.is_etcd_mode() {
+        node.driver.recent_members(Duration::ZERO).await;
     }
 
     node.streams.serve_replica(&*node.driver, &replica, stream).await;

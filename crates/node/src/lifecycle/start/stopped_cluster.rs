@@ -115,7 +115,7 @@ enum Obstacle {
 async fn gather(node: &Components, manifest: &Manifest) -> Result<(Delegation, Term), Obstacle> {
     let me = &node.registry.me;
     let own_disk = node.driver.disk_state();
-    let registrations = node.registry.registrations();
+    let registrations = node.registry.known_registrations();
 
     // A member has no say if it has never run, was removed, or was declared lost by a recovery.
     let must_agree =

@@ -320,7 +320,7 @@ async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
     other.register().await.expect("it registers");
     // Makes the engine read the registrations.
     node.0.driver.peer_up(name.clone());
-    eventually("the listing", || node.0.registry.registrations().iter().any(|known| known.node_id == name)).await;
+    eventually("the listing", || node.0.registry.members().get(&name).is_some()).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     handler::listen(&node, PeerListen { listener, tls: None }.into()).expect("listens");
     assert!(node.0.peers.get().is_some_and(|peers| peers.peer(&name).is_some()));

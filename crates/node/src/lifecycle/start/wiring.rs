@@ -241,7 +241,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     if let Some(current) = &current {
         registry.observe_manifest(&from_stored(current));
     }
-    driver.member_list();
+    driver.adopt_member_list();
     driver.observe_registrations(Instant::now(), registrations);
 
     Ok(wire!(Components {

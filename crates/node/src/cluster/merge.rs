@@ -1,0 +1,75 @@
+//! Merges a listing of the bucket, or a new member list, into the registry (R26, R27).
+
+use super::Registry;
+use super::member_list::MemberList;
+use super::members::Members;
+use super::peers::PeerLinks;
+use super::registrations::{keep, keeps_name};
+use netsy_objects::manifest::Registration;
+use std::sync::Arc;
+
+/// What this node has just learned about the members.
+pub(crate) enum Update<'a> {
+    /// The registrations that the bucket has.
+    Listing(&'a [Registration]),
+    /// The registry's member list has replaced `previous`.
+    MemberList { previous: &'a MemberList },
+}
+
+/// The members on either side of a merge.
+pub(crate) struct Merged {
+    pub(crate) before: Arc<Members>,
+    pub(crate) after: Arc<Members>,
+}
+
+/// Merges `update` with the known registrations, and lets the member list correct the result. The caller must not run two
+/// merges at once.
+pub(crate) fn merge(registry: &Registry, peers: &PeerLinks, update: &Update<'_>) -> Merged {
+    let registrations = match update {
+        Update::Listing(listing) => {
+            let mut found = listing.to_vec();
+            keep(registry, peers, &mut found);
+            found
+        }
+        Update::MemberList { previous } => after_departures(registry, peers, previous),
+    };
+    let is_listing = matches!(update, Update::Listing(_));
+
+    let before = registry.members();
+    registry.set_registrations(registrations, is_listing);
+    Merged { before, after: registry.members() }
+}
+
+/// The known registrations, updated for each node that does not run and whose record the list has dropped since `previous`.
+/// Such a node's tombstone is forgotten, and any other registration of it is marked as stopped.
+fn after_departures(registry: &Registry, peers: &PeerLinks, previous: &MemberList) -> Vec<Registration> {
+    let list = registry.member_list();
+    let mut known = registry.known_registrations().to_vec();
+    let has_left = |registration: &Registration| {
+        let node = &registration.node_id;
+        let runs = registry.is_own(registration) || peers.connected_for(node).is_some();
+        previous.get(node).is_some() && list.get(node).is_none() && !runs
+    };
+
+    known.retain(|registration| !has_left(registration) || !registration.is_removed());
+    for registration in &mut known {
+        registration.stopped |= has_left(registration);
+    }
+    known
+}
+
+/// Acts on what the merge of `listing` has overridden: registrations that the bucket lacks, and this node's tombstone.
+pub(crate) fn check_listing(registry: &Registry, peers: &PeerLinks, listing: &[Registration]) {
+    let bucket_differs = registry.known_registrations().iter().any(|known| !listing.contains(known));
+    if bucket_differs {
+        registry.store.guard.suspected.notify_one();
+    }
+
+    // R26: no peer admits a member that was removed in its absence, so the member never applies its tombstone.
+    let me = &registry.me;
+    let has_tombstone = listing.iter().any(|listed| listed.node_id == me.node_id && listed.is_removed());
+    let votes = || registry.store.newest().is_some_and(|newest| keeps_name(&newest, &me.node_id, me.incarnation));
+    if has_tombstone && !peers.any_connected() && !votes() {
+        registry.set_removed();
+    }
+}
