@@ -11,6 +11,8 @@ pub mod auth;
 pub mod body;
 mod client;
 mod cluster;
+#[doc(hidden)]
+pub mod cluster_status;
 mod concurrency;
 mod context;
 pub mod deadline;

@@ -1,0 +1,20 @@
+//! The status that a node serves at `/status`, and the verdicts that `netsy status` draws from it.
+//!
+//! docs/reference/status.md describes the fields. They are never removed and never change their meaning, and they contain
+//! no client keys or values.
+//!
+//! Not here: HTTP (`netsy-server`), and polling and formatting (`netsy`).
+
+mod all_clear;
+mod collect;
+mod fields;
+mod json;
+mod release;
+mod trouble;
+mod unreported;
+
+pub use collect::{history, of};
+pub use fields::{
+    Bucket, Cluster, ClusterStatus, Database, Election, Electorate, Encryption, Migration, Node, PrefixQuota,
+    Restorable, Sample, SlowNode, Snapshot, Verdict, Writes,
+};
