@@ -3,24 +3,20 @@
 use super::node_client::NodeArgs;
 use crate::input::node_name;
 use netsy_api::operator::ClusterView;
+use netsy_service::cluster_status::{ClusterStatus, Node};
 use serde_json::Value;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The fields of a status that hold a node ID.
-const ID_FIELDS: [&str; 5] = ["name", "node", "primary", "elector", "seen_by"];
 
 /// Node IDs and their members' names, made printable. Names that two members share are left out.
 #[derive(Default)]
 pub struct MemberNames(Vec<(String, String)>);
 
 impl MemberNames {
-    pub fn of(status: &Value) -> Self {
-        let nodes = status["nodes"].as_array().into_iter().flatten();
-        let named = |node: &Value| {
-            Some((node["name"].as_str()?.to_owned(), node["member_name"].as_str()?.escape_debug().to_string()))
-        };
-        let all: Vec<_> = nodes.filter_map(named).collect();
+    pub fn of(status: &ClusterStatus) -> Self {
+        let named = |node: &Node| Some((node.name.clone(), node.member_name.as_ref()?.escape_debug().to_string()));
+        let all: Vec<_> = status.nodes.iter().filter_map(named).collect();
 
         let is_unique = |(id, name): &&(String, String)| {
             let mut others = all.iter().filter(|(other_id, _)| other_id != id);
@@ -35,7 +31,8 @@ impl MemberNames {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
             let (_, _, body) =
                 runtime.block_on(async { tokio::time::timeout(TIMEOUT, node.get("/status")).await }).ok()?.ok()?;
-            serde_json::from_slice(&body).ok()
+            let json: Value = serde_json::from_slice(&body).ok()?;
+            ClusterStatus::from_json(&json).ok()
         };
         fetch().as_ref().map(Self::of).unwrap_or_default()
     }
@@ -58,23 +55,20 @@ impl MemberNames {
         view
     }
 
-    /// Replaces the IDs in a status by names.
-    pub fn apply(&self, status: &mut Value) {
-        match status {
-            Value::Array(items) => {
-                for item in items {
-                    self.apply(item);
-                }
-            }
-            Value::Object(fields) => {
-                for (field, value) in fields {
-                    match value {
-                        Value::String(id) if ID_FIELDS.contains(&field.as_str()) => *id = self.name(id).to_owned(),
-                        other => self.apply(other),
-                    }
-                }
-            }
-            _ => {}
+    /// The status with names in place of IDs.
+    pub fn in_status(&self, mut status: ClusterStatus) -> ClusterStatus {
+        let mut ids = vec![&mut status.seen_by];
+        ids.extend(status.cluster.primary.as_mut());
+        ids.extend(status.cluster.elector.as_mut());
+        ids.extend(status.conditions.iter_mut().map(|condition| &mut condition.node));
+        ids.extend(status.slow.iter_mut().map(|slow| &mut slow.node));
+        ids.extend(status.nodes.iter_mut().map(|node| &mut node.name));
+        ids.extend(status.elections.iter_mut().map(|election| &mut election.primary));
+        ids.extend(status.bucket.snapshots.iter_mut().flatten().map(|snapshot| &mut snapshot.node));
+
+        for id in ids {
+            *id = self.name(id).to_owned();
         }
+        status
     }
 }

@@ -1,6 +1,5 @@
 //! One file per command.
 
-mod all_clear;
 mod auth;
 pub mod backup;
 pub mod certs;
@@ -28,6 +27,7 @@ pub mod recover;
 pub mod run_node;
 pub mod server;
 pub mod status;
+mod status_text;
 mod systemd;
 pub mod terminal;
 pub mod tls;

@@ -4,7 +4,7 @@ use super::backup::output::{base64, escaped};
 use super::backup::revert_identity::running_identity;
 use super::node_client::NodeArgs;
 use super::node_connection::Connected;
-use super::status::{aligned, binary_size, seconds};
+use super::status_text::{aligned, binary_size, seconds};
 use super::terminal::say;
 use super::usage::explain_unknown_call;
 use anyhow::{Context, ensure};

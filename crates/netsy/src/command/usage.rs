@@ -4,11 +4,13 @@ use super::backup::output::{base64, escaped};
 use super::backup::progress;
 use super::node_client::NodeArgs;
 use super::node_connection::CallError;
-use super::status::{self, aligned, binary_size, list};
+use super::status::fetch_json;
+use super::status_text::{aligned, binary_size};
 use super::terminal::say;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use netsy_api::operator::{PrefixSize, UsageRequest, UsageResponse};
+use netsy_service::cluster_status::ClusterStatus;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::time::Duration;
@@ -37,7 +39,7 @@ pub struct UsageArgs {
 pub fn run(args: &UsageArgs) -> anyhow::Result<()> {
     let prefix = args.prefix.clone().unwrap_or_default().into_encoded_bytes();
     let request = UsageRequest { prefix: prefix.into(), depth: args.depth, limit: args.limit };
-    let (usage, quotas) = progress::run(async |progress| {
+    let (usage, status) = progress::run(async |progress| {
         let node = args.node.connect().await?;
         progress.begin("scanning the database");
         let response = tokio::time::timeout(SCAN_TIMEOUT, node.unary::<UsageResponse>(PATH, &request)).await;
@@ -46,28 +48,32 @@ pub fn run(args: &UsageArgs) -> anyhow::Result<()> {
             .map_err(|error| explain_unknown_call(error, "usage"))
             .with_context(|| format!("node at {}", node.endpoint))?;
         // A port that serves only gRPC has no status.
-        let status = status::fetch(&args.node).await.unwrap_or_default();
-        Ok((usage, status["database"]["prefix_quotas"].clone()))
+        let status = fetch_json(&args.node).await.unwrap_or_default();
+        Ok((usage, status))
     })?;
-    say(&if args.json {
-        format!("{:#}\n", to_json(&usage, &quotas))
-    } else {
-        format_usage(&usage) + &quota_table(&quotas)
-    })
+
+    if args.json {
+        // The quotas are copied as they came, with the fields that this release does not know.
+        return say(&format!("{:#}\n", to_json(&usage, &status["database"]["prefix_quotas"])));
+    }
+    let quotas = ClusterStatus::from_json(&status).map(|status| quota_table(&status)).unwrap_or_default();
+    say(&(format_usage(&usage) + &quotas))
 }
 
-/// Formats `database.prefix_quotas` of a status. Empty without quotas.
-pub(super) fn quota_table(quotas: &Value) -> String {
-    if list(quotas).is_empty() {
+/// Formats the quotas by prefix. Empty without quotas.
+pub(super) fn quota_table(status: &ClusterStatus) -> String {
+    let quotas = status.database.as_ref().and_then(|database| database.prefix_quotas.as_deref()).unwrap_or_default();
+    if quotas.is_empty() {
         return String::new();
     }
-    let row = |quota: &Value| {
-        let [used, limit] = ["used_bytes", "limit_bytes"].map(|name| binary_size(quota[name].as_u64().unwrap_or(0)));
-        let state = if quota["refusing"] == true { "refuses writes" } else { "" };
-        vec![format!("  {used}"), limit, escaped(quota["pattern"].as_str().unwrap_or("").as_bytes()), state.to_owned()]
-    };
-    let head = ["  FULLEST", "LIMIT", "PATTERN"].map(str::to_owned).to_vec();
-    format!("\nquotas by prefix\n{}", aligned(std::iter::once(head).chain(list(quotas).iter().map(row)).collect()))
+
+    let mut rows = vec![["  FULLEST", "LIMIT", "PATTERN"].map(str::to_owned).to_vec()];
+    for quota in quotas {
+        let used = format!("  {}", binary_size(quota.used_bytes));
+        let state = if quota.refusing { "refuses writes" } else { "" };
+        rows.push(vec![used, binary_size(quota.limit_bytes), escaped(quota.pattern.as_bytes()), state.to_owned()]);
+    }
+    format!("\nquotas by prefix\n{}", aligned(rows))
 }
 
 /// Replaces the error of a server that lacks the call behind `command`.
