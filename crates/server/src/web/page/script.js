@@ -75,11 +75,21 @@ function facts(id, pairs) {
 
 // Read aloud when it changes: so it is touched only then.
 let verdictShown = "";
-function verdict(lines, level) {
-  const now = JSON.stringify([lines, level]);
+function verdict(lines, level, warningLines = []) {
+  const now = JSON.stringify([lines, level, warningLines]);
   if (now === verdictShown) return;
   verdictShown = now;
-  byId("verdict").replaceChildren(...lines.map((line) => element("p", line, `verdict ${level}`)));
+  byId("verdict").replaceChildren(
+    ...lines.map((line) => element("p", line, `verdict ${level}`)),
+    ...warningLines.map((line) => element("p", line, "verdict degraded")),
+  );
+}
+
+// The conditions that are problems are in `trouble` already. A node of an earlier release reports no conditions.
+function warnings({ conditions = [] }) {
+  return conditions
+    .filter(({ severity }) => severity === "warning")
+    .map(({ node, message, remedy, name }) => `Warning: node ${node} reports: ${message}; ${remedy} (${name})`);
 }
 
 // The lines and the level of the verdict: a cluster that has lost a minority still serves.
@@ -276,7 +286,7 @@ function show(status) {
   document.title = `${cluster.id} – netsy`;
   byId("cluster").textContent = cluster.id;
   byId("seen").textContent = `Reported by ${status.seen_by} at ${clock(status.time_ms)}`;
-  verdict(...judge(status));
+  verdict(...judge(status), warnings(status));
   facts("facts", [
     ["Primary", cluster.primary ?? "none"],
     ["Elector", cluster.elector ?? UNKNOWN],
