@@ -49,6 +49,8 @@ pub mod process;
 mod provider;
 pub mod reach;
 pub mod read;
+#[doc(hidden)]
+pub mod responses;
 pub mod restore;
 mod rules;
 pub mod segment;

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::provider::is_list_query;
+use crate::responses::Responses;
 
 /// Requests that have failed for this long, which covers a few retries, are an outage.
 const FAILING_MIN: Duration = Duration::from_millis(300);
@@ -16,6 +17,8 @@ const FAILING_MIN: Duration = Duration::from_millis(300);
 pub struct Outage {
     reads: watch::Sender<Option<Instant>>,
     others: watch::Sender<Option<Instant>>,
+    /// What the store did, for reports.
+    pub responses: Responses,
 }
 
 // The released `StoreMetrics` is unwind safe. A panic cannot leave these times half written.
@@ -28,6 +31,10 @@ impl Outage {
         // Waiting out the limit of one write a second per object is routine.
         let is_throttled = |status| status == StatusCode::TOO_MANY_REQUESTS && method != Method::PUT;
         let has_failed = status.is_none_or(|status| status.is_server_error() || is_throttled(status));
+        if has_failed {
+            self.responses.record_http_failure(status);
+        }
+
         let since = if method == Method::GET && !is_list_query(query) { &self.reads } else { &self.others };
         since.send_if_modified(|since| {
             *since = has_failed.then(|| since.unwrap_or_else(Instant::now));

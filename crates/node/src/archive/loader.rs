@@ -219,7 +219,7 @@ impl Loader {
     }
 
     async fn load_from_primary(&self, peer: &NodeId, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
-        let Err(error) = self.load_from_peer(peer, driver, call, &mut self.health.log.call()).await else {
+        let Err(error) = self.load_from_peer(peer, driver, call, &mut self.health.log.call_to_peer()).await else {
             self.progress.disk_full.store(false, Ordering::Relaxed);
             return StoreResult::Unknown;
         };

@@ -26,6 +26,11 @@ pub(crate) fn timeout_for(timeout: Duration, bytes: u64) -> Duration {
     timeout + Duration::from_millis(bytes.saturating_mul(1_000) / SLOWEST_BYTES_PER_SECOND)
 }
 
+/// Whether the store did not respond or could not be reached, as opposed to responding with `error`.
+pub(crate) fn is_silence(error: &StoreError) -> bool {
+    cloud::is_silence(error) || file::is_timeout(error)
+}
+
 /// One bucket, through two connection pools with different timeouts.
 #[derive(Debug, Clone)]
 pub struct Buckets {

@@ -143,12 +143,12 @@ async fn a_storage_outage_and_its_end_are_each_logged_once() {
     }
     // This write blocks on its upload.
     let write = tokio::spawn(async move { client.try_put(ops::put("a", "2")).await });
-    logged(&server, 60, &["object log", "no response for "]).await;
+    logged(&server, 60, &["object log", "requests have failed for ", "503"]).await;
     store.clear_faults();
     logged(&server, 60, &["object log", "responding again"]).await;
     // The write may have timed out.
     let _ = write.await.expect("no panic");
-    for text in ["no response for ", "responding again"] {
+    for text in ["requests have failed for ", "responding again"] {
         let count = server.log_since_start().lines().filter(|l| l.contains("object log") && l.contains(text)).count();
         assert_eq!(count, 1, "{text}: {}", server.log_tail());
     }

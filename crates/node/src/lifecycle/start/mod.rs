@@ -97,11 +97,7 @@ pub async fn wait_for_storage<T, E: Display, F: Future<Output = Result<T, E>>>(
     loop {
         match attempt().await {
             Err(error) if is_outage(&error) => {
-                tracing::warn!(
-                    event = "start_waits",
-                    %error,
-                    "object storage is not responding; startup is waiting for it"
-                );
+                tracing::warn!(event = "start_waits", %error, "cannot use object storage; startup is waiting for it");
             }
             done => return done,
         }

@@ -81,6 +81,12 @@ pub(crate) fn is_throttled(error: &StoreError) -> bool {
     Symptoms::of(&error.reason).has(Symptom::Throttled)
 }
 
+/// Whether the request timed out, or its connection to the store failed.
+pub(crate) fn is_silence(error: &StoreError) -> bool {
+    let symptoms = Symptoms::of(&error.reason);
+    symptoms.has(Symptom::Transport) && !symptoms.has_any(&[Symptom::ErrorResponse, Symptom::NoCredentials])
+}
+
 /// Whether the store responded with 501, as those without conditional writes do.
 pub(crate) fn is_not_implemented(error: &StoreError) -> bool {
     Symptoms::of(&error.reason).has(Symptom::NotImplemented)

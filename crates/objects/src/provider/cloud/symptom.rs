@@ -7,6 +7,10 @@ use crate::credentials::{REJECTED, UNOBTAINABLE};
 /// One fact that an error reports. An error can report several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Symptom {
+    /// The store responded with an error, to this request or to the last one before the retry budget was spent.
+    ErrorResponse,
+    /// The HTTP client got no response, or did not send the request.
+    Transport,
     /// Any 4xx status.
     ClientError,
     /// Status 429.
@@ -114,6 +118,8 @@ const EXPLANATIONS: Table = &[
 const REMARKS: Table = &[
     (Symptom::ThrottlingCode, &["\"rateLimitExceeded\""]),
     (Symptom::NoCredentials, &[REJECTED, UNOBTAINABLE]),
+    (Symptom::ErrorResponse, &["status code: ", "its last response was 4", "its last response was 5"]),
+    (Symptom::Transport, &["HTTP error: "]),
     (Symptom::Foreign404, &[FOREIGN_404]),
     (Symptom::BareRedirect, &["incorrectly configured region"]),
     (Symptom::UntrustedCertificate, &["UnknownIssuer", "CaUsedAsEndEntity"]),
