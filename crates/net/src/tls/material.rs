@@ -4,7 +4,7 @@ use super::authorities::Authorities;
 use super::etcd::{Trust, Verifier};
 use super::files::{Contents, TlsError, TlsFiles, certificates, key};
 use super::provider::provider;
-use super::verify::{Admission, IncomingVerifier, OutgoingVerifier, identity_of};
+use super::verify::{Admission, IncomingVerifier, OutgoingVerifier, identity_of, plain_text};
 use crate::identity::{Identity, Role};
 use netsy_api::ids::NodeId;
 use rustls::client::Resumption;
@@ -215,7 +215,8 @@ impl OwnCheck<'_> {
                 Use::Server => "as a server",
                 Use::Client => "as a client",
             };
-            TlsError::new(path, format!("would not be accepted by other nodes {role}: {error}{}", remedy(&error)))
+            let why = plain_text(&error);
+            TlsError::new(path, format!("would not be accepted by other nodes {role}: {why}{}", remedy(&error)))
         })
     }
 

@@ -4,7 +4,7 @@ use super::authorities::Authorities;
 use super::etcd::{KeyPairFiles, Trust, Verifier, client_config};
 use super::files::{TlsError, certificates, key, read};
 use super::provider::provider;
-use super::verify::{Admission, OutgoingVerifier, identity_of};
+use super::verify::{Admission, OutgoingVerifier, explained, identity_of};
 use crate::identity::{Identity, Role};
 use crate::net::{Socket, Stream};
 use rustls::ClientConfig;
@@ -69,7 +69,7 @@ impl OperatorTls {
     pub async fn connect(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         // The name is neither sent nor checked: the verifier checks the identity.
         let name = ServerName::IpAddress(Ipv4Addr::LOCALHOST.into());
-        TlsConnector::from(self.config.clone()).connect(name, tcp).await
+        TlsConnector::from(self.config.clone()).connect(name, tcp).await.map_err(explained)
     }
 
     /// Runs the TLS handshake with the server at `address`, which is `HOST:PORT`.
@@ -79,13 +79,13 @@ impl OperatorTls {
         }
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        TlsConnector::from(self.config.clone()).connect(server_name(host)?, tcp).await
+        TlsConnector::from(self.config.clone()).connect(server_name(host)?, tcp).await.map_err(explained)
     }
 
     /// Like [`connect_to`](Self::connect_to), for any kind of socket and a host without a port.
     pub async fn handshake(&self, host: &str, stream: Stream) -> io::Result<Socket> {
         let name = if self.by_host { server_name(host)? } else { ServerName::IpAddress(Ipv4Addr::LOCALHOST.into()) };
-        Ok(Socket::tls(TlsConnector::from(self.config.clone()).connect(name, stream).await?))
+        Ok(Socket::tls(TlsConnector::from(self.config.clone()).connect(name, stream).await.map_err(explained)?))
     }
 }
 

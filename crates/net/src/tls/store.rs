@@ -5,7 +5,7 @@ use super::material::{Expiry, Material, Owner, ca_warning};
 use super::not_before::valid_in;
 use super::presented::{Presented, claims_identity};
 use super::reload::{self, CertificateFiles, Reload, Reloadable};
-use super::verify::{identity_of, with_remedy};
+use super::verify::{explained, identity_of};
 use crate::identity::Identity;
 use crate::net::{Socket, Stream};
 use crate::security::PeerTls;
@@ -120,13 +120,15 @@ impl TlsStore {
     pub(crate) async fn connect_peer(&self, stream: Stream) -> io::Result<(Socket, Identity)> {
         // The name is neither sent nor checked: the verifier checks the identity.
         let name = ServerName::IpAddress(Ipv4Addr::LOCALHOST.into());
-        let stream = TlsConnector::from(self.material.get().to_peers.clone()).connect(name, stream).await?;
+        let connector = TlsConnector::from(self.material.get().to_peers.clone());
+        let stream = connector.connect(name, stream).await.map_err(explained)?;
         let identity = identity(stream.get_ref().1)?;
         Ok((Socket::tls(stream), identity))
     }
 
     pub(crate) async fn accept_peer(&self, stream: Stream) -> io::Result<(Socket, Identity)> {
-        let stream = TlsAcceptor::from(self.material.get().from_peers.clone()).accept(stream).await?;
+        let acceptor = TlsAcceptor::from(self.material.get().from_peers.clone());
+        let stream = acceptor.accept(stream).await.map_err(explained)?;
         let identity = identity(stream.get_ref().1)?;
         Ok((Socket::tls(stream), identity))
     }
@@ -159,7 +161,7 @@ pub struct ClientTls(Arc<TlsStore>);
 impl ClientTls {
     /// Runs the handshake with a client that has an identity, and returns that.
     pub async fn accept(&self, tcp: TcpStream) -> io::Result<(server::TlsStream<TcpStream>, Identity)> {
-        let stream = self.acceptor().accept(tcp).await?;
+        let stream = self.acceptor().accept(tcp).await.map_err(explained)?;
         let identity = identity(stream.get_ref().1)?;
         Ok((stream, identity))
     }
@@ -167,7 +169,7 @@ impl ClientTls {
     /// Like [`accept`](Self::accept), but also for unix sockets and for the plain certificates that
     /// [`TlsStore::load_with_plain_ca`] allows.
     pub async fn handshake(&self, stream: Stream) -> io::Result<(Socket, Presented)> {
-        let stream = self.acceptor().accept(stream).await.map_err(with_remedy)?;
+        let stream = self.acceptor().accept(stream).await.map_err(explained)?;
         let state = stream.get_ref().1;
         let presented = match leaf(state)? {
             certificate if claims_identity(certificate) => Presented::Netsy(identity(state)?),

@@ -71,15 +71,25 @@ pub(super) fn refused(why: String) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(Refused(why)))))
 }
 
-/// Explains the one handshake failure of a client that etcd would admit. rustls has no setting to allow it.
-pub(super) fn with_remedy(error: io::Error) -> io::Error {
-    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => io::Error::new(
-            error.kind(),
-            "the TLS server name (SNI) is not a host name: have the client or proxy send it without a port",
-        ),
-        _ => error,
+/// The text of `error`. rustls itself would print a verifier's own reason in its debug format.
+pub(super) fn plain_text(error: &Error) -> String {
+    match error {
+        Error::InvalidCertificate(CertificateError::Other(reason)) => format!("invalid peer certificate: {reason}"),
+        _ => error.to_string(),
     }
+}
+
+/// Makes the error of a handshake readable for an operator.
+pub(super) fn explained(error: io::Error) -> io::Error {
+    let text = match error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) {
+        // The one failure of a client that etcd would admit. rustls has no setting to allow it.
+        Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
+            "the TLS server name (SNI) is not a host name: have the client or proxy send it without a port".to_owned()
+        }
+        Some(cause @ Error::InvalidCertificate(CertificateError::Other(_))) => plain_text(cause),
+        _ => return error,
+    };
+    io::Error::new(error.kind(), text)
 }
 
 /// Verifies the client certificate of an incoming connection.
@@ -237,4 +247,17 @@ pub fn ca_identity(pem: &str) -> Result<CaIdentity, String> {
         .ok_or_else(|| format!("no URI {SCHEME}CLUSTER/ca in it"))?;
     check_name("cluster id", cluster_id).map_err(|e| e.to_string())?;
     Ok(CaIdentity { cluster_id: cluster_id.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_for_refusing_a_certificate_is_plain_text() {
+        let cause = refused("\"n1\" has expired".to_owned());
+        let error = explained(io::Error::new(io::ErrorKind::InvalidData, cause));
+        assert_eq!(error.to_string(), "invalid peer certificate: \"n1\" has expired");
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    }
 }

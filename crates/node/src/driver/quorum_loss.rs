@@ -1,13 +1,19 @@
 //! Reports a lost quorum once it has lasted (R12).
 
+use crate::driver::Driver;
 use netsy_api::ids::NodeId;
+use netsy_peer::DialError;
 use netsy_protocol::status::Status;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 use tokio::time::Instant;
+
 /// How long the Elector must continuously lack a quorum before that is reported. Nodes that start together or restart
 /// find each other sooner.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
+/// A rejected dial expires after this time. A node that is still dialed fails again much sooner.
+const REJECTION_TTL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct QuorumLoss {
@@ -16,6 +22,54 @@ pub(super) struct QuorumLoss {
     reported: Option<(String, usize)>,
     /// The missing voters that run with their database but are not connected, and their stores.
     pub(super) responding: Vec<(NodeId, String)>,
+    /// The peers whose ports accept connections, which then fail.
+    rejections: BTreeMap<NodeId, Rejection>,
+    /// A file of this node with the condition `certificate_unusable`.
+    unusable_certificate: Option<String>,
+}
+
+/// A dial that reached a peer's port, and failed in TLS or in the handshake.
+struct Rejection {
+    error: String,
+    at: Instant,
+}
+
+/// What a failed dial shows about the node that was dialed.
+#[derive(Debug, PartialEq, Eq)]
+enum Presence {
+    /// It may well be running.
+    Likely,
+    /// It is not at its address.
+    Absent,
+    Unknown,
+}
+
+impl Presence {
+    fn of(error: &DialError) -> Self {
+        match error {
+            DialError::Resolve { .. } | DialError::ConnectionRefused { .. } | DialError::Connect { .. } => Self::Absent,
+            DialError::Refused { stopping: true, .. } => Self::Absent,
+            DialError::Refused { text, .. } if text.contains("the address belonged to another node") => Self::Absent,
+            DialError::Tls { error, .. } if error.contains("a node may only use its own node id") => Self::Absent,
+            DialError::Tls { .. } | DialError::Version { .. } | DialError::Refused { .. } => Self::Likely,
+            // In TLS 1.3, a client learns only after the TLS handshake that its certificate was rejected.
+            DialError::Greeting { error, .. } if error.contains("received fatal alert") => Self::Likely,
+            // A reset may overtake that alert, but a proxy without a backend closes connections too.
+            DialError::Greeting { .. } => Self::Unknown,
+        }
+    }
+}
+
+impl Driver {
+    /// Records why a dial failed, which may show that a missing voter is alive.
+    pub(crate) fn dial_failed(&self, peer: &NodeId, error: &DialError) {
+        self.notices.quorum.lock().record_dial(peer, error, Instant::now());
+    }
+
+    /// Records a certificate or key file of this node that is unusable, which may be why voters are missing.
+    pub(crate) fn set_unusable_certificate(&self, file: Option<String>) {
+        self.notices.quorum.lock().unusable_certificate = file;
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +86,11 @@ impl QuorumLoss {
     /// Logs what the Elector has found, when that changes and lasts. Call it periodically.
     pub(super) fn observe(&mut self, status: &Status) {
         let missing = status.quorum_lost.as_ref().map_or(0, |lost| lost.missing.len());
-        match self.update(quorum_lost(status, &self.responding).map(|text| (text, missing)), Instant::now()) {
+        let now = Instant::now();
+        self.forget_old_rejections(now);
+
+        let found = self.explain(status).map(|text| (text, missing));
+        match self.update(found, now) {
             Some(Change::Lost(text)) => tracing::error!(event = "quorum_lost", "{text}"),
             Some(Change::Restored) => tracing::info!(event = "quorum_back", "quorum restored"),
             None => {}
@@ -48,6 +106,103 @@ impl QuorumLoss {
         let is_new = lasted >= QUORUM_LOST_AFTER && self.reported.as_ref() != Some(&found);
         is_new.then(|| Change::Lost(self.reported.insert(found).0.clone()))
     }
+
+    fn record_dial(&mut self, peer: &NodeId, error: &DialError, now: Instant) {
+        match Presence::of(error) {
+            Presence::Likely => self.record_rejection(peer, error.to_string(), now),
+            Presence::Absent => drop(self.rejections.remove(peer)),
+            Presence::Unknown => {}
+        }
+    }
+
+    fn record_rejection(&mut self, peer: &NodeId, error: String, now: Instant) {
+        // The error for an expired certificate has the current time, and each change of the report is logged.
+        let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        let earlier = self.rejections.remove(peer).map(|rejection| rejection.error);
+        let same_error = earlier.filter(|earlier| without_digits(earlier) == without_digits(&error));
+
+        self.rejections.insert(peer.clone(), Rejection { error: same_error.unwrap_or(error), at: now });
+    }
+
+    fn forget_old_rejections(&mut self, now: Instant) {
+        self.rejections.retain(|_, rejection| now.saturating_duration_since(rejection.at) < REJECTION_TTL);
+    }
+
+    /// Explains why there is no election and how an operator can fix it (R12). `None` if the quorum is not lost.
+    fn explain(&self, status: &Status) -> Option<String> {
+        let lost = status.quorum_lost.as_ref()?;
+        let manifest = status.manifest.as_ref()?;
+
+        let mut missing = Vec::new();
+        let mut silent = Vec::new();
+        for voter in manifest.election_participants().filter(|v| lost.missing.contains(&v.node_id)) {
+            let other =
+                status.nodes.iter().any(|n| n.node.node_id == voter.node_id && n.node.incarnation != voter.incarnation);
+            let why = match (other, manifest.is_voter(voter)) {
+                (true, true) => "runs with a different database than the one that holds its vote",
+                (true, false) => "runs with a different database than the one that a recovery kept",
+                (false, true) => "does not respond",
+                (false, false) => "does not respond, and has the log that a recovery kept",
+            };
+            missing.push(format!("{} ({why})", voter.node_id));
+            if !other {
+                silent.push(voter.node_id.clone());
+            }
+        }
+        if missing.is_empty() {
+            return None; // Based on an older manifest: the missing nodes are no longer voters.
+        }
+
+        let all: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
+        Some(format!(
+            "quorum lost: of the voters {} {} must respond with the database that holds their vote; responding: {}; \
+             missing: {}. {}",
+            names(&all),
+            lost.needed,
+            names(&lost.answered),
+            missing.join(", "),
+            self.remedy(&lost.missing, &silent),
+        ))
+    }
+
+    /// A recovery can lose writes, so it is advised only if nothing else explains why the voters are `missing`. The `silent`
+    /// voters are those among them that are not known to run with another database.
+    fn remedy(&self, missing: &[NodeId], silent: &[NodeId]) -> String {
+        let mut causes = Vec::new();
+
+        if let Some(file) = &self.unusable_certificate
+            && !silent.is_empty()
+        {
+            causes.push(format!(
+                "This node cannot use {file} (certificate_unusable), so the missing voters may be running: replace that \
+                 file first"
+            ));
+        }
+
+        if let Some((node, store)) = self.responding.iter().find(|(node, _)| missing.contains(node)) {
+            causes.push(format!(
+                "{node} is running with its database and uses {store:?}, but is not connected: give all nodes the same \
+                 bucket and prefix, and see peer_refused in their logs"
+            ));
+        }
+
+        if let Some((node, Rejection { error, .. })) = self.rejections.iter().find(|(node, _)| silent.contains(node)) {
+            causes.push(format!(
+                "{node} may be running, because its peer port is open, but connections to it fail ({error}): fix that \
+                 first, and see \"Recover from quorum loss\" in docs/troubleshooting.md"
+            ));
+        }
+
+        if !causes.is_empty() {
+            return causes.join(". ");
+        }
+        format!(
+            "The last acknowledged writes may be only on their disks: start them with their data directories. If those are \
+             permanently lost, `netsy recover --lost {}` reports the possible data loss and, once confirmed, continues \
+             without them",
+            names(missing).replace(", ", ",")
+        )
+    }
 }
 
 pub(super) fn names(nodes: &[NodeId]) -> String {
@@ -59,48 +214,6 @@ pub(super) fn names(nodes: &[NodeId]) -> String {
         let _ = write!(out, "{}{node}", if out.is_empty() { "" } else { ", " });
     }
     if out.is_empty() { "none".to_string() } else { out }
-}
-
-/// Explains why there is no election and how an operator can fix it (R12). `None` if the quorum is not lost.
-fn quorum_lost(status: &Status, responding: &[(NodeId, String)]) -> Option<String> {
-    let lost = status.quorum_lost.as_ref()?;
-    let manifest = status.manifest.as_ref()?;
-    let mut missing = String::new();
-    for voter in manifest.election_participants().filter(|v| lost.missing.contains(&v.node_id)) {
-        let other =
-            status.nodes.iter().any(|n| n.node.node_id == voter.node_id && n.node.incarnation != voter.incarnation);
-        let why = match (other, manifest.is_voter(voter)) {
-            (true, true) => "runs with a different database than the one that holds its vote",
-            (true, false) => "runs with a different database than the one that a recovery kept",
-            (false, true) => "does not respond",
-            (false, false) => "does not respond, and has the log that a recovery kept",
-        };
-        // Writing into a String cannot fail.
-        let _ = write!(missing, "{}{} ({why})", if missing.is_empty() { "" } else { ", " }, voter.node_id);
-    }
-    if missing.is_empty() {
-        return None; // Based on an older manifest: the missing nodes are no longer voters.
-    }
-    let all: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
-    let remedy = match responding.iter().find(|(node, _)| lost.missing.contains(node)) {
-        Some((node, store)) => format!(
-            "{node} is running with its database and uses {store:?}, but is not connected: give all nodes the same bucket \
-             and prefix, and see peer_refused in their logs"
-        ),
-        None => format!(
-            "The last acknowledged writes may be only on their disks: start them with their data directories. If those are \
-             permanently lost, `netsy recover --lost {}` reports the possible data loss and, once confirmed, continues \
-             without them",
-            names(&lost.missing).replace(", ", ",")
-        ),
-    };
-    Some(format!(
-        "quorum lost: of the voters {} {} must respond with the database that holds their vote; responding: {}; \
-         missing: {missing}. {remedy}",
-        names(&all),
-        lost.needed,
-        names(&lost.answered),
-    ))
 }
 
 #[cfg(test)]
@@ -127,5 +240,90 @@ mod tests {
         assert_eq!(loss.reported, lost("n2, n3"));
         assert_eq!(loss.update(None, at(9_300)), Some(Change::Restored));
         assert_eq!(loss.reported, None);
+    }
+
+    fn n2() -> NodeId {
+        NodeId::new("n2").unwrap()
+    }
+
+    fn tls(error: &str) -> DialError {
+        DialError::Tls { address: "h:2380".to_owned(), error: error.to_owned() }
+    }
+
+    fn greeting(error: &str) -> DialError {
+        DialError::Greeting { address: "h:2380".to_owned(), error: error.to_owned() }
+    }
+
+    fn refused(text: &str, stopping: bool) -> DialError {
+        DialError::Refused { address: "h:2380".to_owned(), stopping, text: text.to_owned() }
+    }
+
+    fn remedy_for_n2(loss: &QuorumLoss) -> String {
+        loss.remedy(&[n2()], &[n2()])
+    }
+
+    fn advises_recovery(remedy: &str) -> bool {
+        remedy.contains("netsy recover")
+    }
+
+    #[test]
+    fn a_rejected_dial_is_reported_instead_of_the_advice_to_recover() {
+        let rejections = [
+            tls("invalid peer certificate: CN=peer expired"),
+            greeting("the connection failed: received fatal alert: CertificateExpired"),
+            refused("n1 is not registered", false),
+        ];
+        for error in rejections {
+            let mut loss = QuorumLoss::default();
+            loss.record_dial(&n2(), &error, Instant::now());
+            loss.record_dial(&n2(), &greeting("broken pipe"), Instant::now());
+
+            let remedy = remedy_for_n2(&loss);
+            assert!(remedy.contains(&error.to_string()) && !advises_recovery(&remedy), "{remedy}");
+            assert!(advises_recovery(&loss.remedy(&[n2()], &[])), "n2 runs with another database");
+        }
+    }
+
+    #[test]
+    fn recovery_is_advised_again_once_the_voter_is_gone() {
+        let now = Instant::now();
+        let absences = [
+            DialError::ConnectionRefused { address: "h:2380".to_owned() },
+            DialError::Connect { address: "h:2380".to_owned(), error: "timed out".to_owned() },
+            refused("n2 is stopping", true),
+            refused("this is n7, but n1 expected n2 here: the address belonged to another node", false),
+            tls("the certificate identifies n7, not n2: a node may only use its own node id"),
+        ];
+        let mut loss = QuorumLoss::default();
+        for error in absences {
+            loss.record_dial(&n2(), &tls("expired"), now);
+            loss.record_dial(&n2(), &error, now);
+            assert!(remedy_for_n2(&loss).contains("`netsy recover --lost n2`"), "{error}");
+        }
+
+        loss.record_dial(&n2(), &tls("expired"), now);
+        loss.forget_old_rejections(now + REJECTION_TTL);
+        assert!(advises_recovery(&remedy_for_n2(&loss)));
+    }
+
+    #[test]
+    fn an_unusable_certificate_is_reported_instead_of_the_advice_to_recover() {
+        let loss = QuorumLoss { unusable_certificate: Some("peer.crt".to_owned()), ..QuorumLoss::default() };
+        let remedy = remedy_for_n2(&loss);
+        assert!(remedy.contains("peer.crt (certificate_unusable)") && !advises_recovery(&remedy), "{remedy}");
+        assert!(advises_recovery(&loss.remedy(&[n2()], &[])), "n2 runs with another database");
+    }
+
+    #[test]
+    fn the_time_in_an_error_does_not_change_the_report() {
+        let mut loss = QuorumLoss::default();
+        loss.record_dial(&n2(), &tls("expired 9 seconds ago"), Instant::now());
+        let first = remedy_for_n2(&loss);
+
+        loss.record_dial(&n2(), &tls("expired 10 seconds ago"), Instant::now());
+        assert_eq!(remedy_for_n2(&loss), first);
+
+        loss.record_dial(&n2(), &tls("UnknownIssuer"), Instant::now());
+        assert!(remedy_for_n2(&loss).contains("UnknownIssuer"));
     }
 }

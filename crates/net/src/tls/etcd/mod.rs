@@ -22,7 +22,7 @@ use super::fingerprint::ca_fingerprints;
 use super::material::{Expiry, ca_warning};
 use super::presented::Presented;
 use super::reload::{self, CertificateFiles, Reload, Reloadable};
-use super::verify::with_remedy;
+use super::verify::explained;
 use crate::net::{Socket, Stream};
 use loaded::{Contents, Loaded};
 use rustls::pki_types::ServerName;
@@ -82,7 +82,7 @@ impl EtcdTls {
             _ => None,
         };
 
-        let stream = TlsAcceptor::from(self.loaded.get().server.clone()).accept(stream).await.map_err(with_remedy)?;
+        let stream = TlsAcceptor::from(self.loaded.get().server.clone()).accept(stream).await.map_err(explained)?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         if let (Some(certificate), Some(remote)) = (certificate, remote) {
             remote_address::check(certificate, remote).await?;
@@ -100,7 +100,7 @@ impl EtcdTls {
         let config = self.loaded.get().client.clone();
         let config = config.ok_or_else(|| io::Error::other("a listener for clients makes no connections"))?;
         let name = ServerName::try_from(host.to_owned()).map_err(|e| io::Error::other(format!("{host:?}: {e}")))?;
-        Ok(Socket::tls(TlsConnector::from(config).connect(name, stream).await?))
+        Ok(Socket::tls(TlsConnector::from(config).connect(name, stream).await.map_err(explained)?))
     }
 }
 
