@@ -13,7 +13,7 @@ const (
 )
 
 // Go collects garbage every two minutes when idle, so a shorter wait is unfair to etcd.
-var idleWait = flag.Duration("idle-wait", 150*time.Second, "`time` without requests before the idle-memory row reads the memory use")
+var idleWait = flag.Duration("idle-wait", 150*time.Second, "`time` without requests before the idle-memory row and -replace read the memory use")
 
 // idleMemory puts each key once, with its own request. Each round then reads the memory use of the same idle process.
 func idleMemory(c *cluster) (workload, error) {

@@ -61,6 +61,7 @@ var modes = []mode{
 	{[]string{"usage", "keys", "rounds", "seconds", "config"}, reportUsage},
 	{[]string{"ui", "keys"}, reportUI},
 	{[]string{"undelete", "rounds", "config"}, reportUndelete},
+	{[]string{"replace", "rounds", "idle-wait", "config"}, reportReplacements},
 	{[]string{"writer-cost", "rounds", "seconds", "config"}, reportWriterCost},
 	{[]string{"fill", "keys"}, fillServer},
 	{[]string{"overwrite", "keys"}, overwriteServer},
