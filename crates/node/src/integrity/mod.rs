@@ -17,6 +17,7 @@ use crate::driver::Driver;
 use crate::host::Host;
 use crate::host::report_files::{ReportFiles, ReportNames};
 use crate::log::LocalLog;
+use crate::telemetry::conditions::{Finding, Found, Kind, messages};
 use crate::write::LogThread;
 use netsy_api::ids::NodeId;
 use netsy_objects::object_log::ObjectLog;
@@ -53,14 +54,22 @@ pub struct IntegrityStatus {
 impl IntegrityStatus {
     /// One sentence for each problem that needs an operator's attention.
     pub fn trouble(&self) -> Vec<String> {
-        let mismatch = self.mismatch.iter().map(|digests| format!("state digests differ: {digests}"));
-        let damage = self.damage_reports.iter().map(|name| {
-            format!(
+        messages(self.problems())
+    }
+
+    pub(crate) fn problems(&self) -> Found {
+        let mut found = Vec::new();
+        if let Some(digests) = &self.mismatch {
+            found.push((Kind::DigestMismatch, Finding::new("database", format!("state digests differ: {digests}"))));
+        }
+        for name in &self.damage_reports {
+            let message = format!(
                 "this node quarantined a damaged database: check its disk, read {name} in its data directory, then \
                  delete that file"
-            )
-        });
-        mismatch.chain(damage).collect()
+            );
+            found.push((Kind::DatabaseQuarantined, Finding::new(name, message)));
+        }
+        found
     }
 }
 

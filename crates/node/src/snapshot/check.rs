@@ -10,6 +10,7 @@ use crate::propose::Proposer;
 use crate::snapshot::Snapshotter;
 use crate::snapshot::findings::Findings;
 use crate::snapshot::verdict::Restorability;
+use crate::telemetry::conditions::{Finding, Found, Kind, messages};
 use crate::telemetry::metrics::Metrics;
 use crate::write::primary::Primary;
 use netsy_objects::StoreError;
@@ -66,14 +67,22 @@ pub struct ArchiveStatus {
 impl ArchiveStatus {
     /// One sentence for each problem that needs an operator's attention.
     pub fn trouble(&self) -> Vec<String> {
-        let lost = self.lost_commit_reports.iter().map(|name| {
-            format!(
-                "the cluster lost committed writes, and this node quarantined its copy: read {name} in its data \
-                 directory, then delete that file"
-            )
-        });
+        let lost = messages(lost_commits(&self.lost_commit_reports));
         self.verdict.problems.iter().cloned().chain(lost).collect()
     }
+}
+
+/// A finding for each of these report files.
+pub(super) fn lost_commits(reports: &[String]) -> Found {
+    let mut found = Vec::new();
+    for name in reports {
+        let message = format!(
+            "the cluster lost committed writes, and this node quarantined its copy: read {name} in its data \
+             directory, then delete that file"
+        );
+        found.push((Kind::CommitsLost, Finding::new(name, message)));
+    }
+    found
 }
 
 pub(crate) struct BucketChecker {

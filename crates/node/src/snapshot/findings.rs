@@ -1,7 +1,8 @@
 //! What the checks last found, the verdict that follows from it, and the log lines for its changes.
 
-use crate::snapshot::check::{ArchiveStatus, BucketChecker};
+use crate::snapshot::check::{ArchiveStatus, BucketChecker, lost_commits};
 use crate::snapshot::verdict::{self, Evidence, Restorability, RestoreState};
+use crate::telemetry::conditions::{Found, messages};
 use netsy_objects::encryption::unwrap_check::KeyFindings;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -51,24 +52,37 @@ impl BucketChecker {
 
     /// This node's verdict. A replica knows only about its own keys and the manifest.
     pub(crate) fn verdict(&self) -> Restorability {
+        self.with_evidence(|evidence| evidence.judge())
+    }
+
+    /// The problems of [`ArchiveStatus::trouble`], with their kinds.
+    pub(crate) fn problems(&self) -> Found {
+        let mut found = self.with_evidence(|evidence| evidence.problems());
+        found.extend(lost_commits(&self.lost_commit_reports.lock()));
+        found
+    }
+
+    /// Calls `read` with the evidence that counts in this node's role.
+    fn with_evidence<T>(&self, read: impl FnOnce(Evidence<'_>) -> T) -> T {
         let mismatch = self.mismatch();
         let Some(primary) = self.driver.role().primary() else {
             let findings = self.audit.findings.lock();
             let node = self.config.node_id.as_str();
-            return Evidence { node, control: mismatch.as_deref(), keys: Some(&findings.keys), ..Evidence::default() }
-                .judge();
+            let control = mismatch.as_deref();
+            return read(Evidence { node, control, keys: Some(&findings.keys), ..Evidence::default() });
         };
+
         let backlog = primary.uploads.backlog(self.local.uploaded().last_index);
         let upload_delay = backlog.age.saturating_sub(self.config.chunk_age);
         let findings = self.audit.findings.lock();
-        Evidence { upload_delay, ..self.evidence(&findings, mismatch.as_deref()) }.judge()
+        read(Evidence { upload_delay, ..self.evidence(&findings, mismatch.as_deref()) })
     }
 
     /// What the checks found that would make a restore or a restart fail, whatever this node's role.
     pub(super) fn obstacles(&self) -> Vec<String> {
         let mismatch = self.mismatch();
         let findings = self.audit.findings.lock();
-        self.evidence(&findings, mismatch.as_deref()).obstacles()
+        messages(self.evidence(&findings, mismatch.as_deref()).obstacles())
     }
 
     /// No check runs during a mismatch (R19), so earlier findings say nothing.

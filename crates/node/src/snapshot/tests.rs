@@ -65,6 +65,11 @@ async fn the_verdict_follows_the_key_files() {
     let status = node.archive_status();
     assert!(status.failing_wrapping_keys == 1 && status.trouble()[0].contains("first fails"), "{status:?}");
 
+    // The status merges the two lists only if their texts are equal.
+    let report = node.health_of_nodes().await.into_values().next().expect("its own report");
+    assert_eq!(report.problems, status.trouble());
+    assert!(report.conditions.iter().any(|condition| condition.name == "wrapping_key_failing"), "{report:?}");
+
     fs::remove_file(second).expect("removed");
     assert_eq!(check(&node).await, RestoreState::Unrestorable);
     assert!(!node.survives().expect("a line").contains(PROMISE));

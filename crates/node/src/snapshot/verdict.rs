@@ -1,6 +1,7 @@
 //! The one verdict on whether a new node with this configuration could restore the cluster now. Every statement about
 //! that, in the log, the status and the metrics, comes from [`Evidence::judge`].
 
+use crate::telemetry::conditions::{Finding, Found, Kind, messages};
 use netsy_objects::encryption::unwrap_check::KeyFindings;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::QuorumRule;
@@ -95,58 +96,83 @@ pub(crate) struct Evidence<'a> {
 
 impl Evidence<'_> {
     /// What would make a restore or a restart fail.
-    pub(crate) fn obstacles(&self) -> Vec<String> {
+    pub(crate) fn obstacles(&self) -> Found {
         let mut found = vec![];
         if let Some(damage) = self.damage {
-            found.push(format!("the bucket is damaged and not repaired yet, so keep all data directories: {damage}"));
+            let message = format!("the bucket is damaged and not repaired yet, so keep all data directories: {damage}");
+            found.push((Kind::BucketDamaged, Finding::new("bucket", message)));
         }
         if let Some(control) = self.control {
-            found.push(format!(
-                "a node may be unable to start from the bucket, so keep all data directories: {control}"
-            ));
+            let message =
+                format!("a node may be unable to start from the bucket, so keep all data directories: {control}");
+            found.push((Kind::BucketMetadataDamaged, Finding::new("bucket", message)));
         }
         if let Some(finding) = self.conditions_ignored {
-            found.push(format!(
+            let message = format!(
                 "the store ignores write conditions, so no node can restart; keep all data directories: {finding}"
-            ));
+            );
+            found.push((Kind::BucketIgnoresConditions, Finding::new("bucket", message)));
         }
         if let Some(error) = self.keys.and_then(|keys| keys.unusable.as_ref()) {
-            found.push(format!(
+            let message = format!(
                 "node {} could not decrypt the bucket after a restart, so keep all data directories: {}",
                 self.node, error.reason
-            ));
+            );
+            found.push((Kind::DataKeyUnusable, Finding::new("wrapping keys", message)));
+        }
+        found
+    }
+
+    /// The obstacles, and the problems that a restore would survive.
+    pub(crate) fn problems(&self) -> Found {
+        let mut found = self.obstacles();
+        if self.is_stale() {
+            let message = format!(
+                "the bucket could not be checked for over {} minutes, so keep all data directories: see \
+                 bucket_check_failed in the Primary's log",
+                AGE_MAX.as_secs() / 60
+            );
+            found.push((Kind::BucketUnchecked, Finding::new("bucket", message)));
+        }
+        if self.is_behind() {
+            let message = format!(
+                "uploads are over {UPLOAD_DELAY_MAX:?} late, so recent writes are only on the nodes' disks: see the \
+                 Primary's log"
+            );
+            found.push((Kind::UploadsLate, Finding::new("bucket", message)));
+        }
+        if let Some(keys) = self.keys.filter(|keys| keys.unusable.is_none()) {
+            for failure in &keys.failing {
+                // A failure begins with its key's name. The error after it may differ between checks.
+                let key = failure.split(" fails: ").next().unwrap_or_default();
+                let message = format!("on node {}, {failure}", self.node);
+                found.push((Kind::WrappingKeyFailing, Finding::new(key, message)));
+            }
         }
         found
     }
 
     pub(crate) fn judge(&self) -> Restorability {
-        let mut problems = self.obstacles();
-        let mut state = if !problems.is_empty() {
+        let state = if !self.obstacles().is_empty() {
             RestoreState::Unrestorable
+        } else if self.is_stale() {
+            RestoreState::Stale
+        } else if self.is_behind() {
+            RestoreState::Behind
         } else if self.age.is_none() || self.is_inconclusive {
             RestoreState::Unknown
         } else {
             RestoreState::Restorable
         };
-        if self.age.unwrap_or(self.in_office) > AGE_MAX {
-            state = state.max(RestoreState::Stale);
-            problems.push(format!(
-                "the bucket could not be checked for over {} minutes, so keep all data directories: see \
-                 bucket_check_failed in the Primary's log",
-                AGE_MAX.as_secs() / 60
-            ));
-        }
-        if self.upload_delay > UPLOAD_DELAY_MAX {
-            state = state.max(RestoreState::Behind);
-            problems.push(format!(
-                "uploads are over {UPLOAD_DELAY_MAX:?} late, so recent writes are only on the nodes' disks: see the \
-                 Primary's log"
-            ));
-        }
-        if let Some(keys) = self.keys.filter(|keys| keys.unusable.is_none()) {
-            problems.extend(keys.failing.iter().map(|failure| format!("on node {}, {failure}", self.node)));
-        }
-        Restorability { state, problems, age: self.age, is_primary_too_old: false }
+        Restorability { state, problems: messages(self.problems()), age: self.age, is_primary_too_old: false }
+    }
+
+    fn is_stale(&self) -> bool {
+        self.age.unwrap_or(self.in_office) > AGE_MAX
+    }
+
+    fn is_behind(&self) -> bool {
+        self.upload_delay > UPLOAD_DELAY_MAX
     }
 }
 
@@ -227,6 +253,16 @@ mod tests {
             assert_eq!(verdict.state == RestoreState::Unrestorable, (0..4).any(has), "{verdict:?}");
             assert_eq!((verdict.problems.len(), verdict.state.needs_disks()), (problems, problems > 0), "{verdict:?}");
         }
+    }
+
+    #[test]
+    fn each_failing_wrapping_key_is_a_condition_whose_subject_omits_the_error() {
+        let failing = ["a", "b"].map(|name| format!("wrapping key {name} fails: request 7 was denied"));
+        let keys = KeyFindings { unusable: None, failing: failing.to_vec() };
+        let found = Evidence { keys: Some(&keys), ..Evidence::default() }.problems();
+
+        let subjects: Vec<_> = found.iter().map(|(kind, finding)| (*kind, finding.subject.as_str())).collect();
+        assert_eq!(subjects, ["wrapping key a", "wrapping key b"].map(|key| (Kind::WrappingKeyFailing, key)));
     }
 
     #[test]

@@ -1,86 +1,19 @@
 //! Conditions: lasting states that an operator must attend to.
 //!
 //! A check reports all that it finds of one [`Kind`] through [`Conditions::set`], which logs what is new and what has
-//! ended. The status, `--check`, `--can-stop` and the gauge `netsy_condition` all read this table.
+//! ended. The kinds that follow from the components' state come through [`Conditions::refresh`]. The status, `--check`,
+//! `--can-stop` and the gauge `netsy_condition` all read this table.
 
+use super::condition_kinds::{Definition, Origin, WARNING};
 use crate::host::clock::unix_millis;
 use netsy_api::ids::NodeId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
-const PROBLEM: &str = "problem";
-const WARNING: &str = "warning";
-
-/// Each kind has a heading in docs/runbooks.md.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
-    CertificateExpiring,
-    CertificateUnusable,
-    MemberAbsent,
-    PeerEntryDead,
-    PeerListDead,
-    PeerNotDialable,
-    SettingsUnusable,
-}
-
-/// What the conditions of one kind have in common.
-struct Definition {
-    /// Stable, like the name of a log event.
-    name: &'static str,
-    severity: &'static str,
-    remedy: &'static str,
-}
-
-impl Kind {
-    const ALL: [Self; 7] = [
-        Self::CertificateExpiring,
-        Self::CertificateUnusable,
-        Self::MemberAbsent,
-        Self::PeerEntryDead,
-        Self::PeerListDead,
-        Self::PeerNotDialable,
-        Self::SettingsUnusable,
-    ];
-
-    fn definition(self) -> Definition {
-        match self {
-            Self::CertificateExpiring => Definition {
-                name: "certificate_expiring",
-                severity: WARNING,
-                remedy: "the node reloads a replaced file without a restart",
-            },
-            Self::CertificateUnusable => Definition {
-                name: "certificate_unusable",
-                severity: PROBLEM,
-                remedy: "keep the node running, and replace the file",
-            },
-            Self::MemberAbsent => Definition {
-                name: "member_absent",
-                severity: PROBLEM,
-                remedy: "start the member, or run `etcdctl member remove`",
-            },
-            Self::PeerEntryDead => Definition {
-                name: "peer_entry_dead",
-                severity: WARNING,
-                remedy: "start the node at that address, or correct NETSY_PEERS",
-            },
-            Self::PeerListDead => {
-                Definition { name: "peer_list_dead", severity: PROBLEM, remedy: "correct NETSY_PEERS or its DNS names" }
-            }
-            Self::PeerNotDialable => Definition {
-                name: "peer_not_dialable",
-                severity: PROBLEM,
-                remedy: "keep both nodes running, and check the peer's URL, the firewall and both nodes' certificates",
-            },
-            Self::SettingsUnusable => Definition {
-                name: "settings_unusable",
-                severity: PROBLEM,
-                remedy: "keep the node running, and fix the error of `condition_raised` in its log",
-            },
-        }
-    }
-}
+pub(crate) use super::condition_kinds::Kind;
 
 /// What a check has found.
 #[derive(Default)]
@@ -91,6 +24,19 @@ pub(crate) struct Finding {
     /// Details that only the log may have, because the status needs no credentials.
     pub(crate) private_error: Option<String>,
     pub(crate) blocks_restart_of: Vec<NodeId>,
+}
+
+impl Finding {
+    pub(crate) fn new(subject: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { subject: subject.into(), message: message.into(), ..Self::default() }
+    }
+}
+
+/// Findings of several kinds.
+pub(crate) type Found = Vec<(Kind, Finding)>;
+
+pub(crate) fn messages(found: Found) -> Vec<String> {
+    found.into_iter().map(|(_, finding)| finding.message).collect()
 }
 
 /// A condition, as nodes send it to each other and as the status has it.
@@ -134,21 +80,59 @@ impl Condition {
     }
 }
 
+/// How recent the restart check's result is.
+#[derive(Default)]
+pub(crate) struct Freshness {
+    /// Somebody has read the result, and may be waiting for a newer one.
+    pub(crate) requested: Notify,
+    began: Mutex<Option<Instant>>,
+}
+
+impl Freshness {
+    /// Records that a check that `began` then is complete.
+    pub(crate) fn record(&self, began: Instant) {
+        *self.began.lock() = Some(began);
+    }
+
+    /// The age of the last result. Also requests the next check.
+    pub(crate) fn age_ms(&self) -> Option<u64> {
+        let age = self.began.lock().map(|began| began.elapsed());
+        self.requested.notify_one();
+        age.map(|age| age.as_millis() as u64)
+    }
+}
+
+struct Entry {
+    condition: Condition,
+    found_at: Instant,
+    /// False during the grace period of its kind, in which nothing reports the entry.
+    is_raised: bool,
+}
+
+/// The entries of one kind, by subject.
+type Entries = BTreeMap<String, Entry>;
+
+fn raised(entries: &Entries) -> impl Iterator<Item = &Condition> {
+    entries.values().filter(|entry| entry.is_raised).map(|entry| &entry.condition)
+}
+
 /// One node's current conditions.
 pub(crate) struct Conditions {
     node: NodeId,
-    /// By kind and subject.
-    table: Mutex<BTreeMap<Kind, BTreeMap<String, Condition>>>,
+    table: Mutex<BTreeMap<Kind, Entries>>,
+    /// Held during a refresh, so that older findings never replace newer ones.
+    refreshing: Mutex<()>,
+    pub(crate) restart_check: Freshness,
 }
 
 impl Conditions {
     pub(crate) fn new(node: NodeId) -> Self {
-        Self { node, table: Mutex::default() }
+        Self { node, table: Mutex::default(), refreshing: Mutex::default(), restart_check: Freshness::default() }
     }
 
     /// Replaces the conditions of this `kind`. A condition that was found before keeps its start time.
     pub(crate) fn set(&self, kind: Kind, findings: impl IntoIterator<Item = Finding>) {
-        let Definition { name, severity, remedy } = kind.definition();
+        let Definition { name, severity, origin, remedy } = kind.definition();
         let findings: BTreeMap<_, _> = findings.into_iter().map(|finding| (finding.subject.clone(), finding)).collect();
 
         // Log under the lock, so that the lines are in the order of the changes.
@@ -158,14 +142,20 @@ impl Conditions {
 
         for (subject, finding) in findings {
             let earlier = previous.remove(&subject);
-            if earlier.is_none() {
+            let was_raised = earlier.as_ref().is_some_and(|earlier| earlier.is_raised);
+            let found_at = earlier.as_ref().map_or_else(Instant::now, |earlier| earlier.found_at);
+            let is_raised = found_at.elapsed() >= kind.grace_period();
+
+            if is_raised && !was_raised {
+                // A component logs the details of its own state, and an error should be in the log once.
+                let text = if origin == Origin::Check { finding.message.as_str() } else { remedy };
                 tracing::warn!(
                     event = "condition_raised",
                     condition = name,
                     subject = subject.as_str(),
                     error = finding.private_error.as_deref(),
                     "{}",
-                    finding.message
+                    text
                 );
             }
 
@@ -174,22 +164,54 @@ impl Conditions {
                 severity: severity.to_owned(),
                 node: self.node.to_string(),
                 subject: subject.clone(),
-                since_ms: earlier.map_or_else(|| unix_millis().0, |earlier| earlier.since_ms),
+                since_ms: earlier.map_or_else(|| unix_millis().0, |earlier| earlier.condition.since_ms),
                 message: finding.message,
                 remedy: remedy.to_owned(),
                 blocks_restart_of: finding.blocks_restart_of.iter().map(NodeId::to_string).collect(),
             };
-            current.insert(subject, condition);
+            current.insert(subject, Entry { condition, found_at, is_raised });
         }
 
-        for subject in previous.into_keys() {
+        for ended in raised(&previous) {
+            let subject = ended.subject.as_str();
             tracing::info!(event = "condition_cleared", condition = name, subject, "the condition has ended");
         }
     }
 
+    /// Replaces the conditions of every derived kind with those that `derive` finds.
+    pub(crate) fn refresh(&self, derive: impl FnOnce() -> Found) {
+        let _refreshing = self.refreshing.lock();
+        let mut by_kind: BTreeMap<Kind, Vec<Finding>> = BTreeMap::new();
+        for (kind, finding) in derive() {
+            by_kind.entry(kind).or_default().push(finding);
+        }
+
+        for kind in Kind::ALL {
+            if kind.definition().origin != Origin::Check {
+                self.set(kind, by_kind.remove(&kind).unwrap_or_default());
+            }
+        }
+        debug_assert!(by_kind.is_empty(), "not derived kinds: {:?}", by_kind.keys());
+    }
+
     pub(crate) fn all(&self) -> Vec<Condition> {
         let table = self.table.lock();
-        table.values().flat_map(BTreeMap::values).cloned().collect()
+        table.values().flat_map(raised).cloned().collect()
+    }
+
+    /// A line for each problem, except those that the status reports from another field.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let table = self.table.lock();
+        let mut lines = Vec::new();
+        for (kind, entries) in table.iter() {
+            let problems = raised(entries).filter(|condition| condition.is_problem());
+            match kind.definition().origin {
+                Origin::Listed => lines.extend(problems.map(|problem| problem.message.clone())),
+                Origin::Unlisted => {}
+                Origin::Check => lines.extend(problems.map(Condition::sentence)),
+            }
+        }
+        lines
     }
 
     /// The name, the severity and the number of conditions of every kind.
@@ -197,7 +219,7 @@ impl Conditions {
         let table = self.table.lock();
         let count = |kind: Kind| {
             let Definition { name, severity, .. } = kind.definition();
-            (name, severity, table.get(&kind).map_or(0, BTreeMap::len))
+            (name, severity, table.get(&kind).map_or(0, |entries| raised(entries).count()))
         };
         Kind::ALL.map(count).to_vec()
     }
@@ -206,37 +228,72 @@ impl Conditions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::condition_kinds::{GRACE_PERIOD, PROBLEM};
 
-    fn finding(subject: &str, message: &str) -> Finding {
-        Finding { subject: subject.to_owned(), message: message.to_owned(), ..Finding::default() }
+    fn conditions() -> Conditions {
+        Conditions::new(NodeId::new("n1").unwrap())
+    }
+
+    fn names(conditions: &Conditions) -> Vec<String> {
+        conditions.all().into_iter().map(|condition| condition.name).collect()
     }
 
     #[test]
     fn a_check_replaces_only_the_conditions_of_its_kind_and_keeps_their_start() {
-        let conditions = Conditions::new(NodeId::new("n1").unwrap());
-        conditions.set(Kind::PeerEntryDead, [finding("url", "refused")]);
-        conditions.set(Kind::PeerNotDialable, [finding("n2", "refused"), finding("n3", "refused")]);
-        conditions.table.lock().get_mut(&Kind::PeerNotDialable).unwrap().get_mut("n3").unwrap().since_ms = 7;
+        let conditions = conditions();
+        let kind = Kind::PeerNotReconnectable;
+        conditions.set(Kind::PeerEntryDead, [Finding::new("url", "refused")]);
+        conditions.set(kind, [Finding::new("n2", "refused"), Finding::new("n3", "refused")]);
+        conditions.table.lock().get_mut(&kind).unwrap().get_mut("n3").unwrap().condition.since_ms = 7;
 
-        conditions.set(Kind::PeerNotDialable, [finding("n3", "timed out")]);
+        conditions.set(kind, [Finding::new("n3", "timed out")]);
         let all = conditions.all();
         let [entry, peer] = &all[..] else { panic!("{all:?}") };
         assert_eq!((entry.subject.as_str(), entry.is_problem()), ("url", false));
         assert_eq!((peer.message.as_str(), peer.since_ms, peer.is_problem()), ("timed out", 7, true));
-        assert!(conditions.counts().contains(&("peer_not_dialable", PROBLEM, 1)));
+        assert!(conditions.counts().contains(&("peer_not_reconnectable", PROBLEM, 1)));
 
-        conditions.set(Kind::PeerNotDialable, []);
-        assert!(conditions.counts().contains(&("peer_not_dialable", PROBLEM, 0)));
+        conditions.set(kind, []);
+        assert!(conditions.counts().contains(&("peer_not_reconnectable", PROBLEM, 0)));
     }
 
     #[test]
-    fn the_runbooks_have_each_condition_with_its_severity() {
-        let page = include_str!("../../../../docs/runbooks.md");
-        let documented: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("#### ")).collect();
-        assert_eq!(documented, Kind::ALL.map(|kind| kind.definition().name));
+    fn a_refresh_clears_the_derived_kinds_that_it_does_not_find_and_leaves_the_checks_alone() {
+        let conditions = conditions();
+        conditions.set(Kind::MemberAbsent, [Finding::new("1", "absent")]);
+        conditions.refresh(|| vec![(Kind::DiskFull, Finding::new("disk", "full"))]);
+        assert_eq!(names(&conditions), ["disk_full", "member_absent"]);
 
-        for Definition { name, severity, .. } in Kind::ALL.map(Kind::definition) {
-            assert!(page.contains(&format!("#### {name}\n\nA {severity}")), "{name}");
-        }
+        conditions.refresh(Vec::new);
+        assert_eq!(names(&conditions), ["member_absent"]);
+    }
+
+    #[test]
+    fn the_problems_omit_warnings_and_what_another_field_reports() {
+        let conditions = conditions();
+        conditions.set(Kind::CommitsLost, [Finding::new("report", "writes were lost")]);
+        conditions.set(Kind::DiskFull, [Finding::new("disk", "full")]);
+        conditions.set(Kind::PeerNotDialable, [Finding::new("n2", "refused")]);
+        conditions.set(Kind::PeerListDead, [Finding::new("list", "dead")]);
+
+        let expected = ["writes were lost", "dead; correct NETSY_PEERS or its DNS names (peer_list_dead)"];
+        assert_eq!(conditions.problems(), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_finding_with_a_grace_period_counts_only_once_it_has_lasted_without_a_break() {
+        let conditions = conditions();
+        let find = || conditions.set(Kind::PrimaryMissing, [Finding::new("cluster", "no Primary")]);
+        find();
+        tokio::time::advance(GRACE_PERIOD).await;
+        conditions.set(Kind::PrimaryMissing, []);
+
+        find();
+        assert!(conditions.all().is_empty());
+        assert!(conditions.counts().contains(&("primary_missing", PROBLEM, 0)));
+
+        tokio::time::advance(GRACE_PERIOD).await;
+        find();
+        assert_eq!(names(&conditions), ["primary_missing"]);
     }
 }

@@ -131,6 +131,11 @@ impl Faults {
     pub(crate) fn of_bucket(&self) -> Option<String> {
         oldest(&self.0.lock(), |_, fault| !fault.local, Instant::now())
     }
+
+    /// The oldest current fault of the local database in storing what was loaded.
+    pub(crate) fn of_local_database(&self) -> Option<String> {
+        oldest(&self.0.lock(), |_, fault| fault.local, Instant::now())
+    }
 }
 
 fn record(
@@ -294,8 +299,10 @@ mod tests {
         faults.ended(log, &StoreResult::Refused("no space left".to_owned()), true);
         assert_eq!(faults.current(false).as_deref(), Some("local database: no space left"));
         assert_eq!(faults.of_bucket(), None);
+        assert_eq!(faults.of_local_database(), faults.current(false));
         faults.ended(log, &StoreResult::Refused("chunk 7".to_owned()), false);
         assert_eq!(faults.current(false).as_deref(), Some("object storage: chunk 7"));
         assert_eq!(faults.of_bucket(), faults.current(false));
+        assert_eq!(faults.of_local_database(), None);
     }
 }

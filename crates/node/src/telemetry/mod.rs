@@ -1,6 +1,7 @@
 //! What a node measures and reports about itself.
 
 pub(crate) mod alarm_causes;
+mod condition_kinds;
 pub(crate) mod conditions;
 pub(crate) mod elections;
 pub(crate) mod etcd;
@@ -11,9 +12,16 @@ pub(crate) mod outage;
 pub(crate) mod quota;
 pub mod trace;
 
+use crate::cluster::guard::BucketGuard;
 use crate::error::StartError;
 use crate::telemetry::faults::Faults;
 use crate::telemetry::outage::{Call, Outage};
+use netsy_objects::calls::{ObjectKind, StoreMetrics};
+use std::sync::Arc;
+
+const CONTROL_OBJECTS: &[ObjectKind] = &[ObjectKind::Cluster, ObjectKind::Elector, ObjectKind::Node];
+/// A load of the object log may begin with a snapshot.
+const LOG_OBJECTS: &[ObjectKind] = &[ObjectKind::Chunk, ObjectKind::Segment, ObjectKind::Snapshot];
 
 /// Whether the bucket responds, and which requests it rejects.
 pub(crate) struct BucketHealth {
@@ -25,15 +33,20 @@ pub(crate) struct BucketHealth {
 }
 
 impl BucketHealth {
-    pub(crate) fn new() -> Self {
-        let control = Outage::of("the cluster's small objects");
-        let log = Outage::of("the object log");
+    pub(crate) fn new(guard: Arc<BucketGuard>, store: Arc<StoreMetrics>) -> Self {
+        let control = Outage::new("the cluster's small objects", CONTROL_OBJECTS, guard.clone(), store.clone());
+        let log = Outage::new("the object log", LOG_OBJECTS, guard, store);
         Self { control, log, faults: Faults::default() }
     }
 
     /// Describes the current outage, if there is one.
     pub(crate) fn outage(&self) -> Option<String> {
         self.log.current().or_else(|| self.control.current())
+    }
+
+    /// Why this node cannot use the bucket, if so.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        self.faults.of_bucket().or_else(|| self.outage())
     }
 }
 

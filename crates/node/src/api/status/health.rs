@@ -1,5 +1,6 @@
 //! What is wrong with each node, as that node itself knows it. A verdict on the cluster must not rest on one node's view.
 
+use super::derived_conditions::{damage, disconnected_voters, full_disk, voters};
 use super::tolerance::Voters;
 use crate::api::Node;
 use crate::cluster::peer_call::PeerCall;
@@ -9,18 +10,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
-use parking_lot::Mutex;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The status port is unauthenticated: this bounds the load that its clients put on the other nodes.
 const CACHE_TIME: Duration = Duration::from_secs(1);
-/// With less free space, a node stores writes only until it has filled its preallocated WAL.
-const DISK_FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// One node's report on itself.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -43,34 +40,15 @@ pub struct NodeHealth {
     /// Why it is clearly slower than the other voters.
     #[prost(string, optional, tag = "6")]
     pub slow: Option<String>,
-    /// Its conditions. `problems` repeats those that are problems, for the nodes of earlier releases.
+    /// Its conditions. Each that is a problem is also in `problems`, or in another field of this report or of the status.
     #[prost(message, repeated, tag = "7")]
     pub conditions: Vec<Condition>,
     /// The time since the start of its last complete restart check. `None` if it has made no such check.
     #[prost(uint64, optional, tag = "8")]
     pub restart_check_age_ms: Option<u64>,
-}
-
-/// How recent the restart check's result is.
-#[derive(Default)]
-pub(crate) struct Freshness {
-    /// Somebody has read the result, and may be waiting for a newer one.
-    pub(crate) requested: Notify,
-    began: Mutex<Option<Instant>>,
-}
-
-impl Freshness {
-    /// Records that a check that `began` then is complete.
-    pub(crate) fn record(&self, began: Instant) {
-        *self.began.lock() = Some(began);
-    }
-
-    /// The age of the last result. Also requests the next check.
-    fn age_ms(&self) -> Option<u64> {
-        let age = self.began.lock().map(|began| began.elapsed());
-        self.requested.notify_one();
-        age.map(|age| age.as_millis() as u64)
-    }
+    /// The voters of its manifest with which it has no connection.
+    #[prost(string, repeated, tag = "9")]
+    pub(super) disconnected_voters: Vec<String>,
 }
 
 type Reports = BTreeMap<NodeId, NodeHealth>;
@@ -91,6 +69,9 @@ impl Node {
             // A report may have waited for the slowest one.
             let mut reports: Reports = reports.into_iter().flatten().collect();
             add_to_ages(&mut reports, requested.elapsed());
+
+            // This node's own report is left out: a voter that it has just lost may still be in the cache.
+            mark_disconnected_voters(&mut reports, &voters(&self.0));
             *cache = Some((Instant::now(), reports));
         }
 
@@ -103,6 +84,7 @@ impl Node {
     /// The name and the severity of every kind of condition, and how many of that kind this node has.
     #[doc(hidden)]
     pub fn condition_counts(&self) -> Vec<(&'static str, &'static str, usize)> {
+        self.refresh_conditions();
         self.0.conditions.counts()
     }
 
@@ -131,25 +113,38 @@ impl Node {
     }
 
     fn own_health(&self) -> NodeHealth {
-        let damage = self.damage().map(|damage| format!("the local database is damaged: {damage}"));
-        let full =
-            self.0.metrics.disk().lacks(DISK_FREE_BYTES_MIN).then(|| "its disk is full: free some space".to_owned());
+        let node = &*self.0;
 
         // The age is read first, so that the conditions are at least as recent.
-        let restart_check_age_ms = self.0.status_cache.restart_check.age_ms();
-        let conditions = self.0.conditions.all();
+        let restart_check_age_ms = node.conditions.restart_check.age_ms();
+        self.refresh_conditions();
 
-        let mut problems = [self.archive_status().trouble(), self.integrity_status().trouble()].concat();
-        problems.extend(conditions.iter().filter(|condition| condition.is_problem()).map(Condition::sentence));
         NodeHealth {
-            unfit: damage.or(self.status().ready.err()).or(full),
-            problems,
-            refusing_quotas: self.0.log_thread.overdraft.refusing(),
-            slow: self.0.latency.slowness().map(|slowness| slowness.to_string()),
-            bucket_trouble: self.0.health.faults.of_bucket().or_else(|| self.0.health.outage()),
+            unfit: damage(self).or(self.status().ready.err()).or(full_disk(node)),
+            problems: node.conditions.problems(),
+            refusing_quotas: node.log_thread.overdraft.refusing(),
+            slow: node.latency.slowness().map(|slowness| slowness.to_string()),
+            bucket_trouble: node.health.trouble(),
             voters: Voters::of_primary(self),
-            conditions,
+            conditions: node.conditions.all(),
             restart_check_age_ms,
+            disconnected_voters: disconnected_voters(node).iter().map(NodeId::to_string).collect(),
+        }
+    }
+}
+
+/// Marks a voter as unfit if it has no connection to another running voter: two voters that each reach only the Primary
+/// cannot replace it.
+fn mark_disconnected_voters(reports: &mut Reports, voters: &[NodeId]) {
+    // A voter that is unfit already counts as lost. That includes one whose report timed out.
+    let is_fit = |voter: &&NodeId| reports.get(*voter).is_some_and(|report| report.unfit.is_none());
+    let fit_voters: Vec<&NodeId> = voters.iter().filter(is_fit).collect();
+
+    for voter in &fit_voters {
+        let Some(report) = reports.get_mut(*voter) else { continue };
+        let is_fit_voter = |name: &&String| fit_voters.iter().any(|other| other.as_str() == name.as_str());
+        if let Some(other) = report.disconnected_voters.iter().find(is_fit_voter) {
+            report.unfit = Some(format!("it is not connected to voter {other}: check the network between the two"));
         }
     }
 }
@@ -163,4 +158,42 @@ fn add_to_ages(reports: &mut Reports, time: Duration) {
 /// Responds to another node's request.
 pub(crate) fn serve(node: &Node) -> ForwardReply {
     ForwardReply::Answer(node.own_health().encode_to_vec().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
+    }
+
+    fn missing(voter: &str) -> NodeHealth {
+        NodeHealth { disconnected_voters: vec![voter.to_owned()], ..NodeHealth::default() }
+    }
+
+    /// Why each of the reporting nodes is unfit, where a, b and c vote.
+    fn unfit(reports: [(&str, NodeHealth); 2]) -> Vec<Option<String>> {
+        let mut reports: Reports = reports.into_iter().map(|(name, report)| (id(name), report)).collect();
+        mark_disconnected_voters(&mut reports, &["a", "b", "c"].map(id));
+        reports.into_values().map(|report| report.unfit).collect()
+    }
+
+    #[test]
+    fn two_running_voters_without_a_connection_are_both_unfit() {
+        let reasons = unfit([("b", missing("c")), ("c", missing("b"))]);
+        let [Some(of_b), Some(of_c)] = &reasons[..] else { panic!("{reasons:?}") };
+        assert!(of_b.contains("not connected to voter c"), "{of_b}");
+        assert!(of_c.contains("not connected to voter b"), "{of_c}");
+    }
+
+    #[test]
+    fn a_voter_stays_fit_if_it_misses_only_a_node_that_does_not_count() {
+        let is_unfit = |reports| unfit(reports).iter().map(Option::is_some).collect::<Vec<_>>();
+        assert_eq!(is_unfit([("a", missing("c")), ("b", missing("c"))]), [false, false], "c is down");
+        assert_eq!(is_unfit([("b", missing("learner")), ("learner", missing("b"))]), [false, false]);
+
+        let silent = NodeHealth { unfit: Some("no response".to_owned()), ..missing("b") };
+        assert_eq!(unfit([("b", missing("c")), ("c", silent)]), [None, Some("no response".to_owned())]);
+    }
 }

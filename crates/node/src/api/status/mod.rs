@@ -1,5 +1,6 @@
 //! What a node reports about itself and its cluster.
 
+mod derived_conditions;
 pub(crate) mod health;
 pub(crate) mod member_list;
 pub(crate) mod overview;
@@ -57,7 +58,6 @@ pub(crate) struct StatusCache {
     /// Held while an overview reads the database.
     reading: tokio::sync::Mutex<()>,
     health: health::Cache,
-    pub(crate) restart_check: health::Freshness,
     primary_view: primary_view::Cache,
     snapshots: snapshots::SnapshotList,
 }
@@ -68,7 +68,6 @@ impl StatusCache {
             started: Instant::now(),
             reading: Default::default(),
             health: Default::default(),
-            restart_check: Default::default(),
             primary_view: Default::default(),
             snapshots: Default::default(),
         }

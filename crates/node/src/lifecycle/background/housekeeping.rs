@@ -1,5 +1,6 @@
 //! Small periodic tasks.
 
+use crate::api::{Components, Node};
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
 use crate::cluster::description::responding_voters;
@@ -10,15 +11,12 @@ use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;
 use crate::log::progress::save_progress;
-use crate::snapshot::check::BucketChecker;
-use crate::telemetry::BucketHealth;
-use crate::telemetry::metrics::Metrics;
+use crate::telemetry::conditions::{Finding, Kind};
 use crate::write::LogThread;
 use netsy_api::ids::LogIndex;
 use netsy_protocol::quorum::Voter;
 use netsy_protocol::status::Status;
 use netsy_runtime::low_priority::throttled;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -31,15 +29,17 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const INDEX_CACHE_INTERVAL: Duration = Duration::from_secs(1);
 /// Long, because each attempt starts the file again.
 const INDEX_CACHE_RETRY_PAUSE: Duration = Duration::from_secs(600);
-const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Measures the database and its disk, for the quota, the status and the metrics.
-pub(crate) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, data_dir: PathBuf) {
+pub(crate) async fn measure_sizes(node: Node) {
+    let Components { config, local, metrics, conditions, .. } = &*node.0;
     let mut warned = false;
     loop {
         local.measure_size().await;
 
-        match Disk::of(&data_dir).await {
+        let measured = Disk::of(&config.data_dir).await;
+        match &measured {
             Ok(disk) => {
                 metrics.disk_bytes_available.store(disk.available, Ordering::Relaxed);
                 metrics.disk_bytes.store(disk.size, Ordering::Relaxed);
@@ -54,6 +54,10 @@ pub(crate) async fn measure_sizes(local: Arc<LocalLog>, metrics: Arc<Metrics>, d
             }
             Err(_) => {}
         }
+
+        let failure =
+            measured.err().map(|error| format!("a full disk may go unnoticed, because its size is unknown: {error}"));
+        conditions.set(Kind::DiskUnmeasured, failure.map(|message| Finding::new("data directory", message)));
 
         tokio::time::sleep(SIZE_INTERVAL).await;
     }
@@ -111,13 +115,16 @@ pub(crate) async fn update_index_cache(local: Arc<LocalLog>) {
     }
 }
 
-/// Logs what only the passing of time reveals: requests without a response, stalled uploads and overdue checks.
-pub(crate) async fn log_outages(health: Arc<BucketHealth>, checker: Arc<BucketChecker>) {
+/// Logs what only the passing of time reveals: requests without a response, stalled uploads and overdue checks. Also
+/// derives the conditions, so that their log lines do not wait for a status request.
+pub(crate) async fn log_health(node: Node) {
+    let Components { health, bucket_checker, .. } = &*node.0;
     loop {
         health.log.log_if_new();
         health.control.log_if_new();
-        checker.log_changes();
-        tokio::time::sleep(OUTAGE_INTERVAL).await;
+        bucket_checker.log_changes();
+        node.refresh_conditions();
+        tokio::time::sleep(HEALTH_INTERVAL).await;
     }
 }
 

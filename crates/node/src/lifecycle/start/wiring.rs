@@ -102,7 +102,7 @@ impl Node {
             "node starting"
         );
         driver.start();
-        spawn_tasks(&node.0, &settings);
+        spawn_tasks(&node, &settings);
 
         let has_encryption_keys = !registry.store.keyring.settings().is_empty();
         if has_encryption_keys {
@@ -176,7 +176,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
 
     let config = Arc::new(settings.config.clone());
     let host = Arc::new(Host::new(settings.contains_panics));
-    let health = Arc::new(BucketHealth::new());
+    let health = Arc::new(BucketHealth::new(manifest.guard.clone(), unguarded.metrics.clone()));
     let metrics = Arc::new(Metrics::with(unguarded.metrics));
     let peers = Arc::new(PeerLinks::default());
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
@@ -292,11 +292,10 @@ fn boot_engine(opened: &Opened, me: &ProcessId) -> Result<Engine, StartError> {
     Ok(Engine::boot(boot_millis(), boot))
 }
 
-/// Starts the background tasks that need only components, and no handle of the whole node.
-fn spawn_tasks(node: &Components, settings: &NodeSettings) {
-    let Components {
-        config, host, metrics, health, local, registry, peers, state, log_thread, driver, proposer, ..
-    } = node;
+/// Starts the background tasks that every node runs.
+fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
+    let node = &*handle.0;
+    let Components { config, host, metrics, local, registry, peers, state, log_thread, driver, proposer, .. } = node;
     let integrity = node.integrity.clone();
     let checker = node.bucket_checker.clone();
 
@@ -323,10 +322,7 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     let removal = former_vote::remove_stopped_voters(registry.clone(), peers.clone(), driver.clone());
     host.spawn_until_stop("removal of stopped voters", removal);
 
-    host.spawn_until_stop(
-        "sizes",
-        housekeeping::measure_sizes(local.clone(), metrics.clone(), config.data_dir.clone()),
-    );
+    host.spawn_until_stop("sizes", housekeeping::measure_sizes(handle.clone()));
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
     host.spawn_until_stop("index cache", housekeeping::update_index_cache(local.clone()));
@@ -345,7 +341,7 @@ fn spawn_tasks(node: &Components, settings: &NodeSettings) {
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("latencies", node.latency.clone().run());
     host.spawn_until_stop("clock skew", clock_skew::watch(peers.clone()));
-    host.spawn_until_stop("bucket outages", housekeeping::log_outages(health.clone(), node.bucket_checker.clone()));
+    host.spawn_until_stop("health", housekeeping::log_health(handle.clone()));
     host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));
 }
 

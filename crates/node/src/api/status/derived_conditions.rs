@@ -1,0 +1,162 @@
+//! Derives conditions from the state that the components keep anyway, so that no component has to clear one.
+
+use crate::api::{Components, Node};
+use crate::telemetry::conditions::{Finding, Found, Kind};
+use netsy_api::ids::NodeId;
+use netsy_api::log::AlarmKind;
+
+/// With less free space, a node stores writes only until it has filled its preallocated WAL.
+const DISK_FREE_BYTES_MIN: u64 = 1 << 20;
+
+impl Node {
+    /// Brings the derived conditions up to date. Does no I/O.
+    pub(crate) fn refresh_conditions(&self) {
+        let node = &*self.0;
+        node.conditions.refresh(|| {
+            let mut found = of_bucket(node);
+            found.extend(of_database(self));
+            found.extend(of_limits(node));
+            found.extend(of_voters(node));
+            found
+        });
+    }
+}
+
+fn of_bucket(node: &Components) -> Found {
+    let mut found = node.bucket_checker.problems();
+    if let Some(trouble) = node.health.trouble() {
+        found.push((Kind::BucketUnavailable, Finding::new("bucket", trouble)));
+    }
+
+    if !node.registry.is_registered() {
+        let message = "the node started from its disk, and uploads nothing until it has registered in the bucket";
+        found.push((Kind::NodeUnregistered, Finding::new("bucket", message)));
+    }
+
+    // A cluster that is still forming may have no data key yet.
+    let keyring = &node.registry.store.keyring;
+    let writes_plaintext = node.driver.role().has_leader() && keyring.current().is_none();
+    if writes_plaintext && !keyring.settings().is_empty() {
+        let message = "wrapping keys are configured, but the cluster does not encrypt";
+        found.push((Kind::EncryptionOff, Finding::new("bucket", message)));
+    }
+    found
+}
+
+fn of_database(node: &Node) -> Found {
+    let components = &*node.0;
+    let mut found = node.integrity_status().problems();
+    if let Some(damage) = damage(node) {
+        found.push((Kind::DatabaseDamaged, Finding::new("database", damage)));
+    }
+
+    let write_fault = components.metrics.local_fault().map(|fault| format!("local database: {fault}"));
+    let load_fault = components.health.faults.of_local_database();
+    if let Some(full) = write_fault.or(load_fault).or(full_disk(components)) {
+        found.push((Kind::DiskFull, Finding::new("data directory", full)));
+    }
+
+    let refusal = node.refuses_writes().then_some("it stores no writes");
+    if let Some(reason) = node.stall().or(refusal) {
+        found.push((Kind::NodeStalled, Finding::new("database", format!("local database: {reason}"))));
+    }
+    found
+}
+
+fn of_limits(node: &Components) -> Found {
+    let mut found = Vec::new();
+    let alarms = node.state.store.read().alarms();
+    for (member_id, kind) in alarms {
+        let name = match kind {
+            AlarmKind::NoSpace => "NOSPACE",
+            AlarmKind::Corrupt => "CORRUPT",
+        };
+        let subject = format!("{name} of member {member_id:x}");
+        let message = format!("the alarm {subject} rejects writes");
+        found.push((Kind::AlarmActive, Finding::new(subject, message)));
+    }
+
+    for pattern in node.log_thread.overdraft.refusing() {
+        let message = format!("the quota {pattern:?} of limits.prefix_bytes_max refuses writes");
+        found.push((Kind::QuotaRefusing, Finding::new(pattern, message)));
+    }
+    found
+}
+
+fn of_voters(node: &Components) -> Found {
+    let mut found = Vec::new();
+    if let Some((explanation, _)) = node.driver.quorum_lost() {
+        found.push((Kind::QuorumLost, Finding::new("cluster", explanation)));
+    }
+
+    // A node that leaves expects to lose its Primary and its peers.
+    if node.host.is_stopping() {
+        return found;
+    }
+
+    let role = node.driver.role();
+    if !role.has_leader() {
+        found.push((Kind::PrimaryMissing, Finding::new("cluster", "this node knows of no Primary")));
+    }
+    if role.is_primary() && node.driver.status().quorum_late {
+        let message = "the quorum is slow: writes commit through the bucket";
+        found.push((Kind::QuorumLate, Finding::new("cluster", message)));
+    }
+
+    if voters(node).contains(&node.config.node_id) {
+        for voter in disconnected_voters(node) {
+            let message = format!("voter {voter} is not connected to this node");
+            found.push((Kind::VoterDisconnected, Finding::new(voter.as_str(), message)));
+        }
+    }
+    found
+}
+
+pub(super) fn damage(node: &Node) -> Option<String> {
+    node.damage().map(|damage| format!("the local database is damaged: {damage}"))
+}
+
+pub(super) fn full_disk(node: &Components) -> Option<String> {
+    let is_full = node.metrics.disk().lacks(DISK_FREE_BYTES_MIN);
+    is_full.then(|| "its disk is full: free some space".to_owned())
+}
+
+/// The voters of this node's manifest.
+pub(super) fn voters(node: &Components) -> Vec<NodeId> {
+    let Some(manifest) = node.registry.manifest() else { return vec![] };
+    manifest.voters.iter().map(|voter| voter.node_id.clone()).collect()
+}
+
+/// The other voters with which this node has no connection.
+pub(super) fn disconnected_voters(node: &Components) -> Vec<NodeId> {
+    let connected = node.peers.connected();
+    let is_connected = |voter: &NodeId| connected.iter().any(|remote| remote.node_id == *voter);
+
+    let mut disconnected = voters(node);
+    disconnected.retain(|voter| *voter != node.config.node_id && !is_connected(voter));
+    disconnected
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{alone, eventually};
+    use netsy_mvcc::WriteRequest;
+
+    #[tokio::test]
+    async fn an_alarm_is_a_condition_without_a_status_request_and_adds_no_second_problem() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        let alarm = |active| WriteRequest::Alarm { member_id: 7, alarm: AlarmKind::NoSpace, active };
+        let is_raised = || node.0.conditions.all().iter().any(|condition| condition.name == "alarm_active");
+
+        node.0.proposer.submit(alarm(true)).await.expect("an alarm");
+        eventually("the condition", is_raised).await;
+        let problems = node.0.conditions.problems();
+        assert!(!problems.iter().any(|problem| problem.contains("NOSPACE")), "{problems:?}");
+
+        node.0.proposer.submit(alarm(false)).await.expect("disarmed");
+        eventually("the end of the condition", || !is_raised()).await;
+        node.finish().await;
+    }
+}

@@ -1,0 +1,340 @@
+//! The kinds of [conditions](super::conditions): their names, severities and remedies.
+
+use std::time::Duration;
+
+pub(super) const PROBLEM: &str = "problem";
+pub(super) const WARNING: &str = "warning";
+
+/// Longer than a start, an election or a peer's restart normally takes.
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(15);
+
+/// In the order in which a node reports them. Each kind has a heading in docs/runbooks.md.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    BucketDamaged,
+    BucketMetadataDamaged,
+    BucketIgnoresConditions,
+    DataKeyUnusable,
+    BucketUnchecked,
+    UploadsLate,
+    WrappingKeyFailing,
+    CommitsLost,
+    DigestMismatch,
+    DatabaseQuarantined,
+
+    AlarmActive,
+    BucketUnavailable,
+    DatabaseDamaged,
+    DiskFull,
+    EncryptionOff,
+    NodeStalled,
+    NodeUnregistered,
+    PrimaryMissing,
+    QuorumLate,
+    QuorumLost,
+    QuotaRefusing,
+    VoterDisconnected,
+
+    CertificateExpiring,
+    CertificateUnusable,
+    DiskUnmeasured,
+    MemberAbsent,
+    PeerEntryDead,
+    PeerListDead,
+    PeerNotDialable,
+    PeerNotReconnectable,
+    SettingsUnusable,
+}
+
+/// Where the conditions of a kind come from, and what a node's list of problems has for them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// Derived from a component's state. The list has only the message, because the status merges it with an equal text.
+    Listed,
+    /// Derived from a component's state. The list omits it, because the status reports that state from another field.
+    Unlisted,
+    /// Set by the task that checks for it. The list has the message, the remedy and the name.
+    Check,
+}
+
+/// What the conditions of one kind have in common.
+pub(super) struct Definition {
+    /// Stable, like the name of a log event.
+    pub(super) name: &'static str,
+    pub(super) severity: &'static str,
+    pub(super) origin: Origin,
+    pub(super) remedy: &'static str,
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 31] = [
+        Self::BucketDamaged,
+        Self::BucketMetadataDamaged,
+        Self::BucketIgnoresConditions,
+        Self::DataKeyUnusable,
+        Self::BucketUnchecked,
+        Self::UploadsLate,
+        Self::WrappingKeyFailing,
+        Self::CommitsLost,
+        Self::DigestMismatch,
+        Self::DatabaseQuarantined,
+        Self::AlarmActive,
+        Self::BucketUnavailable,
+        Self::DatabaseDamaged,
+        Self::DiskFull,
+        Self::EncryptionOff,
+        Self::NodeStalled,
+        Self::NodeUnregistered,
+        Self::PrimaryMissing,
+        Self::QuorumLate,
+        Self::QuorumLost,
+        Self::QuotaRefusing,
+        Self::VoterDisconnected,
+        Self::CertificateExpiring,
+        Self::CertificateUnusable,
+        Self::DiskUnmeasured,
+        Self::MemberAbsent,
+        Self::PeerEntryDead,
+        Self::PeerListDead,
+        Self::PeerNotDialable,
+        Self::PeerNotReconnectable,
+        Self::SettingsUnusable,
+    ];
+
+    /// How long a finding must last to become a condition. A healthy cluster passes through some of these states.
+    pub(super) fn grace_period(self) -> Duration {
+        match self {
+            Self::EncryptionOff
+            | Self::NodeUnregistered
+            | Self::PrimaryMissing
+            | Self::QuorumLate
+            | Self::VoterDisconnected => GRACE_PERIOD,
+            _ => Duration::ZERO,
+        }
+    }
+
+    pub(super) fn definition(self) -> Definition {
+        match self {
+            Self::BucketDamaged => Definition {
+                name: "bucket_damaged",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "keep the nodes running, and fix what blocks the repair",
+            },
+            Self::BucketMetadataDamaged => Definition {
+                name: "bucket_metadata_damaged",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "keep the nodes running, and find what changed the bucket",
+            },
+            Self::BucketIgnoresConditions => Definition {
+                name: "bucket_ignores_conditions",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "keep the nodes running, and move to another bucket",
+            },
+            Self::DataKeyUnusable => Definition {
+                name: "data_key_unusable",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "keep the node running, and restore a wrapping key",
+            },
+            Self::BucketUnchecked => Definition {
+                name: "bucket_unchecked",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "keep the nodes running, and fix the error of the bucket check",
+            },
+            Self::UploadsLate => Definition {
+                name: "uploads_late",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "keep all data directories, and fix the Primary's uploads",
+            },
+            Self::WrappingKeyFailing => Definition {
+                name: "wrapping_key_failing",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "restore the key, or run `netsy keys rewrap` if it is new",
+            },
+            Self::CommitsLost => Definition {
+                name: "commits_lost",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "follow the report in the data directory, then delete it",
+            },
+            Self::DigestMismatch => Definition {
+                name: "digest_mismatch",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "start any stopped node, so that a majority can decide",
+            },
+            Self::DatabaseQuarantined => Definition {
+                name: "database_quarantined",
+                severity: PROBLEM,
+                origin: Origin::Listed,
+                remedy: "check the disk, then delete the report in the data directory",
+            },
+
+            Self::AlarmActive => Definition {
+                name: "alarm_active",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "fix the cause, then run `etcdctl alarm disarm`",
+            },
+            Self::BucketUnavailable => Definition {
+                name: "bucket_unavailable",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "keep all data directories, and restore access to the bucket",
+            },
+            Self::DatabaseDamaged => Definition {
+                name: "database_damaged",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "check the disk",
+            },
+            Self::DiskFull => Definition {
+                name: "disk_full",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "free some space on the data directory's disk",
+            },
+            Self::EncryptionOff => Definition {
+                name: "encryption_off",
+                severity: WARNING,
+                origin: Origin::Unlisted,
+                remedy: "run `netsy keys rotate`, or remove the wrapping keys from the settings",
+            },
+            Self::NodeStalled => Definition {
+                name: "node_stalled",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "check the disk and its other users",
+            },
+            Self::NodeUnregistered => Definition {
+                name: "node_unregistered",
+                severity: WARNING,
+                origin: Origin::Unlisted,
+                remedy: "keep the data directory, and let the node reach its bucket and its peers",
+            },
+            Self::PrimaryMissing => Definition {
+                name: "primary_missing",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "let the node reach the other voters and the bucket",
+            },
+            Self::QuorumLate => Definition {
+                name: "quorum_late",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "check the replicas' disks and network",
+            },
+            Self::QuorumLost => Definition {
+                name: "quorum_lost",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "start the missing voters with their data directories",
+            },
+            Self::QuotaRefusing => Definition {
+                name: "quota_refusing",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "delete keys and compact, or raise the quota",
+            },
+            Self::VoterDisconnected => Definition {
+                name: "voter_disconnected",
+                severity: PROBLEM,
+                origin: Origin::Unlisted,
+                remedy: "start the voter, or repair the network between the two nodes",
+            },
+
+            Self::CertificateExpiring => Definition {
+                name: "certificate_expiring",
+                severity: WARNING,
+                origin: Origin::Check,
+                remedy: "the node reloads a replaced file without a restart",
+            },
+            Self::CertificateUnusable => Definition {
+                name: "certificate_unusable",
+                severity: PROBLEM,
+                origin: Origin::Check,
+                remedy: "keep the node running, and replace the file",
+            },
+            Self::DiskUnmeasured => Definition {
+                name: "disk_unmeasured",
+                severity: WARNING,
+                origin: Origin::Check,
+                remedy: "check the data directory and its file system",
+            },
+            Self::MemberAbsent => Definition {
+                name: "member_absent",
+                severity: PROBLEM,
+                origin: Origin::Check,
+                remedy: "start the member, or run `etcdctl member remove`",
+            },
+            Self::PeerEntryDead => Definition {
+                name: "peer_entry_dead",
+                severity: WARNING,
+                origin: Origin::Check,
+                remedy: "start the node at that address, or correct NETSY_PEERS",
+            },
+            Self::PeerListDead => Definition {
+                name: "peer_list_dead",
+                severity: PROBLEM,
+                origin: Origin::Check,
+                remedy: "correct NETSY_PEERS or its DNS names",
+            },
+            Self::PeerNotDialable => Definition {
+                name: "peer_not_dialable",
+                severity: WARNING,
+                origin: Origin::Check,
+                remedy: "check the peer's URL and the firewall",
+            },
+            Self::PeerNotReconnectable => Definition {
+                name: "peer_not_reconnectable",
+                severity: PROBLEM,
+                origin: Origin::Check,
+                remedy: "keep both nodes running, and check the peer's URL, the firewall and both nodes' certificates",
+            },
+            Self::SettingsUnusable => Definition {
+                name: "settings_unusable",
+                severity: PROBLEM,
+                origin: Origin::Check,
+                remedy: "keep the node running, and fix the error of `condition_raised` in its log",
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_runbooks_have_each_condition_with_its_severity() {
+        let page = include_str!("../../../../docs/runbooks.md");
+        let documented: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("#### ")).collect();
+        let mut names = Kind::ALL.map(|kind| kind.definition().name);
+        names.sort_unstable();
+        assert_eq!(documented, names);
+
+        for Definition { name, severity, .. } in Kind::ALL.map(Kind::definition) {
+            assert!(page.contains(&format!("#### {name}\n\nA {severity}")), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_alert_on_conditions_omits_exactly_the_derived_problems() {
+        let rules = include_str!("../../../../deploy/grafana/netsy-alerts.yaml");
+        let matchers = rules.split("condition!~\"").skip(1);
+        let patterns = matchers.filter_map(|matcher| matcher.split('"').next());
+        let mut omitted: Vec<_> = patterns.flat_map(|pattern| pattern.split('|')).collect();
+        omitted.sort_unstable();
+
+        let problems = Kind::ALL.map(Kind::definition).into_iter().filter(|kind| kind.severity == PROBLEM);
+        let mut derived: Vec<_> = problems.filter(|kind| kind.origin != Origin::Check).map(|kind| kind.name).collect();
+        derived.sort_unstable();
+        assert_eq!(omitted, derived, "each derived problem needs an alert or a clause of its own");
+    }
+}
