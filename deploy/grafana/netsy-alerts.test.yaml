@@ -437,6 +437,29 @@ tests:
         exp_samples:
           - { labels: '{alertname="NetsyConditionLasts", job="netsy"}', value: 1 }
 
+  - name: NetsyConditionLasts leaves a problem to its own alert
+    # In `netsy`, other alerts report each problem. In `netsy-2`, one node lacks the bucket and two running voters lack a connection.
+    interval: 1m
+    input_series:
+      - { series: 'netsy_condition{job="netsy", instance="a", condition="commits_lost", severity="problem"}', values: 1x20 }
+      - { series: 'netsy_lost_commit_reports{job="netsy", instance="a"}', values: 1x20 }
+      - { series: 'netsy_condition{job="netsy", instance="a", condition="bucket_unavailable", severity="problem"}', values: 1x20 }
+      - { series: 'netsy_object_storage_writes_total{job="netsy", instance="a", result="unavailable"}', values: 0+1x20 }
+      - { series: 'netsy_condition{job="netsy", instance="a", condition="voter_disconnected", severity="problem"}', values: 1x20 }
+      - { series: 'up{job="netsy", instance="a"}', values: 1x20 }
+      - { series: 'up{job="netsy", instance="b"}', values: 0x20 }
+      - { series: 'netsy_condition{job="netsy-2", instance="a", condition="bucket_unavailable", severity="problem"}', values: 1x20 }
+      - { series: 'netsy_condition{job="netsy-2", instance="a", condition="voter_disconnected", severity="problem"}', values: 1x20 }
+      - { series: 'up{job="netsy-2", instance="a"}', values: 1x20 }
+    promql_expr_test:
+      - eval_time: 20m
+        expr: *firing
+        exp_samples:
+          - { labels: '{alertname="NetsyCommittedWritesLost", job="netsy"}', value: 1 }
+          - { labels: '{alertname="NetsyBucketDown", job="netsy"}', value: 1 }
+          - { labels: '{alertname="NetsyNodeDown", job="netsy"}', value: 1 }
+          - { labels: '{alertname="NetsyConditionLasts", job="netsy-2"}', value: 2 }
+
   - name: NetsySlowMember
     # One node is slow for a few minutes, and another one stays slow.
     interval: 1m

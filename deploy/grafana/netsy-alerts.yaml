@@ -161,7 +161,22 @@ groups:
   - name: netsy-conditions
     rules:
       - alert: NetsyConditionLasts
-        expr: max by (namespace, job, condition) (netsy_condition{severity="problem"}) > 0
+        # The first clause omits the problems that other alerts report. Two of those alerts miss a case: one node that lacks
+        # the bucket, and two running voters that lack a connection.
+        expr: >-
+          max by (namespace, job, condition) (netsy_condition{severity="problem",
+            condition!~"bucket_damaged|bucket_ignores_conditions|bucket_metadata_damaged|bucket_unavailable|bucket_unchecked",
+            condition!~"data_key_unusable|uploads_late|wrapping_key_failing",
+            condition!~"alarm_active|database_damaged|database_quarantined|digest_mismatch|disk_full|node_stalled|quota_refusing",
+            condition!~"commits_lost|primary_missing|quorum_late|quorum_lost|voter_disconnected"}) > 0
+          or (
+            max by (namespace, job, condition) (netsy_condition{condition="bucket_unavailable"}) > 0
+            unless on (namespace, job) ALERTS{job=~".*netsy.*", alertname="NetsyBucketDown"}
+          )
+          or (
+            max by (namespace, job, condition) (netsy_condition{condition="voter_disconnected"}) > 0
+            unless on (namespace, job) up{job=~".*netsy.*"} == 0
+          )
         for: 15m
         labels: { severity: warning }
         annotations:
