@@ -1,4 +1,5 @@
 //! Checks docs/reference/logs.md against the sources: every logged event has a name, and the page documents it.
+//! Each warning and error is a single event or belongs to a condition.
 
 use proc_macro2::{Group, TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,6 +9,24 @@ use std::path::Path;
 const LEVELS: [&str; 3] = ["info", "warn", "error"];
 /// Field names that a JSON log line already uses.
 const TAKEN: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
+/// The lasting states that no condition reports. A new one needs a condition, not an entry here.
+const WITHOUT_CONDITION: [&str; 15] = [
+    "bucket_work_failed",
+    "certificate_for_other_host",
+    "checkpoint_failed",
+    "checkpoint_held_up",
+    "clock_skew",
+    "cluster_cache_not_saved",
+    "compaction_failed",
+    "credentials_file_unusable",
+    "credentials_not_renewed",
+    "key_file_failed",
+    "local_store",
+    "migration_step_failed",
+    "peer_names_full",
+    "peer_not_called",
+    "traces_not_sent",
+];
 
 /// One invocation of a logging macro.
 #[derive(Debug)]
@@ -82,11 +101,11 @@ fn call(args: &Group, level: String, place: String) -> Call {
 /// One row of the page: an event's levels and fields.
 type Row = (BTreeSet<String>, BTreeSet<String>);
 
-fn rows(page: &str, wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
+fn rows(page: &str, conditions: &[&str], wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
     let mut rows = BTreeMap::new();
     for line in page.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        let [event, levels, fields, meaning, to_do] = cells[..] else {
+        let [event, levels, condition, fields, meaning, to_do] = cells[..] else {
             wrong.push(format!("the page has a row of {} cells: {line}", cells.len()));
             continue;
         };
@@ -95,6 +114,7 @@ fn rows(page: &str, wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
         }
         let plain = |text: &str| text.trim().replace('`', "");
         let set = |cell: &str| cell.split(',').map(plain).filter(|one| !one.is_empty()).collect();
+        wrong.extend(condition_fault(&plain(event), levels, condition, conditions));
         if rows.insert(plain(event), (set(levels), set(fields))).is_some() {
             wrong.push(format!("the page has {event} twice"));
         }
@@ -102,8 +122,26 @@ fn rows(page: &str, wrong: &mut Vec<String>) -> BTreeMap<String, Row> {
     rows
 }
 
+/// What is wrong with an event's `cell` in the column "condition", where `conditions` has every known name.
+fn condition_fault(event: &str, levels: &str, cell: &str, conditions: &[&str]) -> Option<String> {
+    if WITHOUT_CONDITION.contains(&event) {
+        return (cell != "none").then(|| format!("{event} is in WITHOUT_CONDITION, but the page says {cell:?}"));
+    }
+
+    match cell {
+        "" if levels == "info" => None,
+        "single" => None,
+        "" | "none" => Some(format!("{event} is a warning or an error: name its condition, or mark it as single")),
+        _ => {
+            let mut names = cell.split(',').map(|name| name.trim().trim_matches('`'));
+            let unknown = names.find(|name| !conditions.contains(name))?;
+            Some(format!("{event} names the unknown condition {unknown}"))
+        }
+    }
+}
+
 /// Returns the problems with the events in `sources`, given as (file name, text), and with their documentation.
-fn faults(sources: &[(String, String)], page: &str) -> Vec<String> {
+fn faults(sources: &[(String, String)], page: &str, conditions: &[&str]) -> Vec<String> {
     let mut wrong = vec![];
     let mut calls = vec![];
     for (file, text) in sources {
@@ -131,7 +169,7 @@ fn faults(sources: &[(String, String)], page: &str) -> Vec<String> {
             }
         }
     }
-    let rows = rows(page, &mut wrong);
+    let rows = rows(page, conditions, &mut wrong);
     for (name, calls) in &events {
         let first = calls[0];
         for other in calls.iter().filter(|call| (&call.message, &call.fields) != (&first.message, &first.fields)) {
@@ -143,7 +181,7 @@ fn faults(sources: &[(String, String)], page: &str) -> Vec<String> {
             let fields: Vec<String> = first.fields.iter().map(|field| format!("`{field}`")).collect();
             let levels: Vec<String> = levels.into_iter().collect();
             // Writing into a String cannot fail.
-            let _ = write!(row, "{} | {} | … | … |", levels.join(", "), fields.join(", "));
+            let _ = write!(row, "{} | … | {} | … | … |", levels.join(", "), fields.join(", "));
             wrong.push(row);
         }
     }
@@ -172,22 +210,32 @@ fn every_event_is_named_and_documented() {
         read(&one.expect("a crate").path().join("src"), &mut sources);
     }
     let page = std::fs::read_to_string(crates.join("../docs/reference/logs.md")).expect("the page");
-    let wrong = faults(&sources, &page);
+
+    // A test of netsy-node keeps these headings equal to its table of conditions.
+    let runbooks = std::fs::read_to_string(crates.join("../docs/runbooks.md")).expect("the runbooks");
+    let conditions: Vec<&str> = runbooks.lines().filter_map(|line| line.strip_prefix("#### ")).collect();
+
+    let wrong = faults(&sources, &page, &conditions);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
 fn the_check_finds_every_kind_of_problem() {
-    let faults = |source: &str, page: &str| faults(&[("a.rs".to_owned(), source.to_owned())], page).join("\n");
+    let faults =
+        |source: &str, page: &str| faults(&[("a.rs".to_owned(), source.to_owned())], page, &["c", "d"]).join("\n");
     let good = r#"fn f() { select! { _ = x => tracing::warn!(event = "b_c", %why, n = a.f(1, 2), "t {}", y) } }"#;
-    let page = "| event | level |\n|---|---|\n| `b_c` | warn | `n`, `why` | it is | do |\n";
+    let page = "| event | level |\n|---|---|\n| `b_c` | warn | `c`, `d` | `n`, `why` | it is | do |\n";
     assert_eq!(faults(good, page), "");
     let and = |more: &str| format!("{good}\n{more}");
     for (source, page, known) in [
-        (and(""), "", "a.rs:1: the page should say: | `b_c` | warn | `n`, `why` | … | … |"),
-        (and(""), "| `b_c` | info | `n`, `why` | it is | do |", "the page should say"),
-        (and(""), "| `b_c` | warn | `n` | it is | do |", "the page should say"),
-        (and(""), "| `b_c` | warn | `n`, `why` | it is | |", "what to do"),
+        (and(""), "", "a.rs:1: the page should say: | `b_c` | warn | … | `n`, `why` | … | … |"),
+        (and(""), "| `b_c` | info | | `n`, `why` | it is | do |", "the page should say"),
+        (and(""), "| `b_c` | warn | single | `n` | it is | do |", "the page should say"),
+        (and(""), "| `b_c` | warn | single | `n`, `why` | it is | |", "what to do"),
+        (and(""), "| `b_c` | warn | | `n`, `why` | it is | do |", "name its condition"),
+        (and(""), "| `b_c` | warn | none | `n`, `why` | it is | do |", "name its condition"),
+        (and(""), "| `b_c` | warn | `c`, `e` | `n`, `why` | it is | do |", "the unknown condition e"),
+        (and(""), "| `clock_skew` | warn | `c` | `n` | it is | do |", "is in WITHOUT_CONDITION"),
         (String::new(), page, "b_c is on the page, and nothing logs it"),
         (and(r#"fn g() { info!("t") }"#), page, "a.rs:2: no name"),
         (and(r#"fn g() { m!({ error!(%why, "t") }) }"#), page, "a.rs:2: no name"),
