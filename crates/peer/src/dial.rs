@@ -9,8 +9,9 @@ use crate::error::{DialError, Lost};
 use crate::handler::{Direction, PeerEvent, Remote};
 use crate::hub::{Hub, Slot};
 use crate::inbox::Inbox;
-use crate::link::{CALLS_PATH, ClientSide, Link, SESSION_PATH, open_call};
+use crate::link::{CALLS_PATH, ClientSide, Link, SESSION_PATH, Streams, open_call};
 use crate::outbox::{Outbox, pump};
+use crate::reverse;
 use crate::session::{check_identity, hello, receive, validate_welcome};
 use crate::socket::prepare;
 use crate::tasks::Tasks;
@@ -26,7 +27,7 @@ use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
@@ -367,7 +368,7 @@ impl Opening {
         }
         *self.established.lock() = Some(link.clone());
         self.hub.up(&self.slot, &link);
-        if let (Some(client_side), (response, message_bytes_max)) = (&link.client_side, calls_inbox) {
+        if let (Some(client_side), (response, message_bytes_max)) = (link.client_side.get(), calls_inbox) {
             let caller = client_side.caller.clone();
             let ended = tasks.clone();
             tasks.spawn(Box::pin(async move {
@@ -378,6 +379,7 @@ impl Opening {
                 ended.end(lost);
             }));
         }
+        tasks.spawn(Box::pin(reverse::serve(self.hub.clone(), link.clone(), self.requests.clone())));
         let lost = receive(session_inbox, &link.remote, &self.hub.handler).await;
         tasks.end(lost);
     }
@@ -395,7 +397,7 @@ impl Opening {
         session
             .push(&hello(&self.hub.local, &self.slot.node_id, &config.software))
             .map_err(|e| handshake_error(e.to_string()))?;
-        spawn_pump(tasks, session, send);
+        tasks.spawn_vital(pump(session.clone(), send, false));
         let response = response.await.map_err(|e| handshake_error(e.to_string()))?;
         if response.status() != http::StatusCode::OK {
             return Err(handshake_error(format!(
@@ -414,7 +416,7 @@ impl Opening {
         let (calls_response, calls_send) =
             open_call(&self.requests, CALLS_PATH, None).await.map_err(|e| handshake_error(e.to_string()))?;
         let calls = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);
-        spawn_pump(tasks, &calls, calls_send);
+        tasks.spawn_vital(pump(calls.clone(), calls_send, false));
         let link = Arc::new(Link {
             id: self.hub.next_link(),
             remote: Arc::new(remote),
@@ -422,26 +424,15 @@ impl Opening {
             tasks: tasks.clone(),
             session: session.clone(),
             counted: self.counted.clone(),
-            client_side: Some(ClientSide {
+            client_side: OnceLock::from(ClientSide {
                 caller: Arc::new(Caller::new(calls, config.message_bytes_max)),
-                requests: self.requests.clone(),
+                streams: Streams::Opened(self.requests.clone()),
                 backlog_bytes_max: config.backlog_bytes_max,
                 message_bytes_max: config.log_message_bytes_max,
             }),
         });
         Ok((link, inbox, (calls_response, config.message_bytes_max)))
     }
-}
-
-/// Spawns a stream's pump, whose failure ends the connection.
-fn spawn_pump(tasks: &Arc<Tasks>, outbox: &Arc<Outbox>, send: h2::SendStream<Bytes>) {
-    let outbox = outbox.clone();
-    let ended = tasks.clone();
-    tasks.spawn(Box::pin(async move {
-        if let Some(lost) = pump(outbox, send, false).await {
-            ended.end(lost);
-        }
-    }));
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub struct Remote {
     pub addr: SocketAddr,
 }
 
-/// Which side opened a connection. That side forwards requests and opens replication streams over it.
+/// Which side opened a connection. Each side sends its requests over its own connection, if that is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// This node opened it.

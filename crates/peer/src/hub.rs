@@ -8,6 +8,7 @@ use crate::traffic::Traffic;
 use netsy_api::ids::NodeId;
 use netsy_net::LogRateLimit;
 use netsy_net::tls::PeerTls;
+use netsy_runtime::simulation::is_mutant;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,9 +80,22 @@ impl Slot {
         })
     }
 
-    /// The connection over which this node sends requests.
+    /// The connection that this node has opened.
     pub(crate) fn outgoing(&self) -> Option<Arc<Link>> {
         self.links.lock().outgoing.clone()
+    }
+
+    /// The connection over which this node sends requests: the outgoing one, unless that is missing or leads to an
+    /// earlier process of the peer.
+    pub(crate) fn for_requests(&self) -> Option<Arc<Link>> {
+        let links = self.links.lock();
+        let usable_incoming = links.incoming.as_ref().filter(|link| carries_requests(link));
+        let (Some(outgoing), Some(incoming)) = (&links.outgoing, usable_incoming) else {
+            return links.outgoing.as_ref().or(usable_incoming).cloned();
+        };
+
+        let has_restarted = incoming.id > outgoing.id && incoming.remote.session != outgoing.remote.session;
+        Some(if has_restarted { incoming.clone() } else { outgoing.clone() })
     }
 
     /// The newest connection. The older one may be dead, as after the peer lost power and restarted, and only the
@@ -93,6 +107,11 @@ impl Slot {
     fn all(&self) -> Vec<Arc<Link>> {
         self.links.lock().all().cloned().collect()
     }
+}
+
+/// Whether the peer has opened the reverse streams on its connection.
+fn carries_requests(incoming: &Link) -> bool {
+    incoming.client_side.get().is_some() && !is_mutant("RequestsNeedOwnConnection")
 }
 
 impl Hub {
@@ -277,7 +296,7 @@ mod tests {
             tasks: Tasks::new(),
             session: Outbox::new(1 << 10, 1 << 10),
             counted: Counted::default(),
-            client_side: None,
+            client_side: Default::default(),
         })
     }
 

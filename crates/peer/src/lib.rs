@@ -30,6 +30,7 @@ pub mod message_wire;
 mod outbox;
 mod peers;
 mod replicate;
+mod reverse;
 mod session;
 mod socket;
 mod tasks;

@@ -2,17 +2,22 @@
 
 use crate::calls::Caller;
 use crate::error::{Lost, SendError};
-use crate::handler::{Direction, Remote};
+use crate::handler::{Direction, Handler, Remote};
+use crate::inbox::Inbox;
 use crate::outbox::{Outbox, pump};
-use crate::replicate::{Body, PrimaryStream};
+use crate::replicate::{Body, FollowerStream, PrimaryStream};
+use crate::reverse::Offers;
 use crate::tasks::Tasks;
 use crate::traffic::Counted;
 use bytes::Bytes;
+use futures::FutureExt;
 use h2::client::SendRequest;
-use http::{Method, Request, Uri, Version};
+use h2::server::SendResponse;
+use http::{Method, Request, Response, Uri, Version};
 use netsy_api::ids::ClusterUid;
 use netsy_api::peer::{SessionFrame, session_frame};
-use std::sync::Arc;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock};
 
 /// The path of the session stream: the handshake and engine messages.
 pub(crate) const SESSION_PATH: &str = "/netsy.peer.Peer/Session";
@@ -20,6 +25,10 @@ pub(crate) const SESSION_PATH: &str = "/netsy.peer.Peer/Session";
 pub(crate) const CALLS_PATH: &str = "/netsy.peer.Peer/Calls";
 /// The path of a replication stream.
 pub(crate) const REPLICATE_PATH: &str = "/netsy.peer.Peer/Replicate";
+/// The path of the stream on which the accepting side forwards requests.
+pub(crate) const REVERSE_CALLS_PATH: &str = "/netsy.peer.Peer/ReverseCalls";
+/// The path of a replication stream on which the accepting side follows.
+pub(crate) const REVERSE_REPLICATE_PATH: &str = "/netsy.peer.Peer/ReverseReplicate";
 /// Path of the only request that needs no Hello.
 pub(crate) const DESCRIBE_PATH: &str = "/netsy.peer.Peer/Describe";
 /// Carries the caller's cluster identity on the session's request. Older releases ignore it.
@@ -33,16 +42,24 @@ pub(crate) struct Link {
     pub(crate) tasks: Arc<Tasks>,
     pub(crate) session: Arc<Outbox>,
     pub(crate) counted: Counted,
-    /// Set only on outgoing connections.
-    pub(crate) client_side: Option<ClientSide>,
+    /// Always set on an outgoing connection. An incoming one gets it when the peer opens the reverse streams.
+    pub(crate) client_side: OnceLock<ClientSide>,
 }
 
-/// The state for sending requests, which only the dialing side does.
+/// The state for sending requests.
 pub(crate) struct ClientSide {
     pub(crate) caller: Arc<Caller>,
-    pub(crate) requests: SendRequest<Bytes>,
+    pub(crate) streams: Streams,
     pub(crate) backlog_bytes_max: usize,
     pub(crate) message_bytes_max: usize,
+}
+
+/// Where a replica's replication streams come from.
+pub(crate) enum Streams {
+    /// The dialing side opens them.
+    Opened(SendRequest<Bytes>),
+    /// The accepting side takes those that the peer offers.
+    Offered(Offers),
 }
 
 impl Link {
@@ -54,21 +71,48 @@ impl Link {
 
     /// Opens a replication stream to the Primary.
     pub(crate) async fn follow(&self) -> Result<PrimaryStream, SendError> {
-        let client_side = self.client_side.as_ref().ok_or(SendError::Closed)?;
-        let (response, send) =
-            open_call(&client_side.requests, REPLICATE_PATH, None).await.map_err(|_| SendError::Closed)?;
-        let outbox = Outbox::new(client_side.backlog_bytes_max, client_side.message_bytes_max);
+        let client_side = self.client_side.get().ok_or(SendError::Closed)?;
+        let message_bytes_max = client_side.message_bytes_max;
+        let (send, body) = match &client_side.streams {
+            Streams::Opened(requests) => {
+                let (response, send) =
+                    open_call(requests, REPLICATE_PATH, None).await.map_err(|_| SendError::Closed)?;
+                (send, Body::Expected { response, message_bytes_max })
+            }
+            Streams::Offered(offers) => {
+                let (send, body) = offers.accept().await?;
+                (send, Body::Open(Inbox::new(body, message_bytes_max)))
+            }
+        };
+
+        let outbox = Outbox::new(client_side.backlog_bytes_max, message_bytes_max);
         let pumped = outbox.clone();
+        let is_response = self.direction == Direction::Incoming;
         self.tasks.spawn(Box::pin(async move {
             // The stream's reader gets the error.
-            let _ = pump(pumped, send, false).await;
+            let _ = pump(pumped, send, is_response).await;
         }));
-        Ok(PrimaryStream::new(outbox, Body::Expected { response, message_bytes_max: client_side.message_bytes_max }))
+        Ok(PrimaryStream::new(outbox, body))
+    }
+
+    /// Passes a replica's stream to the `handler`.
+    pub(crate) fn replicate(&self, handler: &dyn Handler, stream: FollowerStream) {
+        let remote = self.remote.clone();
+        let work = handler.replicate(&remote, stream);
+        self.tasks.spawn(Box::pin(async move {
+            if AssertUnwindSafe(work).catch_unwind().await.is_err() {
+                tracing::error!(
+                    event = "replica_stream_panicked",
+                    peer = %remote.node_id,
+                    "a replica's stream ended in a panic: please report this"
+                );
+            }
+        }));
     }
 
     /// Stops sending requests, because the connection is about to close.
     pub(crate) fn stop_calls(&self, lost: &Lost) {
-        if let Some(client_side) = &self.client_side {
+        if let Some(client_side) = self.client_side.get() {
             client_side.caller.freeze(lost);
         }
     }
@@ -76,10 +120,18 @@ impl Link {
     /// Closes the session and fails all pending calls.
     pub(crate) fn close(&self, lost: &Lost) {
         self.session.close();
-        if let Some(client_side) = &self.client_side {
+        if let Some(client_side) = self.client_side.get() {
             client_side.caller.close(lost);
         }
     }
+}
+
+/// Accepts a gRPC stream that the peer has opened. `None` if the peer has cancelled it.
+pub(crate) fn send_response_headers(respond: &mut SendResponse<Bytes>) -> Option<h2::SendStream<Bytes>> {
+    let mut response = Response::new(());
+    let content_type = http::HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
+    respond.send_response(response, false).ok()
 }
 
 /// Opens a gRPC stream to `path`.

@@ -1,18 +1,22 @@
 //! Accepts the connections of other nodes.
 
-use crate::calls::CallServer;
+use crate::calls::{CallServer, Caller};
 use crate::connection::{
     Accept, CONNECTION_WINDOW_BYTES, Driver, FRAME_BYTES_MAX, HEADER_BYTES_MAX, Io, KeepaliveTimes, SEND_BUFFER_BYTES,
     STREAM_WINDOW_BYTES, STREAMS_MAX,
 };
 use crate::error::Lost;
-use crate::handler::{Direction, Remote};
+use crate::handler::Direction;
 use crate::hub::Hub;
 use crate::inbox::Inbox;
-use crate::link::{CALLS_PATH, CLUSTER_UID_HEADER, DESCRIBE_PATH, Link, REPLICATE_PATH, SESSION_PATH};
+use crate::link::{
+    CALLS_PATH, CLUSTER_UID_HEADER, ClientSide, DESCRIBE_PATH, Link, REPLICATE_PATH, REVERSE_CALLS_PATH,
+    REVERSE_REPLICATE_PATH, SESSION_PATH, Streams, send_response_headers,
+};
 use crate::member_list;
 use crate::outbox::{Outbox, pump};
 use crate::replicate::{Body, FollowerStream};
+use crate::reverse::{Offer, Offers};
 use crate::session::{no_hello, receive, stopping, validate_hello};
 use crate::socket::prepare;
 use crate::tasks::Tasks;
@@ -33,10 +37,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -227,9 +232,17 @@ async fn drive(
             }
         }
     }));
+    let leaving = {
+        let accepting = accepting.clone();
+        move |lost: &Lost| {
+            if let Some(link) = &accepting.state.lock().link {
+                link.stop_calls(lost);
+            }
+        }
+    };
     let ended = tokio::select! {
         biased;
-        ended = AssertUnwindSafe(driver.run(|_| ())).catch_unwind() => ended,
+        ended = AssertUnwindSafe(driver.run(leaving)).catch_unwind() => ended,
         // Skip the graceful close, which takes time.
         () = accepting.pending.evicted() => Ok(evicted()),
     };
@@ -244,7 +257,8 @@ async fn drive(
             Lost::Closed("a panic in its task, which is a bug".into())
         }
     };
-    let link = accepting.state.lock().link.take();
+    // Dropping the state also fails whoever waits for an offer.
+    let State { link, .. } = std::mem::take(&mut *accepting.state.lock());
     match link {
         Some(link) => {
             tracing::info!(
@@ -283,14 +297,20 @@ struct State {
     has_session: bool,
     has_calls: bool,
     link: Option<Arc<Link>>,
+    /// Set once the peer has opened the stream for this node's calls.
+    offers: Option<mpsc::Sender<Offer>>,
 }
 
 impl Accepting {
     /// Starts serving a stream that the peer opened.
     fn accept(self: &Arc<Self>, request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
         let (head, body) = request.into_parts();
-        let inbox = Inbox::new(body, self.hub.config.message_bytes_max);
         let path = head.uri.path();
+        if path == REVERSE_REPLICATE_PATH {
+            return self.keep_offer(Offer { body, respond });
+        }
+
+        let inbox = Inbox::new(body, self.hub.config.message_bytes_max);
         if path == SESSION_PATH {
             if std::mem::replace(&mut self.state.lock().has_session, true) {
                 return respond.send_reset(Reason::REFUSED_STREAM);
@@ -309,7 +329,7 @@ impl Accepting {
             return;
         }
         // No other stream is served before the handshake is complete.
-        let Some(remote) = self.state.lock().link.as_ref().map(|link| link.remote.clone()) else {
+        let Some(link) = self.state.lock().link.clone() else {
             return respond.send_reset(Reason::REFUSED_STREAM);
         };
         let config = &self.hub.config;
@@ -324,29 +344,48 @@ impl Accepting {
                 let Some(()) = self.open(&mut respond, outbox.clone(), true) else { return };
                 let handler = self.hub.handler.clone();
                 let limits = (config.calls_max, config.calls_bytes_max);
-                let call_server = CallServer::new(remote, handler, outbox, self.tasks.clone(), limits);
-                let tasks = self.tasks.clone();
-                self.tasks.spawn(Box::pin(async move {
-                    let lost = call_server.serve(inbox).await;
-                    tasks.end(lost);
-                }));
+                let call_server = CallServer::new(link.remote.clone(), handler, outbox, self.tasks.clone(), limits);
+                self.tasks.spawn_vital(async move { Some(call_server.serve(inbox).await) });
             }
             REPLICATE_PATH => {
                 let Some(()) = self.open(&mut respond, outbox.clone(), false) else { return };
                 let stream = FollowerStream::new(outbox, Body::Open(inbox));
-                self.replicate(remote, stream);
+                link.replicate(&*self.hub.handler, stream);
+            }
+            REVERSE_CALLS_PATH if link.client_side.get().is_none() => {
+                let Some(()) = self.open(&mut respond, outbox.clone(), true) else { return };
+                self.enable_requests(&link, outbox, inbox);
             }
             _ => respond.send_reset(Reason::REFUSED_STREAM),
         }
     }
 
+    /// Lets this node send requests over `link`, on the stream that the peer has opened for them.
+    fn enable_requests(&self, link: &Link, outbox: Arc<Outbox>, mut inbox: Inbox) {
+        let config = &self.hub.config;
+        let caller = Arc::new(Caller::new(outbox, config.message_bytes_max));
+        let (sender, offers) = Offers::channel();
+        self.state.lock().offers = Some(sender);
+
+        link.client_side.get_or_init(|| ClientSide {
+            caller: caller.clone(),
+            streams: Streams::Offered(offers),
+            backlog_bytes_max: config.backlog_bytes_max,
+            message_bytes_max: config.log_message_bytes_max,
+        });
+        self.tasks.spawn_vital(async move { Some(caller.receive(&mut inbox).await) });
+    }
+
+    /// Keeps a replication stream until this node follows the peer. Dropping an unexpected one resets it.
+    fn keep_offer(&self, offer: Offer) {
+        if let Some(offers) = &self.state.lock().offers {
+            drop(offers.try_send(offer));
+        }
+    }
+
     /// Sends the response headers and starts the pump of `outbox`. The failure of a `vital` stream ends the connection.
     fn open(&self, respond: &mut SendResponse<Bytes>, outbox: Arc<Outbox>, vital: bool) -> Option<()> {
-        let mut response = Response::new(());
-        let content_type = http::HeaderValue::from_static("application/grpc");
-        response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
-        // An error means that the peer cancelled the stream.
-        let send = respond.send_response(response, false).ok()?;
+        let send = send_response_headers(respond)?;
         let tasks = self.tasks.clone();
         self.tasks.spawn(Box::pin(async move {
             if let Some(lost) = pump(outbox, send, true).await
@@ -356,19 +395,6 @@ impl Accepting {
             }
         }));
         Some(())
-    }
-
-    fn replicate(&self, remote: Arc<Remote>, stream: FollowerStream) {
-        let work = self.hub.handler.replicate(&remote, stream);
-        self.tasks.spawn(Box::pin(async move {
-            if AssertUnwindSafe(work).catch_unwind().await.is_err() {
-                tracing::error!(
-                    event = "replica_stream_panicked",
-                    peer = %remote.node_id,
-                    "a replica's stream ended in a panic: please report this"
-                );
-            }
-        }));
     }
 
     async fn session(self: Arc<Self>, mut inbox: Inbox, cluster_uid: Option<ClusterUid>) {
@@ -433,7 +459,7 @@ impl Accepting {
             tasks: self.tasks.clone(),
             session: self.session.clone(),
             counted: self.counted.clone(),
-            client_side: None,
+            client_side: OnceLock::new(),
         });
         self.state.lock().link = Some(link.clone());
         self.hub.up(&slot, &link);

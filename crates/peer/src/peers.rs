@@ -175,8 +175,15 @@ impl Peer {
         self.0.newest().map(|link| link.remote.clone())
     }
 
-    /// Whether requests can be sent, which needs the outgoing connection to be up.
+    /// Whether requests can be sent. A connection in either direction will do, except that a release before 0.5.0
+    /// serves requests only on the connection that this node has opened.
     pub fn can_request(&self) -> bool {
+        self.0.for_requests().is_some()
+    }
+
+    /// Whether the connection that this node opens is up.
+    #[doc(hidden)]
+    pub fn has_outgoing(&self) -> bool {
         self.0.outgoing().is_some()
     }
 
@@ -206,17 +213,17 @@ impl Peer {
     ///
     /// Dropping the future, or reaching the deadline, cancels the request on the peer.
     pub async fn forward(&self, mut request: Box<ForwardRequest>) -> Result<Outcome, CallError> {
-        let link = self.0.outgoing().ok_or(NotSent::NotConnected)?;
+        let link = self.0.for_requests().ok_or(NotSent::NotConnected)?;
         if link.remote.version < VERSION_OF_TRACES {
             request.trace.clear();
         }
-        let client_side = link.client_side.as_ref().ok_or(NotSent::NotConnected)?;
+        let client_side = link.client_side.get().ok_or(NotSent::NotConnected)?;
         client_side.caller.forward(request).await
     }
 
     /// Opens a replication stream on which this node follows the peer. The first frame sent must be a
     /// [`Follow`](netsy_api::peer::Follow).
     pub async fn follow(&self) -> Result<PrimaryStream, SendError> {
-        self.0.outgoing().ok_or(SendError::Closed)?.follow().await
+        self.0.for_requests().ok_or(SendError::Closed)?.follow().await
     }
 }

@@ -33,6 +33,16 @@ impl Tasks {
         self.driver.wake();
     }
 
+    /// Like [`spawn`](Self::spawn), for a task whose failure ends the connection.
+    pub(crate) fn spawn_vital(self: &Arc<Self>, task: impl Future<Output = Option<Lost>> + Send + 'static) {
+        let tasks = self.clone();
+        self.spawn(Box::pin(async move {
+            if let Some(lost) = task.await {
+                tasks.end(lost);
+            }
+        }));
+    }
+
     /// Ends the connection. The first reason wins, except that a Goodbye replaces `Broken`, because it may be read
     /// after another stream has noticed the close.
     pub(crate) fn end(&self, lost: Lost) {

@@ -31,6 +31,41 @@ async fn both<F: Future<Output = ()>>(test: impl Fn(Tls) -> F) {
     test(Tls(Some(Arc::new((Ca::new(), dir))))).await;
 }
 
+/// Runs a test of requests from the first node to the second, over a connection that either has opened.
+async fn over_either_connection<F: Future<Output = ()>>(test: impl Fn(Route) -> F) {
+    for direction in [Direction::Outgoing, Direction::Incoming] {
+        both(|tls| test(Route { tls, direction })).await;
+    }
+}
+
+struct Route {
+    tls: Tls,
+    /// As the first node sees the connection.
+    direction: Direction,
+}
+
+impl Route {
+    /// Like [`Tls::pair`], but only the node that `direction` names dials.
+    async fn pair(&self, config: PeerConfig, forward: ForwardFn, replicate: ReplicateFn) -> (TestNode, TestNode) {
+        if self.direction == Direction::Outgoing {
+            return self.tls.pair(config, forward, replicate).await;
+        }
+
+        let a = Setup { config: config.clone(), ..self.tls.setup("a") }.start().await;
+        let b = Setup { config, forward, replicate, ..self.tls.setup("b") }.start().await;
+        b.dials(&[&a]);
+        a.up(Direction::Incoming).await;
+
+        let deadline = Instant::now() + TIMEOUT;
+        while !a.peer(&b).can_request() {
+            assert!(Instant::now() < deadline, "the reverse streams were not opened");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert!(!a.peer(&b).has_outgoing());
+        (a, b)
+    }
+}
+
 #[derive(Clone)]
 struct Tls(Option<Arc<(Ca, TempDir)>>);
 
@@ -143,8 +178,32 @@ fn receipt(held: u64) -> ReplicaFrame {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_frame_arrives_on_each_of_many_streams_that_end_at_once() {
+    over_either_connection(async |route| {
+        let replicate: ReplicateFn = Box::new(|_, mut stream| {
+            async move {
+                stream.receiver.next().await.expect("sound");
+                stream.sender.try_send(&PrimaryFrame { kind: None }).expect("room");
+                drop(stream);
+            }
+            .boxed()
+        });
+        let (a, b) = route.pair(quiet(), never(), replicate).await;
+
+        // More than a connection allows at a time.
+        for _ in 0..50 {
+            let mut stream = a.peer(&b).follow().await.expect("connected");
+            stream.sender.try_send(&follow()).expect("room");
+            assert_eq!(stream.receiver.next().await, Ok(Some(PrimaryFrame { kind: None })));
+            assert_eq!(stream.receiver.next().await, Ok(None));
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_goes_one_way_and_receipts_the_other() {
-    both(async |tls| {
+    over_either_connection(async |route| {
         const ENTRIES: u64 = 500;
         let (done_send, mut done) = mpsc::unbounded_channel();
         let replicate: ReplicateFn = Box::new(move |from, mut stream| {
@@ -173,7 +232,7 @@ async fn the_log_goes_one_way_and_receipts_the_other() {
             }
             .boxed()
         });
-        let (a, b) = tls.pair(quiet(), never(), replicate).await;
+        let (a, b) = route.pair(quiet(), never(), replicate).await;
         let mut stream = a.peer(&b).follow().await.expect("connected");
         stream.sender.try_send(&follow()).expect("room");
         for index in 1..=ENTRIES {
@@ -193,7 +252,7 @@ async fn the_log_goes_one_way_and_receipts_the_other() {
 #[tokio::test]
 async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
     ignore_stalls();
-    both(async |tls| {
+    over_either_connection(async |route| {
         let (sent_send, mut sent) = mpsc::unbounded_channel();
         let go_on = Arc::new(Notify::new());
         let replicate: ReplicateFn = Box::new({
@@ -233,7 +292,7 @@ async fn a_replica_that_does_not_read_blocks_only_its_own_stream() {
             }
         });
         let forward: ForwardFn = Box::new(|request| async move { ForwardReply::Answer(request.body) }.boxed());
-        let (a, b) = tls.pair(quiet(), forward, replicate).await;
+        let (a, b) = route.pair(quiet(), forward, replicate).await;
         let mut stream = a.peer(&b).follow().await.expect("connected");
         stream.sender.try_send(&follow()).expect("room");
         let count = tokio::time::timeout(TIMEOUT, sent.recv()).await.expect("it is held up").expect("a count");
@@ -297,7 +356,7 @@ async fn dropping_either_half_of_a_stream_is_noticed_at_the_other_end() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forwarded_requests_return_a_response_a_status_or_not_run() {
-    both(async |tls| {
+    over_either_connection(async |route| {
         let forward: ForwardFn = Box::new(|request| {
             async move {
                 match request.path.as_str() {
@@ -324,7 +383,7 @@ async fn forwarded_requests_return_a_response_a_status_or_not_run() {
             }
             .boxed()
         });
-        let (a, b) = tls.pair(quiet(), forward, no_log()).await;
+        let (a, b) = route.pair(quiet(), forward, no_log()).await;
         let peer = a.peer(&b);
         for size in [0, 1, 1000, 100_000, 3 << 20] {
             let mut put = request("/etcdserverpb.KV/Put", &vec![size as u8; size]);
@@ -392,9 +451,9 @@ impl Watched {
 #[tokio::test]
 async fn calls_are_cancelled_at_their_deadline_or_when_dropped() {
     ignore_stalls();
-    both(async |tls| {
+    over_either_connection(async |route| {
         let watched = Watched::default();
-        let (a, b) = tls.pair(quiet(), watched.forward(), no_log()).await;
+        let (a, b) = route.pair(quiet(), watched.forward(), no_log()).await;
         let peer = a.peer(&b);
         let mut late = request("/s/m", b"");
         late.deadline = Instant::now() + Duration::from_millis(200);

@@ -113,9 +113,9 @@ impl PeerLinks {
     }
 
     /// Whether the outgoing connection to `peer` is up.
-    pub(crate) fn can_request(&self, peer: &NodeId) -> bool {
+    pub(crate) fn has_outgoing(&self, peer: &NodeId) -> bool {
         let Some(peers) = self.get() else { return false };
-        peers.peer(peer).is_some_and(|peer| peer.can_request())
+        peers.peer(peer).is_some_and(|peer| peer.has_outgoing())
     }
 
     /// The node that last responded at `url`.

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// While a node is out of reach, asks who is at each of the `urls` that leads to no connected node.
 pub(crate) async fn run(urls: Vec<String>, registry: Arc<Registry>, peers: Arc<PeerLinks>, driver: Arc<Driver>) {
-    let is_reached = |node: &_| *node == registry.me.node_id || peers.can_request(node);
+    let is_reached = |node: &_| *node == registry.me.node_id || peers.has_outgoing(node);
     loop {
         tokio::time::sleep(INTERVAL).await;
 
