@@ -179,6 +179,7 @@ impl Engine {
             Input::PublishNodes => self.nodes.publish(&mut self.outbox),
             Input::ListNodes => self.nodes.refresh_soon(self.now),
             Input::HoldLearner { node, held } => self.nodes.hold_learner(&node, held),
+            Input::WithholdVote { node, withheld } => self.nodes.withhold_vote(node, withheld),
             Input::Level2 { steady_after } => self.steadiness.after = Some(steady_after),
             Input::SetElections(elections) => self.on_set_elections(elections),
             Input::RewriteManifest => {

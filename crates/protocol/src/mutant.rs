@@ -206,6 +206,12 @@ mutants! {
     LostRegistrationStays "R27: nobody writes a lost registration again";
     ReturnedDatabaseStaysReplaced "R27: a registration outdates even later starts of a database that it has replaced";
     OnlyCopyQuarantined "R30: a superseded database is quarantined although the object log lacks entries that it has committed";
+    VotersGrowAroundDead "R10: a newcomer is added beside a silent voter, instead of in its place";
+    RemovalKeepsVote "R26: a member's tombstone is committed although its vote could not be taken";
+    CorruptManifestStops "R19: a corrupt manifest is an error, instead of counting as missing";
+    StartsAsRemovedMember "R20: an empty disk trusts a registration although the members report that member as removed";
+    RequestsNeedOwnConnection "section 7: a node follows and forwards only over the connection that it has opened";
+    HidesUnreconnectablePeer "status: a node does not report a connection that could not be opened again";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";
     LearnerPromiseIgnored "section 4: an election uses a term below a learner's promise, so that elections never end";
     LearnerPromiseUnreported "section 4: a learner without the delegation does not report a promise that keeps it from following";

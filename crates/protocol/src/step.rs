@@ -127,6 +127,9 @@ pub enum Input {
     ListNodes,
     /// Whether `node` stays a learner after catching up. This only delays a promotion: a voter keeps its vote.
     HoldLearner { node: NodeId, held: bool },
+    /// Whether a Primary takes the vote of `node` even while it runs, and gives it none. The driver withholds the vote
+    /// of a member that is being removed, or has been (R26).
+    WithholdVote { node: NodeId, withheld: bool },
     /// Every node has feature level 2. That allows leadership transfers without the Elector, and fewer requests to
     /// object storage once all has been well for `steady_after`.
     Level2 { steady_after: Millis },

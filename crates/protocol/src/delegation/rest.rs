@@ -53,7 +53,8 @@ impl Engine {
     fn decide_rest(&self, primary: &Primary, voter: &Voter) -> Decision {
         let is_going = primary.leaving.contains(voter)
             || primary.removing.contains(&voter.node_id)
-            || self.nodes.is_held_learner(&voter.node_id);
+            || self.nodes.is_held_learner(&voter.node_id)
+            || self.nodes.is_vote_withheld(&voter.node_id);
         let is_settled = self.has_delegated() && primary.change.is_none() && !self.lifecycle.is_stopping();
         if is_going || !is_settled || !primary.manifest.is_voter(voter) {
             return Decision::Deny;

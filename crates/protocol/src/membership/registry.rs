@@ -23,6 +23,8 @@ pub(crate) struct Registry {
     nodes: BTreeMap<NodeId, RegisteredNode>,
     /// Learners that are not promoted when they catch up.
     held_learners: BTreeSet<NodeId>,
+    /// Nodes that lose their vote, and get none.
+    withheld: BTreeSet<NodeId>,
     /// The voters of the delegation in force. They are dialed even if an outdated registration marks them as stopped.
     delegated: BTreeSet<NodeId>,
     /// The voters that stopped with their vote and have not connected since. Any node may be the Primary that needs them
@@ -45,6 +47,7 @@ impl Registry {
             me: me.node_id.clone(),
             nodes,
             held_learners: BTreeSet::new(),
+            withheld: BTreeSet::new(),
             delegated: BTreeSet::new(),
             resting: BTreeSet::new(),
             next_refresh: now,
@@ -135,6 +138,18 @@ impl Registry {
 
     pub(crate) fn is_held_learner(&self, node: &NodeId) -> bool {
         self.held_learners.contains(node)
+    }
+
+    pub(crate) fn withhold_vote(&mut self, node: NodeId, withheld: bool) {
+        if withheld {
+            self.withheld.insert(node);
+        } else {
+            self.withheld.remove(&node);
+        }
+    }
+
+    pub(crate) fn is_vote_withheld(&self, node: &NodeId) -> bool {
+        self.withheld.contains(node)
     }
 
     /// Finds the address of an unknown node. A node registers before it connects or is elected, so a refresh shows it.

@@ -23,6 +23,12 @@ pub(super) fn may_change(primary: &Primary, mutant: Option<Mutant>) -> bool {
     primary.phase == Phase::Ready && primary.uploads()
 }
 
+/// R10: where voters are removed automatically, a newcomer takes the place of a silent voter. Otherwise each replaced
+/// machine would leave a dead voter, until those are the majority.
+pub(super) fn replaces_silent_voters(config: &Config) -> bool {
+    config.settings.deregistration_timeout > 0 && !is_mutant!(config.mutant, VotersGrowAroundDead)
+}
+
 /// R16: the old voters must no longer be able to elect when a change to them starts.
 pub(super) fn must_revoke(voters_may_elect: bool, mutant: Option<Mutant>) -> bool {
     voters_may_elect && !is_mutant!(mutant, ChangesWhileDelegated)

@@ -211,14 +211,13 @@ impl ChangeHandler<'_> {
         let caught_up = primary.caught_up(now, silence);
 
         let timeout = self.config.settings.deregistration_timeout;
-        let heard = |v: &Voter| primary.voter_heard.get(v).copied().unwrap_or(primary.since);
-        let dead = |v: &Voter| *v != me && timeout > 0 && now.saturating_sub(heard(v)) >= timeout;
+        let dead = |v: &Voter| timeout > 0 && self.silence_of(v) >= timeout;
         let was_just_replaced =
             |node: &NodeId| primary.replaced.get(node).is_some_and(|at| now.saturating_sub(*at) < REPLACE_INTERVAL);
 
         let mut voters: Vec<Voter> = vec![];
         for voter in &manifest.voters {
-            let is_being_removed = primary.removing.contains(&voter.node_id) && *voter != me;
+            let is_being_removed = self.must_not_vote(&voter.node_id) && *voter != me;
             if primary.leaving.contains(voter) || is_being_removed {
                 continue;
             }
@@ -256,23 +255,7 @@ impl ChangeHandler<'_> {
             voters.push(me.clone());
         }
 
-        // A replica that is still building its state could be elected, and would keep writes waiting. So it is promoted
-        // afterwards, unless no other voter is live.
-        for building in [false, true] {
-            let followed = voters.iter().any(|v| *v != me && now.saturating_sub(heard(v)) <= silence);
-            if building && followed {
-                break;
-            }
-            for (node, replica) in caught_up.iter().filter(|(_, r)| r.building == building) {
-                let voter = replica.process.voter();
-                let known = voters.iter().any(|v| v.node_id == **node);
-                let leaving = primary.leaving.contains(&voter) || primary.removing.contains(*node);
-                let held = self.nodes.is_held_learner(node);
-                if !known && !replica.stopping && !leaving && !held && voters.len() < limit {
-                    voters.push(voter);
-                }
-            }
-        }
+        self.add_newcomers(&mut voters, &caught_up, limit);
 
         // While only uploads commit, no voter's copy is needed. Absent voters are dropped before copies start to count,
         // or writes and the next election would wait for them.
@@ -294,6 +277,67 @@ impl ChangeHandler<'_> {
         old.sort();
         new.sort();
         (old != new || !members.is_empty()).then_some(Plan { voters, members })
+    }
+
+    /// Gives a vote to the `caught_up` replicas that may have one: each in place of a silent voter, or else while there
+    /// are fewer `voters` than the `limit`.
+    fn add_newcomers(&self, voters: &mut Vec<Voter>, caught_up: &BTreeMap<&NodeId, &Replica>, limit: usize) {
+        let me = self.config.me.voter();
+        let replaces_silent_voters = rules::replaces_silent_voters(self.config);
+        let is_silent = |voter: &Voter| self.silence_of(voter) > self.config.heartbeat_timeout();
+
+        // A voter that has just lost its stream either returns or falls silent within the heartbeat timeout.
+        let has_stream = |voter: &Voter| self.primary.streams.values().any(|r| r.process.voter() == *voter);
+        let is_in_doubt = |voter: &Voter| *voter != me && !has_stream(voter) && !is_silent(voter);
+        if replaces_silent_voters && voters.iter().any(is_in_doubt) {
+            return;
+        }
+
+        // A replica that is still building its state could be elected, and would keep writes waiting. So it is promoted
+        // afterwards, unless no other voter is live.
+        let (building, built): (Vec<&Replica>, _) = caught_up.values().copied().partition(|replica| replica.building);
+        for (replicas, are_building) in [(built, false), (building, true)] {
+            let has_live_voter = voters.iter().any(|voter| *voter != me && !is_silent(voter));
+            if are_building && has_live_voter {
+                break;
+            }
+
+            for replica in replicas {
+                let is_voter = voters.iter().any(|voter| voter.node_id == replica.process.node_id);
+                if is_voter || !self.may_get_vote(replica) {
+                    continue;
+                }
+
+                let longest_silent = voters.iter().filter(|voter| is_silent(voter)).max_by_key(|v| self.silence_of(v));
+                if replaces_silent_voters && let Some(replaced) = longest_silent.cloned() {
+                    voters.retain(|voter| *voter != replaced);
+                }
+                if voters.len() < limit {
+                    voters.push(replica.process.voter());
+                }
+            }
+        }
+    }
+
+    fn may_get_vote(&self, replica: &Replica) -> bool {
+        let node = &replica.process.node_id;
+        let is_leaving = replica.stopping || self.primary.leaving.contains(&replica.process.voter());
+        !is_leaving && !self.must_not_vote(node) && !self.nodes.is_held_learner(node)
+    }
+
+    /// Whether an operator has asked for the removal of `node`.
+    fn must_not_vote(&self, node: &NodeId) -> bool {
+        self.primary.removing.contains(node) || self.nodes.is_vote_withheld(node)
+    }
+
+    /// How long this Primary has not heard from `voter`. Zero for the Primary itself.
+    fn silence_of(&self, voter: &Voter) -> Millis {
+        if *voter == self.config.me.voter() {
+            return 0;
+        }
+
+        let heard = self.primary.voter_heard.get(voter).copied().unwrap_or(self.primary.since);
+        self.now.saturating_sub(heard)
     }
 
     fn remove_node(&mut self, node: NodeId) {
