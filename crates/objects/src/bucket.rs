@@ -75,6 +75,10 @@ pub struct Listed {
     pub size: u64,
 }
 
+/// One entry of a listing, and a tag that changes whenever the object does. `None` if the store lists no such tag.
+#[doc(hidden)]
+pub type Tagged = (Listed, Option<String>);
+
 /// The result of a create-only write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CreateOutcome {
@@ -233,6 +237,13 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     /// the provider's page size.
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>>;
 
+    /// Like [`list`](Self::list), with tags by which a caller can skip the objects that it has read before.
+    #[doc(hidden)]
+    async fn list_tagged(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
+        let listed = self.list(prefix, after, limit).await?;
+        Ok(listed.into_iter().map(|object| (object, None)).collect())
+    }
+
     /// Deletes the object. Succeeds if it does not exist.
     async fn delete(&self, key: &str) -> Result<()>;
 
@@ -290,6 +301,11 @@ pub trait Bucket: Send + Sync + fmt::Debug {
 pub const KEY_BYTES_MAX: usize = 1024;
 /// Longest segment of a key, in bytes: the file system limit, less space for suffixes.
 pub const KEY_SEGMENT_BYTES_MAX: usize = 200;
+
+/// Drops the tags of a listing.
+pub(crate) fn untagged(listing: Vec<Tagged>) -> Vec<Listed> {
+    listing.into_iter().map(|(object, _)| object).collect()
+}
 
 /// Checks a key against the rules documented on [`Bucket`].
 pub fn check_key(op: &'static str, key: &str) -> Result<()> {

@@ -11,13 +11,15 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 
 use crate::bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload, Version,
+    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Tagged, Upload,
+    Version,
 };
 use crate::bucket_traits::BucketTraits;
 use crate::encryption::Keyring;
 use crate::keys;
 use crate::outage::Outage;
 use crate::provider::is_list_query;
+use crate::responses::Access;
 use netsy_runtime::histogram::{self, Histogram};
 
 /// The kind of an object, for metrics.
@@ -277,6 +279,10 @@ impl CountedBucket {
         self.metrics.of(ObjectKind::of(key))
     }
 
+    async fn track<T>(&self, key: &str, access: Access, call: impl Future<Output = Result<T>> + Send) -> Result<T> {
+        self.metrics.outage.responses.track(ObjectKind::of(key), access, call).await
+    }
+
     async fn read<T>(
         &self,
         key: &str,
@@ -284,7 +290,7 @@ impl CountedBucket {
         bytes: impl Fn(&T) -> usize + Send,
     ) -> Result<Option<T>> {
         let counted = Call { counts: &self.of(key).reads, began: Instant::now(), end: CallOutcome::Abandoned };
-        let found = call.await;
+        let found = self.track(key, Access::Read, call).await;
         match &found {
             Ok(Some(found)) => counted.ended_with(CallOutcome::Success, bytes(found)),
             Ok(None) => counted.ended(CallOutcome::Missing),
@@ -301,7 +307,7 @@ impl CountedBucket {
         applied: impl Fn(&T) -> bool + Send,
     ) -> Result<T> {
         let counted = Call { counts: &self.of(key).writes, began: Instant::now(), end: CallOutcome::Unknown };
-        let written = call.await;
+        let written = self.track(key, Access::Write, call).await;
         match &written {
             Ok(outcome) if applied(outcome) => counted.ended_with(CallOutcome::Success, bytes),
             Ok(_) => counted.ended(CallOutcome::Conflict),
@@ -333,7 +339,14 @@ impl Bucket for CountedBucket {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         let counted = Call { counts: &self.of(prefix).reads, began: Instant::now(), end: CallOutcome::Abandoned };
-        let listed = self.inner.list(prefix, after, limit).await;
+        let listed = self.track(prefix, Access::Read, self.inner.list(prefix, after, limit)).await;
+        counted.ended(listed.as_ref().map_or_else(|error| error.kind.into(), |_| CallOutcome::Success));
+        listed
+    }
+
+    async fn list_tagged(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
+        let counted = Call { counts: &self.of(prefix).reads, began: Instant::now(), end: CallOutcome::Abandoned };
+        let listed = self.track(prefix, Access::Read, self.inner.list_tagged(prefix, after, limit)).await;
         counted.ended(listed.as_ref().map_or_else(|error| error.kind.into(), |_| CallOutcome::Success));
         listed
     }

@@ -76,6 +76,13 @@ fn verified_fields(what: &str, bytes: &[u8]) -> Result<Option<serde_json::Value>
     Ok(Some(content))
 }
 
+/// Whether `bytes` are no JSON object with a version, or do not match their checksum. An object that is intact but
+/// fails validation, or that has a newer format, is not corrupt.
+#[doc(hidden)]
+pub fn is_corrupt(bytes: &[u8]) -> bool {
+    matches!(verified_fields("the object", bytes), Err(ManifestError::Invalid(_)))
+}
+
 /// Encoding, decoding and validation shared by all JSON objects.
 pub trait JsonObject: Serialize + DeserializeOwned {
     /// Its name in errors.

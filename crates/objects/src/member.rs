@@ -1,7 +1,7 @@
 //! etcd-style membership, kept in the registrations of nodes that run in etcd mode.
 
 use crate::extras;
-use crate::manifest::{Registration, VoterId};
+use crate::manifest::{ClusterManifest, Registration, VoterId};
 use netsy_api::ids::{Incarnation, UnixMillis};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,24 @@ impl Registration {
     /// Makes the node a listed member.
     pub fn set_membership(&mut self, membership: &Membership) {
         extras::MEMBER.set(&mut self.extra, membership);
+    }
+}
+
+#[doc(hidden)]
+impl ClusterManifest {
+    /// Whether netsy has raised `copies_min` for a second member, and no operator has set it since. It then follows the
+    /// number of members.
+    pub fn is_copies_min_automatic(&self) -> bool {
+        extras::COPIES_MIN_AUTOMATIC.get(&self.extra) == Some(true)
+    }
+
+    /// The field is left out unless it is true.
+    pub fn set_copies_min_automatic(&mut self, is_automatic: bool) {
+        if is_automatic {
+            extras::COPIES_MIN_AUTOMATIC.set(&mut self.extra, &true);
+        } else {
+            self.extra.shift_remove(extras::COPIES_MIN_AUTOMATIC.name);
+        }
     }
 }
 

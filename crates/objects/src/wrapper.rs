@@ -57,6 +57,11 @@ macro_rules! forward_requests {
                     self.inner().list(prefix, after, limit).await
                 }
 
+                async fn list_tagged(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
+                    self.before("list", prefix).await?;
+                    self.inner().list_tagged(prefix, after, limit).await
+                }
+
                 async fn delete(&self, key: &str) -> Result<()> {
                     self.before("delete", key).await?;
                     self.inner().delete(key).await

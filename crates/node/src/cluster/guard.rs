@@ -4,7 +4,9 @@
 //! nothing acts on what the bucket says or writes to it. Only `lifecycle::background::refill` bypasses the gate, and opens it again.
 
 use super::authority::Authority;
+use super::fetched::Fetched;
 use super::founding::has_formed;
+use crate::telemetry::outage::Restriction;
 use netsy_api::ids::{ClusterUid, Nonce, Term};
 use netsy_objects::Bucket;
 use netsy_objects::gated::Gate;
@@ -36,6 +38,8 @@ pub(crate) struct KnownBucket {
 pub(crate) enum Mismatch {
     /// The bucket has no manifest.
     Emptied,
+    /// The bucket's manifest is corrupt, which counts as missing.
+    Corrupt,
     /// The bucket has an earlier manifest.
     RolledBack,
     /// The bucket holds another cluster, which has this identity.
@@ -58,9 +62,17 @@ impl KnownBucket {
         compares(authority).then_some(known)
     }
 
-    /// How the bucket's manifest contradicts what this node knows, if at all. `stored` must come from a read that began after
-    /// `self` was taken.
-    pub(crate) fn compare(&self, stored: Option<&ClusterManifest>) -> Option<Mismatch> {
+    /// How the bucket's manifest contradicts what this node knows, if at all. `fetched` must come from a read that began
+    /// after `self` was taken.
+    pub(crate) fn compare_fetched(&self, fetched: &Fetched<ClusterManifest>) -> Option<Mismatch> {
+        match fetched {
+            Fetched::Missing => self.compare(None),
+            Fetched::Corrupt { .. } => replaces_corrupt_manifest().then_some(Mismatch::Corrupt),
+            Fetched::Intact(manifest, _) => self.compare(Some(manifest)),
+        }
+    }
+
+    fn compare(&self, stored: Option<&ClusterManifest>) -> Option<Mismatch> {
         let Some(stored) = stored else { return Some(Mismatch::Emptied) };
         // Identities are compared only if both sides have them.
         let other_identity = match (stored.cluster_uid(), self.uid) {
@@ -91,12 +103,22 @@ impl KnownBucket {
     }
 }
 
+/// R19: a corrupt manifest counts as missing.
+fn replaces_corrupt_manifest() -> bool {
+    !is_mutant("CorruptManifestStops")
+}
+
 /// R19: a node whose cluster rests on its disks compares the bucket with what it knows.
 fn compares(authority: Authority) -> bool {
     authority == Authority::Disks && !is_mutant("OldBucketTrusted")
 }
 
 impl Mismatch {
+    /// Whether the bucket is this cluster's but has lost objects, so that the Primary may refill it (R28).
+    pub(crate) fn is_loss(self) -> bool {
+        matches!(self, Self::Emptied | Self::Corrupt | Self::RolledBack)
+    }
+
     /// The problem and its remedy.
     pub(crate) fn explain(self, store: &str) -> String {
         let lost = |how| {
@@ -109,6 +131,7 @@ impl Mismatch {
 
         match self {
             Self::Emptied => lost("is missing"),
+            Self::Corrupt => lost("is corrupt"),
             Self::RolledBack => lost("was replaced by an earlier version"),
             Self::Unrelated(uid) => format!(
                 "{store} holds another cluster, with identity {uid}, so nothing is uploaded: stop that cluster, copy its \
@@ -187,6 +210,16 @@ impl BucketGuard {
             None if state.is_admitted => self.gate.open(),
             None => self.gate.close(Gate::UNCHECKED.to_owned()),
         }
+    }
+}
+
+impl Restriction for BucketGuard {
+    fn is_registered(&self) -> bool {
+        self.is_admitted()
+    }
+
+    fn mismatch_explanation(&self) -> Option<String> {
+        self.problem()
     }
 }
 

@@ -1,12 +1,14 @@
 //! Reads and compare-and-swaps of `cluster.json` and the registrations (R1, R11).
 
 use super::authority::Authority;
+use super::fetched::{Fetched, with_key};
 use super::guard::{BucketGuard, KnownBucket, position};
 use crate::error::{ManifestStoreError, StartError};
 use crate::host::random::nonce;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use netsy_api::ids::{ClusterUid, NodeId, Session};
+use netsy_objects::bucket::Tagged;
 use netsy_objects::encryption::{EncryptionState, KeySettings, Keyring};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
@@ -17,7 +19,7 @@ use netsy_objects::settle::{Settled, create_settled, swap_settled};
 use netsy_objects::{Bucket, Object, StoreError, Version, keys};
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -63,6 +65,8 @@ pub(crate) struct ManifestStore {
     pub(crate) guard: Arc<BucketGuard>,
     /// The last listing of the registrations that came from the expected bucket.
     listed: Mutex<Vec<Registration>>,
+    /// The registrations of nodes that have stopped or were removed, each with its tag in the listing that led to the read.
+    departed: Mutex<BTreeMap<NodeId, (String, Registration)>>,
     /// The nodes whose registrations could not be decoded at the last read.
     unreadable: Mutex<BTreeSet<NodeId>>,
     /// Once set, every manifest written carries this identity, and a manifest with another identity is an error.
@@ -75,6 +79,17 @@ pub(crate) struct ManifestStore {
     pub(crate) encryption_change: tokio::sync::Mutex<()>,
     /// The state to replace, and its replacement.
     proposed_encryption: Mutex<Option<(Option<EncryptionState>, EncryptionState)>>,
+    /// What each write of the manifest records about who sets `copies_min`. `None` leaves that as it is.
+    proposed_copies_min_automatic: Mutex<Option<bool>>,
+}
+
+/// Withdraws a proposed change of who sets `copies_min` when it is dropped.
+pub(crate) struct CopiesMinProposal<'a>(&'a ManifestStore);
+
+impl Drop for CopiesMinProposal<'_> {
+    fn drop(&mut self) {
+        *self.0.proposed_copies_min_automatic.lock() = None;
+    }
 }
 
 /// Withdraws a proposed change of the encryption when it is dropped.
@@ -93,6 +108,7 @@ impl ManifestStore {
             keyring: Keyring::new(KeySettings::default(), bucket.clone()),
             encryption_change: Default::default(),
             proposed_encryption: Mutex::default(),
+            proposed_copies_min_automatic: Mutex::default(),
             bucket,
             feature_level_max: FeatureLevel::MAX,
             level_seen: min(),
@@ -103,6 +119,7 @@ impl ManifestStore {
             expected: Expected::Fixed(None),
             guard: Arc::default(),
             listed: Mutex::default(),
+            departed: Mutex::default(),
             unreadable: Mutex::default(),
             cluster_uid: OnceLock::new(),
             reach: Mutex::default(),
@@ -163,6 +180,17 @@ impl ManifestStore {
     pub(crate) fn propose_encryption(&self, wanted: EncryptionState) -> EncryptionProposal<'_> {
         *self.proposed_encryption.lock() = Some((self.encryption(), wanted));
         EncryptionProposal(self)
+    }
+
+    /// Whether `copies_min` follows the number of members, according to the newest manifest.
+    pub(crate) fn is_copies_min_automatic(&self) -> bool {
+        self.newest.lock().as_ref().is_some_and(ClusterManifest::is_copies_min_automatic)
+    }
+
+    /// While the result lives, a write of the manifest records whether `copies_min` follows the number of members.
+    pub(crate) fn propose_copies_min_automatic(&self, is_automatic: bool) -> CopiesMinProposal<'_> {
+        *self.proposed_copies_min_automatic.lock() = Some(is_automatic);
+        CopiesMinProposal(self)
     }
 
     pub(crate) fn describe(&self) -> String {
@@ -281,13 +309,17 @@ impl ManifestStore {
     /// Fails if the manifest is another cluster's. Where the voters' disks are the authority, a bucket that was emptied,
     /// rolled back or replaced counts as unavailable (R19).
     pub(crate) async fn read_versioned(&self) -> Result<Option<(ClusterManifest, Version)>, ManifestStoreError> {
+        self.fetch().await?.decoded()
+    }
+
+    /// Like [`Self::read_versioned`], for a caller to which a corrupt manifest is no error.
+    pub(crate) async fn fetch(&self) -> Result<Fetched<ClusterManifest>, ManifestStoreError> {
         // Taken before the read: a newer manifest that is observed meanwhile would make the result look like a rollback.
         let known = self.known();
-        let stored = self.get::<ClusterManifest>(keys::CLUSTER).await?;
+        let fetched = Fetched::read(&*self.bucket, keys::CLUSTER).await?;
 
-        let stored_manifest = stored.as_ref().map(|(manifest, _)| manifest);
         if let Some(known) = known
-            && let Some(mismatch) = known.compare(stored_manifest)
+            && let Some(mismatch) = known.compare_fetched(&fetched)
         {
             // The first mismatch blocks further requests, and wakes the task that refills the bucket.
             if self.guard.mismatch().is_none() {
@@ -297,7 +329,7 @@ impl ManifestStore {
             return Err(StoreError::unavailable("get", keys::CLUSTER, mismatch.explain(&self.describe())).into());
         }
 
-        let Some((manifest, version)) = stored else { return Ok(None) };
+        let Some(manifest) = fetched.intact() else { return Ok(fetched) };
         if let Some(stored_uid) = manifest.cluster_uid()
             && let Some(own_uid) = self.cluster_uid()
             && stored_uid != own_uid
@@ -309,8 +341,8 @@ impl ManifestStore {
             return Err(with_key(keys::CLUSTER, ManifestError::Invalid(why)).into());
         }
 
-        self.observe(&manifest);
-        Ok(Some((manifest, version)))
+        self.observe(manifest);
+        Ok(fetched)
     }
 
     /// Reads a node's registration. R24: a registration that cannot be decoded counts as missing, so that no damaged object
@@ -319,6 +351,9 @@ impl ManifestStore {
         &self,
         node: &NodeId,
     ) -> Result<Option<(Registration, Version)>, ManifestStoreError> {
+        // A later listing must not return an earlier registration than this read.
+        self.departed.lock().remove(node);
+
         match self.get::<Registration>(&keys::node(node)).await {
             Err(ManifestStoreError::Invalid(ManifestError::Invalid(error))) if skips_damaged_registration() => {
                 let is_newly_unreadable = self.unreadable.lock().insert(node.clone());
@@ -362,6 +397,10 @@ impl ManifestStore {
         };
         if let Some(state) = encryption {
             manifest.set_encryption(state);
+        }
+
+        if let Some(is_automatic) = *self.proposed_copies_min_automatic.lock() {
+            manifest.set_copies_min_automatic(is_automatic);
         }
 
         // After a conflict or an unknown outcome, the stored manifest's nonce shows whether this write took effect.
@@ -448,18 +487,44 @@ impl ManifestStore {
         let mut registrations = Vec::new();
         let mut after: Option<String> = None;
         loop {
-            let page = self.bucket.list(keys::NODES, after.as_deref(), LIST_MAX).await?;
-            let nodes: Vec<_> = page.iter().filter_map(|object| keys::parse_node(&object.key)).collect();
-            let reads = futures::stream::iter(nodes).map(|node| async move { self.registration(&node).await });
+            let page = self.bucket.list_tagged(keys::NODES, after.as_deref(), LIST_MAX).await?;
+            let node_and_tag = |(object, tag): &Tagged| Some((keys::parse_node(&object.key)?, tag.clone()));
+            let nodes: Vec<_> = page.iter().filter_map(node_and_tag).collect();
+            let reads = futures::stream::iter(nodes).map(|(node, tag)| self.listed_registration(node, tag));
             let read: Vec<_> = reads.buffered(READS_MAX).try_collect().await?;
-            registrations.extend(read.into_iter().flatten().map(|(registration, _)| registration));
+            registrations.extend(read.into_iter().flatten());
 
             let may_have_more = page.len() >= LIST_MAX;
             match page.last() {
-                Some(last) if may_have_more => after = Some(last.key.clone()),
-                _ => return Ok(registrations),
+                Some((last, _)) if may_have_more => after = Some(last.key.clone()),
+                _ => break,
             }
         }
+
+        let listed: BTreeSet<_> = registrations.iter().map(|registration| &registration.node_id).collect();
+        self.departed.lock().retain(|node, _| listed.contains(node));
+        Ok(registrations)
+    }
+
+    /// The registration that a listing has shown with this `tag`. The bucket keeps those of departed nodes for R11, so they
+    /// are read again only once their tag changes.
+    async fn listed_registration(
+        &self,
+        node: NodeId,
+        tag: Option<String>,
+    ) -> Result<Option<Registration>, ManifestStoreError> {
+        if let Some((known_tag, known)) = self.departed.lock().get(&node)
+            && tag.as_ref() == Some(known_tag)
+        {
+            return Ok(Some(known.clone()));
+        }
+
+        let Some((registration, _)) = self.registration(&node).await? else { return Ok(None) };
+        let has_departed = registration.stopped || registration.is_removed();
+        if has_departed && let Some(tag) = tag {
+            self.departed.lock().insert(node, (tag, registration.clone()));
+        }
+        Ok(Some(registration))
     }
 
     /// Applies `change` to a node's registration, and retries a lost compare-and-swap. Writes nothing if the registration is
@@ -487,17 +552,7 @@ impl ManifestStore {
 
     /// Reads and decodes an object. `None` if the object does not exist.
     async fn get<T: JsonObject>(&self, key: &str) -> Result<Option<(T, Version)>, ManifestStoreError> {
-        let Some(first) = self.bucket.get(key).await? else { return Ok(None) };
-        let error = match T::from_json(&first.bytes) {
-            Ok(read) => return Ok(Some((read, first.version))),
-            Err(error) => with_key(key, error),
-        };
-
-        // The object may have been damaged in transit, so only a second failure counts.
-        let Some(second) = self.bucket.get(key).await? else { return Ok(None) };
-        let read = T::from_json(&second.bytes).map_err(|error| with_key(key, error))?;
-        tracing::warn!(event = "object_damaged_on_way", %error, "object damaged in transit; a second read was intact");
-        Ok(Some((read, second.version)))
+        Fetched::read(&*self.bucket, key).await?.decoded()
     }
 
     /// Writes `object` if the stored version is `expected`, or creates it if that is `None`. After a conflict or an unknown
@@ -528,10 +583,31 @@ fn skips_damaged_registration() -> bool {
     !is_mutant("DamagedRegistrationStops")
 }
 
-/// Adds the object's key to an error.
-fn with_key(key: &str, error: ManifestError) -> ManifestError {
-    match error {
-        ManifestError::Invalid(why) => ManifestError::Invalid(format!("object {key}: {why}")),
-        ManifestError::Unsupported(why) => ManifestError::Unsupported(format!("object {key}: {why}")),
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::registration;
+    use netsy_objects::calls::{CallOutcome, ObjectKind};
+
+    #[tokio::test]
+    async fn a_departed_nodes_registration_is_read_again_only_after_it_has_changed() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let buckets = crate::test_nodes::buckets(directory.path()).await;
+        let [reader, writer] = [(); 2].map(|()| ManifestStore::new(buckets.control.clone()));
+        let requests = || buckets.metrics.of(ObjectKind::Node).reads.count_of(CallOutcome::Success);
+        let list = async || {
+            let before = requests();
+            let listing = reader.registrations().await.expect("listed");
+            (listing.iter().map(|listed| listed.stopped).collect::<Vec<_>>(), requests() - before)
+        };
+
+        let departed = Registration { stopped: true, ..registration(1, 1) };
+        writer.swap_registration(None, &departed).await.expect("written");
+        assert_eq!(list().await, (vec![true], 2));
+        assert_eq!(list().await, (vec![true], 1), "only the listing");
+
+        writer.amend(&departed.node_id, |returned| returned.stopped = false).await.expect("written");
+        assert_eq!(list().await, (vec![false], 2));
+        assert_eq!(list().await, (vec![false], 2));
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod control;
 pub(crate) mod convert;
 pub(crate) mod description;
 pub(crate) mod encryption;
+pub(crate) mod fetched;
 pub(crate) mod founding;
 pub(crate) mod guard;
 pub(crate) mod identity;

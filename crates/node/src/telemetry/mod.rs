@@ -12,10 +12,9 @@ pub(crate) mod outage;
 pub(crate) mod quota;
 pub mod trace;
 
-use crate::cluster::guard::BucketGuard;
 use crate::error::StartError;
 use crate::telemetry::faults::Faults;
-use crate::telemetry::outage::{Call, Outage};
+use crate::telemetry::outage::{Call, Outage, Restriction};
 use netsy_objects::calls::{ObjectKind, StoreMetrics};
 use std::sync::Arc;
 
@@ -33,7 +32,7 @@ pub(crate) struct BucketHealth {
 }
 
 impl BucketHealth {
-    pub(crate) fn new(guard: Arc<BucketGuard>, store: Arc<StoreMetrics>) -> Self {
+    pub(crate) fn new(guard: Arc<dyn Restriction>, store: Arc<StoreMetrics>) -> Self {
         let control = Outage::new("the cluster's small objects", CONTROL_OBJECTS, guard.clone(), store.clone());
         let log = Outage::new("the object log", LOG_OBJECTS, guard, store);
         Self { control, log, faults: Faults::default() }

@@ -4,7 +4,6 @@
 //! result ends it, even a rejection that the caller does not retry. The store need not be silent during an outage, so the
 //! message names the [`Cause`].
 
-use crate::cluster::guard::BucketGuard;
 use netsy_objects::calls::{ObjectKind, StoreMetrics};
 use netsy_objects::responses::Outcome;
 use parking_lot::Mutex;
@@ -19,6 +18,14 @@ const FAILURE_TTL: Duration = Duration::from_secs(5);
 /// An older response may precede the outage, so it does not show that the store is merely slow.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(4);
 
+/// What may keep this node's requests from being sent to the store.
+pub(crate) trait Restriction: Send + Sync {
+    /// Whether the process has registered in the bucket (R11).
+    fn is_registered(&self) -> bool;
+    /// How the bucket differs from what this node knows (R19).
+    fn mismatch_explanation(&self) -> Option<String>;
+}
+
 /// Tracks one class of calls: those to the object log, or those to the control objects. They are tracked separately,
 /// because a store may serve reads but not writes.
 pub(crate) struct Outage {
@@ -26,7 +33,7 @@ pub(crate) struct Outage {
     of: &'static str,
     /// The objects that the class's calls access.
     kinds: &'static [ObjectKind],
-    guard: Arc<BucketGuard>,
+    guard: Arc<dyn Restriction>,
     store: Arc<StoreMetrics>,
     state: Mutex<State>,
 }
@@ -114,7 +121,7 @@ impl Outage {
     pub(crate) fn new(
         of: &'static str,
         kinds: &'static [ObjectKind],
-        guard: Arc<BucketGuard>,
+        guard: Arc<dyn Restriction>,
         store: Arc<StoreMetrics>,
     ) -> Self {
         Self { of, kinds, guard, store, state: Mutex::default() }
@@ -160,10 +167,14 @@ impl Outage {
 
     fn evidence(&self) -> Evidence {
         // Until the node has registered, only its attempts to do so reach the store, whichever objects they access.
-        let is_registered = self.guard.is_admitted();
+        let is_registered = self.guard.is_registered();
         let kinds = if is_registered { self.kinds } else { ObjectKind::ALL.as_slice() };
 
-        Evidence { mismatch: self.guard.problem(), is_registered, outcome: self.store.outage.responses.outcome(kinds) }
+        Evidence {
+            mismatch: self.guard.mismatch_explanation(),
+            is_registered,
+            outcome: self.store.outage.responses.outcome(kinds),
+        }
     }
 }
 
@@ -270,7 +281,7 @@ impl Drop for Call<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::guard::Mismatch;
+    use crate::cluster::guard::{BucketGuard, Mismatch};
 
     fn at(begun: Instant, seconds: u64) -> Instant {
         begun + Duration::from_secs(seconds)
@@ -281,7 +292,17 @@ mod tests {
     }
 
     fn outage() -> Outage {
-        Outage::new("log", &[ObjectKind::Chunk], Arc::default(), Arc::default())
+        outage_behind(admitting_guard())
+    }
+
+    fn admitting_guard() -> Arc<BucketGuard> {
+        let guard = Arc::new(BucketGuard::default());
+        guard.admit();
+        guard
+    }
+
+    fn outage_behind(guard: Arc<BucketGuard>) -> Outage {
+        Outage::new("log", &[ObjectKind::Chunk], guard, Arc::default())
     }
 
     /// The message after 7 s.
@@ -408,9 +429,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_mismatch_is_reported_instead_of_silence() {
-        let outage = outage();
-        outage.guard.admit();
-        outage.guard.set_mismatch(Some(Mismatch::Emptied), "s3://b");
+        let guard = admitting_guard();
+        guard.set_mismatch(Some(Mismatch::Emptied), "s3://b");
+        let outage = outage_behind(guard);
         let _call = outage.call();
         assert_eq!(outage.current(), None, "the cause does not make an outage begin sooner");
 
@@ -422,7 +443,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_wait_for_a_peer_is_not_blamed_on_the_store() {
         let outage = outage();
-        outage.guard.admit();
         let to_peer = outage.call_to_peer();
         tokio::time::sleep(OUTAGE_AFTER).await;
         let expected = "object storage: not used for 5 s (this node is restoring from the Primary instead)";

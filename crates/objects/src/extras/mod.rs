@@ -26,6 +26,7 @@ pub(crate) const ELECTIONS: Field<String> = Field::new("elections");
 pub(crate) const ENCRYPTION: Field<EncryptionState> = Field::new("encryption");
 pub(crate) const ETCD_IMPORT: Field<ImportRecord> = Field::new("etcd_import");
 pub(crate) const RESTORED: Field<Nonce> = Field::new("restored");
+pub(crate) const COPIES_MIN_AUTOMATIC: Field<bool> = Field::new("copies_min_automatic");
 
 // Of `elector.json`.
 pub(crate) const LOG_COMPLETE_UNTIL: Field<UnixMillis> = Field::new("log_complete_until");

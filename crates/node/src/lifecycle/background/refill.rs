@@ -6,6 +6,7 @@
 use crate::api::Node;
 use crate::archive::gap::Remains;
 use crate::cluster::convert::{from_stored, to_stored};
+use crate::cluster::fetched::Fetched;
 use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::member_list::MemberList;
@@ -18,7 +19,7 @@ use crate::lifecycle::rules;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
-use netsy_objects::{Buckets, Version, elections};
+use netsy_objects::{Buckets, elections};
 use netsy_protocol::manifest::Manifest;
 use netsy_runtime::hold;
 use std::time::Duration;
@@ -75,11 +76,11 @@ impl Refiller {
 
         // Nothing is expected where the bucket is the authority, instead of the voters' disks.
         let expected = store.known();
-        let (manifest, version) = bucket.read_versioned().await?.unzip();
-        let mut mismatch = expected.and_then(|expected| expected.compare(manifest.as_ref()));
+        let fetched = bucket.fetch().await?;
+        let mut mismatch = expected.and_then(|expected| expected.compare_fetched(&fetched));
 
         // A bucket without a manifest may belong to a new cluster, which writes its identity first.
-        if mismatch == Some(Mismatch::Emptied)
+        if matches!(mismatch, Some(Mismatch::Emptied | Mismatch::Corrupt))
             && let Some(bucket_uid) = bucket.read_identity().await?
             && Some(bucket_uid) != store.cluster_uid()
         {
@@ -90,12 +91,11 @@ impl Refiller {
         if let Some(mismatch) = mismatch {
             self.stop_using_bucket(mismatch, previous_mismatch);
 
-            let has_lost_objects = matches!(mismatch, Mismatch::Emptied | Mismatch::RolledBack);
-            let is_refilled = has_lost_objects && self.refill(&bucket, version).await?;
+            let is_refilled = mismatch.is_loss() && self.refill(&bucket, &fetched).await?;
             if !is_refilled {
                 return Ok(());
             }
-        } else if let Some(manifest) = manifest
+        } else if let Some((manifest, _)) = fetched.decoded()?
             && node.registry.is_registered()
         {
             let list = node.driver.adopt_member_list();
@@ -166,9 +166,9 @@ impl Refiller {
     /// Writes the identity, the data key, the registrations and then the manifest to a bucket that has lost them. Only
     /// a Primary whose term the voters confirm may do so, and only if the bucket has no entry that it lacks (R28).
     ///
-    /// `replaced` is the version of the outdated manifest in `bucket`, if there is any. Returns false if this node may
-    /// not refill the bucket, or lost a race.
-    async fn refill(&self, bucket: &ManifestStore, replaced: Option<Version>) -> Result<bool, TaskError> {
+    /// `replaced` is what `bucket` has in place of the current manifest. Returns false if this node may not refill the
+    /// bucket, or lost a race.
+    async fn refill(&self, bucket: &ManifestStore, replaced: &Fetched<ClusterManifest>) -> Result<bool, TaskError> {
         let node = &*self.node.0;
         let store = &node.registry.store;
         let driver = &node.driver;
@@ -200,7 +200,7 @@ impl Refiller {
 
         // Without a manifest, another identity means that a new cluster has claimed the bucket.
         let has_other_identity = matches!(bucket.propose_identity(uid).await?, Swapped::Lost);
-        if has_other_identity && replaced.is_none() {
+        if has_other_identity && replaced.intact().is_none() {
             return Ok(false);
         }
 
@@ -224,7 +224,7 @@ impl Refiller {
             data_key.write(&*self.buckets.control, None).await?;
         }
         registrations::repair(&node.registry, bucket, |_| Some(Claim::Record)).await?;
-        if matches!(bucket.swap(replaced.as_ref(), &manifest).await?, Swapped::Lost) {
+        if matches!(bucket.swap(replaced.version(), &manifest).await?, Swapped::Lost) {
             return Ok(false);
         }
 

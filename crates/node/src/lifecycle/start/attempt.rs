@@ -9,7 +9,7 @@ use super::{Opened, damaged, empty_disks};
 use crate::cluster::authority::Authority;
 use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::encryption;
-use crate::cluster::guard::{BucketGuard, KnownBucket, Mismatch};
+use crate::cluster::guard::{BucketGuard, KnownBucket};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::registrations::add_lacking;
 use crate::error::StartError;
@@ -400,7 +400,7 @@ impl Attempt {
         let is_evidence = |registration: &Registration| match store.guard.mismatch() {
             None => true,
             // A member's removal stays true although the bucket has lost other objects.
-            Some(Mismatch::Emptied | Mismatch::RolledBack) if registration.is_removed() => true,
+            Some(mismatch) if mismatch.is_loss() && registration.is_removed() => true,
             // Otherwise such a bucket can show only that this disk is an old copy of a database that has run later.
             Some(_) => database == Some(registration.incarnation),
         };

@@ -8,11 +8,11 @@ use object_store::path::Path;
 
 use super::errors::classify;
 use super::{CloudBucket, Dialect};
-use crate::bucket::{ErrorKind, Listed, Result, StoreError, check_prefix, key_error};
+use crate::bucket::{ErrorKind, Listed, Result, StoreError, Tagged, check_prefix, key_error, untagged};
 use crate::keys;
 
 impl CloudBucket {
-    pub(super) async fn list_once(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
+    pub(super) async fn list_once(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
         check_prefix("list", prefix)?;
         let fail = |e: &Error| classify("list", prefix, e, ErrorKind::Unavailable);
         let from =
@@ -24,9 +24,9 @@ impl CloudBucket {
             // Not validated as a key: `after` may be any string.
             Some(after) => self.retrying.list_with_offset(from, &Path::from(format!("{}{after}", self.prefix))),
         };
-        let mut listed: Vec<Listed> = Vec::new();
+        let mut listed: Vec<Tagged> = Vec::new();
         // Without order, the smallest `limit` of all that come.
-        let mut smallest: BinaryHeap<(String, u64)> = BinaryHeap::new();
+        let mut smallest: BinaryHeap<(String, u64, Option<String>)> = BinaryHeap::new();
         while listed.len() < limit {
             let Some(meta) = objects.next().await else { break };
             let meta = meta.map_err(|e| fail(&e))?;
@@ -35,20 +35,22 @@ impl CloudBucket {
             if key_error(key).is_some() || after.is_some_and(|a| key <= a) {
                 continue;
             }
+            let tag = meta.e_tag.clone().filter(|tag| !tag.is_empty());
             if matches!(self.dialect, Dialect::S3Express) {
-                smallest.push((key.to_string(), meta.size));
+                smallest.push((key.to_string(), meta.size, tag));
                 if smallest.len() > limit {
                     smallest.pop();
                 }
                 continue;
             }
-            if listed.last().is_some_and(|last| last.key.as_str() >= key) {
+            if listed.last().is_some_and(|(last, _)| last.key.as_str() >= key) {
                 return Err(StoreError::refused("list", prefix, "the store does not list keys in order"));
             }
-            listed.push(Listed { key: key.to_string(), size: meta.size });
+            listed.push((Listed { key: key.to_string(), size: meta.size }, tag));
         }
         if matches!(self.dialect, Dialect::S3Express) {
-            listed = smallest.into_sorted_vec().into_iter().map(|(key, size)| Listed { key, size }).collect();
+            listed =
+                smallest.into_sorted_vec().into_iter().map(|(key, size, tag)| (Listed { key, size }, tag)).collect();
         }
         Ok(listed)
     }
@@ -67,7 +69,7 @@ impl CloudBucket {
             return Ok(listed);
         };
         let end = keys::chunk(end);
-        let second = self.list_once(keys::LOG, after, limit).await?;
+        let second = untagged(self.list_once(keys::LOG, after, limit).await?);
         listed.extend(second.into_iter().filter(|object| object.key < end));
         listed.sort_by(|a, b| a.key.cmp(&b.key));
         listed.dedup_by(|a, b| a.key == b.key);

@@ -38,8 +38,8 @@ use self::errors::{NotWritten, classify, classify_conditional, no_object};
 use self::upload::CloudUpload;
 use self::wire::{OfProbe, OutcomeSlot};
 use crate::bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
-    Version, check_key, key_error,
+    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Tagged,
+    Upload, Version, check_key, key_error, untagged,
 };
 use crate::config::{Provider, StorageConfig};
 use crate::credentials;
@@ -48,7 +48,7 @@ use crate::keys;
 use crate::read::retried;
 
 pub(crate) use self::azure::open as open_azure;
-pub(crate) use self::errors::{is_denied, is_not_implemented, is_throttled};
+pub(crate) use self::errors::{is_denied, is_not_implemented, is_silence, is_throttled};
 pub(crate) use self::gcs::open as open_gcs;
 pub(crate) use self::partition::dns_suffix;
 pub(crate) use self::s3::{endpoint_note, open as open_s3};
@@ -311,11 +311,15 @@ impl Bucket for CloudBucket {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
-        let listed = self.list_once(prefix, after, limit).await?;
+        let listed = untagged(self.list_once(prefix, after, limit).await?);
         match self.dialect {
             Dialect::S3Express if prefix == keys::LOG => self.fill_false_gaps(listed, after, limit).await,
             _ => Ok(listed),
         }
+    }
+
+    async fn list_tagged(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
+        self.list_once(prefix, after, limit).await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {

@@ -28,8 +28,8 @@ use tokio::sync::Semaphore;
 use super::fs_ops::FsOps;
 use super::timeout_for;
 use crate::bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
-    Version, check_key, check_prefix,
+    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Tagged,
+    Upload, Version, check_key, check_prefix, untagged,
 };
 use crate::config::StorageConfig;
 use ops::{FileDownload, FileUpload, Found};
@@ -119,6 +119,11 @@ impl FileBucket {
         }
         hot.insert(key.to_string(), object.clone());
     }
+}
+
+/// Whether `error` is one of the timeouts of [`run_blocking`].
+pub(super) fn is_timeout(error: &StoreError) -> bool {
+    ["have not finished in", "did not finish within"].iter().any(|words| error.reason.contains(words))
 }
 
 /// See [`FileBucket::run`].
@@ -212,6 +217,10 @@ impl Bucket for FileBucket {
     }
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
+        self.list_tagged(prefix, after, limit).await.map(untagged)
+    }
+
+    async fn list_tagged(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
         check_prefix("list", prefix)?;
         let name = prefix.to_string();
         let after = after.map(str::to_string);

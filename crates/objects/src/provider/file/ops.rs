@@ -16,7 +16,7 @@ use super::super::fs_ops::{NewFile, ReadFile, Stat};
 use super::root::Root;
 use super::run_blocking;
 use crate::bucket::{
-    CreateOutcome, ErrorKind, Listed, Object, Result, StoreError, SwapOutcome, Upload, Version, key_error,
+    CreateOutcome, ErrorKind, Listed, Object, Result, StoreError, SwapOutcome, Tagged, Upload, Version, key_error,
 };
 use netsy_runtime::low_priority::{self, SLEEP_MIN, in_pieces, with_sleeps, yield_point};
 
@@ -303,7 +303,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
     Ok(())
 }
 
-pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
+pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
     let mut keys = Vec::new();
     let start = root.path_of(prefix.trim_end_matches('/'));
     walk(root, &start, prefix, after, &mut keys).map_err(|e| unchanged_error("list", prefix, &e))?;
@@ -329,7 +329,8 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
         {
             root.sync_name(&path).map_err(|e| unchanged_error("list", &key, &e))?;
         }
-        listed.push(Listed { key, size: stat.size });
+        let tag = version_of(&stat).as_str().to_owned();
+        listed.push((Listed { key, size: stat.size }, Some(tag)));
     }
     Ok(listed)
 }
