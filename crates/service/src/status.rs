@@ -6,10 +6,6 @@ use std::borrow::Cow;
 /// gRPC's status codes, with their wire values.
 pub use tonic::Code;
 
-// It returns the status of the cluster, not of a call.
-#[doc(hidden)]
-pub use crate::cluster_status::of;
-
 /// The status of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {

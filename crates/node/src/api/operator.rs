@@ -219,6 +219,19 @@ impl Node {
         if let Some(copies) = copies_min.filter(|copies| !(1..=100).contains(copies)) {
             return Err(format!("copies_min {copies}: must be from 1 to 100"));
         }
+
+        if copies_min.is_some() {
+            self.pin_copies_min().await?;
+        }
+        self.set_quorum_settings(quorum, copies_min).await
+    }
+
+    /// Like [`set_cluster`](Self::set_cluster), for values that are known to be valid.
+    pub(super) async fn set_quorum_settings(
+        &self,
+        quorum: Option<i32>,
+        copies_min: Option<usize>,
+    ) -> Result<(), String> {
         self.0
             .driver
             .operate(OperatorRequest::SetCluster { quorum, copies_min }, || {

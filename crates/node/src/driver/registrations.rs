@@ -5,6 +5,7 @@ use crate::cluster::member_list::MemberList;
 use crate::cluster::members::{Member, Members};
 use crate::cluster::merge::{Merged, Update, check_listing, merge};
 use crate::driver::Driver;
+use netsy_api::ids::NodeId;
 use netsy_objects::manifest::Registration;
 use netsy_protocol::step::Input;
 use std::sync::Arc;
@@ -14,6 +15,21 @@ use tokio::time::Instant;
 
 /// A listing waits this long for the bucket, and then uses the cached registrations.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Lets a member regain its vote when it is dropped, unless the member has been removed by then.
+pub(crate) struct WithheldVote<'a> {
+    driver: &'a Driver,
+    node: NodeId,
+}
+
+impl Drop for WithheldVote<'_> {
+    fn drop(&mut self) {
+        // The lock keeps a tombstone from being adopted between the two steps.
+        let _in_order = self.driver.newest_listing.lock();
+        let withheld = self.driver.context.registry.members().get(&self.node).is_some_and(Member::is_removed);
+        self.driver.handle(Input::WithholdVote { node: self.node.clone(), withheld });
+    }
+}
 
 impl Driver {
     /// Adopts a listing that `began` then. Listings overlap, so one that began before the adopted one is ignored.
@@ -60,6 +76,9 @@ impl Driver {
         for member in after.known().filter(|member| member.is_etcd_member()) {
             let held = member.is_learner() || member.is_removed();
             self.handle(Input::HoldLearner { node: member.id.clone(), held });
+            if member.is_removed() {
+                self.handle(Input::WithholdVote { node: member.id.clone(), withheld: true });
+            }
         }
 
         // The engine notices only a new first URL in the bucket.
@@ -72,6 +91,12 @@ impl Driver {
         if after.known().any(must_dial) {
             self.dial_peers();
         }
+    }
+
+    /// While the result lives, this node as the Primary takes the vote of `node` and gives it none.
+    pub(crate) fn withhold_vote(&self, node: &NodeId) -> WithheldVote<'_> {
+        self.handle(Input::WithholdVote { node: node.clone(), withheld: true });
+        WithheldVote { driver: self, node: node.clone() }
     }
 
     /// The members. The registrations are read again if they are older than `age_max` and the bucket responds promptly.

@@ -1,4 +1,4 @@
-//! MemberAdd, MemberPromote, MemberUpdate and MemberRemove, on the Primary.
+//! MemberAdd, MemberPromote and MemberUpdate, on the Primary.
 
 use super::{node_id_like, share_a_url, unstarted};
 use crate::api::Node;
@@ -12,8 +12,8 @@ use netsy_objects::member::Membership;
 use netsy_peer::net::Url;
 use std::time::Duration;
 
-/// How long a response waits for the voters to follow a change that is already durable.
-const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a member call waits for a change of the voters.
+pub(super) const VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A strict check counts a member as healthy once it has been connected this long.
 const HEALTHY_AFTER: Duration = Duration::from_secs(4);
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,6 +45,10 @@ pub enum MemberError {
     Storage(#[from] StartError),
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
+    /// The removal has changed nothing.
+    #[doc(hidden)]
+    #[error("netsy: the member was not removed, because its vote cannot be taken now ({0}): fix that, and try again")]
+    VoteStays(String),
 }
 
 /// Fails unless `urls` are valid, and no current member other than `except` has one of them.
@@ -123,7 +127,7 @@ impl Node {
         draft.commit(vec![record]).await?;
         self.log_change("promoted", node_id);
         node.metrics.etcd.promotions.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        self.wait_for_vote(node_id, true).await;
+        wait_until(VOTERS_TIMEOUT, || self.has_vote(node_id)).await;
         Ok(())
     }
 
@@ -139,51 +143,13 @@ impl Node {
         Ok(())
     }
 
-    /// Removes a member permanently. One that is running stops by itself; the Primary first transfers leadership.
-    pub async fn remove_member(&self, node_id: &NodeId, strict: bool) -> Result<(), MemberError> {
-        let node = &self.0;
-        let draft = self.draft().await?;
-        let (mut record, member) = draft.record_of(node_id).ok_or(MemberError::NotFound)?;
-        let is_self = *node_id == node.config.node_id;
-        let can_lead = |other: &Member| self.is_connected(&other.id) && !other.is_learner();
-        if is_self && !draft.members.current().any(can_lead) {
-            return Err(MemberError::LastMember);
-        }
-        let (voting, healthy) = self.count_voting(&draft.members, Some(node_id));
-        if strict && !member.learner && (is_self || self.is_connected(node_id)) && healthy * 2 <= voting {
-            return Err(MemberError::Unhealthy);
-        }
-        record.remove(unix_millis());
-        draft.commit(vec![record]).await?;
-        self.log_change("removed", node_id);
-        if is_self {
-            return Ok(());
-        }
-        if !self.is_connected(node_id)
-            && let Ok(Err(reason)) = tokio::time::timeout(VOTERS_TIMEOUT, self.remove_node(node_id.clone())).await
-        {
-            tracing::debug!(%node_id, reason, "the removal of a voter will be retried");
-        }
-        self.wait_for_vote(node_id, false).await;
-        Ok(())
-    }
-
     /// Whether the node with this id runs in etcd mode, according to the registrations last read.
     pub fn is_etcd_member(&self, node_id: &NodeId) -> bool {
         self.0.registry.members().is_etcd_member(node_id)
     }
 
-    /// A single member acknowledges from its own disk. A cluster that has grown must not, also when the others have stopped.
-    /// This precedes the change, so that a retry cannot skip it.
-    async fn require_second_copy(&self) -> Result<(), MemberError> {
-        if self.0.registry.manifest().is_some_and(|manifest| manifest.copies_min > 1) {
-            return Ok(());
-        }
-        self.set_cluster(None, Some(2)).await.map_err(MemberError::CopiesMin)
-    }
-
     /// Counts the members that are not learners, and the healthy ones among them.
-    fn count_voting(&self, members: &Members, except: Option<&NodeId>) -> (usize, usize) {
+    pub(super) fn count_voting(&self, members: &Members, except: Option<&NodeId>) -> (usize, usize) {
         let is_voting = |member: &&Member| Some(&member.id) != except && !member.is_learner();
         let voting: Vec<&Member> = members.current().filter(is_voting).collect();
 
@@ -199,14 +165,13 @@ impl Node {
         self.0.peers.get().and_then(|peers| peers.peer(node_id)?.remote()).is_some()
     }
 
-    fn log_change(&self, change: &'static str, node_id: &NodeId) {
+    pub(super) fn log_change(&self, change: &'static str, node_id: &NodeId) {
         let member = format!("{:x}", self.0.registry.member_id(node_id));
         tracing::info!(event = "membership_changed", change, node = %node_id, member, "the membership has changed");
     }
 
-    async fn wait_for_vote(&self, node_id: &NodeId, wanted: bool) {
-        let votes =
-            || self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|voter| voter.node_id == *node_id));
-        wait_until(VOTERS_TIMEOUT, || votes() == wanted).await;
+    pub(super) fn has_vote(&self, node_id: &NodeId) -> bool {
+        let Some(manifest) = self.0.registry.manifest() else { return false };
+        manifest.voters.iter().any(|voter| voter.node_id == *node_id)
     }
 }

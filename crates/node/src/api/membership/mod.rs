@@ -5,9 +5,11 @@
 //! one when it has caught up, unless it is a learner, and gives it up if its stop would cost the quorum.
 
 mod change;
+mod copies;
 mod flags;
 mod join;
 mod record;
+mod remove;
 
 use crate::api::Node;
 use crate::cluster::members::MemberRole;

@@ -78,8 +78,8 @@ impl Node {
         list.changes(known, &seen)
     }
 
-    /// Records the starts of members while this node is the Primary. A log without entries stays so, because it marks a
-    /// cluster that has nothing to lose (R13).
+    /// Records the starts of members while this node is the Primary, and lets `copies_min` follow the list. A log without
+    /// entries stays so, because it marks a cluster that has nothing to lose (R13).
     pub(crate) async fn record_starts(self) {
         let node = &self.0;
         while node.state.wait_applied(LogIndex(1)).await.is_ok() {
@@ -101,6 +101,8 @@ impl Node {
                 tracing::debug!(%error, "could not record the starts of members; retrying");
                 node.registry.changed.notify_one();
             }
+
+            self.adjust_copies_min().await;
         }
     }
 

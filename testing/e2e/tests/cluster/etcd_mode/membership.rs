@@ -87,6 +87,57 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
     assert!(second.client().await.get("key").await.is_some());
     let last = cluster.member_remove(MemberRemoveRequest { id }).await.unwrap_err();
     assert!(last.message().contains("not enough started members"), "{last}");
+    eventually("one member needs one copy again", || copies_min_is(&second, 1)).await;
+}
+
+fn copies_min_is(server: &Server, copies: usize) -> bool {
+    let settings = server.command(&["cluster", "show", "--endpoints", server.address()]).unwrap();
+    settings.contains(&format!("copies_min {copies}:"))
+}
+
+#[tokio::test]
+async fn copies_min_follows_the_members_until_an_operator_sets_it() {
+    let mut members = Members::new(1, "http", &["--strict-reconfig-check=false".into()]);
+    members.start().await;
+    let server = &members.servers[0];
+    let mut cluster = server.client().await.cluster();
+    let manifest = format!("{}/cluster.json", members.storage().1.trim_start_matches("file://"));
+
+    for is_set_by_operator in [false, true] {
+        let request = MemberAddRequest { peer_ur_ls: vec![format!("http://{}", free_address())], is_learner: false };
+        let id = cluster.member_add(request).await.unwrap().into_inner().member.unwrap().id;
+        assert!(copies_min_is(server, 2));
+        if is_set_by_operator {
+            server.command(&["cluster", "set", "--copies-min=2", "--endpoints", server.address()]).unwrap();
+        }
+
+        let is_automatic = std::fs::read_to_string(&manifest).unwrap().contains("copies_min_automatic");
+        assert_eq!(is_automatic, !is_set_by_operator);
+        cluster.member_remove(MemberRemoveRequest { id }).await.unwrap();
+        eventually("the setting", || copies_min_is(server, if is_set_by_operator { 2 } else { 1 })).await;
+    }
+}
+
+#[tokio::test]
+async fn the_reservations_of_a_failed_first_start_are_refused_until_they_are_deleted() {
+    let mut members = Members::new(1, "http", &[]);
+    let nodes = format!("{}/nodes", members.storage().1.trim_start_matches("file://"));
+    let stale = std::path::Path::new(&nodes).join("mistyped.json");
+    let server = &mut members.servers[0];
+
+    let flags = &mut server.options_mut().extra_args;
+    let correct = flags.iter().find(|flag| flag.starts_with("--initial-cluster=")).unwrap();
+    flags.push(format!("{correct},mistyped=http://{}", free_address()));
+    server.spawn();
+    eventually("the reservation", || stale.exists()).await;
+    server.kill();
+    std::fs::remove_dir_all(server.data_dir()).unwrap();
+
+    server.options_mut().extra_args.pop();
+    assert_refused(server, "nodes/mistyped.json").await;
+    std::fs::remove_file(&stale).unwrap();
+    server.start_again().await;
+    server.client().await.put("key", "value").await;
 }
 
 #[tokio::test]

@@ -1,0 +1,106 @@
+//! MemberRemove, on the Primary (R26).
+//!
+//! A tombstone needs only the voters' disks, but a change of the voters needs the bucket. A removed member never returns,
+//! so votes that outlive their members could cost the quorum for good. A removal therefore takes the vote first.
+//!
+//! One vote may outlive its member. Of n voters, the other n - 1 then still survive as many losses as n - 1 voters would.
+//! That lets an operator remove a dead member during an outage of the bucket, and lets the Primary remove itself.
+
+use super::MemberError;
+use super::change::VOTERS_TIMEOUT;
+use crate::api::Node;
+use crate::cluster::members::{Member, Members};
+use crate::cluster::wait_until;
+use crate::host::clock::unix_millis;
+use netsy_api::ids::NodeId;
+use netsy_runtime::simulation::is_mutant;
+use std::time::Duration;
+
+/// How much longer a removal waits for a bucket that is slow, but not known to fail.
+const SLOW_BUCKET_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Node {
+    /// Removes a member permanently. One that is running stops by itself; the Primary first transfers leadership.
+    pub async fn remove_member(&self, node_id: &NodeId, strict: bool) -> Result<(), MemberError> {
+        let node = &self.0;
+        let draft = self.draft().await?;
+        let (mut record, member) = draft.record_of(node_id).ok_or(MemberError::NotFound)?;
+
+        let is_self = *node_id == node.config.node_id;
+        let can_lead = |other: &Member| self.is_connected(&other.id) && !other.is_learner();
+        if is_self && !draft.members.current().any(can_lead) {
+            return Err(MemberError::LastMember);
+        }
+
+        let (voting, healthy) = self.count_voting(&draft.members, Some(node_id));
+        let is_running = is_self || self.is_connected(node_id);
+        if strict && !member.learner && is_running && healthy * 2 <= voting {
+            return Err(MemberError::Unhealthy);
+        }
+
+        // If the call fails or is cancelled, the member stays listed and regains its vote.
+        let _withheld = must_take_vote().then(|| node.driver.withhold_vote(node_id));
+        if must_take_vote() && !member.learner {
+            self.take_vote(node_id, &draft.members).await.map_err(MemberError::VoteStays)?;
+        }
+
+        record.remove(unix_millis());
+        draft.commit(vec![record]).await?;
+        self.log_change("removed", node_id);
+
+        // A member that is down cannot mark its registration as stopped, and its peers would keep dialing it.
+        let is_down = !is_self && !self.is_connected(node_id);
+        if is_down
+            && !self.has_vote(node_id)
+            && let Ok(Err(reason)) = tokio::time::timeout(VOTERS_TIMEOUT, self.remove_node(node_id.clone())).await
+        {
+            tracing::debug!(%node_id, reason, "could not mark a removed member as stopped");
+        }
+        Ok(())
+    }
+
+    /// Waits until the engine has taken the withheld vote of `node_id`, unless that vote may outlive its member.
+    async fn take_vote(&self, node_id: &NodeId, members: &Members) -> Result<(), String> {
+        // The Primary gives up its own vote when it stops, for which it needs the bucket.
+        if *node_id == self.0.config.node_id {
+            let tested = tokio::time::timeout(VOTERS_TIMEOUT, self.test_bucket()).await;
+            tested.unwrap_or_else(|_| Err(self.why_voters_stay()))?;
+            return self.await_votes_of_removed(members).await;
+        }
+
+        // A change that is in progress may be about to give a connected member a vote.
+        let may_get_vote = || self.is_connected(node_id) && self.0.driver.status().changing;
+        let is_taken = || !may_get_vote() && !self.has_vote(node_id);
+        if wait_until(VOTERS_TIMEOUT, is_taken).await {
+            return Ok(());
+        }
+
+        let is_down = !self.is_connected(node_id);
+        if is_down && !self.has_removed_voter(members) {
+            return Ok(());
+        }
+
+        wait_until(SLOW_BUCKET_TIMEOUT, || is_taken() || self.0.health.trouble().is_some() || !self.is_primary()).await;
+        if is_taken() { Ok(()) } else { Err(self.why_voters_stay()) }
+    }
+
+    /// Waits until no removed member has a vote.
+    async fn await_votes_of_removed(&self, members: &Members) -> Result<(), String> {
+        let are_taken = wait_until(VOTERS_TIMEOUT, || !self.has_removed_voter(members)).await;
+        if are_taken { Ok(()) } else { Err(self.why_voters_stay()) }
+    }
+
+    fn has_removed_voter(&self, members: &Members) -> bool {
+        members.known().any(|member| member.is_removed() && self.has_vote(&member.id))
+    }
+
+    fn why_voters_stay(&self) -> String {
+        let without_failure = "a change of the voters needs the bucket, and has not finished in time";
+        self.0.health.trouble().unwrap_or_else(|| without_failure.to_owned())
+    }
+}
+
+/// R26: a removal takes the vote before it commits the tombstone.
+fn must_take_vote() -> bool {
+    !is_mutant("RemovalKeepsVote")
+}
