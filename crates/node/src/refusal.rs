@@ -169,6 +169,12 @@ pub enum Refusal {
     )]
     NotAdded { name: String, urls: String, members: Vec<String> },
     #[error(
+        "no cluster has formed in {store}, but another start has reserved the members {names:?} there, which this \
+         --initial-cluster does not list: give all members the same --initial-cluster. If that start had wrong flags, stop all \
+         members and delete {objects:?} from there, or use another prefix in NETSY_STORAGE_URL"
+    )]
+    OtherReservations { store: String, names: Vec<String>, objects: Vec<String> },
+    #[error(
         "--data-dir holds the data of member {owner:?}, but --name or --initial-advertise-peer-urls is that of member \
          {other:?}: give each member its own data directory"
     )]

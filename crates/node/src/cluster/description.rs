@@ -36,6 +36,9 @@ pub(crate) struct Description {
     /// The peer URLs of the cluster's members.
     #[serde(default)]
     pub(crate) member_urls: Vec<String>,
+    /// The members that have a tombstone.
+    #[serde(default)]
+    pub(crate) removed: Vec<NodeId>,
     /// The [`position`] of the newest manifest that the node knows.
     #[serde(default)]
     pub(crate) manifest: Option<(Term, u64)>,
@@ -64,10 +67,11 @@ impl Description {
     /// Describes this node. `disk` signals consent to resume a stopped cluster without the bucket (R21), which only a
     /// process that has not registered in the bucket may give.
     pub(crate) fn of(registry: &Registry, peers: &PeerLinks, disk: Option<DiskState>) -> Self {
-        let registrations = registry.registrations();
+        let registrations = registry.known_registrations();
         let unregistered = !registry.is_registered();
         let newest = registry.store.newest();
         let members = registrations.iter().filter(|node| !node.is_removed());
+        let removed = registrations.iter().filter(|node| node.is_removed());
 
         Self {
             cluster_uid: registry.store.cluster_uid(),
@@ -80,6 +84,7 @@ impl Description {
             unregistered,
             boot: Some(registry.boot()),
             member_urls: members.flat_map(|member| member.peer_urls.clone()).collect(),
+            removed: removed.map(|member| member.node_id.clone()).collect(),
             manifest: newest.as_ref().map(position),
             mismatch: registry.store.guard.problem(),
             leads_under: registry.leads_under(),
@@ -151,7 +156,7 @@ pub(crate) async fn describe_nodes(peers: &PeerLinks, nodes: &[&Registration]) -
 
 /// The descriptions of those `voters`, other than this node, that respond with the database that holds their vote.
 pub(crate) async fn responding_voters(registry: &Registry, peers: &PeerLinks, voters: &[&Voter]) -> Vec<Description> {
-    let registrations = registry.registrations();
+    let registrations = registry.known_registrations();
     let mut urls = Vec::new();
     for node in registrations.iter() {
         let is_voter = voters.iter().any(|voter| voter.node_id == node.node_id);

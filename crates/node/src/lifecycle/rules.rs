@@ -104,3 +104,8 @@ fn is_listed(voter: &VoterId, registrations: &[Registration]) -> bool {
     registrations.iter().any(|registration| registration.incarnation == voter.incarnation)
         || is_mutant("PartialListingLooksStopped")
 }
+
+/// R20: a running member's report of a removal overrides the registration in the bucket.
+pub(crate) fn counts_as_removed(is_reported_as_removed: bool) -> bool {
+    is_reported_as_removed && !is_mutant("StartsAsRemovedMember")
+}

@@ -9,10 +9,10 @@ use crate::cluster::registrations::{Claim, add_lacking, publish};
 use crate::error::StartError;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::NodeId;
-use netsy_objects::Buckets;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::member::{Membership, UNSTARTED};
 use netsy_objects::probe::probe_conditions;
+use netsy_objects::{Buckets, keys};
 use netsy_peer::net::{Stream, Url};
 use netsy_runtime::simulation::{self, is_mutant};
 use std::time::Duration;
@@ -145,6 +145,11 @@ impl Join {
             store.observe(manifest);
         }
 
+        // A restore or an import has a manifest, and may take its members from elsewhere than the flags.
+        if is_founder && manifest.is_none() && urls_are_set {
+            self.check_reservations(&store, &members)?;
+        }
+
         let added = if self.existing { at(&members, self.listed_urls()) } else { None };
         let by_url = added.or_else(|| at(&members, &self.peer_urls));
         // The name may be reused from a member that is gone, as after the loss of every machine.
@@ -216,6 +221,26 @@ impl Join {
             Some(other) => Err(Refusal::SwappedDirectory { owner: name_of(owner), other: name_of(other) }.into()),
             None => Ok(()),
         }
+    }
+
+    /// Refuses to found a cluster beside reservations that the flags do not have. They would be members that never start.
+    fn check_reservations(&self, store: &ManifestStore, members: &[Registration]) -> Result<(), StartFailure> {
+        let is_in_flags = |member: &Registration| {
+            let is_this_process = self.has_name(member) || share_a_url(&member.peer_urls, &self.peer_urls);
+            let mut listed = self.initial_cluster.iter();
+            is_this_process
+                || listed.any(|(name, urls)| *name == name_of(member) || share_a_url(&member.peer_urls, urls))
+        };
+
+        let reservations = members.iter().filter(|member| member.incarnation == UNSTARTED);
+        let unlisted: Vec<_> = reservations.filter(|reservation| !is_in_flags(reservation)).collect();
+        if unlisted.is_empty() {
+            return Ok(());
+        }
+
+        let names = unlisted.iter().map(|reservation| name_of(reservation)).collect();
+        let objects = unlisted.iter().map(|reservation| keys::node(&reservation.node_id)).collect();
+        Err(Refusal::OtherReservations { store: store.location(), names, objects }.into())
     }
 
     async fn reserve_initial_cluster(

@@ -3,7 +3,7 @@
 //! The bucket alone cannot show that it is the wrong one: an old prefix, a copy and an emptied one all look usable.
 
 use super::owner;
-use crate::api::membership::share_a_url;
+use crate::api::membership::{name_of, share_a_url};
 use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::description::{Description, describe_all};
 use crate::cluster::founding::has_formed;
@@ -112,7 +112,7 @@ impl Newcomer<'_> {
 
             // The store is read again, because a member may have formed the cluster or registered just before it
             // responded.
-            let manifest_position = store.read().await?.as_ref().map(position);
+            let manifest_position = store.fetch().await?.intact().map(position);
             let has_manifest = manifest_position.is_some();
             let uid = store.read_identity().await?;
             let location = store.describe();
@@ -149,9 +149,14 @@ impl Newcomer<'_> {
 
             // If the members list this node but the store does not, the Primary is about to write the registration
             // again.
-            let store_lists_this_node =
-                stored.iter().any(|registration| share_a_url(&registration.peer_urls, own_urls));
-            let awaits_own_registration = members.iter().any(lists_this_node) && !store_lists_this_node;
+            let is_listed = members.iter().any(lists_this_node);
+            let store_lists_this_node = stored
+                .iter()
+                .any(|registration| !registration.is_removed() && share_a_url(&registration.peer_urls, own_urls));
+            let awaits_own_registration = is_listed && !store_lists_this_node;
+            if shares_store {
+                self.check_not_stale(&stored, &members, is_listed)?;
+            }
             if shares_store && !awaits_own_registration {
                 return Ok(());
             }
@@ -165,10 +170,39 @@ impl Newcomer<'_> {
         }
     }
 
+    /// Fails if a `stored` registration would make this process a member that the running `members` have removed. The
+    /// bucket's copy of the member list lags behind after an outage. If the process `is_listed` as another member, it waits
+    /// for that copy.
+    fn check_not_stale(
+        &self,
+        stored: &[Registration],
+        members: &[Description],
+        is_listed: bool,
+    ) -> Result<(), StartFailure> {
+        let Some(flags) = &self.settings.member else { return Ok(()) };
+        let fits_this_process = |registration: &Registration| {
+            name_of(registration) == flags.join.name || share_a_url(&registration.peer_urls, &flags.join.peer_urls)
+        };
+        let lacks_tombstone = |registration: &Registration| {
+            let is_reported = members.iter().any(|member| member.removed.contains(&registration.node_id));
+            !registration.is_removed() && rules::counts_as_removed(is_reported)
+        };
+
+        let Some(stale) = stored.iter().find(|stored| fits_this_process(stored) && lacks_tombstone(stored)) else {
+            return Ok(());
+        };
+        if !is_listed {
+            return Err(Refusal::Removed(flags.join.name.clone()).into());
+        }
+
+        let problem = "it is that of a removed member, and the Primary has not written the new member list there yet";
+        Err(StoreError::unavailable("get", keys::node(&stale.node_id), problem).into())
+    }
+
     /// The responding nodes whose cluster has formed, which means that it has elected a Primary at least once.
     async fn ask_formed_members(&self, store: &ManifestStore) -> Result<Vec<Description>, StartFailure> {
         // The founders of a new cluster are all still starting, and would not respond at their registered URLs.
-        let is_formed = has_formed(store.read().await?.as_ref());
+        let is_formed = has_formed(store.fetch().await?.intact());
         let mut registrations = if is_formed { store.registrations().await? } else { vec![] };
 
         // Nor would stopped nodes that resume a cluster together. Their first election asks them
