@@ -6,6 +6,8 @@ pub(crate) enum PeerCall {
     /// The response is empty if the peer can use the etcd of a migration, and otherwise says why not.
     CheckEtcd,
     Clock,
+    /// The response is empty if the peer can open a new connection to the caller, and otherwise says why not.
+    DialBack,
     Digest,
     Health,
     LastChunk,
@@ -20,9 +22,10 @@ pub(crate) enum PeerCall {
 }
 
 impl PeerCall {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::CheckEtcd,
         Self::Clock,
+        Self::DialBack,
         Self::Digest,
         Self::Health,
         Self::LastChunk,
@@ -39,6 +42,7 @@ impl PeerCall {
         match self {
             Self::CheckEtcd => "/netsy.peer.Migration/CheckEtcd",
             Self::Clock => "/netsy.peer.Clock/Now",
+            Self::DialBack => "/netsy.peer.Status/DialBack",
             Self::Digest => "/netsy.peer.Integrity/Digest",
             Self::Health => "/netsy.peer.Status/Health",
             Self::LastChunk => "/netsy.peer.Transfer/LastChunk",

@@ -5,13 +5,16 @@
 
 use crate::api::{Components, Node};
 use crate::cluster::description::{Description, probe};
+use crate::cluster::peer_call::PeerCall;
 use crate::host::blocking;
 use crate::host::clock::unix_millis;
 use crate::lifecycle::settings::StartFiles;
 use crate::telemetry::conditions::{Finding, Kind};
+use bytes::Bytes;
 use futures::future::{join_all, select_ok};
 use netsy_api::ids::NodeId;
-use netsy_peer::Remote;
+use netsy_peer::{ForwardReply, Remote};
+use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,7 +28,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Checks periodically, and after each request for this node's report. `peer_list` is `NETSY_PEERS`.
 pub(crate) async fn run(node: Node, files: StartFiles, peer_list: Vec<String>) {
     let components = &*node.0;
-    let freshness = &components.status_cache.restart_check;
+    let freshness = &components.conditions.restart_check;
 
     loop {
         tokio::select! {
@@ -36,13 +39,12 @@ pub(crate) async fn run(node: Node, files: StartFiles, peer_list: Vec<String>) {
         let began = Instant::now();
 
         // The files come first: their check reloads the certificates, so the new connections use those on disk.
-        if !check_files(components, &files).await {
-            continue;
+        if check_files(components, &files).await {
+            tokio::join!(check_peers(components), check_peer_list(components, &peer_list));
+            check_members(&node);
+            freshness.record(began);
         }
-        tokio::join!(check_peers(components), check_peer_list(components, &peer_list));
-        check_members(&node);
 
-        freshness.record(began);
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -54,6 +56,7 @@ async fn check_files(node: &Components, files: &StartFiles) -> bool {
     let read = move || (unusable_settings(&files, &me), unusable_certificates(&files, &me), expiring(&files));
     let Ok((settings, certificates, expiring)) = blocking(read).await else { return false };
 
+    node.driver.set_unusable_certificate(certificates.first().map(|finding| finding.subject.clone()));
     node.conditions.set(Kind::SettingsUnusable, settings);
     node.conditions.set(Kind::CertificateUnusable, certificates);
     node.conditions.set(Kind::CertificateExpiring, expiring);
@@ -94,47 +97,92 @@ fn expiring(files: &StartFiles) -> Vec<Finding> {
     findings
 }
 
+/// What a new connection between this node and a connected peer depends on.
+enum Reconnection {
+    /// This node can dial the peer.
+    Direct,
+    /// Only the peer can dial. The error is that of this node's dial.
+    OnlyByPeer(String),
+    /// Neither can dial the other, or the peer's release needs both directions.
+    Impossible(String),
+}
+
 /// Opens a new connection to each connected peer. A peer that is down is no fault of this node.
 async fn check_peers(node: &Components) {
     let connected = node.peers.connected();
-    let results = join_all(connected.iter().map(|peer| dial(node, &peer.node_id))).await;
+    let results = join_all(connected.iter().map(|peer| reconnect(node, &peer.node_id))).await;
 
     // A peer that stops closes its port before its connections.
-    if results.iter().any(Result::is_err) {
+    if results.iter().any(|result| !matches!(result, Reconnection::Direct)) {
         tokio::time::sleep(PAUSE).await;
     }
 
-    let mut findings = Vec::new();
+    let mut not_dialable = Vec::new();
+    let mut not_reconnectable = Vec::new();
     for (peer, result) in connected.iter().zip(results) {
-        let Err(error) = result else { continue };
         if !is_still_connected(node, peer) {
             continue;
         }
 
-        findings.push(Finding {
-            subject: peer.node_id.to_string(),
-            message: format!("{} is connected, but a new connection to it fails: {error}", peer.node_id),
-            private_error: None,
-            // A restart of either end closes the connections that still work.
-            blocks_restart_of: vec![node.config.node_id.clone(), peer.node_id.clone()],
-        });
+        let name = &peer.node_id;
+        match result {
+            Reconnection::Direct => {}
+            Reconnection::OnlyByPeer(error) => not_dialable.push(Finding {
+                subject: name.to_string(),
+                message: format!("{name} can dial this node, but this node cannot dial it: {error}"),
+                ..Finding::default()
+            }),
+            Reconnection::Impossible(error) => not_reconnectable.push(Finding {
+                subject: name.to_string(),
+                message: format!("{name} is connected, but a new connection to it fails: {error}"),
+                private_error: None,
+                // A restart of either end closes the connections that still work.
+                blocks_restart_of: vec![node.config.node_id.clone(), name.clone()],
+            }),
+        }
     }
-    node.conditions.set(Kind::PeerNotDialable, findings);
+
+    node.conditions.set(Kind::PeerNotDialable, not_dialable);
+    if reports_unreconnectable_peers() {
+        node.conditions.set(Kind::PeerNotReconnectable, not_reconnectable);
+    }
+}
+
+fn reports_unreconnectable_peers() -> bool {
+    !is_mutant("HidesUnreconnectablePeer")
 }
 
 fn is_still_connected(node: &Components, peer: &Remote) -> bool {
     node.peers.connected().iter().any(|remote| remote.session == peer.session)
 }
 
-/// Fails unless `peer` itself responds at one of its URLs.
-async fn dial(node: &Components, peer: &NodeId) -> Result<(), String> {
-    let link = node.peers.get().and_then(|peers| peers.peer(peer));
-    let urls = link.map(|link| link.addresses()).unwrap_or_default();
+async fn reconnect(node: &Components, peer: &NodeId) -> Reconnection {
+    // This node does not dial a peer that is stopping, or whose start it has not heard of yet.
+    let urls = dialed_urls(node, peer);
     if urls.is_empty() {
-        // This node does not dial a peer that is stopping, or whose start it has not heard of yet.
-        return Ok(());
+        return Reconnection::Direct;
     }
 
+    let Err(error) = dial(node, peer, &urls).await else { return Reconnection::Direct };
+    let response = node.peers.call(peer, PeerCall::DialBack, Bytes::new(), DIAL_TIMEOUT + PAUSE).await;
+    let peer_can_dial = response.is_some_and(|its_error| its_error.is_empty());
+    if peer_can_dial { Reconnection::OnlyByPeer(error) } else { Reconnection::Impossible(error) }
+}
+
+/// Responds to a `peer` that cannot dial this node, and asks whether the other direction works.
+pub(crate) async fn dial_back(node: &Components, peer: &NodeId) -> ForwardReply {
+    let urls = dialed_urls(node, peer);
+    let dialed = if urls.is_empty() { Err("it has no address".to_owned()) } else { dial(node, peer, &urls).await };
+    ForwardReply::Answer(dialed.err().unwrap_or_default().into())
+}
+
+fn dialed_urls(node: &Components, peer: &NodeId) -> Vec<String> {
+    let link = node.peers.get().and_then(|peers| peers.peer(peer));
+    link.map(|link| link.addresses()).unwrap_or_default()
+}
+
+/// Fails unless `peer` itself responds at one of its `urls`, which must not be empty.
+async fn dial(node: &Components, peer: &NodeId, urls: &[String]) -> Result<(), String> {
     let attempts = urls.iter().map(|url| {
         Box::pin(async move {
             match find_node(node, url).await? {

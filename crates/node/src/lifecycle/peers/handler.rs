@@ -9,6 +9,7 @@ use crate::cluster::peer_call::PeerCall;
 use crate::cluster::{clock_skew, encryption, founding};
 use crate::error::StartError;
 use crate::host::open_files::ConnectionCaps;
+use crate::lifecycle::background::restart_check;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -192,6 +193,10 @@ impl Handler for PeerHandler {
 
         match PeerCall::of_path(&request.path) {
             Some(PeerCall::Clock) => ready(clock_skew::serve()).boxed(),
+            Some(PeerCall::DialBack) => {
+                let from = from.clone();
+                async move { restart_check::dial_back(&node, &from.node_id).await }.boxed()
+            }
             Some(PeerCall::Digest) => async move { node.integrity.serve(request).await }.boxed(),
             Some(PeerCall::Health) => ready(health::serve(&Node(node))).boxed(),
             Some(PeerCall::LastChunk) => async move { node.driver.serve_last_chunk(request.body).await }.boxed(),
@@ -258,6 +263,7 @@ impl Handler for PeerHandler {
             }
             PeerEvent::Unreachable { node_id, error, connected } => {
                 tracing::debug!(peer = %node_id, %error, connected, "not reachable");
+                node.driver.dial_failed(&node_id, &error);
 
                 // A refused dial shows that the process is gone, unless a connection that the peer opened is still up.
                 if !connected && matches!(error, DialError::ConnectionRefused { .. }) {

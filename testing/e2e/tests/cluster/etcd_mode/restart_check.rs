@@ -2,6 +2,7 @@
 
 use super::members::{Members, assert_refused, await_log, member};
 use super::pki::Ca;
+use netsy_api::etcdserverpb::MoveLeaderRequest;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually, netsy_only, retry, wait_for};
 use serde_json::Value;
@@ -106,7 +107,7 @@ async fn no_member_can_stop_whose_files_would_keep_it_from_rejoining() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_its_peers_cannot_dial_is_a_problem() {
+async fn a_member_that_its_peers_cannot_dial_is_a_warning_and_keeps_a_majority_serving() {
     netsy_only!();
     let mut members = Members::new(3, "http", &[]);
     let [first, second, hidden] = &mut members.servers[..] else { unreachable!() };
@@ -119,8 +120,25 @@ async fn a_member_that_its_peers_cannot_dial_is_a_problem() {
     await_problem(first, "member_absent").await;
 
     hidden.spawn();
-    await_problem(first, "peer_not_dialable").await;
-    wait_for("the member counts as running", async || !conditions(first).contains(&"member_absent".into())).await;
+    eventually("the warning", || conditions(first).contains(&"peer_not_dialable".into())).await;
+    let output = await_all_clear(first, &["--check"]).await;
+    assert!(output.lines().any(|line| line.starts_with("WARNING: ") && line.contains("peer_not_dialable")), "{output}");
+
+    // Only the hidden member can open the connection over which the other one follows and forwards.
+    await_all_clear(first, &["--can-stop", "Member-1"]).await;
+    second.kill();
+    let hidden_id = hidden.client().await.status().await.unwrap().header.unwrap().member_id;
+    wait_for("the hidden member leads", async || {
+        for server in [&*first, &*hidden] {
+            let request = MoveLeaderRequest { target_id: hidden_id };
+            drop(server.client().await.maintenance().move_leader(request).await);
+        }
+        first.client().await.status().await.is_ok_and(|status| status.leader == hidden_id)
+    })
+    .await;
+
+    let client = first.client().await;
+    wait_for("a write", async || client.try_put(netsy_e2e::ops::put("k", "v")).await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
