@@ -41,10 +41,15 @@ impl World {
         }
     }
 
-    /// Ends all faults and starts every node.
+    /// Ends all faults for good.
     pub(crate) fn calm_down(self: &Arc<Self>) {
         self.journal.print(format_args!("CALM"));
         self.clients.lock().calm = true;
+        self.heal();
+    }
+
+    /// Ends the faults that are in force, and starts every node.
+    pub(crate) fn heal(self: &Arc<Self>) {
         *self.weather.lock() = Weather::FAIR;
         let is_encrypted = self.store.lock().objects.keys().any(|key| key.starts_with(keys::DATA_KEYS));
         for index in 0..self.scenario.nodes {
@@ -151,6 +156,10 @@ impl World {
             Fault::Cut { from, to, length } => {
                 extend(&mut self.machine(from).faults.cut[to], length);
                 return from != to;
+            }
+            Fault::ClosePeerPort { node, length } => extend(&mut self.machine(node).faults.port_closed, length),
+            Fault::RefuseNewConnections { node, length } => {
+                extend(&mut self.machine(node).faults.new_connections_refused, length)
             }
             Fault::CutStore { node, length } => extend(&mut self.machine(node).faults.store_cut, length),
             Fault::CutStoreOfPrimary { length } => return on_primary(&|node| Fault::CutStore { node, length }),

@@ -4,9 +4,12 @@ use crate::rng::Rng;
 use crate::scenario::{
     DiskFate, EXTENSION_MAX, Encryption, FAULTS_MIN, Fault, Loss, OPS_MIN, Scenario, Upkeep, Weather,
 };
+use crate::verdicts::lasting_fault;
 use netsy_protocol::config::Settings;
 use netsy_protocol::delegation::Elections;
 use netsy_runtime::simulation::Work;
+
+const VERDICT_ROUNDS: usize = 3;
 
 impl Scenario {
     /// The scenario of a seed. Half of them concentrate on one subject, because a race needs several faults to coincide.
@@ -14,6 +17,37 @@ impl Scenario {
     pub fn of_seed(seed: u64) -> Self {
         let scenario = Self::focused(seed);
         Self { member_calls: scenario.listed, ..scenario }
+    }
+
+    /// The scenario of a seed for the oracle of the status: one to five members, and up to two lasting faults at a time.
+    pub fn of_verdicts(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        let nodes = *rng.pick(&[1, 2, 2, 3, 3, 3, 3, 4, 5]).unwrap_or(&3);
+        let quorum = if rng.chance(150) { 0 } else { -1 };
+        let mut scenario = Self::scripted(seed, nodes, quorum, 0, &[]);
+
+        scenario.elections = if rng.chance(600) { Elections::Voters } else { Elections::Bucket };
+        scenario.keep_vote_on_stop = scenario.elections == Elections::Voters && rng.chance(300);
+        scenario.names_peers = rng.chance(300);
+        scenario.settings.copies_min = nodes.min(2);
+        scenario.listed = rng.chance(500);
+        if scenario.listed {
+            scenario.settings.deregistration_timeout = 0;
+        }
+
+        // A client that waits for a failed node must not be the last one that could write.
+        scenario.clients = 10;
+        scenario.think_time_max = 2_000;
+
+        let draw_fault = |rng: &mut Rng| {
+            let [node, other] = [(); 2].map(|()| rng.below(nodes as u64) as usize);
+            lasting_fault(rng.bits(), node, other)
+        };
+        for _ in 0..VERDICT_ROUNDS {
+            let count = rng.range(1, 2);
+            scenario.lasting_faults.push((0..count).map(|_| draw_fault(&mut rng)).collect());
+        }
+        scenario
     }
 
     fn focused(seed: u64) -> Self {
@@ -39,11 +73,31 @@ impl Scenario {
         if voters_elect {
             scenario.let_voters_elect(&mut rng);
         }
+        if matches!(seed % 16, 1 | 3 | 6 | 14) {
+            scenario.refuse_dials();
+        }
         // A mistaken process has no wrapping key, so it would be refused for that alone.
         if seed % 16 != 15 && rng.chance(250) {
             scenario.encrypt(&mut rng);
         }
         scenario
+    }
+
+    /// Now and then, a node cannot be dialed, or cannot open any connection.
+    fn refuse_dials(&mut self) {
+        let mut rng = Rng::new(self.seed.rotate_left(32));
+        let mut at = rng.range(0, 5_000);
+        while at < self.calm_at + EXTENSION_MAX {
+            let node = rng.below(self.nodes as u64) as usize;
+            let length = rng.range(2_000, 15_000);
+            let fault = if rng.chance(700) {
+                Fault::ClosePeerPort { node, length }
+            } else {
+                Fault::RefuseNewConnections { node, length: length / 2 }
+            };
+            self.faults.push((at, fault));
+            at += length + rng.range(0, 8_000);
+        }
     }
 
     fn encrypt(&mut self, rng: &mut Rng) {
@@ -497,6 +551,7 @@ impl Scenario {
             auth: rng.chance(200),
             weather,
             faults,
+            lasting_faults: vec![],
             clients: rng.range(8, 14) as usize,
             clients_from: 0,
             requests: vec![],
@@ -522,6 +577,7 @@ fn loss(rng: &mut Rng) -> Loss {
         0 | 1 => Loss::Rollback,
         2 => Loss::RegistrationRollback,
         3 => Loss::DamagedRegistration(0),
+        4 => Loss::CorruptManifest,
         _ => *rng.pick(&all).unwrap_or(&Loss::All),
     }
 }

@@ -19,5 +19,6 @@ pub mod run;
 pub mod scenario;
 pub mod script;
 pub mod staged;
+mod verdicts;
 mod workload;
 mod world;

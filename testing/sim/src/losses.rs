@@ -77,6 +77,12 @@ impl World {
                 (object.bytes, object.version) = ("{".into(), Version::new("damaged".to_owned()));
                 vec![]
             }
+            Loss::CorruptManifest => {
+                let Some(object) = store.objects.get_mut(keys::CLUSTER) else { return false };
+                object.bytes = Default::default();
+                object.version = Version::new("corrupt".to_owned());
+                vec![]
+            }
             Loss::RegistrationRollback => {
                 let Some(copy) = self.bucket_copy.lock().clone() else { return false };
                 store.objects.extend(copy.into_iter().filter(|(key, _)| key.starts_with(keys::NODES)));

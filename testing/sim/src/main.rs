@@ -4,11 +4,13 @@
 //! - `netsy-sim --fresh --seconds 300` (seeds derived from the current time)
 //! - `netsy-sim --seed 7 [--mutant NAME] [--trace]`
 //! - `netsy-sim --mutants --seeds 1..600`
+//!
+//! With `--verdicts`, the seeds are those of the oracle of the status.
 
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::rare::{hardly_served, unreached};
 use netsy_sim::run::{RunResult, run};
-use netsy_sim::scenario::{FAULTS_MIN, OPS_MIN, Scenario};
+use netsy_sim::scenario::Scenario;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,11 +26,13 @@ struct Arguments {
     mutant: Option<(Mutant, String)>,
     trace: bool,
     mutants: bool,
+    verdicts: bool,
     seconds: Option<u64>,
 }
 
 fn arguments() -> Result<Arguments, String> {
-    let mut out = Arguments { seeds: 1..101, mutant: None, trace: false, mutants: false, seconds: None };
+    let mut out =
+        Arguments { seeds: 1..101, mutant: None, trace: false, mutants: false, verdicts: false, seconds: None };
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let mut value = || args.next().ok_or(format!("{arg} requires a value"));
@@ -57,6 +61,7 @@ fn arguments() -> Result<Arguments, String> {
             }
             "--trace" => out.trace = true,
             "--mutants" => out.mutants = true,
+            "--verdicts" => out.verdicts = true,
             other => return Err(format!("unknown argument {other}")),
         }
     }
@@ -81,12 +86,14 @@ fn main() -> ExitCode {
     let one_after_another = || {
         while args.seconds.is_none_or(|s| began.elapsed().as_secs() < s) && sweep.lock().failed.len() < FAILED_MAX {
             let Some(seed) = seeds.lock().next() else { break };
-            let finding = run(Scenario::of_seed(seed), mutant, args.trace);
+            let scenario = if args.verdicts { Scenario::of_verdicts(seed) } else { Scenario::of_seed(seed) };
+            let minimums = scenario.minimums;
+            let finding = run(scenario, mutant, args.trace);
             let mut sweep = sweep.lock();
             if !finding.violations.is_empty() {
-                print_failure(seed, &finding, name);
+                print_failure(seed, &finding, name, args.verdicts);
             }
-            sweep.add(seed, finding);
+            sweep.add(seed, finding, minimums);
         }
     };
     let threads = if args.trace { 1 } else { std::thread::available_parallelism().map_or(1, usize::from) };
@@ -95,17 +102,18 @@ fn main() -> ExitCode {
             scope.spawn(one_after_another);
         }
     });
-    sweep.into_inner().print_summary(began.elapsed().as_secs_f64(), args.mutant.is_none())
+    sweep.into_inner().print_summary(began.elapsed().as_secs_f64(), args.mutant.is_none() && !args.verdicts)
 }
 
-fn print_failure(seed: u64, finding: &RunResult, mutant: Option<&str>) {
+fn print_failure(seed: u64, finding: &RunResult, mutant: Option<&str>, verdicts: bool) {
     println!("seed {seed} FAILED after {} steps:", finding.steps);
     for violation in &finding.violations {
         let text: String = violation.chars().take(3_000).collect();
         println!("  {text}");
     }
     let mutant = mutant.map(|name| format!(" --mutant {name}")).unwrap_or_default();
-    println!("  replay: cargo run --release -p netsy-sim -- --seed {seed}{mutant} --trace");
+    let verdicts = if verdicts { " --verdicts" } else { "" };
+    println!("  replay: cargo run --release -p netsy-sim -- --seed {seed}{verdicts}{mutant} --trace");
 }
 
 /// The combined results of a sweep.
@@ -126,7 +134,7 @@ struct Sweep {
 }
 
 impl Sweep {
-    fn add(&mut self, seed: u64, finding: RunResult) {
+    fn add(&mut self, seed: u64, finding: RunResult, minimums: (u64, u64)) {
         self.runs += 1;
         self.steps += finding.steps;
         self.simulated_ms += finding.simulated;
@@ -134,7 +142,7 @@ impl Sweep {
             println!("seed {seed} settled only after {ms} ms");
         }
         self.settled_ms.extend(finding.settled_ms);
-        self.short.extend(finding.inconclusive((OPS_MIN, FAULTS_MIN)).map(|why| format!("seed {seed}: {why}")));
+        self.short.extend(finding.inconclusive(minimums).map(|why| format!("seed {seed}: {why}")));
         if finding.violations.is_empty() {
             self.ops_min = Some(self.ops_min.map_or(finding.ops, |least| least.min(finding.ops)));
             self.faults_min = Some(self.faults_min.map_or(finding.faults, |least| least.min(finding.faults)));

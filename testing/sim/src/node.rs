@@ -11,7 +11,7 @@ use netsy_api::ids::NodeId;
 use netsy_node::membership::{Join, MemberFlags};
 use netsy_node::{
     Exit, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, Refusal, StartError, StartFailure,
-    wait_for_storage,
+    StartFiles, wait_for_storage,
 };
 use netsy_peer::net::Listener;
 use netsy_runtime::simulation::{self, Point, Simulator};
@@ -31,6 +31,7 @@ const RESTART_MS: u64 = 500;
 #[derive(Clone)]
 pub(crate) struct Running {
     pub(crate) node: Node,
+    pub(crate) service: Arc<Service>,
     pub(crate) client: Client,
     /// Distinguishes the starts of one machine's node.
     pub(crate) start: u64,
@@ -219,6 +220,10 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
     settings.claim_wait = Some(Duration::ZERO);
     settings.default_elections = world.scenario.elections;
     settings.keep_vote_on_stop = *world.keeps_votes.lock();
+    if !world.scenario.lasting_faults.is_empty() {
+        // The restart check has no files to read here, but it dials.
+        settings.start_files = Some(StartFiles { read_settings: None, certificates: vec![] });
+    }
     // A node that has a wrapping key creates an encrypted cluster, so an operator configures it later.
     let has_cluster = world.store.lock().objects.contains_key(netsy_objects::keys::CLUSTER);
     let lacks_key = world.scenario.encryption == Encryption::AfterRotation && !has_cluster;
@@ -242,6 +247,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
     let in_flight = Arc::downgrade(&requests);
     process.state.lock().running = Some(Running {
         node: node.clone(),
+        service: service.clone(),
         client: Client::new(service),
         start,
         requests,

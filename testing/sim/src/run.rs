@@ -7,6 +7,7 @@ use crate::journal::Journal;
 use crate::node::boot_after;
 use crate::rare::OPS;
 use crate::scenario::{EXTENSION_MAX, Fault, Scenario};
+use crate::verdicts;
 use crate::workload;
 use crate::world::{World, sleep};
 use netsy_history::{Op, Request};
@@ -128,6 +129,9 @@ async fn direct(world: &Arc<World>) -> RunResult {
     }
     world.spawn(World::inject_faults);
     workload::start(world);
+    if !world.scenario.lasting_faults.is_empty() {
+        verdicts::run(world).await;
+    }
     suffer_faults(world).await;
     heal_and_check(world).await
 }

@@ -53,6 +53,8 @@ pub enum Loss {
     RegistrationRollback,
     /// This node's registration is overwritten with garbage.
     DamagedRegistration(usize),
+    /// The manifest is left empty, as by a store that lost power.
+    CorruptManifest,
 }
 
 /// A fault or an operator's request.
@@ -84,6 +86,10 @@ pub enum Fault {
     StarvePrimary { length: u64 },
     /// Packets from one to another do not arrive meanwhile.
     Cut { from: usize, to: usize, length: u64 },
+    /// Nobody can dial a node, and the connections that others have opened to it break. It can still dial them.
+    ClosePeerPort { node: usize, length: u64 },
+    /// New connections from and to a node are refused, while the old ones live, as after its certificate has expired.
+    RefuseNewConnections { node: usize, length: u64 },
     /// Partitions a node from object storage.
     CutStore { node: usize, length: u64 },
     /// Partitions the current Primary from object storage.
@@ -295,6 +301,8 @@ pub struct Scenario {
     pub weather: Weather,
     /// Faults with their times, in ascending order.
     pub faults: Vec<(u64, Fault)>,
+    /// The oracle of the status runs one round under each of these groups.
+    pub lasting_faults: Vec<Vec<Fault>>,
     pub clients: usize,
     /// When the clients start.
     pub clients_from: u64,
@@ -376,6 +384,7 @@ impl Scenario {
             other_lease: None,
             weather: Weather::FAIR,
             faults: faults.to_vec(),
+            lasting_faults: vec![],
             clients: 4,
             clients_from: 0,
             requests: vec![],

@@ -2,10 +2,12 @@
 
 use crate::environment::machine::Faults;
 use crate::node::{boot_after, node_id};
+use crate::operator::Awaited;
 use crate::run::{RunResult, describe, heal_and_check, is_settled, simulate};
 use crate::scenario::{Fault, Scenario};
 use crate::workload::{self, client, members};
 use crate::world::{World, sleep};
+use netsy_api::ids::Incarnation;
 use netsy_history::{Done, Request};
 use netsy_node::ClusterCache;
 use netsy_objects::keys;
@@ -157,6 +159,20 @@ impl Cluster {
         let urls = vec!["http://added:2380".to_owned()];
         let added = members::on(&primary, |node| members::change(node, None, urls)).await;
         self.check(added.is_some(), "the learner was not added");
+    }
+
+    /// Calls MemberRemove for `node` on the Primary, and returns whether it succeeded. Once the removed member's start is
+    /// refused, an operator adds it again.
+    pub async fn remove_member(&self, node: usize) -> bool {
+        let primary = self.world.primary().expect("a Primary");
+        let member = self.world.machine(node).node_id.clone();
+        self.world.machine(node).awaited = Some(Awaited::Removal { as_learner: false });
+        members::on(&primary, |primary| async move { primary.remove_member(&member, false).await.ok() }).await.is_some()
+    }
+
+    /// The database that the bucket's registration of `node` names.
+    pub fn registered_database(&self, node: usize) -> Option<Incarnation> {
+        self.world.store.lock().registration(&node_id(node)).map(|registration| registration.incarnation)
     }
 
     /// Sends a request from a new client, and records it in the history.

@@ -67,6 +67,18 @@ fn members_that_all_restart_on_an_emptied_prefix_refill_it() {
 }
 
 #[test]
+fn a_corrupt_manifest_is_replaced_whether_the_members_run_or_restart() {
+    let running = clean(scenario(3, &[lose(Loss::CorruptManifest)]));
+    assert_eq!(["bucket_refilled", "op failed"].map(|event| running.count(event)), [1, 0]);
+
+    let restarts = (0..3).map(|node| (AT, Fault::PowerLoss { node, down: 500 }));
+    let faults: Vec<_> = [lose(Loss::CorruptManifest)].into_iter().chain(restarts).collect();
+    let restarted = holds(Mutant::CorruptManifestStops, "cannot start", scenario(3, &faults));
+    assert!(writes_between(&restarted, AT + 500, AT + 2_500));
+    assert_eq!(restarted.count("bucket_refilled"), 1);
+}
+
+#[test]
 fn a_successor_continues_a_log_that_has_lost_its_end() {
     for loss in [Loss::Newest(3), Loss::Rollback] {
         let faults = [(3_000, Fault::CopyBucket), (4_000, Fault::Move), lose(loss), (AT, CRASH_PRIMARY)];

@@ -6,6 +6,7 @@ mod disks_first;
 mod encryption;
 mod fairness;
 mod guarantees;
+mod health;
 mod mistakes;
 mod mutants;
 mod outages;

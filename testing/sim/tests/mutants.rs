@@ -121,10 +121,12 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::ForwardedRenewalUnchecked,
     Mutant::LateRenewalUnchecked,
     Mutant::PartialListingLooksStopped,
+    Mutant::RemovalKeepsVote,
     Mutant::ReturnedDatabaseStaysReplaced,
     Mutant::RollbackBeforeApply,
     Mutant::RowsOfNewestGo,
     Mutant::SealsDeleted,
+    Mutant::StartsAsRemovedMember,
     // In `staged.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.
@@ -170,6 +172,11 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::DamagedRegistrationStops,
     Mutant::OlderDisksLead,
     Mutant::OnlyCopyQuarantined,
+    Mutant::CorruptManifestStops,
+    // In `health.rs`.
+    Mutant::HidesUnreconnectablePeer,
+    Mutant::RequestsNeedOwnConnection,
+    Mutant::VotersGrowAroundDead,
     // In `slow_members.rs`.
     Mutant::UnstoredValuesEvicted,
     Mutant::AppliedIndexUncapped,
@@ -197,6 +204,7 @@ fn scripts() -> String {
     all += &read(directory.join("tests/scenarios.rs"));
     all += &read(directory.join("tests/mistakes.rs"));
     all += &read(directory.join("tests/disks_first.rs"));
+    all += &read(directory.join("tests/health.rs"));
     all += &read(directory.join("tests/staged.rs"));
     all += &read(directory.join("tests/slow_members.rs"));
     all

@@ -12,7 +12,7 @@ use netsy_objects::format::part::decode_part_with;
 use netsy_objects::format::segment::decode_segment_with;
 use netsy_objects::format::{ChunkFile, ChunkInfo};
 use netsy_objects::keys::SnapshotKey;
-use netsy_objects::manifest::{ClusterManifest, JsonObject, SnapshotManifest};
+use netsy_objects::manifest::{ClusterManifest, JsonObject, SnapshotManifest, is_corrupt};
 use netsy_objects::{Object, keys};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -88,7 +88,7 @@ impl ObjectChecks {
 
     fn manifest_written(&mut self, log: &mut CommittedLog, before: Option<&Object>, bytes: &Bytes) -> Checked {
         let new = ClusterManifest::from_json(bytes)?;
-        if let Some(before) = before {
+        if let Some(before) = before.filter(|before| !is_corrupt(&before.bytes)) {
             log.manifest_written(&ClusterManifest::from_json(&before.bytes)?, &new);
         }
         Ok(self.keys.manifest_written(new.encryption().map(|state| state.key))?)

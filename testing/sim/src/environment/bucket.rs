@@ -7,6 +7,7 @@ use crate::world::{World, sleep};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
+use netsy_objects::bucket::Tagged;
 use netsy_objects::{
     Bucket, Buckets, CreateOutcome, Download, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
     Version, keys,
@@ -172,6 +173,10 @@ impl Bucket for Client {
 
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         self.read("list", prefix, |store| store.list(prefix, after.unwrap_or_default(), limit)).await
+    }
+
+    async fn list_tagged(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
+        self.read("list", prefix, |store| store.list_tagged(prefix, after.unwrap_or_default(), limit)).await
     }
 
     async fn delete(&self, key: &str) -> Result<()> {

@@ -62,6 +62,8 @@ pub(crate) enum Backup {
 pub(crate) struct Faults {
     /// For packets to each other machine.
     pub(crate) cut: Vec<u64>,
+    pub(crate) port_closed: u64,
+    pub(crate) new_connections_refused: u64,
     pub(crate) store_cut: u64,
     /// Until when the store refuses writes, and whether it refuses reads too.
     pub(crate) store_refuses: (u64, bool),

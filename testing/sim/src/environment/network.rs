@@ -37,6 +37,8 @@ pub(super) async fn connect(world: Arc<World>, from: usize, address: String) -> 
     world.sleep_until(arrival(&world, from, to)).await;
     world.sleep_until(arrival(&world, to, from)).await;
     let process = if is_drill { world.copies.lock().get(&addressed).cloned() } else { world.process(to) };
+    let is_refused = is_port_closed(&world, to) || [from, to].iter().any(|end| refuses_new_connections(&world, *end));
+    let process = if is_refused { None } else { process };
     let listener = process.and_then(|process| process.state.lock().listener.clone());
     let capacity = if world.chance(world.weather().narrow_connections) { NARROW_BUFFER_BYTES } else { BUFFER_BYTES };
     let pipe = || Arc::new(Mutex::new(Pipe { capacity, ..Pipe::default() }));
@@ -44,7 +46,7 @@ pub(super) async fn connect(world: Arc<World>, from: usize, address: String) -> 
     let end = |local, remote, incoming: &Arc<Mutex<Pipe>>, outgoing: &Arc<Mutex<Pipe>>| -> Box<dyn Socket> {
         let (incoming, outgoing, timer) =
             (incoming.clone(), outgoing.clone(), Box::pin(tokio::time::sleep(Duration::ZERO)));
-        Box::new(End { world: world.clone(), local, remote, incoming, outgoing, timer })
+        Box::new(End { world: world.clone(), local, remote, dialed: to, incoming, outgoing, timer })
     };
     if listener.is_none_or(|listener| listener.try_send(end(to, from, &there, &back)).is_err()) {
         // A refusal takes time too, or a node that redials at once would stop the clock.
@@ -52,6 +54,14 @@ pub(super) async fn connect(world: Arc<World>, from: usize, address: String) -> 
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     Ok(end(from, to, &back, &there))
+}
+
+fn is_port_closed(world: &World, machine: usize) -> bool {
+    world.now() < world.machine(machine).faults.port_closed
+}
+
+fn refuses_new_connections(world: &World, machine: usize) -> bool {
+    world.now() < world.machine(machine).faults.new_connections_refused
 }
 
 /// When a packet that is sent now arrives.
@@ -94,6 +104,8 @@ struct End {
     world: Arc<World>,
     local: usize,
     remote: usize,
+    /// The one of the two machines that has accepted the connection.
+    dialed: usize,
     incoming: Arc<Mutex<Pipe>>,
     outgoing: Arc<Mutex<Pipe>>,
     timer: Pin<Box<Sleep>>,
@@ -152,7 +164,8 @@ impl AsyncRead for End {
 
 impl AsyncWrite for End {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.world.between((0, 9_999)) < self.world.weather().resets {
+        let is_reset = self.world.between((0, 9_999)) < self.world.weather().resets;
+        if is_reset || is_port_closed(&self.world, self.dialed) {
             self.world.journal.count("connection reset");
             self.send(Segment::Reset);
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));

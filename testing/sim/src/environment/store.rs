@@ -5,6 +5,7 @@ use crate::journal::Journal;
 use crate::world::World;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
+use netsy_objects::bucket::Tagged;
 use netsy_objects::manifest::{JsonObject, Registration};
 use netsy_objects::{Listed, Object, Result, StoreError, Version, keys};
 use std::collections::BTreeMap;
@@ -36,6 +37,14 @@ impl Store {
         let below = self.objects.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
         let listed = below.filter(|(key, _)| key.as_str() > after).take(limit);
         listed.map(|(key, object)| Listed { key: key.clone(), size: object.bytes.len() as u64 }).collect()
+    }
+
+    pub(super) fn list_tagged(&self, prefix: &str, after: &str, limit: usize) -> Vec<Tagged> {
+        let with_tag = |listed: Listed| {
+            let tag = self.objects[&listed.key].version.as_str().to_owned();
+            (listed, Some(tag))
+        };
+        self.list(prefix, after, limit).into_iter().map(with_tag).collect()
     }
 
     /// Writes the object if its version is `expected`. Returns the new version, or `None` on a conflict.

@@ -4,6 +4,7 @@ mod compactions;
 mod failovers;
 mod keep_alives;
 mod registrations;
+mod removals;
 mod snapshots;
 
 use netsy_api::etcdserverpb::PutRequest;
