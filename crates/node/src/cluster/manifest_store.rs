@@ -399,9 +399,9 @@ impl ManifestStore {
             manifest.set_encryption(state);
         }
 
-        if let Some(is_automatic) = *self.proposed_copies_min_automatic.lock() {
-            manifest.set_copies_min_automatic(is_automatic);
-        }
+        // The caller's copy may also predate a change of who sets `copies_min`.
+        let proposed = *self.proposed_copies_min_automatic.lock();
+        manifest.set_copies_min_automatic(proposed.unwrap_or_else(|| self.is_copies_min_automatic()));
 
         // After a conflict or an unknown outcome, the stored manifest's nonce shows whether this write took effect.
         let is_mine = |stored: &ClusterManifest| {
