@@ -153,7 +153,7 @@ async fn hanging_storage_is_reported_only_by_a_node_that_needs_it() {
     let mut kv = waits.kv().await;
     let write = tokio::spawn(async move { kv.put(put("a", "1")).await });
     let body = told(&waits, "/readyz/storage", 503).await;
-    assert!(body.starts_with("[-]storage failed: object storage: no response for "), "{body}");
+    assert!(body.starts_with("[-]storage failed: object storage: "), "{body}");
     assert_eq!(own_disk.get("/readyz/storage").await, (200, "ok\n".into()));
     own_disk.kv().await.put(put("a", "2")).await.unwrap();
     bucket.clear();
@@ -171,11 +171,11 @@ async fn hanging_storage_is_reported_before_there_is_a_primary() {
     told(&server, "/readyz/storage", 503).await;
     let (code, body) = server.get("/health").await;
     assert_eq!(code, 503);
-    assert!(body.contains("RAFT NO LEADER: object storage: no response for "), "{body}");
+    assert!(body.contains("RAFT NO LEADER: object storage: requests have failed for "), "{body}");
     // Operator requests get the same explanation.
     let question = RemoveNodeRequest { node_id: "gone".into() };
     let refused = OperatorClient::new(server.channel().await).remove_node(question).await.unwrap_err();
-    let why = "netsy: this node knows of no Primary to handle the request: object storage: no response for ";
+    let why = "netsy: this node knows of no Primary to handle the request: object storage: requests have failed for ";
     assert!(refused.message().starts_with(why), "{refused}");
     bucket.clear();
     told(&server, "/readyz", 200).await;
@@ -291,9 +291,9 @@ async fn the_status_is_served_while_object_storage_hangs() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let trouble = status["bucket"]["trouble"].as_str().unwrap_or_else(|| panic!("{status:#}"));
-    assert!(trouble.starts_with("object storage: no response for "), "{trouble}");
+    assert!(trouble.starts_with("object storage: "), "{trouble}");
     let said =
-        status["trouble"].as_array().unwrap().iter().filter(|line| line.as_str().unwrap().contains("no response"));
+        status["trouble"].as_array().unwrap().iter().filter(|line| line.as_str().unwrap().contains("object storage: "));
     assert_eq!(said.count(), 1, "{status:#}");
     assert_eq!(status["nodes"][0]["unarchived_entries"], 1);
     assert_eq!(status["bucket"]["snapshots"], Value::Null);

@@ -51,6 +51,8 @@ impl Presence {
             DialError::Refused { stopping: true, .. } => Self::Absent,
             DialError::Refused { text, .. } if text.contains("the address belonged to another node") => Self::Absent,
             DialError::Tls { error, .. } if error.contains("a node may only use its own node id") => Self::Absent,
+            // A proxy without a backend accepts the connection, and closes it.
+            DialError::Tls { error, .. } if is_mere_close(error) => Self::Unknown,
             DialError::Tls { .. } | DialError::Version { .. } | DialError::Refused { .. } => Self::Likely,
             // In TLS 1.3, a client learns only after the TLS handshake that its certificate was rejected.
             DialError::Greeting { error, .. } if error.contains("received fatal alert") => Self::Likely,
@@ -58,6 +60,11 @@ impl Presence {
             DialError::Greeting { .. } => Self::Unknown,
         }
     }
+}
+
+/// Whether a TLS handshake failed only because the connection ended.
+fn is_mere_close(error: &str) -> bool {
+    ["handshake eof", "Connection reset", "Broken pipe"].iter().any(|text| error.contains(text))
 }
 
 impl Driver {
