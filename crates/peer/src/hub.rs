@@ -85,6 +85,10 @@ impl Slot {
         self.links.lock().outgoing.clone()
     }
 
+    pub(crate) fn has_incoming(&self) -> bool {
+        self.links.lock().incoming.is_some()
+    }
+
     /// The connection over which this node sends requests: the outgoing one, unless that is missing or leads to an
     /// earlier process of the peer.
     pub(crate) fn for_requests(&self) -> Option<Arc<Link>> {

@@ -187,6 +187,12 @@ impl Peer {
         self.0.outgoing().is_some()
     }
 
+    /// Whether the connection that the peer opens is up.
+    #[doc(hidden)]
+    pub fn has_incoming(&self) -> bool {
+        self.0.has_incoming()
+    }
+
     /// The addresses at which it is dialed.
     #[doc(hidden)]
     pub fn addresses(&self) -> Vec<String> {

@@ -4,7 +4,7 @@
 //! for replication. A release that lacks these streams resets them.
 
 use crate::calls::CallServer;
-use crate::error::SendError;
+use crate::error::{Lost, SendError};
 use crate::hub::Hub;
 use crate::inbox::Inbox;
 use crate::link::{Link, REVERSE_CALLS_PATH, REVERSE_REPLICATE_PATH, open_call, send_response_headers};
@@ -53,6 +53,9 @@ pub(crate) async fn serve(hub: Arc<Hub>, link: Arc<Link>, requests: SendRequest<
     while let Some((send, body)) = offer(&requests, REVERSE_REPLICATE_PATH).await {
         serve_replica(&hub, &link, send, body);
     }
+
+    // Without another offer, the peer could never follow over this connection.
+    link.tasks.end(Lost::Broken("an offered replication stream was reset".to_owned()));
 }
 
 /// Opens a stream and waits until the peer accepts it. `None` if the peer resets it or the connection ends.

@@ -339,6 +339,10 @@ async fn forwarded_in(version: u32) -> Forward {
     tokio::spawn(async move {
         let mut open = vec![];
         while let Some(Ok((request, mut respond))) = h2.accept().await {
+            // Dropping a stream resets it, as an earlier release does with these.
+            if request.uri().path().contains("Reverse") {
+                continue;
+            }
             let mut send = respond.send_response(http::Response::new(()), false).expect("open");
             if request.uri().path().ends_with("/Session") {
                 send.send_data(welcome.clone(), false).expect("open");

@@ -98,6 +98,10 @@ async fn slow(pause: Duration) -> String {
         let mut h2 = h2::server::handshake(tcp).await.expect("HTTP/2");
         let mut open = vec![];
         while let Some(Ok((request, mut respond))) = h2.accept().await {
+            // Dropping a stream resets it, as an earlier release does with these.
+            if request.uri().path().contains("Reverse") {
+                continue;
+            }
             let mut send = respond.send_response(http::Response::new(()), false).expect("open");
             let mut request_parts = request.into_parts();
             if !request_parts.0.uri.path().ends_with("Calls") {

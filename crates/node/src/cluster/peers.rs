@@ -118,6 +118,12 @@ impl PeerLinks {
         peers.peer(peer).is_some_and(|peer| peer.has_outgoing())
     }
 
+    /// Whether the connection that `peer` opens is up.
+    pub(crate) fn has_incoming(&self, peer: &NodeId) -> bool {
+        let Some(peers) = self.get() else { return false };
+        peers.peer(peer).is_some_and(|peer| peer.has_incoming())
+    }
+
     /// The node that last responded at `url`.
     pub(crate) fn found_at(&self, url: &str) -> Option<NodeId> {
         self.found.lock().get(url).cloned()

@@ -130,6 +130,11 @@ impl Driver {
         self.handle(Input::PublishNodes);
     }
 
+    /// Makes the engine list the registrations, and connect to the nodes that have started.
+    pub(crate) fn request_listing(&self) {
+        self.handle(Input::ListNodes);
+    }
+
     /// Whether it is this node's task to write snapshots.
     pub(crate) fn makes_snapshots(&self) -> bool {
         self.query(|engine, _| engine.writes_snapshots())

@@ -3,6 +3,7 @@
 pub(super) mod complete_until;
 pub(super) mod discovery;
 pub(super) mod feature_level;
+pub(super) mod hidden;
 pub(super) mod housekeeping;
 pub(super) mod nospace;
 pub(super) mod refill;

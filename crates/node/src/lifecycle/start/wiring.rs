@@ -36,7 +36,7 @@ use crate::latency::LatencyMonitor;
 use crate::lease::Leases;
 use crate::lifecycle::background::refill::Refiller;
 use crate::lifecycle::background::{
-    complete_until, discovery, feature_level, housekeeping, nospace, restart_check, stall,
+    complete_until, discovery, feature_level, hidden, housekeeping, nospace, restart_check, stall,
 };
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::lifecycle::settings::NodeSettings;
@@ -129,6 +129,7 @@ impl Node {
             host.spawn_until_stop("discovery of peers", discovery);
         }
 
+        host.spawn_until_stop("listings while hidden", hidden::run(peers.clone(), driver.clone()));
         host.spawn_until_stop("member list", driver.clone().follow_member_list());
         host.spawn_until_stop("recording starts", node.clone().record_starts());
         host.spawn_until_stop("refill", Refiller { node: node.clone(), buckets: buckets.clone() }.run());
