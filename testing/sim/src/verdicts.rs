@@ -105,8 +105,10 @@ fn promises(world: &World, verdicts: &Verdicts) -> Vec<Promise> {
     if spare > 0 {
         promises.push(Promise::Spare(spare));
     }
+
+    // This one is rare under a fault, so it gets half of the draws.
     if verdicts.status.check(verdicts.age_max).is_ok() {
-        promises.push(Promise::NoProblems);
+        promises.extend(vec![Promise::NoProblems; promises.len().max(1)]);
     }
     promises
 }

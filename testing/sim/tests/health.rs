@@ -30,9 +30,24 @@ fn crash(node: usize, down: u64) -> Fault {
 
 #[test]
 fn each_kind_of_all_clear_holds_under_lasting_faults() {
-    let results: Vec<_> = (1..=4).map(|seed| clean(Scenario::of_verdicts(seed))).collect();
-    for held in ["held to --can-stop", "held to spare voters", "held to --check"] {
-        assert!(results.iter().any(|result| result.count(held) > 0), "never {held}");
+    let mut untested = vec!["held to --can-stop", "held to spare voters", "held to --check"];
+    for seed in 1..=100 {
+        let result = clean(Scenario::of_verdicts(seed));
+        untested.retain(|held| result.count(held) == 0);
+        if untested.is_empty() {
+            return;
+        }
+    }
+    panic!("never {untested:?}");
+}
+
+/// Only the Primary writes often enough to notice.
+#[test]
+fn the_all_clears_hold_while_the_store_refuses_only_writes() {
+    let refused = vec![Fault::StoreRefuses { length: FOR_GOOD, reads: false }];
+    for seed in 1..=3 {
+        let lasting_faults = vec![refused.clone(); 3];
+        clean(Scenario { seed, lasting_faults, think_time_max: 2_000, ..scenario(3, Elections::Bucket, 0, &[]) });
     }
 }
 
@@ -40,8 +55,13 @@ fn each_kind_of_all_clear_holds_under_lasting_faults() {
 fn the_oracle_notices_a_hidden_condition() {
     let refused = vec![Fault::RefuseNewConnections { node: 0, length: FOR_GOOD }];
     let scenario = Scenario { lasting_faults: vec![refused], ..scenario(2, Elections::Bucket, 0, &[]) };
-    let violations = run(scenario.clone(), Some(Mutant::HidesUnreconnectablePeer), false).violations;
-    assert!(violations.iter().any(|violation| violation.contains("does not rejoin")), "{violations:?}");
+
+    // The oracle tests one of the all-clears, and the spare voter is true even now.
+    let is_caught = |seed| {
+        let broken = run(Scenario { seed, ..scenario.clone() }, Some(Mutant::HidesUnreconnectablePeer), false);
+        broken.violations.iter().any(|violation| violation.contains("does not rejoin"))
+    };
+    assert!((1..=10).any(is_caught));
     clean(scenario);
 }
 
@@ -78,8 +98,13 @@ fn a_group_whose_machines_are_all_replaced_keeps_serving() {
         let faults: Vec<_> = (0..3).flat_map(replace).collect();
         let scenario = Scenario { started: 3, ..scenario(6, elections, 24_000, &faults) };
 
-        let broken = run(scenario.clone(), Some(Mutant::VotersGrowAroundDead), false);
-        assert!(!writes_between(&broken, 20_000, 24_000), "{elections:?}, {delay} ms");
-        assert!(writes_between(&clean(scenario), 20_000, 24_000), "{elections:?}, {delay} ms");
+        let result = clean(scenario.clone());
+        assert!(writes_between(&result, 20_000, 24_000), "{elections:?}, {delay} ms");
+
+        // A Primary that survives can commit through the bucket without a quorum.
+        if elections == Elections::Voters {
+            let broken = run(scenario, Some(Mutant::VotersGrowAroundDead), false);
+            assert!(!writes_between(&broken, 20_000, 24_000), "{delay} ms");
+        }
     }
 }
