@@ -2,7 +2,7 @@
 
 use crate::dial::connect_to;
 use crate::error::DialError;
-use crate::link::{DESCRIBE_PATH, open_call};
+use crate::link::{DESCRIBE_PATH, PROBE_PATH, open_call};
 use bytes::Bytes;
 use netsy_net::Socket;
 use netsy_net::tls::PeerTls;
@@ -15,6 +15,21 @@ const RESPONSE_BYTES_MAX: usize = 60 << 10;
 /// request. The node admits nobody for it, so its cluster is not affected.
 #[doc(hidden)]
 pub async fn describe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Option<Bytes>, DialError> {
+    request_at(tls, address, timeout, DESCRIBE_PATH).await
+}
+
+/// Like [`describe`], for a caller that only tests the connection. The node then has no reason to check its bucket.
+#[doc(hidden)]
+pub async fn probe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Option<Bytes>, DialError> {
+    request_at(tls, address, timeout, PROBE_PATH).await
+}
+
+async fn request_at(
+    tls: Option<&PeerTls>,
+    address: &str,
+    timeout: Duration,
+    path: &'static str,
+) -> Result<Option<Bytes>, DialError> {
     let failed = |error: String| DialError::Greeting { address: address.to_owned(), error };
     let exchange = async {
         let stream = connect_to(tls, address, timeout).await?;
@@ -22,7 +37,7 @@ pub async fn describe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -
             None => Socket::Plain(stream),
             Some(tls) => tls.connect(address, stream).await.map_err(|error| failed(error.to_string()))?.0,
         };
-        match request(socket).await {
+        match request(socket, path).await {
             Err(error) if error.reason() == Some(h2::Reason::REFUSED_STREAM) => Ok(None),
             response => response.map(Some).map_err(|error| failed(error.to_string())),
         }
@@ -31,10 +46,10 @@ pub async fn describe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -
     response.unwrap_or_else(|_| Err(failed(format!("no response within {} ms", timeout.as_millis()))))
 }
 
-async fn request(socket: Socket) -> Result<Bytes, h2::Error> {
+async fn request(socket: Socket, path: &'static str) -> Result<Bytes, h2::Error> {
     let (requests, connection) = h2::client::handshake(socket).await?;
     let response = async {
-        let (response, _send) = open_call(&requests, DESCRIBE_PATH, None).await?;
+        let (response, _send) = open_call(&requests, path, None).await?;
         let mut body = response.await?.into_body();
         let mut bytes = Vec::new();
         while let Some(data) = body.data().await {

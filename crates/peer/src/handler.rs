@@ -149,6 +149,12 @@ pub trait Handler: Send + Sync + 'static {
         Bytes::new()
     }
 
+    /// The response to [`probe`](crate::probe).
+    #[doc(hidden)]
+    fn describe_for_probe(&self) -> Bytes {
+        self.describe()
+    }
+
     /// The JSON of etcd's `GET /members`, or `None` while the node starts. Whoever passes TLS can request it.
     #[doc(hidden)]
     fn members(&self) -> BoxFuture<'static, Option<Bytes>> {

@@ -40,7 +40,7 @@ mod wire;
 pub mod witness_wire;
 
 pub use config::PeerConfig;
-pub use describe::describe;
+pub use describe::{describe, probe};
 pub use error::{CallError, DialError, Lost, NoResponse, NotSent, Outcome, SendError, StartError, Unanswered};
 pub use handler::{Direction, ForwardReply, ForwardRequest, Handler, LocalNode, PeerEvent, Remote};
 pub use peers::{Peer, Peers};

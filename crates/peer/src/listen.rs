@@ -10,7 +10,7 @@ use crate::handler::Direction;
 use crate::hub::Hub;
 use crate::inbox::Inbox;
 use crate::link::{
-    CALLS_PATH, CLUSTER_UID_HEADER, ClientSide, DESCRIBE_PATH, Link, REPLICATE_PATH, REVERSE_CALLS_PATH,
+    CALLS_PATH, CLUSTER_UID_HEADER, ClientSide, DESCRIBE_PATH, Link, PROBE_PATH, REPLICATE_PATH, REVERSE_CALLS_PATH,
     REVERSE_REPLICATE_PATH, SESSION_PATH, Streams, send_response_headers,
 };
 use crate::member_list;
@@ -322,7 +322,9 @@ impl Accepting {
             return;
         }
         if path == DESCRIBE_PATH {
-            let description = self.hub.handler.describe();
+            let handler = &self.hub.handler;
+            let is_probe = head.uri.path_and_query().is_some_and(|target| target.as_str() == PROBE_PATH);
+            let description = if is_probe { handler.describe_for_probe() } else { handler.describe() };
             // An error means that the caller has given up.
             let _ =
                 respond.send_response(Response::new(()), false).and_then(|mut send| send.send_data(description, true));

@@ -552,6 +552,7 @@ impl Scenario {
             weather,
             faults,
             lasting_faults: vec![],
+            checks_restart: false,
             clients: rng.range(8, 14) as usize,
             clients_from: 0,
             requests: vec![],

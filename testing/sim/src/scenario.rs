@@ -303,6 +303,8 @@ pub struct Scenario {
     pub faults: Vec<(u64, Fault)>,
     /// The oracle of the status runs one round under each of these groups.
     pub lasting_faults: Vec<Vec<Fault>>,
+    /// The nodes make their restart check even without `lasting_faults`.
+    pub checks_restart: bool,
     pub clients: usize,
     /// When the clients start.
     pub clients_from: u64,
@@ -385,6 +387,7 @@ impl Scenario {
             weather: Weather::FAIR,
             faults: faults.to_vec(),
             lasting_faults: vec![],
+            checks_restart: false,
             clients: 4,
             clients_from: 0,
             requests: vec![],

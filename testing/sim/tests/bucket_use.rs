@@ -1,5 +1,6 @@
 //! What a cluster requests from the bucket while idle, and how many requests a failover or a transfer waits for.
 
+use netsy_protocol::delegation::Elections;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Fault, Scenario};
 
@@ -45,6 +46,18 @@ fn an_idle_cluster_costs_at_most_three_dollars_a_month() {
         println!("{nodes} nodes: {put:.2} PUT, {get:.2} GET, {list:.2} LIST, ${dollars:.2}");
         assert!((1.0..=3.0).contains(&dollars), "{nodes} nodes: ${dollars:.2}");
     }
+}
+
+#[test]
+fn the_restart_check_adds_no_requests_to_an_idle_cluster() {
+    let reads = |checks_restart| {
+        let scenario = Scenario { elections: Elections::Voters, checks_restart, ..idle(3, 150_000, 150_000, &[]) };
+        clean(scenario).count("bucket GET")
+    };
+
+    // The schedules differ a little. Each of the four rounds of checks would add at least nine reads.
+    let [without, with] = [false, true].map(reads);
+    assert!(with < without + 18, "{without} reads without the check, and {with} with it");
 }
 
 #[test]

@@ -4,10 +4,12 @@ use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;
 use crate::cluster::guard::position;
 use crate::cluster::peers::PeerLinks;
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_objects::manifest::Registration;
+use netsy_peer::DialError;
 use netsy_peer::tls::PeerTls;
 use netsy_protocol::quorum::Voter;
 use serde::{Deserialize, Serialize};
@@ -119,14 +121,18 @@ async fn request<'a>(tls: Option<&PeerTls>, registration: &'a Registration) -> O
 
 /// `None` if the request fails or the response is invalid. `Some(None)` from an older release, which sends no description.
 async fn request_at(tls: Option<&PeerTls>, url: &str) -> Option<Option<Description>> {
-    let response = probe(tls, url, TIMEOUT).await;
+    let response = decode(url, netsy_peer::describe(tls, url, TIMEOUT).await);
     response.inspect_err(|error| tracing::debug!(%error, "a node did not describe itself")).ok()
 }
 
-/// Opens a new connection to `url`, and requests the description of the node there. An older release sends none.
+/// Tests a new connection to `url`, and returns the description of the node there. An older release sends none. Unlike the
+/// other requests, this one does not make that node read its bucket.
 pub(crate) async fn probe(tls: Option<&PeerTls>, url: &str, timeout: Duration) -> Result<Option<Description>, String> {
-    let response = netsy_peer::describe(tls, url, timeout).await.map_err(|error| error.to_string())?;
-    let Some(body) = response else { return Ok(None) };
+    decode(url, netsy_peer::probe(tls, url, timeout).await)
+}
+
+fn decode(url: &str, response: Result<Option<Bytes>, DialError>) -> Result<Option<Description>, String> {
+    let Some(body) = response.map_err(|error| error.to_string())? else { return Ok(None) };
     serde_json::from_slice(&body).map(Some).map_err(|error| format!("{url} sent an invalid description: {error}"))
 }
 

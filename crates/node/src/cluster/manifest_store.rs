@@ -527,6 +527,11 @@ impl ManifestStore {
         Ok(Some(registration))
     }
 
+    /// Whether the last listing had exactly this registration, and its node has departed.
+    pub(crate) fn lists_as_departed(&self, registration: &Registration) -> bool {
+        self.departed.lock().get(&registration.node_id).is_some_and(|(_, listed)| listed == registration)
+    }
+
     /// Applies `change` to a node's registration, and retries a lost compare-and-swap. Writes nothing if the registration is
     /// missing, or `change` leaves it as it is.
     pub(crate) async fn amend(&self, node: &NodeId, change: impl Fn(&mut Registration)) -> Result<(), StartError> {

@@ -148,7 +148,10 @@ impl Refiller {
         let repairs_all = self.node.is_primary() && !follows_mismatch;
         let claim_for = |registration: &Registration| {
             let is_in_member_list = list.get(&registration.node_id).is_some();
-            if repairs_all && is_in_member_list {
+            if !is_in_member_list && registry.store.lists_as_departed(registration) {
+                // If the bucket has lost it since, the next listing shows that.
+                None
+            } else if repairs_all && is_in_member_list {
                 // This claim also corrects a stored role or URL that differs from the list.
                 Some(Claim::Record)
             } else if repairs_all || registry.is_own(registration) {

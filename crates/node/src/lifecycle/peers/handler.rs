@@ -97,12 +97,6 @@ fn not_primary(node: &Components) -> BoxFuture<'static, ForwardReply> {
 
 /// This node's description, for a process that may not be in its cluster yet.
 fn describe_node(node: &Components) -> Description {
-    // The caller may be starting on a bucket that has lost objects without this node having noticed (R20). Where the
-    // voters elect, the node can refill the bucket, so it compares the bucket now.
-    if node.registry.store.authority() == Authority::Disks {
-        node.registry.store.guard.suspected.notify_one();
-    }
-
     // By reporting its disk, a node with `keep_vote_on_stop` agrees to resume a stopped cluster without the bucket
     // (R21).
     let disk = node.keeps_vote.then(|| node.driver.disk_state());
@@ -162,6 +156,17 @@ impl Handler for PeerHandler {
     }
 
     fn describe(&self) -> Bytes {
+        // The caller may be starting on a bucket that has lost objects without this node having noticed (R20). Where the
+        // voters elect, the node can refill the bucket, so it compares the bucket now.
+        if let Some(node) = self.node.upgrade()
+            && node.registry.store.authority() == Authority::Disks
+        {
+            node.registry.store.guard.suspected.notify_one();
+        }
+        self.describe_for_probe()
+    }
+
+    fn describe_for_probe(&self) -> Bytes {
         let description = self.node.upgrade().map(|node| describe_node(&node));
         serde_json::to_vec(&description).unwrap_or_default().into()
     }
