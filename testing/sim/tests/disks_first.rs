@@ -1,6 +1,8 @@
 //! Where the voters elect, nothing in the bucket and no starting process stops a healthy majority (R19 to R30). Each run also
 //! checks that the bucket alone restores the cluster afterwards.
 
+use netsy_api::etcdserverpb::PutRequest;
+use netsy_history::Request;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::run::{RunResult, run};
@@ -326,10 +328,13 @@ fn an_isolated_elector_does_not_keep_the_majority_from_uploading() {
     faults.push((1_000, Fault::Crash { node: 2, down: 0, disk: DiskFate::Kept }));
     faults.push((AT, Fault::Isolate { node: 0, length: FOR_GOOD }));
     faults.extend([1, 2].map(|node| (AT, Fault::PowerLoss { node, down: 500 })));
-    let scenario = Scenario { started: 1, reboots: true, ..scenario(3, &faults) };
+
+    // The workload's clients may all be waiting for node 0. A challenge takes five seconds.
+    let put = PutRequest { key: "k0".into(), value: "written".into(), ..PutRequest::default() };
+    let requests = vec![(AT + 3_500, 1, Request::Put(put))];
+    let scenario = Scenario { started: 1, reboots: true, requests, ..scenario(3, &faults) };
     let result = clean(scenario.clone());
-    // A challenge takes five seconds.
-    assert!(writes_between(&result, AT + 500, AT + 5_000), "the challenge does not delay service");
+    assert!(writes_between(&result, AT + 500, AT + 4_000), "the challenge does not delay service");
     assert_eq!(["registered_late", "prefix_in_use"].map(|event| result.count(event)), [2, 0]);
     assert!(run(scenario, Some(Mutant::LeaderlessElectorOwns), false).count("prefix_in_use") > 0);
 }
