@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 const SEARCHED: u64 = 400;
 
 const SEEDS: &[(Mutant, u64)] = &[
-    (Mutant::BlindManifestWrite, 3),
+    (Mutant::BlindManifestWrite, 1),
     (Mutant::CommitQuorumMinusOne, 9),
-    (Mutant::DeposedSendsNewCommit, 14),
+    (Mutant::DeposedSendsNewCommit, 33),
     (Mutant::ForwardAgain, 2),
     (Mutant::GcNewest, 8),
     (Mutant::LeasedReadBeforeApply, 17),
@@ -20,14 +20,14 @@ const SEEDS: &[(Mutant, u64)] = &[
     (Mutant::NoTailNoTermCheck, 1),
     (Mutant::NoTailUpload, 1),
     (Mutant::OverwriteChunks, 1),
-    (Mutant::OwnRegistrationLooksNewer, 10),
+    (Mutant::OwnRegistrationLooksNewer, 42),
     (Mutant::ProofAlone, 2),
-    (Mutant::ReadAcrossInstall, 8),
+    (Mutant::ReadAcrossInstall, 32),
     (Mutant::ReadBeforeReady, 2),
     (Mutant::RecoverByTimer, 9),
-    (Mutant::ReplicaAheadOfPrimary, 5),
+    (Mutant::ReplicaAheadOfPrimary, 11),
     (Mutant::RowsGoBeforeLogged, 1),
-    (Mutant::SkipOnConflict, 9),
+    (Mutant::SkipOnConflict, 17),
     (Mutant::SnapshotPastObjectLog, 2),
 ];
 
