@@ -92,6 +92,15 @@ pub enum AlarmKind {
 }
 
 impl AlarmKind {
+    /// The alarm's name on the wire.
+    #[doc(hidden)]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoSpace => "NOSPACE",
+            Self::Corrupt => "CORRUPT",
+        }
+    }
+
     /// Converts a wire value, or returns `None` if it is unknown.
     pub fn from_wire(number: i32) -> Option<Self> {
         match number {

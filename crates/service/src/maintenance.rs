@@ -153,8 +153,5 @@ pub(crate) async fn hash_kv(service: &Service, _: &RequestContext, request: Hash
 
 /// The alarm's name on the wire.
 pub fn alarm_name(kind: AlarmKind) -> &'static str {
-    match kind {
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    }
+    kind.name()
 }

@@ -33,6 +33,7 @@ pub(crate) enum Kind {
     QuorumLate,
     QuorumLost,
     QuotaRefusing,
+    VoterDatabaseLost,
     VoterDisconnected,
 
     CertificateExpiring,
@@ -46,13 +47,11 @@ pub(crate) enum Kind {
     SettingsUnusable,
 }
 
-/// Where the conditions of a kind come from, and what a node's list of problems has for them.
+/// Where the conditions of a kind come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Derived from a component's state. The list has only the message, because the status merges it with an equal text.
-    Listed,
-    /// Derived from a component's state. The list omits it, because the status reports that state from another field.
-    Unlisted,
+    /// Derived from a component's state. A node's list of problems has only the message.
+    Derived,
     /// Set by the task that checks for it. The list has the message, the remedy and the name.
     Check,
 }
@@ -67,7 +66,7 @@ pub(super) struct Definition {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 31] = [
+    pub(crate) const ALL: [Self; 32] = [
         Self::BucketDamaged,
         Self::BucketMetadataDamaged,
         Self::BucketIgnoresConditions,
@@ -89,6 +88,7 @@ impl Kind {
         Self::QuorumLate,
         Self::QuorumLost,
         Self::QuotaRefusing,
+        Self::VoterDatabaseLost,
         Self::VoterDisconnected,
         Self::CertificateExpiring,
         Self::CertificateUnusable,
@@ -102,15 +102,14 @@ impl Kind {
     ];
 
     /// How long a finding must last to become a condition. A healthy cluster passes through some of these states.
-    pub(super) fn grace_period(self) -> Duration {
-        match self {
-            Self::EncryptionOff
-            | Self::NodeUnregistered
-            | Self::PrimaryMissing
-            | Self::QuorumLate
-            | Self::VoterDisconnected => GRACE_PERIOD,
-            _ => Duration::ZERO,
-        }
+    pub(crate) fn grace_period(self) -> Duration {
+        let is_transient = matches!(self, Self::EncryptionOff | Self::NodeUnregistered);
+        if is_transient || self.denies_all_clear_at_once() { GRACE_PERIOD } else { Duration::ZERO }
+    }
+
+    /// Whether a finding is a problem even in its grace period: no operator must act yet, but a restart would be unsafe.
+    pub(super) fn denies_all_clear_at_once(self) -> bool {
+        matches!(self, Self::PrimaryMissing | Self::QuorumLate | Self::VoterDatabaseLost | Self::VoterDisconnected)
     }
 
     pub(super) fn definition(self) -> Definition {
@@ -118,134 +117,140 @@ impl Kind {
             Self::BucketDamaged => Definition {
                 name: "bucket_damaged",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "keep the nodes running, and fix what blocks the repair",
             },
             Self::BucketMetadataDamaged => Definition {
                 name: "bucket_metadata_damaged",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "keep the nodes running, and find what changed the bucket",
             },
             Self::BucketIgnoresConditions => Definition {
                 name: "bucket_ignores_conditions",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "keep the nodes running, and move to another bucket",
             },
             Self::DataKeyUnusable => Definition {
                 name: "data_key_unusable",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "keep the node running, and restore a wrapping key",
             },
             Self::BucketUnchecked => Definition {
                 name: "bucket_unchecked",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "keep the nodes running, and fix the error of the bucket check",
             },
             Self::UploadsLate => Definition {
                 name: "uploads_late",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "keep all data directories, and fix the Primary's uploads",
             },
             Self::WrappingKeyFailing => Definition {
                 name: "wrapping_key_failing",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "restore the key, or run `netsy keys rewrap` if it is new",
             },
             Self::CommitsLost => Definition {
                 name: "commits_lost",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "follow the report in the data directory, then delete it",
             },
             Self::DigestMismatch => Definition {
                 name: "digest_mismatch",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "start any stopped node, so that a majority can decide",
             },
             Self::DatabaseQuarantined => Definition {
                 name: "database_quarantined",
                 severity: PROBLEM,
-                origin: Origin::Listed,
+                origin: Origin::Derived,
                 remedy: "check the disk, then delete the report in the data directory",
             },
 
             Self::AlarmActive => Definition {
                 name: "alarm_active",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "fix the cause, then run `etcdctl alarm disarm`",
             },
             Self::BucketUnavailable => Definition {
                 name: "bucket_unavailable",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "keep all data directories, and restore access to the bucket",
             },
             Self::DatabaseDamaged => Definition {
                 name: "database_damaged",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "check the disk",
             },
             Self::DiskFull => Definition {
                 name: "disk_full",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "free some space on the data directory's disk",
             },
             Self::EncryptionOff => Definition {
                 name: "encryption_off",
                 severity: WARNING,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "run `netsy keys rotate`, or remove the wrapping keys from the settings",
             },
             Self::NodeStalled => Definition {
                 name: "node_stalled",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "check the disk and its other users",
             },
             Self::NodeUnregistered => Definition {
                 name: "node_unregistered",
                 severity: WARNING,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "keep the data directory, and let the node reach its bucket and its peers",
             },
             Self::PrimaryMissing => Definition {
                 name: "primary_missing",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "let the node reach the other voters and the bucket",
             },
             Self::QuorumLate => Definition {
                 name: "quorum_late",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "check the replicas' disks and network",
             },
             Self::QuorumLost => Definition {
                 name: "quorum_lost",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "start the missing voters with their data directories",
             },
             Self::QuotaRefusing => Definition {
                 name: "quota_refusing",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "delete keys and compact, or raise the quota",
+            },
+            Self::VoterDatabaseLost => Definition {
+                name: "voter_database_lost",
+                severity: PROBLEM,
+                origin: Origin::Derived,
+                remedy: "keep the other voters running, and let the node reach the Primary and the bucket",
             },
             Self::VoterDisconnected => Definition {
                 name: "voter_disconnected",
                 severity: PROBLEM,
-                origin: Origin::Unlisted,
+                origin: Origin::Derived,
                 remedy: "start the voter, or repair the network between the two nodes",
             },
 

@@ -105,7 +105,7 @@ impl Freshness {
 struct Entry {
     condition: Condition,
     found_at: Instant,
-    /// False during the grace period of its kind, in which nothing reports the entry.
+    /// False during the grace period of its kind, in which the entry is neither logged nor counted.
     is_raised: bool,
 }
 
@@ -199,16 +199,21 @@ impl Conditions {
         table.values().flat_map(raised).cloned().collect()
     }
 
-    /// A line for each problem, except those that the status reports from another field.
+    /// A line for each problem.
     pub(crate) fn problems(&self) -> Vec<String> {
         let table = self.table.lock();
         let mut lines = Vec::new();
         for (kind, entries) in table.iter() {
-            let problems = raised(entries).filter(|condition| condition.is_problem());
-            match kind.definition().origin {
-                Origin::Listed => lines.extend(problems.map(|problem| problem.message.clone())),
-                Origin::Unlisted => {}
-                Origin::Check => lines.extend(problems.map(Condition::sentence)),
+            for Entry { condition, is_raised, .. } in entries.values() {
+                let counts = *is_raised || kind.denies_all_clear_at_once();
+                if !counts || !condition.is_problem() {
+                    continue;
+                }
+
+                lines.push(match kind.definition().origin {
+                    Origin::Derived => condition.message.clone(),
+                    Origin::Check => condition.sentence(),
+                });
             }
         }
         lines
@@ -269,11 +274,9 @@ mod tests {
     }
 
     #[test]
-    fn the_problems_omit_warnings_and_what_another_field_reports() {
+    fn the_line_of_a_check_has_the_remedy_and_the_name() {
         let conditions = conditions();
         conditions.set(Kind::CommitsLost, [Finding::new("report", "writes were lost")]);
-        conditions.set(Kind::DiskFull, [Finding::new("disk", "full")]);
-        conditions.set(Kind::PeerNotDialable, [Finding::new("n2", "refused")]);
         conditions.set(Kind::PeerListDead, [Finding::new("list", "dead")]);
 
         let expected = ["writes were lost", "dead; correct NETSY_PEERS or its DNS names (peer_list_dead)"];
@@ -290,6 +293,7 @@ mod tests {
 
         find();
         assert!(conditions.all().is_empty());
+        assert_eq!(conditions.problems(), ["no Primary"]);
         assert!(conditions.counts().contains(&("primary_missing", PROBLEM, 0)));
 
         tokio::time::advance(GRACE_PERIOD).await;

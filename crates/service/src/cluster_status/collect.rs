@@ -4,7 +4,6 @@ use super::fields::{
     Bucket, Cluster, ClusterStatus, Database, Election, Electorate, Encryption, Migration, Node, PrefixQuota,
     Restorable, Sample, SlowNode, Snapshot, Verdict, Writes,
 };
-use super::trouble::{self, Health, has_lost_vote};
 use crate::metrics::REQUEST_SECONDS;
 use crate::{Service, WriteSample};
 use netsy_api::ids::NodeId;
@@ -12,6 +11,7 @@ use netsy_api::operator::MigrationView;
 use netsy_node::{
     ElectionSeen, KnownBy, NodeHealth, NodeStatus, NodeView, Overview, Progress, Restorability, SnapshotSeen, Tolerance,
 };
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub fn history(service: &Service, status: &ClusterStatus) -> Vec<Sample> {
 struct Facts<'a> {
     service: &'a Service,
     overview: Overview,
-    health: Health,
+    health: BTreeMap<NodeId, NodeHealth>,
     verdict: Restorability,
     status: NodeStatus,
     migration: MigrationView,
@@ -59,7 +59,7 @@ impl Facts<'_> {
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             commit: None,
             cluster: self.cluster(),
-            trouble: self.trouble(),
+            trouble: overview.problems(&self.verdict, &self.health),
             conditions: self.health.values().flat_map(|report| &report.conditions).cloned().collect(),
             slow: self.health.iter().filter_map(slow_node).collect(),
             nodes: nodes.map(|(view, progress)| self.node(view, *progress)).collect(),
@@ -106,18 +106,6 @@ impl Facts<'_> {
             committed: self.overview.committed.0,
             revision: node.revision().0,
         }
-    }
-
-    fn trouble(&self) -> Vec<String> {
-        let node = self.service.node();
-        let mut archive = node.archive_status();
-        archive.verdict.clone_from(&self.verdict);
-
-        let mut found = archive.trouble();
-        found.extend(node.integrity_status().trouble());
-        found.extend(trouble::seen_here(&self.status, &self.overview));
-        found.extend(known(&self.migration.problem).map(|why| format!("cannot follow etcd: {why}")));
-        trouble::with_reports(found, &self.overview, &self.health)
     }
 
     fn node(&self, view: &NodeView, progress: Option<Progress>) -> Node {
@@ -204,6 +192,11 @@ impl Facts<'_> {
             snapshots: view.snapshots.as_ref().map(|found| found.iter().map(snapshot).collect()),
         }
     }
+}
+
+/// Whether the node runs a different database from the one that holds its vote (R11).
+fn has_lost_vote(node: &NodeView) -> bool {
+    node.votes_with.zip(node.database).is_some_and(|(votes, runs)| votes != runs)
 }
 
 /// A slow node is no trouble, because the cluster works around it.

@@ -10,7 +10,6 @@ mod collect;
 mod fields;
 mod json;
 mod release;
-mod trouble;
 mod unreported;
 
 pub use collect::{history, of};

@@ -4,9 +4,13 @@ use crate::api::{Components, Node};
 use crate::telemetry::conditions::{Finding, Found, Kind};
 use netsy_api::ids::NodeId;
 use netsy_api::log::AlarmKind;
+use netsy_protocol::quorum::Voter;
+use std::collections::BTreeMap;
 
 /// With less free space, a node stores writes only until it has filled its preallocated WAL.
 const DISK_FREE_BYTES_MIN: u64 = 1 << 20;
+
+pub(super) const QUORUM_LATE: &str = "the quorum is slow: writes commit through the bucket";
 
 impl Node {
     /// Brings the derived conditions up to date. Does no I/O.
@@ -67,20 +71,35 @@ fn of_limits(node: &Components) -> Found {
     let mut found = Vec::new();
     let alarms = node.state.store.read().alarms();
     for (member_id, kind) in alarms {
-        let name = match kind {
-            AlarmKind::NoSpace => "NOSPACE",
-            AlarmKind::Corrupt => "CORRUPT",
-        };
-        let subject = format!("{name} of member {member_id:x}");
-        let message = format!("the alarm {subject} rejects writes");
-        found.push((Kind::AlarmActive, Finding::new(subject, message)));
+        found.push((Kind::AlarmActive, alarm(node, member_id, kind)));
     }
 
     for pattern in node.log_thread.overdraft.refusing() {
-        let message = format!("the quota {pattern:?} of limits.prefix_bytes_max refuses writes");
+        let message = quota_refusal(&pattern, &node.config.node_id);
         found.push((Kind::QuotaRefusing, Finding::new(pattern, message)));
     }
     found
+}
+
+fn alarm(node: &Components, member_id: u64, kind: AlarmKind) -> Finding {
+    let members = node.registry.members();
+    let member = members.known().find(|member| node.registry.member_id(&member.id) == member_id);
+    let member = member.map_or("a removed node", |member| member.id.as_str());
+
+    let name = kind.name();
+    let effect = match kind {
+        AlarmKind::NoSpace => "writes that add data are rejected: free space or raise the quota, then disarm it",
+        AlarmKind::Corrupt => "writes are rejected until it is disarmed",
+    };
+    let message = format!("alarm {name} of {member}: {effect} (`etcdctl alarm disarm`)");
+    Finding::new(format!("{name} of member {member_id:x}"), message)
+}
+
+pub(super) fn quota_refusal(pattern: &str, node: &NodeId) -> String {
+    format!(
+        "the quota {pattern:?} of limits.prefix_bytes_max refuses writes on node {node}: see `netsy usage`, then delete \
+         keys and compact, or raise it"
+    )
 }
 
 fn of_voters(node: &Components) -> Found {
@@ -96,20 +115,33 @@ fn of_voters(node: &Components) -> Found {
 
     let role = node.driver.role();
     if !role.has_leader() {
-        found.push((Kind::PrimaryMissing, Finding::new("cluster", "this node knows of no Primary")));
+        found.push((Kind::PrimaryMissing, Finding::new("cluster", "no Primary: writes are blocked")));
     }
     if role.is_primary() && node.driver.status().quorum_late {
-        let message = "the quorum is slow: writes commit through the bucket";
-        found.push((Kind::QuorumLate, Finding::new("cluster", message)));
+        found.push((Kind::QuorumLate, Finding::new("cluster", QUORUM_LATE)));
     }
 
-    if voters(node).contains(&node.config.node_id) {
-        for voter in disconnected_voters(node) {
-            let message = format!("voter {voter} is not connected to this node");
-            found.push((Kind::VoterDisconnected, Finding::new(voter.as_str(), message)));
-        }
+    for voter in disconnected_voters(node) {
+        let message = format!("voter {voter} is not connected to this node");
+        found.push((Kind::VoterDisconnected, Finding::new(voter.as_str(), message)));
+    }
+    for voter in voters_with_new_database(node) {
+        let message =
+            format!("voter {voter} has a new database: it cannot vote until it has caught up with the Primary");
+        found.push((Kind::VoterDatabaseLost, Finding::new(voter.as_str(), message)));
     }
     found
+}
+
+/// The running voters whose database is not the one that holds their vote (R11).
+fn voters_with_new_database(node: &Components) -> Vec<NodeId> {
+    let Some(manifest) = node.registry.manifest() else { return vec![] };
+    let connected = node.peers.connected();
+    let mut running: BTreeMap<_, _> = connected.iter().map(|remote| (&remote.node_id, remote.incarnation)).collect();
+    running.insert(&node.config.node_id, node.registry.me.incarnation);
+
+    let runs_another = |voter: &&Voter| running.get(&voter.node_id).is_some_and(|runs| *runs != voter.incarnation);
+    manifest.voters.iter().filter(runs_another).map(|voter| voter.node_id.clone()).collect()
 }
 
 pub(super) fn damage(node: &Node) -> Option<String> {
@@ -144,7 +176,7 @@ mod tests {
     use netsy_mvcc::WriteRequest;
 
     #[tokio::test]
-    async fn an_alarm_is_a_condition_without_a_status_request_and_adds_no_second_problem() {
+    async fn an_alarm_is_a_condition_without_a_status_request() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = alone(directory.path(), |config| config.copies_min = 1).await;
         let alarm = |active| WriteRequest::Alarm { member_id: 7, alarm: AlarmKind::NoSpace, active };
@@ -153,7 +185,7 @@ mod tests {
         node.0.proposer.submit(alarm(true)).await.expect("an alarm");
         eventually("the condition", is_raised).await;
         let problems = node.0.conditions.problems();
-        assert!(!problems.iter().any(|problem| problem.contains("NOSPACE")), "{problems:?}");
+        assert!(problems[0].starts_with("alarm NOSPACE of a removed node: "), "{problems:?}");
 
         node.0.proposer.submit(alarm(false)).await.expect("disarmed");
         eventually("the end of the condition", || !is_raised()).await;

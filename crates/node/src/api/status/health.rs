@@ -25,7 +25,7 @@ pub struct NodeHealth {
     /// Why it cannot store writes or serve clients.
     #[prost(string, optional, tag = "1")]
     pub unfit: Option<String>,
-    /// What else an operator must attend to.
+    /// A line for each problem in its table of conditions.
     #[prost(string, repeated, tag = "2")]
     pub problems: Vec<String>,
     /// The patterns of the quotas by prefix that have lately refused a write.
@@ -40,7 +40,7 @@ pub struct NodeHealth {
     /// Why it is clearly slower than the other voters.
     #[prost(string, optional, tag = "6")]
     pub slow: Option<String>,
-    /// Its conditions. Each that is a problem is also in `problems`, or in another field of this report or of the status.
+    /// Its conditions. Each that is a problem is also in `problems`.
     #[prost(message, repeated, tag = "7")]
     pub conditions: Vec<Condition>,
     /// The time since the start of its last complete restart check. `None` if it has made no such check.
@@ -101,14 +101,12 @@ impl Node {
     async fn request_health(&self, of: &NodeId) -> Option<(NodeId, NodeHealth)> {
         // A refusal is prompt, so only silence outlasts the shorter timeout.
         let call = self.0.peers.call(of, PeerCall::Health, Bytes::new(), 2 * REQUEST_TIMEOUT);
-        let mut health = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
+        let health = match tokio::time::timeout(REQUEST_TIMEOUT, call).await {
             Ok(response) => NodeHealth::decode(response?).ok()?,
             Err(_) => {
                 NodeHealth { unfit: Some(format!("no response within {REQUEST_TIMEOUT:?}")), ..Default::default() }
             }
         };
-        // The status has this node's own trouble in another field.
-        health.problems.extend(health.bucket_trouble.iter().map(|trouble| format!("object storage: {trouble}")));
         Some((of.clone(), health))
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod health;
 pub(crate) mod member_list;
 pub(crate) mod overview;
 pub(crate) mod primary_view;
+mod problems;
 pub(crate) mod snapshots;
 pub mod stats;
 pub(crate) mod tolerance;
