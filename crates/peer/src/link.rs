@@ -1,6 +1,7 @@
 //! An established connection.
 
-use crate::calls::Caller;
+use crate::calls::{CallServer, Caller};
+use crate::config::PeerConfig;
 use crate::error::{Lost, SendError};
 use crate::handler::{Direction, Handler, Remote};
 use crate::inbox::Inbox;
@@ -95,6 +96,20 @@ impl Link {
             let _ = pump(pumped, send, is_response).await;
         }));
         Ok(PrimaryStream::new(outbox, body))
+    }
+
+    /// Passes the peer's calls in `inbox` to the `handler`, and queues the responses in `outbox`. The end of that stream
+    /// ends the connection.
+    pub(crate) fn serve_calls(
+        &self,
+        handler: Arc<dyn Handler>,
+        config: &PeerConfig,
+        inbox: Inbox,
+        outbox: Arc<Outbox>,
+    ) {
+        let limits = (config.calls_max, config.calls_bytes_max);
+        let server = CallServer::new(self.remote.clone(), handler, outbox, self.tasks.clone(), limits);
+        self.tasks.spawn_vital(async move { Some(server.serve(inbox).await) });
     }
 
     /// Passes a replica's stream to the `handler`.

@@ -1,6 +1,6 @@
 //! Accepts the connections of other nodes.
 
-use crate::calls::{CallServer, Caller};
+use crate::calls::Caller;
 use crate::connection::{
     Accept, CONNECTION_WINDOW_BYTES, Driver, FRAME_BYTES_MAX, HEADER_BYTES_MAX, Io, KeepaliveTimes, SEND_BUFFER_BYTES,
     STREAM_WINDOW_BYTES, STREAMS_MAX,
@@ -344,10 +344,7 @@ impl Accepting {
                     return respond.send_reset(Reason::REFUSED_STREAM);
                 }
                 let Some(()) = self.open(&mut respond, outbox.clone(), true) else { return };
-                let handler = self.hub.handler.clone();
-                let limits = (config.calls_max, config.calls_bytes_max);
-                let call_server = CallServer::new(link.remote.clone(), handler, outbox, self.tasks.clone(), limits);
-                self.tasks.spawn_vital(async move { Some(call_server.serve(inbox).await) });
+                link.serve_calls(self.hub.handler.clone(), config, inbox, outbox);
             }
             REPLICATE_PATH => {
                 let Some(()) = self.open(&mut respond, outbox.clone(), false) else { return };
@@ -388,14 +385,7 @@ impl Accepting {
     /// Sends the response headers and starts the pump of `outbox`. The failure of a `vital` stream ends the connection.
     fn open(&self, respond: &mut SendResponse<Bytes>, outbox: Arc<Outbox>, vital: bool) -> Option<()> {
         let send = send_response_headers(respond)?;
-        let tasks = self.tasks.clone();
-        self.tasks.spawn(Box::pin(async move {
-            if let Some(lost) = pump(outbox, send, true).await
-                && vital
-            {
-                tasks.end(lost);
-            }
-        }));
+        self.tasks.spawn_vital(async move { pump(outbox, send, true).await.filter(|_| vital) });
         Some(())
     }
 

@@ -3,7 +3,6 @@
 //! In HTTP/2, only the dialing side can open a stream. So it opens one for the peer's calls, and always offers one more
 //! for replication. A release that lacks these streams resets them.
 
-use crate::calls::CallServer;
 use crate::error::{Lost, SendError};
 use crate::hub::Hub;
 use crate::inbox::Inbox;
@@ -69,11 +68,9 @@ fn serve_calls(hub: &Hub, link: &Link, send: SendStream<Bytes>, body: RecvStream
     let config = &hub.config;
     let outbox = Outbox::new(config.backlog_bytes_max, config.message_bytes_max);
     let inbox = Inbox::new(body, config.message_bytes_max);
-    let limits = (config.calls_max, config.calls_bytes_max);
-    let server = CallServer::new(link.remote.clone(), hub.handler.clone(), outbox.clone(), link.tasks.clone(), limits);
 
-    link.tasks.spawn_vital(pump(outbox, send, false));
-    link.tasks.spawn_vital(async move { Some(server.serve(inbox).await) });
+    link.tasks.spawn_vital(pump(outbox.clone(), send, false));
+    link.serve_calls(hub.handler.clone(), config, inbox, outbox);
 }
 
 fn serve_replica(hub: &Hub, link: &Link, send: SendStream<Bytes>, mut body: RecvStream) {
