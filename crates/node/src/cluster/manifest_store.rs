@@ -77,29 +77,29 @@ pub(crate) struct ManifestStore {
     pub(crate) keyring: Arc<Keyring>,
     /// Held while [`Self::propose_encryption`]'s result lives.
     pub(crate) encryption_change: tokio::sync::Mutex<()>,
-    /// The state to replace, and its replacement.
-    proposed_encryption: Mutex<Option<(Option<EncryptionState>, EncryptionState)>>,
+    proposed_encryption: Mutex<Option<EncryptionChange>>,
     /// What each write of the manifest records about who sets `copies_min`. `None` leaves that as it is.
     proposed_copies_min_automatic: Mutex<Option<bool>>,
 }
 
-/// Withdraws a proposed change of who sets `copies_min` when it is dropped.
-pub(crate) struct CopiesMinProposal<'a>(&'a ManifestStore);
+/// A change that each write of the manifest includes, until this is dropped.
+pub(crate) struct ProposedChange<'a, T>(&'a Mutex<Option<T>>);
 
-impl Drop for CopiesMinProposal<'_> {
-    fn drop(&mut self) {
-        *self.0.proposed_copies_min_automatic.lock() = None;
+impl<'a, T> ProposedChange<'a, T> {
+    fn new(slot: &'a Mutex<Option<T>>, change: T) -> Self {
+        *slot.lock() = Some(change);
+        Self(slot)
     }
 }
 
-/// Withdraws a proposed change of the encryption when it is dropped.
-pub(crate) struct EncryptionProposal<'a>(&'a ManifestStore);
-
-impl Drop for EncryptionProposal<'_> {
+impl<T> Drop for ProposedChange<'_, T> {
     fn drop(&mut self) {
-        *self.0.proposed_encryption.lock() = None;
+        *self.0.lock() = None;
     }
 }
+
+/// The state to replace, and its replacement.
+type EncryptionChange = (Option<EncryptionState>, EncryptionState);
 
 impl ManifestStore {
     pub(crate) fn new(bucket: Arc<dyn Bucket>) -> Self {
@@ -177,9 +177,8 @@ impl ManifestStore {
 
     /// While the result lives, a write of the manifest replaces the present encryption state with `wanted`. If the state has
     /// changed by then, the write leaves it as it is.
-    pub(crate) fn propose_encryption(&self, wanted: EncryptionState) -> EncryptionProposal<'_> {
-        *self.proposed_encryption.lock() = Some((self.encryption(), wanted));
-        EncryptionProposal(self)
+    pub(crate) fn propose_encryption(&self, wanted: EncryptionState) -> ProposedChange<'_, EncryptionChange> {
+        ProposedChange::new(&self.proposed_encryption, (self.encryption(), wanted))
     }
 
     /// Whether `copies_min` follows the number of members, according to the newest manifest.
@@ -188,9 +187,8 @@ impl ManifestStore {
     }
 
     /// While the result lives, a write of the manifest records whether `copies_min` follows the number of members.
-    pub(crate) fn propose_copies_min_automatic(&self, is_automatic: bool) -> CopiesMinProposal<'_> {
-        *self.proposed_copies_min_automatic.lock() = Some(is_automatic);
-        CopiesMinProposal(self)
+    pub(crate) fn propose_copies_min_automatic(&self, is_automatic: bool) -> ProposedChange<'_, bool> {
+        ProposedChange::new(&self.proposed_copies_min_automatic, is_automatic)
     }
 
     pub(crate) fn describe(&self) -> String {
