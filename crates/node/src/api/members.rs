@@ -29,6 +29,10 @@ pub struct MemberInfo {
     pub learner: bool,
 }
 
+fn is_among_voters(manifest: Option<&Manifest>, node_id: &NodeId) -> bool {
+    manifest.is_some_and(|manifest| manifest.voters.iter().any(|voter| voter.node_id == *node_id))
+}
+
 /// Whether there are voters and this incarnation is not one of them. The last node to stop leaves the voter set empty,
 /// and the next Primary serves before it adds itself as the first voter.
 fn is_learner(manifest: Option<&Manifest>, node_id: &NodeId, incarnation: Incarnation) -> bool {
@@ -96,10 +100,14 @@ impl Node {
         self.members_of(&found)
     }
 
+    /// Whether the newest manifest gives a vote to any database of `node_id`.
+    pub(super) fn has_vote(&self, node_id: &NodeId) -> bool {
+        is_among_voters(self.0.registry.manifest().as_deref(), node_id)
+    }
+
     pub(crate) fn members_of(&self, found: &Members) -> Vec<MemberInfo> {
         let node = &self.0;
         let manifest = node.registry.manifest();
-        let has_vote = |name: &NodeId| manifest.as_ref().is_some_and(|m| m.voters.iter().any(|v| v.node_id == *name));
         let describe = |member: &Member| MemberInfo {
             id: node.registry.member_id(&member.id),
             name: member.announced.name.clone(),
@@ -112,7 +120,7 @@ impl Node {
             },
         };
 
-        let listed = found.listed(&node.registry.me.voter(), has_vote);
+        let listed = found.listed(&node.registry.me.voter(), |name| is_among_voters(manifest.as_deref(), name));
         let mut members: Vec<MemberInfo> = listed.into_iter().map(describe).collect();
         if members.is_empty() {
             let me = &node.registry.identity;

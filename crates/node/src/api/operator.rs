@@ -181,9 +181,6 @@ impl Node {
         if self.is_primary() && to.as_ref() == Some(me) {
             return Ok(me.clone());
         }
-        let is_voter = |name: &NodeId| {
-            self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|voter| voter.node_id == *name))
-        };
         let began = Instant::now();
         loop {
             let moved = self.0.driver.operate(OperatorRequest::MovePrimary(to.clone()), || self.other_primary());
@@ -194,7 +191,7 @@ impl Node {
             // The first two are transient: they occur just after an election or after nodes have started.
             let passes = match Rejection::of(&why) {
                 Rejection::NoElector => true,
-                Rejection::NotCaughtUp => to.as_ref().is_none_or(is_voter),
+                Rejection::NotCaughtUp => to.as_ref().is_none_or(|to| self.has_vote(to)),
                 Rejection::Other => false,
             };
             if !passes || began.elapsed() >= TRANSFER_RETRY_TIMEOUT {
@@ -274,7 +271,7 @@ impl Node {
     /// Removes a node that is not running from the voters and the member list, and waits until both are done.
     pub async fn remove_node(&self, gone: NodeId) -> Result<(), String> {
         let is_known = self.0.driver.refresh_registrations().await.get(&gone).is_some();
-        if !is_known && !self.0.registry.manifest().is_some_and(|m| m.voters.iter().any(|v| v.node_id == gone)) {
+        if !is_known && !self.has_vote(&gone) {
             return Err(format!("there is no node {gone}: `netsy member list` shows the members"));
         }
         if self.0.peers.connected().iter().any(|remote| remote.node_id == gone) {

@@ -169,9 +169,4 @@ impl Node {
         let member = format!("{:x}", self.0.registry.member_id(node_id));
         tracing::info!(event = "membership_changed", change, node = %node_id, member, "the membership has changed");
     }
-
-    pub(super) fn has_vote(&self, node_id: &NodeId) -> bool {
-        let Some(manifest) = self.0.registry.manifest() else { return false };
-        manifest.voters.iter().any(|voter| voter.node_id == *node_id)
-    }
 }
