@@ -210,6 +210,8 @@ mutants! {
     RemovalKeepsVote "R26: a member's tombstone is committed although its vote could not be taken";
     CorruptManifestStops "R19: a corrupt manifest is an error, instead of counting as missing";
     StartsAsRemovedMember "R20: an empty disk trusts a registration although the members report that member as removed";
+    DepartedNodeNeverReturns "R27: a departed node's registration is not read again although it has changed";
+    CopiesMinStaysRaised "section 2: a copies_min that netsy has raised does not fall with the number of members";
     RequestsNeedOwnConnection "section 7: a node follows and forwards only over the connection that it has opened";
     HidesUnreconnectablePeer "status: a node does not report a connection that could not be opened again";
     RestsWithoutQuorum "section 4: a member stops with its vote although the others form no quorum";

@@ -25,7 +25,7 @@ const WAIT_MAX: u64 = 30_000;
 /// Above the numbers of the workload's clients.
 const FIRST_CLIENT: u32 = 1 << 16;
 
-/// Runs `script` on an idle cluster of three or more voters. Then releases all holds, starts the scenario's clients, and
+/// Runs `script` on an idle cluster of one, or of three or more voters. Then releases all holds, starts the scenario's clients, and
 /// heals and checks the cluster as in any other run. The scenario's own faults are not injected.
 pub fn run<F: Future<Output = ()> + Send + 'static>(
     scenario: Scenario,
@@ -65,6 +65,11 @@ impl Cluster {
             let may_elect = !world.scenario.may_delegate() || world.has_every_vote();
             all_vote && may_elect && is_settled(world)
         };
+
+        if world.scenario.nodes == 1 {
+            self.start(PRIMARY);
+            return self.until("the cluster has formed", is_formed).await;
+        }
 
         // The future Primary starts last, so that another node is the Elector with every seed.
         for node in PRIMARY + 1..world.scenario.nodes {
@@ -159,6 +164,20 @@ impl Cluster {
         let urls = vec!["http://added:2380".to_owned()];
         let added = members::on(&primary, |node| members::change(node, None, urls)).await;
         self.check(added.is_some(), "the learner was not added");
+    }
+
+    /// Calls MemberAdd for a voting member that never starts, and returns its ID if the call succeeded.
+    pub async fn add_voter(&self) -> Option<u64> {
+        let primary = self.world.primary().expect("a Primary");
+        let urls = vec!["http://added:2380".to_owned()];
+        members::on(&primary, |node| async move { node.add_member(&urls, false, false).await.ok() }).await
+    }
+
+    /// Removes a member that [`Self::add_voter`] has added.
+    pub async fn remove_added(&self, id: u64) {
+        let primary = self.world.primary().expect("a Primary");
+        let removed = members::on(&primary, |node| members::change(node, Some(id), vec![])).await;
+        self.check(removed.is_some(), "the member was not removed");
     }
 
     /// Calls MemberRemove for `node` on the Primary, and returns whether it succeeded. Once the removed member's start is

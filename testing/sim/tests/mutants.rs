@@ -127,6 +127,8 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::RowsOfNewestGo,
     Mutant::SealsDeleted,
     Mutant::StartsAsRemovedMember,
+    Mutant::CopiesMinStaysRaised,
+    Mutant::DepartedNodeNeverReturns,
     // In `staged.rs`.
     Mutant::FoldUnchecked,
     // In `scenarios.rs`.

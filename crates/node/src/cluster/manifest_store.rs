@@ -512,7 +512,7 @@ impl ManifestStore {
         tag: Option<String>,
     ) -> Result<Option<Registration>, ManifestStoreError> {
         if let Some((known_tag, known)) = self.departed.lock().get(&node)
-            && tag.as_ref() == Some(known_tag)
+            && is_unchanged(known_tag, tag.as_deref())
         {
             return Ok(Some(known.clone()));
         }
@@ -584,6 +584,11 @@ impl ManifestStore {
 /// R24: a registration that cannot be decoded counts as missing.
 fn skips_damaged_registration() -> bool {
     !is_mutant("DamagedRegistrationStops")
+}
+
+/// R27: a departed node's registration is read again once a listing shows another tag, or none.
+fn is_unchanged(known_tag: &str, listed_tag: Option<&str>) -> bool {
+    listed_tag == Some(known_tag) || is_mutant("DepartedNodeNeverReturns")
 }
 
 #[cfg(test)]

@@ -66,3 +66,25 @@ fn a_returned_database_outdates_the_candidate_that_replaced_it() {
         cluster.check(database_known_to(VOTER) == original, MISTAKEN);
     });
 }
+
+#[test]
+fn a_listing_shows_that_a_departed_node_has_returned() {
+    let mut scenario = scenario();
+    scenario.settings.deregistration_timeout = 0;
+
+    catches(Mutant::DepartedNodeNeverReturns, "still counts as stopped", &scenario, |cluster| async move {
+        // Longer than the interval between the listings of a steady cluster.
+        const LISTED_AFTER: u64 = 330_000;
+        let is_stopped = || cluster.cached_registration(PRIMARY, 2).is_some_and(|cached| cached.stopped);
+
+        cluster.inject(Fault::Stop { node: 2, down: 10 * FOR_GOOD });
+        cluster.run_for(LISTED_AFTER).await;
+        cluster.check(is_stopped(), "the node has not departed");
+
+        // Without a connection, only the bucket shows the start.
+        cluster.inject(Fault::Isolate { node: 2, length: FOR_GOOD });
+        cluster.start(2);
+        cluster.run_for(LISTED_AFTER).await;
+        cluster.check(!is_stopped(), "a running node still counts as stopped");
+    });
+}

@@ -74,3 +74,39 @@ fn an_empty_disk_does_not_start_as_a_member_whose_removal_the_bucket_has_missed(
         cluster.check(cluster.registered_database(2) == database, "an empty disk registered as the removed member");
     });
 }
+
+fn one_member() -> Scenario {
+    let mut scenario = members(1);
+    scenario.settings.copies_min = 1;
+    scenario
+}
+
+fn copies_min(cluster: &Cluster) -> usize {
+    cluster.status(PRIMARY).manifest.map_or(0, |manifest| manifest.copies_min)
+}
+
+#[test]
+fn copies_min_falls_again_when_one_member_is_left() {
+    catches(Mutant::CopiesMinStaysRaised, "one copy suffices", &one_member(), |cluster| async move {
+        cluster.call(super::put("key")).await;
+        let id = cluster.add_voter().await.expect("a second member");
+        cluster.check(copies_min(&cluster) == 2, "two members commit with one copy");
+
+        cluster.remove_added(id).await;
+        cluster.until("one copy suffices", || copies_min(&cluster) == 1).await;
+    });
+}
+
+#[test]
+fn an_addition_that_times_out_does_not_raise_copies_min_for_good() {
+    passes(None, &one_member(), |cluster| async move {
+        cluster.call(super::put("key")).await;
+        cluster.run_for(1_000).await;
+        cluster.inject(Fault::StoreRefuses { length: FOR_GOOD, reads: false });
+        cluster.check(cluster.add_voter().await.is_none(), "a member was added without the bucket");
+
+        cluster.end_faults();
+        cluster.run_for(20_000).await;
+        cluster.check(copies_min(&cluster) == 1, "one member needs two copies");
+    });
+}

@@ -6,6 +6,7 @@
 use super::MemberError;
 use super::change::VOTERS_TIMEOUT;
 use crate::api::Node;
+use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -22,7 +23,8 @@ impl Node {
             return Ok(());
         }
 
-        let _proposal = registry.store.propose_copies_min_automatic(true);
+        // The origin is stored first, because the engine may still raise the setting after this call is cancelled.
+        self.store_copies_min_origin(true).await.map_err(MemberError::CopiesMin)?;
         self.set_quorum_settings(None, Some(2)).await.map_err(MemberError::CopiesMin)
     }
 
@@ -30,7 +32,7 @@ impl Node {
     pub(super) async fn adjust_copies_min(&self) {
         let registry = &self.0.registry;
         let Some(manifest) = registry.manifest() else { return };
-        if !registry.store.is_copies_min_automatic() {
+        if !follows_members(registry.store.is_copies_min_automatic()) {
             return;
         }
 
@@ -53,14 +55,19 @@ impl Node {
 
     /// Ends the automatic setting, because an operator is about to choose `copies_min`.
     pub(in crate::api) async fn pin_copies_min(&self) -> Result<(), String> {
-        let store = &self.0.registry.store;
-        if !store.is_copies_min_automatic() {
+        if !self.0.registry.store.is_copies_min_automatic() {
             return Ok(());
         }
 
         let _turn = self.0.membership_change.lock().await;
-        let _proposal = store.propose_copies_min_automatic(false);
-        while store.is_copies_min_automatic() {
+        self.store_copies_min_origin(false).await
+    }
+
+    /// Records in the manifest whether `copies_min` follows the members. The caller has the turn to change the members.
+    async fn store_copies_min_origin(&self, is_automatic: bool) -> Result<(), String> {
+        let store = &self.0.registry.store;
+        let _proposal = store.propose_copies_min_automatic(is_automatic);
+        while store.is_copies_min_automatic() != is_automatic {
             if !self.is_primary() {
                 return Err("this node is not Primary".to_owned());
             }
@@ -69,4 +76,9 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// A `copies_min` that netsy has raised follows the number of members.
+fn follows_members(is_automatic: bool) -> bool {
+    is_automatic && !is_mutant("CopiesMinStaysRaised")
 }
