@@ -4,11 +4,12 @@ use crate::cluster::Registry;
 use crate::cluster::founding::has_formed;
 use crate::cluster::guard::position;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::registrations::keeps_name;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, NodeId, Session, Term};
-use netsy_objects::manifest::Registration;
+use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_peer::DialError;
 use netsy_peer::tls::PeerTls;
 use netsy_protocol::quorum::Voter;
@@ -16,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The most nodes that have left whose URLs a description has.
+const DEPARTED_NODES_MAX: usize = 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Description {
@@ -72,7 +75,7 @@ impl Description {
         let registrations = registry.known_registrations();
         let unregistered = !registry.is_registered();
         let newest = registry.store.newest();
-        let members = registrations.iter().filter(|node| !node.is_removed());
+        let members = described_members(&registrations, newest.as_ref());
         let removed = registrations.iter().filter(|node| node.is_removed());
 
         Self {
@@ -85,7 +88,7 @@ impl Description {
             connected: peers.connected().iter().map(|remote| (remote.node_id.clone(), remote.session)).collect(),
             unregistered,
             boot: Some(registry.boot()),
-            member_urls: members.flat_map(|member| member.peer_urls.clone()).collect(),
+            member_urls: members.iter().flat_map(|member| member.peer_urls.clone()).collect(),
             removed: removed.map(|member| member.node_id.clone()).collect(),
             manifest: newest.as_ref().map(position),
             mismatch: registry.store.guard.problem(),
@@ -93,6 +96,22 @@ impl Description {
             disk: if unregistered { disk } else { None },
         }
     }
+}
+
+/// The members whose URLs a description has. Its size is limited, so it has only some of the nodes that have left.
+fn described_members<'a>(known: &'a [Registration], manifest: Option<&ClusterManifest>) -> Vec<&'a Registration> {
+    let has_vote = |node: &Registration| manifest.is_some_and(|m| keeps_name(m, &node.node_id, node.incarnation));
+
+    let mut members = Vec::new();
+    let mut departed = 0;
+    for node in known.iter().filter(|node| !node.is_removed()) {
+        let has_departed = node.stopped && node.membership().is_none() && !has_vote(node);
+        departed += usize::from(has_departed);
+        if !has_departed || departed <= DEPARTED_NODES_MAX {
+            members.push(node);
+        }
+    }
+    members
 }
 
 /// A node that responded at a registered peer address.
@@ -175,4 +194,20 @@ pub(crate) async fn responding_voters(registry: &Registry, peers: &PeerLinks, vo
     let mut descriptions = describe_all(peers.tls(), &urls).await;
     descriptions.retain(|node| voters.iter().any(|voter| voter.incarnation == node.incarnation));
     descriptions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::registration;
+
+    #[test]
+    fn a_description_has_every_running_node_however_many_have_left() {
+        let mut known = vec![Registration { stopped: true, ..registration(1, 1) }; 5_000];
+        known.push(registration(2, 1));
+
+        let described = described_members(&known, None);
+        assert_eq!(described.len(), DEPARTED_NODES_MAX + 1);
+        assert_eq!(described.last(), known.last().as_ref());
+    }
 }

@@ -6,6 +6,7 @@ use super::members::Members;
 use super::peers::PeerLinks;
 use super::registrations::{keep, keeps_name};
 use netsy_objects::manifest::Registration;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What this node has just learned about the members.
@@ -60,7 +61,8 @@ fn after_departures(registry: &Registry, peers: &PeerLinks, previous: &MemberLis
 
 /// Acts on what the merge of `listing` has overridden: registrations that the bucket lacks, and this node's tombstone.
 pub(crate) fn check_listing(registry: &Registry, peers: &PeerLinks, listing: &[Registration]) {
-    let bucket_differs = registry.known_registrations().iter().any(|known| !listing.contains(known));
+    let by_node: BTreeMap<_, _> = listing.iter().map(|listed| (&listed.node_id, listed)).collect();
+    let bucket_differs = registry.known_registrations().iter().any(|known| by_node.get(&known.node_id) != Some(&known));
     if bucket_differs {
         registry.store.guard.suspected.notify_one();
     }

@@ -11,6 +11,7 @@ use crate::host::random::nonce;
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_runtime::simulation::is_mutant;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether `stored` is an earlier registration of its node than `known`. An incarnation identifies a database, and `boot`
 /// counts that database's starts.
@@ -48,18 +49,17 @@ pub(crate) fn keeps_name(manifest: &ClusterManifest, node: &NodeId, database: In
 /// Adds each `known` registration for whose node `listing` has nothing, or only an earlier registration, which is dropped.
 /// Returns whether any was added.
 pub(crate) fn add_lacking(listing: &mut Vec<Registration>, known: impl IntoIterator<Item = Registration>) -> bool {
+    let mut by_node: BTreeMap<_, _> = listing.drain(..).map(|listed| (listed.node_id.clone(), listed)).collect();
     let mut has_added = false;
     for known in known {
-        let listed = listing.iter().find(|listed| listed.node_id == known.node_id);
-        let is_lacking = listed.is_none_or(|listed| is_outdated(listed, &known));
+        let is_lacking = by_node.get(&known.node_id).is_none_or(|listed| is_outdated(listed, &known));
         if is_lacking {
-            listing.retain(|listed| listed.node_id != known.node_id);
-            listing.push(known);
+            by_node.insert(known.node_id.clone(), known);
             has_added = true;
         }
     }
 
-    listing.sort_by(|left, right| left.node_id.cmp(&right.node_id));
+    listing.extend(by_node.into_values());
     has_added
 }
 
@@ -73,8 +73,8 @@ pub(super) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Reg
     }
 
     // A listing that lacks even this running node shows that the bucket has lost objects.
-    let is_listed = |node: &NodeId| listing.iter().any(|listed| listed.node_id == *node);
-    let has_lost_objects = !is_listed(&registry.me.node_id);
+    let listed: BTreeSet<_> = listing.iter().map(|listed| &listed.node_id).collect();
+    let has_lost_objects = !listed.contains(&registry.me.node_id);
     let is_voter = |database| manifest.voters.iter().any(|voter| voter.incarnation == database);
     let is_connected = |database| peers.connected().iter().any(|peer| peer.incarnation == database);
 
@@ -82,7 +82,7 @@ pub(super) fn keep(registry: &Registry, peers: &PeerLinks, listing: &mut Vec<Reg
     // is still in use, or the bucket has lost objects.
     let mut kept = Vec::new();
     for cached in registry.known_registrations().iter() {
-        let may_be_removed = !is_listed(&cached.node_id) && !has_lost_objects;
+        let may_be_removed = !listed.contains(&cached.node_id) && !has_lost_objects;
         if !may_be_removed || is_voter(cached.incarnation) || is_connected(cached.incarnation) {
             kept.push(cached.clone());
         }
