@@ -54,6 +54,14 @@ impl ClusterStatus {
             return Err(format!("{why}: fix any problem above, or add a voter"));
         }
 
+        // A voter that is cut off may still run and reach the bucket. If such voters suffice for an election, they can win
+        // the next one, and no other node could then follow the Primary.
+        let cut_off = self.nodes.iter().filter(|node| node.name != id && node.voter && !node.connected).count();
+        if needed.is_some_and(|needed| cut_off >= needed) {
+            let why = "the voters that are not connected could elect a Primary that the others cannot reach";
+            return Err(format!("{why}: reconnect or remove those voters first"));
+        }
+
         // A peer may be the only one to notice that the node cannot be dialed.
         let mut unchecked = self.without_recent_restart_check(age_max);
         unchecked.retain(|node| node.name == id || node.is_healthy());
@@ -218,6 +226,14 @@ mod tests {
         let mut status = healthy_cluster();
         status.conditions = vec![Condition { blocks_restart_of: vec!["a".into(), "c".into()], ..Condition::default() }];
         assert_eq!(["a", "b", "c"].map(|id| status.can_stop(id, AGE_MAX).is_ok()), [false, true, false]);
+    }
+
+    #[test]
+    fn no_other_node_can_stop_while_the_disconnected_voters_could_elect() {
+        let mut status = healthy_cluster();
+        status.cluster.needed_voters = Some(Some(1));
+        status.nodes[2] = Node { voter: true, connected: false, healthy: Some(Some(false)), ..healthy_voter("c") };
+        assert_eq!(["a", "b", "c"].map(|id| status.can_stop(id, AGE_MAX).is_ok()), [false, false, true]);
     }
 
     #[test]
