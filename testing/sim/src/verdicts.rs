@@ -15,6 +15,9 @@ use std::time::Duration;
 const FOR_GOOD: u64 = 10_000_000;
 /// The nodes notice a fault within this many milliseconds. A verdict is not held to a fault that is younger.
 const NOTICED_AFTER: u64 = 8_000;
+/// Most verdicts are requested within this many further milliseconds, and the others within the second limit.
+const EARLY_VERDICT_MAX: u64 = 3_000;
+const LATE_VERDICT_MAX: u64 = 60_000;
 /// How many times the status is requested for one verdict, a second apart. The first request starts the restart checks.
 const REQUESTS: u64 = 4;
 /// `--check` passes within this many milliseconds after every fault has healed.
@@ -48,7 +51,9 @@ pub(crate) async fn run(world: &Arc<World>) {
                 world.journal.count(FAULTS);
             }
         }
-        sleep(NOTICED_AFTER + world.between((0, 3_000))).await;
+        // Timeouts change what the nodes know: conditions are raised, and absent voters lose their votes.
+        let later_by_max = if world.chance(250) { LATE_VERDICT_MAX } else { EARLY_VERDICT_MAX };
+        sleep(NOTICED_AFTER + world.between((0, later_by_max))).await;
 
         if let Some(verdicts) = ask(world).await {
             match world.pick(&promises(world, &verdicts)) {
@@ -129,7 +134,9 @@ async fn hold(world: &Arc<World>, promise: Promise, verdicts: &Verdicts) {
         }
         Promise::Spare(count) => {
             for _ in 0..count {
-                world.pick(&world.started()).inspect(|process| process.kill());
+                let mut voters = world.started();
+                voters.retain(|process| verdicts.is_healthy(world, process.machine));
+                world.pick(&voters).inspect(|process| process.kill());
             }
             expect_write(world, promise).await;
             world.journal.count("held to spare voters");
