@@ -76,6 +76,20 @@ fn a_claim_of_support_does_not_survive_a_rollback() {
 }
 
 #[test]
+fn the_origin_of_copies_min_is_stable_and_needs_no_new_level() {
+    let mut manifest: ClusterManifest = schema_2("cluster");
+    manifest.raise_feature_level(FeatureLevel(5));
+    let set_by_operator = manifest.clone();
+
+    manifest.set_copies_min_automatic(true);
+    check_fixture("cluster-automatic-copies", &manifest);
+    assert!(manifest.is_copies_min_automatic() && !set_by_operator.is_copies_min_automatic());
+
+    manifest.set_copies_min_automatic(false);
+    assert_eq!(manifest, set_by_operator);
+}
+
+#[test]
 fn the_fields_of_level_3_are_stable() {
     let uid = ClusterUid(0x1234);
     let reach = LogReach { last_index: LogIndex(7), revision: Revision(5) };

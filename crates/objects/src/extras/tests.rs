@@ -19,7 +19,7 @@ fn rewrite(extra: &mut Extra) {
     }
     copy!(FEATURE_LEVEL, CLUSTER_UID, ELECTIONS, ENCRYPTION, ETCD_IMPORT, LOG_COMPLETE_UNTIL, LOG_REACH);
     copy!(SUPPORTS, PROCESS, PLACE, PROBED_STORE, TRUSTED_CAS, MEMBER, REMOVED_AT_MS, LOST);
-    copy!(PROBED_ENDPOINT, REPLACED, REPLACED_BOOTS, LEADERLESS_AT);
+    copy!(PROBED_ENDPOINT, REPLACED, REPLACED_BOOTS, LEADERLESS_AT, COPIES_MIN_AUTOMATIC);
 }
 
 fn check_round_trip<T: JsonObject>(names: &[&str], extra: fn(&mut T) -> &mut Extra) {
@@ -51,7 +51,8 @@ fn a_registration_names_the_database_that_it_replaced() {
 
 #[test]
 fn the_fixtures_round_trip_through_the_typed_fields() {
-    let manifests = ["cluster-v3", "cluster-level3-v3", "cluster-voters-v3", "cluster-imported-v3"];
+    let manifests =
+        ["cluster-v3", "cluster-level3-v3", "cluster-voters-v3", "cluster-imported-v3", "cluster-automatic-copies-v3"];
     check_round_trip::<ClusterManifest>(&manifests, |manifest| &mut manifest.extra);
     check_round_trip::<ElectorLock>(&["elector-v3", "elector-level3-v3"], |lock| &mut lock.extra);
     check_round_trip::<Registration>(&["registration-v3", "registration-level3-v3"], |node| &mut node.extra);
