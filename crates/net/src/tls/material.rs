@@ -42,28 +42,47 @@ pub struct Expiry {
     pub ca: i64,
 }
 
+/// A certificate that has expired or soon will.
+#[doc(hidden)]
+pub struct ExpiryWarning {
+    pub path: PathBuf,
+    /// Includes the path and the remedy.
+    pub message: String,
+}
+
+impl ExpiryWarning {
+    fn new(path: &Path, problem: &str) -> Self {
+        Self { path: path.to_owned(), message: format!("{}: {problem}", path.display()) }
+    }
+}
+
 impl Expiry {
     /// Describes the node's own certificates that expire soon. `now` is in seconds of Unix time.
-    pub(super) fn warnings(&self, server_cert: &Path, client_cert: &Path, now: i64) -> Vec<String> {
+    pub(super) fn warnings(&self, server_cert: &Path, client_cert: &Path, now: i64) -> Vec<ExpiryWarning> {
         let mut own = vec![(server_cert, self.server), (client_cert, self.client)];
         own.dedup_by_key(|(path, _)| *path);
         let soon = own.into_iter().filter(|(_, end)| end - now < EXPIRY_WARNING_DAYS * 86_400);
         soon.map(|(path, end)| match end - now {
-            ..=0 => format!("{}: a certificate has expired: renew it", path.display()),
-            _ => format!("{}: a certificate expires within {EXPIRY_WARNING_DAYS} days: renew it", path.display()),
+            ..=0 => ExpiryWarning::new(path, "a certificate has expired: renew it"),
+            _ => {
+                ExpiryWarning::new(path, &format!("a certificate expires within {EXPIRY_WARNING_DAYS} days: renew it"))
+            }
         })
         .collect()
     }
 }
 
 /// Describes a file of trusted CAs, of which the first expires at `end`, if that is soon.
-pub(super) fn ca_warning(path: &Path, end: i64, now: i64) -> Option<String> {
+pub(super) fn ca_warning(path: &Path, end: i64, now: i64) -> Option<ExpiryWarning> {
     let problem = match end - now {
         ..0 => "has expired, and its certificates are refused".to_owned(),
         left if left < CA_EXPIRY_WARNING_DAYS * 86_400 => format!("expires within {CA_EXPIRY_WARNING_DAYS} days"),
         _ => return None,
     };
-    Some(format!("{}: a trusted CA {problem}: replace what it issued, then remove it from the file", path.display()))
+    Some(ExpiryWarning::new(
+        path,
+        &format!("a trusted CA {problem}: replace what it issued, then remove it from the file"),
+    ))
 }
 
 /// The TLS configurations built from one version of the files.

@@ -23,6 +23,8 @@ pub use crate::security::PeerTls;
 pub use etcd::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, Side, TlsVersion};
 pub use files::{TlsError, TlsFiles, normalize_pem};
 pub use material::Expiry;
+#[doc(hidden)]
+pub use material::ExpiryWarning;
 pub use operator::OperatorTls;
 pub use presented::Presented;
 #[doc(hidden)]

@@ -1,6 +1,7 @@
 //! Replaces TLS settings when their files change, and warns before certificates expire.
 
 use super::files::TlsError;
+use super::material::ExpiryWarning;
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::UnixTime;
 use std::sync::Arc;
@@ -83,12 +84,12 @@ pub trait CertificateFiles: Send + Sync + 'static {
     fn check(&self) -> Result<(), TlsError>;
 
     /// Describes the certificates that expire soon. `now` is in seconds of Unix time.
-    fn warnings(&self, now: i64) -> Vec<String>;
+    fn warnings(&self, now: i64) -> Vec<ExpiryWarning>;
 }
 
 pub(super) fn warn(source: &impl CertificateFiles) {
     for warning in source.warnings(UnixTime::now().as_secs() as i64) {
-        tracing::warn!(target: LOG_TARGET, event = "certificate_warning", "{warning}");
+        tracing::warn!(target: LOG_TARGET, event = "certificate_warning", "{}", warning.message);
     }
 }
 

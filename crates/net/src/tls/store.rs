@@ -1,7 +1,7 @@
 //! The certificates of a node that uses netsy's identities, and their replacement while it runs.
 
 use super::files::{Contents, TlsError, TlsFiles};
-use super::material::{Expiry, Material, Owner, ca_warning};
+use super::material::{Expiry, ExpiryWarning, Material, Owner, ca_warning};
 use super::not_before::valid_in;
 use super::presented::{Presented, claims_identity};
 use super::reload::{self, CertificateFiles, Reload, Reloadable};
@@ -105,10 +105,7 @@ impl TlsStore {
 
     /// Warnings about the node's own certificates and trusted CAs that have expired or soon will. `now` is in seconds of Unix time.
     pub fn warnings(&self, now: i64) -> Vec<String> {
-        let material = self.material.get();
-        let mut warnings = material.expiry.warnings(&self.files.server_cert, &self.files.client_cert, now);
-        warnings.extend(material.ca_ends.iter().filter_map(|(path, end)| ca_warning(path, *end, now)));
-        warnings
+        CertificateFiles::warnings(self, now).into_iter().map(|warning| warning.message).collect()
     }
 
     /// Identifies the trusted CAs by their keys.
@@ -149,8 +146,11 @@ impl CertificateFiles for TlsStore {
         Material::load(&self.files, contents, &self.owner).map(drop)
     }
 
-    fn warnings(&self, now: i64) -> Vec<String> {
-        Self::warnings(self, now)
+    fn warnings(&self, now: i64) -> Vec<ExpiryWarning> {
+        let material = self.material.get();
+        let mut warnings = material.expiry.warnings(&self.files.server_cert, &self.files.client_cert, now);
+        warnings.extend(material.ca_ends.iter().filter_map(|(path, end)| ca_warning(path, *end, now)));
+        warnings
     }
 }
 

@@ -163,9 +163,7 @@ impl TlsPlan {
 
     /// Reads the files without creating any. A start generates a self-signed certificate that is missing.
     pub fn check(self) -> anyhow::Result<()> {
-        let KeyPairFiles { cert, key } = &self.config.server;
-        let has_files = cert.exists() && key.exists();
-        if self.self_signed.is_some() && !has_files {
+        if self.self_signed.is_some() && matches!(self.config.server.exist(), Ok(false)) {
             return Ok(());
         }
         self.load().map(drop)

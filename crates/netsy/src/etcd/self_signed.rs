@@ -14,7 +14,7 @@ pub fn files(data_dir: &Path, side: &str) -> KeyPairFiles {
 }
 
 pub fn create_if_missing(files: &KeyPairFiles, mut hosts: Vec<String>, years: i64) -> anyhow::Result<()> {
-    if files.cert.try_exists()? && files.key.try_exists()? {
+    if files.exist()? {
         return Ok(());
     }
     hosts.retain(|host| !host.is_empty() && host.is_ascii());

@@ -21,6 +21,14 @@ pub struct KeyPairFiles {
     pub key: PathBuf,
 }
 
+impl KeyPairFiles {
+    /// Whether both files exist. Otherwise a start generates a self-signed certificate.
+    #[doc(hidden)]
+    pub fn exist(&self) -> std::io::Result<bool> {
+        Ok(self.cert.try_exists()? && self.key.try_exists()?)
+    }
+}
+
 /// Which certificates of the trusted CA the other end may use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Allowed {

@@ -19,7 +19,7 @@ pub(super) use verify::Verifier;
 
 use super::files::TlsError;
 use super::fingerprint::ca_fingerprints;
-use super::material::{Expiry, ca_warning};
+use super::material::{Expiry, ExpiryWarning, ca_warning};
 use super::presented::Presented;
 use super::reload::{self, CertificateFiles, Reload, Reloadable};
 use super::verify::explained;
@@ -111,9 +111,7 @@ impl CertificateFiles for EtcdTls {
 
     fn check(&self) -> Result<(), TlsError> {
         // A start generates a self-signed certificate if one of its files is missing.
-        let KeyPairFiles { cert, key } = &self.config.server;
-        let has_files = cert.exists() && key.exists();
-        if self.config.self_signed && !has_files {
+        if self.config.self_signed && matches!(self.config.server.exist(), Ok(false)) {
             return Ok(());
         }
 
@@ -128,7 +126,7 @@ impl CertificateFiles for EtcdTls {
         self.loaded.get().contents.check_unexpired(&self.config)
     }
 
-    fn warnings(&self, now: i64) -> Vec<String> {
+    fn warnings(&self, now: i64) -> Vec<ExpiryWarning> {
         let outgoing = self.config.outgoing.as_ref().unwrap_or(&self.config.server);
         let expiry = self.expiry();
         let mut warnings = expiry.warnings(&self.config.server.cert, &outgoing.cert, now);

@@ -88,13 +88,8 @@ fn unusable_certificates(files: &StartFiles, me: &NodeId) -> Vec<Finding> {
 
 fn expiring(files: &StartFiles) -> Vec<Finding> {
     let now = unix_millis().0 / 1000;
-    let mut findings = Vec::new();
-    for warning in files.certificates.iter().flat_map(|certificates| certificates.warnings(now)) {
-        // A warning begins with its file's path.
-        let path = warning.split(": ").next().unwrap_or_default().to_owned();
-        findings.push(Finding { subject: path, message: warning, ..Finding::default() });
-    }
-    findings
+    let warnings = files.certificates.iter().flat_map(|certificates| certificates.warnings(now));
+    warnings.map(|warning| Finding::new(warning.path.display().to_string(), warning.message)).collect()
 }
 
 /// What a new connection between this node and a connected peer depends on.
