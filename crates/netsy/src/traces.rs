@@ -10,6 +10,7 @@ use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, Span, SpanData, SpanExporter, SpanProcessor};
+use std::path::PathBuf;
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,11 +38,7 @@ impl Traces {
     pub fn start(cluster_id: &str, node_id: &str) -> anyhow::Result<Option<Self>> {
         let Some((because, endpoint)) = configured_endpoint(&variable)? else { return Ok(None) };
         let sampler = sampler(&variable)?;
-        let mut exporter = Otlp::builder().with_tonic();
-        if !endpoint.starts_with("http://") {
-            exporter = exporter.with_tls_config(tls(&variable)?);
-        }
-        let mut exporter = exporter.build().map_err(|e| anyhow!("traces: {e}"))?;
+        let mut exporter = exporter(&endpoint)?;
         let resource = resource(cluster_id, node_id);
         exporter.set_resource(&resource);
         let (queue, spans) = mpsc::channel(QUEUE_SPANS_MAX);
@@ -63,6 +60,37 @@ impl Traces {
         let _ = self.provider.shutdown();
         let _ = timeout(FLUSH_TIMEOUT, self.sending).await;
     }
+}
+
+/// It connects at its first export. Must be called in a Tokio runtime.
+fn exporter(endpoint: &str) -> anyhow::Result<Otlp> {
+    let mut exporter = Otlp::builder().with_tonic();
+    if !endpoint.starts_with("http://") {
+        exporter = exporter.with_tls_config(tls(&variable)?);
+    }
+    exporter.build().map_err(|e| anyhow!("traces: {e}"))
+}
+
+/// Fails if [`Traces::start`] could no longer use its [`tls_files`]. Must be called in a Tokio runtime.
+pub fn check() -> anyhow::Result<()> {
+    if tls_files().is_empty() {
+        return Ok(());
+    }
+
+    let Some((_, endpoint)) = configured_endpoint(&variable)? else { return Ok(()) };
+    exporter(&endpoint).map(drop)
+}
+
+/// The certificate and key files that variables name for the connection to the collector.
+pub fn tls_files() -> Vec<PathBuf> {
+    let named = ["CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"].map(|what| tls_file(&variable, what));
+    named.into_iter().flatten().map(|(_, path)| path.into()).collect()
+}
+
+/// The variable that names the file for `what`, and its value.
+fn tls_file(variable: Variables<'_>, what: &str) -> Option<(String, String)> {
+    let names = [format!("OTEL_EXPORTER_OTLP_TRACES_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
+    names.into_iter().find_map(|name| variable(&name).map(|path| (name, path)))
 }
 
 /// Reads an OpenTelemetry variable. An empty one counts as unset.
@@ -118,10 +146,7 @@ fn sampler(variable: Variables<'_>) -> anyhow::Result<Sampler> {
 /// Trusts the configured CA, or else the system's roots.
 fn tls(variable: Variables<'_>) -> anyhow::Result<ClientTlsConfig> {
     let file = |what: &str| {
-        let names = [format!("OTEL_EXPORTER_OTLP_TRACES_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
-        let Some((name, path)) = names.into_iter().find_map(|name| variable(&name).map(|path| (name, path))) else {
-            return Ok(None);
-        };
+        let Some((name, path)) = tls_file(variable, what) else { return Ok(None) };
         std::fs::read(&path).map(Some).map_err(|e| anyhow!("{name}={path}: {e}: name a PEM file"))
     };
     let tls = match file("CERTIFICATE")? {

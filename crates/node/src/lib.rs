@@ -100,7 +100,7 @@ pub use {
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,
-    lifecycle::settings::{SettingsReader, StartFiles},
+    lifecycle::settings::{NextStart, SettingsReader, StartFiles},
     lifecycle::start::ask_members::ask_members,
     netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,

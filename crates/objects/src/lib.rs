@@ -64,6 +64,8 @@ pub use bucket::{
     Version,
 };
 pub use config::{Encryption, Provider, StorageConfig};
+#[doc(hidden)]
+pub use provider::check_ca_bundle;
 pub use provider::{Buckets, LATENCY_VARIABLE, fs_ops, open, open_over, open_read_only};
 
 // Released paths of modules that `netsy_runtime` defines.

@@ -24,6 +24,7 @@ mod node_client;
 mod node_connection;
 mod range_pages;
 pub mod recover;
+pub mod reread;
 pub mod run_node;
 pub mod server;
 pub mod status;

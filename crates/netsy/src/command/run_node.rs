@@ -6,12 +6,10 @@ use anyhow::{Context, anyhow, bail};
 use async_trait::async_trait;
 use netsy::launch::{self, Host, Launch, Mode, Outcome, StartStatus};
 use netsy_api::ids::ClusterUid;
-use netsy_node::{Node, SettingsReader, StartError, failpoint, open_files};
+use netsy_node::{Node, StartError, failpoint, open_files};
 use netsy_objects::Buckets;
 use netsy_server::Server;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::LocalSet;
@@ -55,23 +53,6 @@ pub fn peer_urls(what: &str, list: &str, scheme: &str) -> anyhow::Result<Vec<Str
         urls.push(url.to_string());
     }
     Ok(urls)
-}
-
-/// Lets a running node `read` its settings again. `None` if one of their `files`, or a key that the option `auth_token`
-/// names, is a pipe, which can be read only once.
-pub fn settings_reader(
-    files: &[Option<PathBuf>],
-    auth_token: &str,
-    read: impl Fn() -> anyhow::Result<()> + Send + Sync + 'static,
-) -> Option<SettingsReader> {
-    let token_keys = auth_token.split(',').filter_map(|option| option.split_once("-key="));
-    let token_keys = token_keys.map(|(_, path)| PathBuf::from(path));
-
-    let is_pipe = |path: PathBuf| path.exists() && !path.is_file();
-    if files.iter().flatten().cloned().chain(token_keys).any(is_pipe) {
-        return None;
-    }
-    Some(Arc::new(move || read().map_err(|error| format!("{error:#}"))))
 }
 
 /// Reads a cluster identity as netsy prints it.

@@ -3,16 +3,17 @@
 use super::auth::AuthArgs;
 use super::cluster_args::ClusterArgs;
 use super::listen::NetsyMode;
-use super::run_node;
 use super::terminal::say;
 use super::tls::TlsArgs;
+use super::{reread, run_node};
 use crate::logs::{self, LogArgs};
 use crate::{config, input};
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use netsy::launch::{Launch, Listen};
 use netsy_api::ids::{ClusterUid, NodeId};
-use netsy_node::SettingsReader;
+use netsy_node::{NextStart, SettingsReader};
+use netsy_objects::StorageConfig;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::Options;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -192,13 +193,19 @@ fn listen(args: &ServerArgs, cluster_id: &str, node_id: &NodeId) -> anyhow::Resu
     })
 }
 
-fn settings_reader(cluster: ClusterArgs, auth: AuthArgs) -> Option<SettingsReader> {
-    let files = [cluster.config.clone()];
-    let auth_token = auth.auth_token.clone();
-    run_node::settings_reader(&files, &auth_token, move || {
-        cluster.load()?;
+/// Each of the `own_storage` settings leads to this node's data.
+fn settings_reader(
+    cluster: ClusterArgs,
+    auth: AuthArgs,
+    options: &Options,
+    own_storage: [StorageConfig; 2],
+) -> Option<SettingsReader> {
+    let files: Vec<_> = cluster.config.iter().chain(options.auth.key_files()).cloned().collect();
+    reread::settings_reader(files, move || {
+        let config = cluster.load()?.config;
         auth.options()?;
-        Ok(())
+        reread::check_storage(&own_storage, &config.storage)?;
+        Ok(NextStart { cluster_id: Some(config.cluster_id), keys: config.encryption, ..NextStart::default() })
     })
 }
 
@@ -216,7 +223,12 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         super::keys::check(&loaded.config.storage, &loaded.config.encryption)?;
         return say(&format!("the configuration of node {node_id} is valid\n"));
     }
+
+    let configured_storage = loaded.config.storage.clone();
     super::config::keep_existing_location(&mut loaded)?;
+    let own_storage = [configured_storage, loaded.config.storage.clone()];
+    let read_settings = settings_reader(args.cluster, args.auth, &options, own_storage);
+
     loaded.config.storage.extra_latency = run_node::store_latency_from_environment()?;
     loaded.config.clear_nospace = loaded.config.clear_nospace.or(Some(true));
     let launch = Launch {
@@ -224,7 +236,7 @@ pub fn run(args: ServerArgs) -> anyhow::Result<()> {
         resume_cluster: args.resume_cluster,
         peers,
         options,
-        read_settings: settings_reader(args.cluster, args.auth),
+        read_settings,
         ..Launch::new(loaded.config, args.data_dir, listen.endpoints())
     };
     run_node::run(&launch, &NetsyMode(listen), &|_| {})

@@ -50,7 +50,7 @@ pub fn settings(
 
     let Settings { flags, member, cluster, client_tls, peer_tls, .. } = Settings::read(flags, &sources, warnings)?;
     for plan in [client_tls, peer_tls].into_iter().flatten() {
-        plan.check()?;
+        plan.load_existing()?;
     }
     check_first_start(&member)?;
 

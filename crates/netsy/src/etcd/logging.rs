@@ -34,6 +34,9 @@ pub fn settings(flags: &Flags) -> anyhow::Result<LogArgs> {
         let directory = Path::new(&output).parent().filter(|parent| !parent.as_os_str().is_empty());
         let is_missing = !is_stderr(&output) && directory.is_some_and(|directory| !directory.is_dir());
         ensure!(!is_missing, "--log-outputs {output:?}: its directory does not exist: create it");
+
+        let is_directory = !is_stderr(&output) && output != "stdout" && Path::new(&output).is_dir();
+        ensure!(!is_directory, "--log-outputs {output:?} is a directory: name a file");
     }
     Ok(LogArgs { log, log_format })
 }

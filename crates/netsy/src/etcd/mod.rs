@@ -14,6 +14,7 @@ mod import;
 mod logging;
 mod member;
 mod mode;
+mod next_start;
 mod security;
 mod self_signed;
 mod settings;
@@ -31,7 +32,6 @@ use flags::{Flags, Request};
 use member::Member;
 use mode::EtcdMode;
 use netsy::launch::Launch;
-use netsy_node::SettingsReader;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_server::GatewayOptions;
 use security::TlsPlan;
@@ -63,6 +63,7 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
 
     let mut warnings = vec![];
     let settings = Settings::read(command_line.clone(), &sources()?, &mut warnings)?;
+    let read_settings = next_start::reader(command_line, sources()?, &settings);
     let Settings { flags, member, cluster, mut endpoints, .. } = settings;
     logging::start(&flags, &settings.log)?;
     report(&flags, &member, &cluster, &warnings);
@@ -81,18 +82,10 @@ pub fn run(arguments: &[OsString]) -> anyhow::Result<()> {
             cors: flags.list("cors"),
             host_whitelist: flags.list("host-whitelist"),
         },
-        read_settings: settings_reader(command_line, sources()?, flags.text("auth-token").unwrap_or_default()),
+        read_settings,
         ..Launch::new(cluster.config.clone(), member.data_dir.clone(), endpoints)
     };
     run_node::run(&launch, &EtcdMode { member, cluster, client_tls, peer_tls }, &|_| {})
-}
-
-fn settings_reader(command_line: Flags, sources: Sources, auth_token: &str) -> Option<SettingsReader> {
-    let config_file = command_line.path("config-file").or_else(|| std::env::var_os("ETCD_CONFIG_FILE").map(Into::into));
-    let files = [config_file, sources.cluster_file.clone()];
-    run_node::settings_reader(&files, auth_token, move || {
-        Settings::read(command_line.clone(), &sources, &mut vec![]).map(drop)
-    })
 }
 
 pub fn sources() -> anyhow::Result<Sources> {

@@ -60,25 +60,7 @@ impl EtcdMode {
         let mut settings = launch.settings(NodeId::new("member")?, certificates.collect());
         settings.config.advertise_client = texts(&self.member.advertise_client);
         settings.config.advertise_peer = texts(&member.advertise_peer);
-        settings.member = Some(MemberFlags {
-            join: Join {
-                cluster_id: cluster.config.cluster_id.clone(),
-                name: member.name.clone(),
-                peer_urls: texts(&member.advertise_peer),
-                initial_cluster: member
-                    .initial_cluster
-                    .iter()
-                    .map(|(name, urls)| (name.clone(), texts(urls)))
-                    .collect(),
-                existing: member.existing,
-                has_data,
-            },
-            sets_peer_urls: member.sets_advertise_peer,
-            sets_cluster_id: cluster.has_explicit_id,
-            sets_replication: cluster.has_explicit_replication,
-            is_imported,
-            unused_local_store: (!cluster.uses_local_store).then(|| local_store(&member.data_dir)),
-        });
+        settings.member = Some(MemberFlags { is_imported, ..member_flags(member, cluster, has_data) });
         settings.peer_tls = Some(Some(PeerTls::by_url(vec![], peer_tls.clone())?.1));
         settings.configures_replication = cluster.has_explicit_replication;
         settings.default_elections = Elections::Voters;
@@ -136,6 +118,25 @@ impl Mode for EtcdMode {
     async fn supervise(&self, node: &Node) {
         node.removed().await;
         tracing::warn!(event = "member_removed", "the member has been permanently removed from the cluster");
+    }
+}
+
+/// The flags of a member that imports nothing from etcd.
+pub fn member_flags(member: &Member, cluster: &Cluster, has_data: bool) -> MemberFlags {
+    MemberFlags {
+        join: Join {
+            cluster_id: cluster.config.cluster_id.clone(),
+            name: member.name.clone(),
+            peer_urls: texts(&member.advertise_peer),
+            initial_cluster: member.initial_cluster.iter().map(|(name, urls)| (name.clone(), texts(urls))).collect(),
+            existing: member.existing,
+            has_data,
+        },
+        sets_peer_urls: member.sets_advertise_peer,
+        sets_cluster_id: cluster.has_explicit_id,
+        sets_replication: cluster.has_explicit_replication,
+        is_imported: false,
+        unused_local_store: (!cluster.uses_local_store).then(|| local_store(&member.data_dir)),
     }
 }
 

@@ -161,12 +161,12 @@ impl TlsPlan {
         Ok(Some(Self { config, self_signed }))
     }
 
-    /// Reads the files without creating any. A start generates a self-signed certificate that is missing.
-    pub fn check(self) -> anyhow::Result<()> {
+    /// Reads the files without creating any. `None` if a start would generate a self-signed certificate.
+    pub fn load_existing(self) -> anyhow::Result<Option<Arc<EtcdTls>>> {
         if self.self_signed.is_some() && matches!(self.config.server.exist(), Ok(false)) {
-            return Ok(());
+            return Ok(None);
         }
-        self.load().map(drop)
+        self.load().map(Some)
     }
 
     /// Reads the files, after generating a self-signed certificate if there is none yet.

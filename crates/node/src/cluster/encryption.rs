@@ -7,7 +7,7 @@ use super::peers::PeerLinks;
 use crate::cluster::peer_call::PeerCall;
 use crate::error::{ChangeError, StartError};
 use bytes::Bytes;
-use netsy_objects::encryption::{EncryptionState, KeyId, Keyring, LEVEL, usage};
+use netsy_objects::encryption::{EncryptionState, KeyId, KeySettings, Keyring, LEVEL, usage};
 use netsy_objects::manifest::ClusterManifest;
 use netsy_objects::{Bucket, StoreError};
 use netsy_peer::ForwardReply;
@@ -39,8 +39,6 @@ pub(crate) fn recall(store: &ManifestStore, cached: &ClusterManifest) {
 /// Fails unless this node's encryption settings and keys fit the cluster. `current` is the manifest, if the cluster exists.
 pub(crate) async fn admit(keyring: &Keyring, current: Option<&ClusterManifest>) -> Result<(), StartError> {
     let settings = keyring.settings();
-    let refuse = |problem: &str| Err(StartError::Config(format!("storage.encryption_required is set, but {problem}")));
-
     let Some(manifest) = current else {
         let has_wrapping_keys = !settings.is_empty();
         if has_wrapping_keys {
@@ -52,17 +50,11 @@ pub(crate) async fn admit(keyring: &Keyring, current: Option<&ClusterManifest>) 
         return Ok(());
     };
 
+    check_requirement(settings, manifest)?;
     if let Some(state) = manifest.encryption() {
-        if settings.required && state.plaintext_remains {
-            return refuse("the bucket still holds plaintext: unset it until `netsy status` reports that none is left");
-        }
         // The node must be able to unwrap the cluster's data key.
         keyring.key(state.key).await?;
         return Ok(());
-    }
-
-    if settings.required {
-        return refuse("the cluster does not encrypt: unset it, and run `netsy keys rotate`");
     }
 
     // Although the manifest names no key, the node goes on encrypting if it recalls a key from an earlier manifest.
@@ -75,6 +67,22 @@ pub(crate) async fn admit(keyring: &Keyring, current: Option<&ClusterManifest>) 
         );
     }
     Ok(())
+}
+
+/// Fails if the `settings` require encryption, and the cluster has content without it.
+pub(crate) fn check_requirement(settings: &KeySettings, manifest: &ClusterManifest) -> Result<(), StartError> {
+    if !settings.required {
+        return Ok(());
+    }
+
+    let problem = match manifest.encryption() {
+        None => "the cluster does not encrypt: unset it, and run `netsy keys rotate`",
+        Some(state) if state.plaintext_remains => {
+            "the bucket still holds plaintext: unset it until `netsy status` reports that none is left"
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(StartError::Config(format!("storage.encryption_required is set, but {problem}")))
 }
 
 /// The encryption state for a new cluster's first manifest, or `None` if the cluster will not encrypt. The state's data key

@@ -19,7 +19,19 @@ const CLAIM_WAIT: Duration = Duration::from_millis(1_200);
 const BUCKET_WAIT: Duration = Duration::from_secs(5);
 
 /// Reads and validates a node's settings as its next start would. Blocks.
-pub type SettingsReader = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
+pub type SettingsReader = Arc<dyn Fn() -> Result<NextStart, String> + Send + Sync>;
+
+/// What only the running node can judge about the settings of its next start.
+#[derive(Default)]
+pub struct NextStart {
+    /// `None` if the start would adopt the name that its data directory has.
+    pub cluster_id: Option<String>,
+    pub keys: KeySettings,
+    /// In etcd mode, the flags, if they have another name or other peer URLs than the running member started with.
+    pub changed_member: Option<MemberFlags>,
+    /// The certificates, if the settings name other files than those in use.
+    pub changed_certificates: Option<Vec<Arc<dyn CertificateFiles>>>,
+}
 
 /// The files that a start reads outside the data directory.
 #[derive(Clone)]

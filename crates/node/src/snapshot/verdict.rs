@@ -2,6 +2,7 @@
 //! that, in the log, the status and the metrics, comes from [`Evidence::judge`].
 
 use crate::telemetry::conditions::{Finding, Found, Kind, messages};
+use netsy_api::ids::NodeId;
 use netsy_objects::encryption::unwrap_check::KeyFindings;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::QuorumRule;
@@ -118,7 +119,9 @@ impl Evidence<'_> {
                 "node {} could not decrypt the bucket after a restart, so keep all data directories: {}",
                 self.node, error.reason
             );
-            found.push((Kind::DataKeyUnusable, Finding::new("wrapping keys", message)));
+            let blocks_restart_of = NodeId::new(self.node).into_iter().collect();
+            found
+                .push((Kind::DataKeyUnusable, Finding { blocks_restart_of, ..Finding::new("wrapping keys", message) }));
         }
         found
     }

@@ -85,6 +85,16 @@ impl KeySettings {
         self.wrap(&generate()?).await.map(drop)
     }
 
+    /// Fails if these keys could not unwrap `object`. It sends no request, so it passes if a key service might unwrap it.
+    #[doc(hidden)]
+    pub async fn check_offline(&self, object: &KeyObject) -> Result<()> {
+        let mut in_services = self.wrapping_keys.iter().filter(|key| !key.name().starts_with("file:"));
+        if in_services.any(|key| !wrapping::candidates(&**key, &object.wrappings).is_empty()) {
+            return Ok(());
+        }
+        self.unwrap(object).await.map(drop)
+    }
+
     /// Wraps `key` with every wrapping key. Each result is unwrapped again, as the right to do so may be missing.
     pub(super) fn wrap<'a>(&'a self, key: &'a DataKey) -> BoxFuture<'a, Result<Vec<Wrapping>>> {
         Box::pin(async move {
@@ -235,6 +245,13 @@ impl Keyring {
         unwrapped.or_else(|| self.recalled(id))
     }
 
+    /// Replaces the wrapped form of a key in memory with the `stored` one, which may have been rewrapped.
+    pub(super) fn refresh(&self, stored: &KeyObject) {
+        if let Some((_, known)) = self.unwrapped.lock().get_mut(&stored.id) {
+            known.clone_from(stored);
+        }
+    }
+
     fn remember(&self, key: DataKey, object: KeyObject) -> Arc<DataKey> {
         let key = Arc::new(key);
         self.unwrapped.lock().insert(key.id(), (key.clone(), object));
@@ -302,8 +319,7 @@ impl Keyring {
             let stored = bucket.get(&keys::data_key(object.id)).await?;
             let intact = stored.as_ref().and_then(|stored| KeyObject::from_json(&stored.bytes).ok());
             if let Some(intact) = intact.filter(|intact| intact.id == object.id) {
-                // It may have been rewrapped.
-                self.unwrapped.lock().entry(object.id).and_modify(|(_, known)| *known = intact);
+                self.refresh(&intact);
             } else if object.write(bucket, stored.as_ref().map(|stored| &stored.version)).await? {
                 repaired.push(object.id);
             }

@@ -55,6 +55,11 @@ impl UnwrapCheck {
                 Err(error) => return Err(error),
             };
             for object in &needed {
+                // The restart check reads no bucket, so it relies on this copy.
+                if let Some(keyring) = bucket.keyring() {
+                    keyring.refresh(object);
+                }
+
                 let mut is_unwrapped = false;
                 // A stop has little time, and repeats the whole check.
                 let mut retries = if tried == Tried::Each { RETRY_PAUSES.len() } else { 1 };

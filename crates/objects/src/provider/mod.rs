@@ -69,6 +69,12 @@ pub async fn open(config: &StorageConfig) -> Result<Buckets> {
     Ok(Buckets::counted(slow(data), slow(control), metrics))
 }
 
+/// Fails if [`open`] could not use the file with the store's CAs. It sends no request. Blocks.
+#[doc(hidden)]
+pub fn check_ca_bundle(config: &StorageConfig) -> Result<()> {
+    if config.provider == Provider::S3 { cloud::check_ca_bundle() } else { Ok(()) }
+}
+
 /// Opens a bucket that will only be read. A directory must exist, and may be read-only or on a network file system.
 pub async fn open_read_only(config: &StorageConfig) -> Result<Arc<dyn Bucket>> {
     match config.provider {

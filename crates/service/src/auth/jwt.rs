@@ -4,6 +4,7 @@ use super::{es512, jwt_keys};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use p521::ecdsa::{SigningKey, VerifyingKey};
 use serde::{Deserialize, Deserializer, Serialize};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The claims of etcd's tokens.
@@ -56,14 +57,17 @@ impl Jwt {
         Self { keys: Keys::Usual(Algorithm::EdDSA, None, DecodingKey::from_ed_der(public_key)), ttl: Duration::ZERO }
     }
 
-    /// Parses `pub-key=FILE,priv-key=FILE,sign-method=NAME,ttl=DURATION` and reads the files.
-    pub(super) fn load(options: &str) -> Result<Self, String> {
+    /// Parses `pub-key=FILE,priv-key=FILE,sign-method=NAME,ttl=DURATION`, reads the files, and adds their paths to `files`.
+    pub(super) fn load(options: &str, files: &mut Vec<PathBuf>) -> Result<Self, String> {
         let mut public = None;
         let mut private = None;
         let mut method = "";
         let mut ttl = Duration::from_secs(300);
         for option in options.split(',').filter(|option| !option.is_empty()) {
-            let read = |path| std::fs::read(path).map(Some).map_err(|error| format!("{option}: {error}"));
+            let mut read = |path: &str| {
+                files.push(path.into());
+                std::fs::read(path).map(Some).map_err(|error| format!("{option}: {error}"))
+            };
             match option.split_once('=') {
                 Some(("pub-key", path)) => public = read(path)?,
                 Some(("priv-key", path)) => private = read(path)?,
@@ -167,7 +171,7 @@ mod tests {
         let other = pair("other", &rcgen::PKCS_ECDSA_P256_SHA256);
         let ed = pair("ed", &rcgen::PKCS_ED25519);
         let claims = Claims { username: "alice".into(), revision: 7, exp: Some(9), jti: None };
-        let load = |options: &[&str]| Jwt::load(&options.join(","));
+        let load = |options: &[&str]| Jwt::load(&options.join(","), &mut vec![]);
         let signer = load(&[&ec.0, &ec.1, "sign-method=ES256", "ttl=1h30m"]).expect("valid");
         let token = signer.sign(&claims).expect("signed");
         assert_eq!(signer.ttl.as_secs(), 5_400);

@@ -19,6 +19,7 @@ use crate::status::Status;
 use jwt::Jwt;
 use netsy_mvcc::auth::Caller;
 use password::Passwords;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use token::Tokens;
@@ -28,13 +29,14 @@ use token::Tokens;
 pub struct AuthOptions {
     /// `None`: simple tokens.
     jwt: Option<Arc<Jwt>>,
+    key_files: Vec<PathBuf>,
     simple_token_ttl: Duration,
     bcrypt_cost: u32,
 }
 
 impl Default for AuthOptions {
     fn default() -> Self {
-        Self { jwt: None, simple_token_ttl: Duration::from_secs(300), bcrypt_cost: 10 }
+        Self { jwt: None, key_files: vec![], simple_token_ttl: Duration::from_secs(300), bcrypt_cost: 10 }
     }
 }
 
@@ -47,12 +49,23 @@ impl AuthOptions {
         if simple_token_ttl < Duration::from_secs(1) {
             return Err(format!("--auth-token-ttl {simple_token_ttl:?}: use at least one second"));
         }
+
+        let mut key_files = vec![];
         let jwt = match auth_token.split_once(',').unwrap_or((auth_token, "")) {
             ("simple" | "", "") => None,
-            ("jwt", options) => Some(Arc::new(Jwt::load(options).map_err(|why| format!("--auth-token: {why}"))?)),
+            ("jwt", options) => {
+                let jwt = Jwt::load(options, &mut key_files).map_err(|why| format!("--auth-token: {why}"))?;
+                Some(Arc::new(jwt))
+            }
             _ => return Err(format!("--auth-token {auth_token:?}: use `simple` or `jwt,OPTION=VALUE,…`")),
         };
-        Ok(Self { jwt, simple_token_ttl, bcrypt_cost })
+        Ok(Self { jwt, key_files, simple_token_ttl, bcrypt_cost })
+    }
+
+    /// The files that [`new`](Self::new) has read.
+    #[doc(hidden)]
+    pub fn key_files(&self) -> &[PathBuf] {
+        &self.key_files
     }
 }
 

@@ -1,14 +1,15 @@
 //! Checks that this node could come back after a restart.
 //!
 //! Open connections and loaded files hide what a start needs. So this task reads the files again, and opens new
-//! connections, with the functions that a start uses. It makes no request to the bucket.
+//! connections, with the functions that a start uses. It makes no request to the bucket or to a key service.
 
+use super::next_start;
 use crate::api::{Components, Node};
 use crate::cluster::description::{Description, probe};
 use crate::cluster::peer_call::PeerCall;
 use crate::host::blocking;
 use crate::host::clock::unix_millis;
-use crate::lifecycle::settings::StartFiles;
+use crate::lifecycle::settings::{NextStart, StartFiles};
 use crate::telemetry::conditions::{Finding, Kind};
 use bytes::Bytes;
 use futures::future::{join_all, select_ok};
@@ -53,26 +54,40 @@ pub(crate) async fn run(node: Node, files: StartFiles, peer_list: Vec<String>) {
 async fn check_files(node: &Components, files: &StartFiles) -> bool {
     let files = files.clone();
     let me = node.config.node_id.clone();
-    let read = move || (unusable_settings(&files, &me), unusable_certificates(&files, &me), expiring(&files));
-    let Ok((settings, certificates, expiring)) = blocking(read).await else { return false };
+    let Ok(read) = blocking(move || read_files(files, &me)).await else { return false };
 
-    node.driver.set_unusable_certificate(certificates.first().map(|finding| finding.subject.clone()));
+    let settings = match read.settings {
+        Some(next_start) => next_start::obstacle(node, next_start).await,
+        None => None,
+    };
+
+    node.driver.set_unusable_certificate(read.unusable_certificates.first().map(|finding| finding.subject.clone()));
     node.conditions.set(Kind::SettingsUnusable, settings);
-    node.conditions.set(Kind::CertificateUnusable, certificates);
-    node.conditions.set(Kind::CertificateExpiring, expiring);
+    node.conditions.set(Kind::CertificateUnusable, read.unusable_certificates);
+    node.conditions.set(Kind::CertificateExpiring, read.expiring_certificates);
     true
 }
 
-fn unusable_settings(files: &StartFiles, me: &NodeId) -> Option<Finding> {
-    let read_settings = files.read_settings.as_ref()?;
-    let error = read_settings().err()?;
-    Some(Finding {
-        subject: "settings".to_owned(),
-        message: "a restart would fail, because the settings no longer load".to_owned(),
-        // The error may quote the file.
-        private_error: Some(error),
-        blocks_restart_of: vec![me.clone()],
-    })
+struct ReadFiles {
+    /// `None` if the settings cannot be read again.
+    settings: Option<Result<NextStart, String>>,
+    unusable_certificates: Vec<Finding>,
+    expiring_certificates: Vec<Finding>,
+}
+
+/// Blocks.
+fn read_files(mut files: StartFiles, me: &NodeId) -> ReadFiles {
+    let mut settings = files.read_settings.as_ref().map(|read_settings| read_settings());
+
+    // The next start does not need the files that the settings no longer name.
+    if let Some(Ok(next_start)) = &mut settings
+        && let Some(certificates) = next_start.changed_certificates.take()
+    {
+        files.certificates = certificates;
+    }
+
+    let unusable_certificates = unusable_certificates(&files, me);
+    ReadFiles { settings, unusable_certificates, expiring_certificates: expiring(&files) }
 }
 
 fn unusable_certificates(files: &StartFiles, me: &NodeId) -> Vec<Finding> {
