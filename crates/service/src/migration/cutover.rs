@@ -19,7 +19,7 @@ impl Follower<'_> {
     pub(super) async fn check_cutover(&self, options: &Cutover) -> Result<(), MigrationError> {
         let pause_max = Duration::from_millis(options.pause_ms_max.into());
         self.shared.progress.begin("checking netsy");
-        super::readiness::check(self.node).await?;
+        super::readiness::check(self.service).await?;
         self.etcd.member().await?.check_alarms(&*self.record()?).await?;
         if options.quiet_ms == 0 {
             self.compare().await?;

@@ -26,6 +26,7 @@ const AUTH_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const COPY_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct Follower<'a> {
+    pub(super) service: &'a Service,
     pub(super) node: &'a Node,
     pub(super) shared: &'a Migrator,
     pub(super) etcd: Arc<Etcd>,
@@ -45,7 +46,7 @@ pub(crate) async fn run(service: Arc<Service>) {
                 tokio::select! {
                     biased;
                     () = ended => {}
-                    outcome = lead(node, shared, term) => {
+                    outcome = lead(&service, term) => {
                         if let Err(error) = outcome {
                             tracing::debug!(%error, "the migration's state did not change");
                         }
@@ -81,11 +82,14 @@ async fn until_record(node: &Node, condition: impl Fn(&Migration) -> bool) {
 }
 
 /// Does the work of the current state until that changes.
-async fn lead(node: &Node, shared: &Migrator, term: Term) -> Result<(), MigrationError> {
+async fn lead(service: &Service, term: Term) -> Result<(), MigrationError> {
+    let node = &service.node;
+    let shared = &service.migrator;
+
     // Commits what the tasks of the previous state proposed.
     node.mirror(term, vec![]).await?;
     let Some(record) = node.migration() else { return Ok(()) };
-    let follower = Follower { node, shared, etcd: shared.etcd(node, &record), polling: Mutex::new(()), term };
+    let follower = Follower { service, node, shared, etcd: shared.etcd(node, &record), polling: Mutex::new(()), term };
     let is_aborted = |migration: &Migration| migration.state() == State::Aborted;
     let operator_intervened = until_record(node, |now| {
         now.endpoints != record.endpoints || now.copies != record.copies || is_aborted(now) != is_aborted(&record)

@@ -1,7 +1,9 @@
 //! Whether this cluster could take every write that etcd takes, and keep it.
 
 use super::error::{MigrationError, refuse};
+use crate::{Service, cluster_status};
 use netsy_api::operator::UsageRequest;
+use netsy_api::printable;
 use netsy_node::{Node, RestoreState};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -9,11 +11,42 @@ use tokio::time::{Instant, sleep};
 /// A new Primary begins its first check of the bucket after five seconds.
 const VERDICT_WAIT_MAX: Duration = Duration::from_secs(20);
 const VERDICT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A restart check may dial for five seconds in each direction.
+const RESTART_CHECK_WAIT_MAX: Duration = Duration::from_secs(15);
 
-pub(super) async fn check(node: &Node) -> Result<(), MigrationError> {
+pub(super) async fn check(service: &Service) -> Result<(), MigrationError> {
+    let node = service.node();
+    let requested = Instant::now();
+
+    // These come first, because their errors name the remedy for a migration.
     check_nodes(node).await?;
     check_limits(node).await?;
-    check_bucket(node).await
+    check_bucket(node).await?;
+
+    check_conditions(service, requested).await
+}
+
+/// Refuses the conditions that fail `netsy status --check`. Only restart checks that began after the cutover was
+/// `requested` count, and each request for the status makes the nodes begin another one.
+async fn check_conditions(service: &Service, requested: Instant) -> Result<(), MigrationError> {
+    let began = Instant::now();
+    let status = loop {
+        let age_max = requested.elapsed();
+        let status = cluster_status::of(service).await;
+        let unchecked = status.without_recent_restart_check(age_max).first().map(|node| node.name.clone());
+        let Some(name) = unchecked else { break status };
+
+        if began.elapsed() >= RESTART_CHECK_WAIT_MAX {
+            return refuse(format!(
+                "the check that netsy's node {name} could restart has no recent result: see `netsy status --check`"
+            ));
+        }
+        sleep(VERDICT_POLL_INTERVAL).await;
+    };
+
+    let Some(problem) = status.conditions.iter().find(|condition| condition.is_problem()) else { return Ok(()) };
+    let report = format!("netsy's node {} reports: {}", problem.node, problem.sentence());
+    refuse(format!("{}: see `netsy status --check`", printable::line(&report)))
 }
 
 async fn check_nodes(node: &Node) -> Result<(), MigrationError> {

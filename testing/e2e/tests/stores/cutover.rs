@@ -13,6 +13,8 @@ struct Migration {
     netsy: Server,
     /// netsy's, then etcd's.
     stores: [FakeStore; 2],
+    /// Has netsy's `cluster.jsonc`, and the `ca.crt` of its store.
+    files: tempfile::TempDir,
 }
 
 impl Migration {
@@ -25,13 +27,19 @@ impl Migration {
             server.options_mut().extra_args.push(format!("--initial-cluster-token={name}"));
             server
         });
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, format!(r#"{{ "limits": {{ {limits} }} }}"#)).unwrap();
-        netsy.options_mut().env.push(("NETSY_CONFIG".into(), file.path().display().to_string()));
+
+        let files = tempfile::tempdir().unwrap();
+        let cluster_file = files.path().join("cluster.jsonc");
+        let ca_bundle = files.path().join("ca.crt");
+        std::fs::write(&cluster_file, format!(r#"{{ "limits": {{ {limits} }} }}"#)).unwrap();
+        std::fs::write(&ca_bundle, "").unwrap();
+        netsy.options_mut().env.push(("AWS_CA_BUNDLE".into(), ca_bundle.display().to_string()));
+        netsy.options_mut().env.push(("NETSY_CONFIG".into(), cluster_file.display().to_string()));
         tokio::join!(etcd.start_again(), netsy.start_again());
         netsy.options_mut().env.pop();
+
         etcd.client().await.try_put(put("/registry/pods/large", vec![1; VALUE_BYTES])).await.unwrap();
-        let migration = Self { etcd, netsy, stores };
+        let migration = Self { etcd, netsy, stores, files };
         migration.migrate(&["follow", &format!("--from=http://{}", migration.etcd.address())]).unwrap();
         migration
     }
@@ -65,6 +73,22 @@ async fn the_cutover_refuses_a_value_over_the_request_limit() {
     netsy_only!();
     let migration = Migration::following(r#""request_bytes_max": "64 KiB""#).await;
     migration.assert_refused("refuses writes above 65536: raise limits.request_bytes_max").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cutover_refuses_a_node_that_could_not_restart() {
+    netsy_only!();
+    let migration = Migration::following("").await;
+    for name in ["cluster.jsonc", "ca.crt"] {
+        retry(60, async || migration.cutover("--dry-run")).await;
+
+        // No restart check has seen the fault yet.
+        let file = migration.files.path().join(name);
+        let moved = file.with_extension("moved");
+        std::fs::rename(&file, &moved).unwrap();
+        migration.assert_refused("settings_unusable").await;
+        std::fs::rename(&moved, &file).unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
