@@ -6,6 +6,7 @@ use crate::input;
 use anyhow::{Context, ensure};
 use clap::Args;
 use netsy_api::operator::{ClusterView, NodeView, RecoverRequest, RecoverResponse};
+use netsy_node::RECOVERY_WARNING;
 
 #[derive(Args)]
 pub struct RecoverArgs {
@@ -28,10 +29,12 @@ pub fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
     ensure!(args.confirm.is_none() || !confirm.is_empty(), "--confirm is empty: run the command without it first");
     let question = RecoverRequest { lost: args.lost.clone(), confirm };
     let response: RecoverResponse = args.node.call(RECOVER, &question)?;
-    let view = response.view.clone().context("the response has no cluster view")?;
+    let mut view = response.view.clone().context("the response has no cluster view")?;
     if args.confirm.is_some() {
         return say(&done(&view));
     }
+
+    let warnings = take_warnings(&mut view);
     say(&waited_for(&args, &view))?;
     let needed = needed(&args.lost, &view);
     // Exit with an error, or a script would continue as if there were a plan.
@@ -40,7 +43,23 @@ pub fn run(mut args: RecoverArgs) -> anyhow::Result<()> {
         "that is not enough: {} must be reachable with the database listed above, or be added to --lost. Nothing was done",
         needed.join(", ")
     );
-    say(&plan(&args, &view, &response))
+    say(&plan(&args, &view, &response, &warnings))
+}
+
+/// Removes the signs that the lost voters are running from the `view`, and returns a paragraph with them, or nothing.
+fn take_warnings(view: &mut ClusterView) -> String {
+    let text = std::mem::take(&mut view.quorum_lost);
+    let (warnings, others): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| line.starts_with(RECOVERY_WARNING));
+    view.quorum_lost = others.join("\n");
+    if warnings.is_empty() {
+        return String::new();
+    }
+
+    format!(
+        "{RECOVERY_WARNING}the voters in --lost may still be running. If they are, a recovery needlessly \
+         loses writes.\n{}\n\n",
+        warnings.join("\n")
+    )
 }
 
 /// Describes the state of a database that the cluster waits for.
@@ -91,7 +110,7 @@ fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
 }
 
 /// Describes what the recovery would keep and lose, and the command that confirms it.
-fn plan(args: &RecoverArgs, view: &ClusterView, response: &RecoverResponse) -> String {
+fn plan(args: &RecoverArgs, view: &ClusterView, response: &RecoverResponse, warnings: &str) -> String {
     let object_log = response.object_log.unwrap_or_default();
     let own = view.own_log.unwrap_or_default();
     let kept = response.kept.unwrap_or(object_log);
@@ -107,6 +126,7 @@ fn plan(args: &RecoverArgs, view: &ClusterView, response: &RecoverResponse) -> S
          log is of an older term. At feature level 2 the revision then jumps and the history is compacted, so watchers \
          relist. A lost data directory that returns is quarantined, not merged.\n\
          \n\
+         {warnings}\
          Nothing was done. If you can bring the disks back, do that instead. To continue without them:\n\
          \n\
          \x20 netsy recover --lost {} --confirm {} {}\n",

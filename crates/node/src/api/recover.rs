@@ -9,6 +9,7 @@ use crate::cluster::registrations::mark_lost;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
+use netsy_api::printable;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::read::ReadError;
 use netsy_protocol::manifest::Manifest;
@@ -20,6 +21,9 @@ use std::time::Duration;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most chunks that are searched backwards for the newest entry.
 const CHUNKS_SEARCHED_MAX: u64 = 64;
+/// In a plan's [`ClusterView::quorum_lost`], begins each line that has a sign that the lost voters are running. The command
+/// of every release prints that field.
+pub const RECOVERY_WARNING: &str = "WARNING: ";
 
 /// What a recovery would keep if the given voters were declared lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +61,8 @@ impl Node {
         let (object_log, term) =
             end_of(&node.object_log).await.map_err(|e| format!("the object log cannot be read: {e}"))?;
         let confirm = confirmation_token(&node.config.cluster_id, manifest.term, &lost_databases(&manifest, lost));
-        let view = self.cluster_view().await;
+        let mut view = self.cluster_view().await;
+        add_warnings(node, lost, &mut view);
         let own_term = node.driver.term_at(object_log.index);
         let kept = longer(object_log, term, view.own_log, own_term);
         Ok(RecoveryPlan { view, object_log, kept, confirm })
@@ -158,6 +163,18 @@ impl Components {
         let manifest = from_stored(&found);
         self.registry.observe_manifest(&manifest);
         Ok(manifest)
+    }
+}
+
+/// Warns if the `lost` voters may be running. That is no reason to refuse: a proxy may keep a dead voter's port open.
+fn add_warnings(node: &Components, lost: &[NodeId], view: &mut ClusterView) {
+    let responds = |id: &NodeId| view.nodes.iter().any(|other| other.node_id == *id && other.answers);
+    let silent: Vec<NodeId> = lost.iter().filter(|id| !responds(id)).cloned().collect();
+
+    for sign in node.driver.signs_of_running(lost, &silent) {
+        // A sign may quote a peer, which must not add lines of its own.
+        let line = format!("\n{RECOVERY_WARNING}{}", printable::line(&sign));
+        view.quorum_lost.get_or_insert_default().push_str(&line);
     }
 }
 

@@ -77,6 +77,11 @@ impl Driver {
     pub(crate) fn set_unusable_certificate(&self, file: Option<String>) {
         self.notices.quorum.lock().unusable_certificate = file;
     }
+
+    /// The signs that voters which an operator wants to declare `lost` are running. The `silent` ones are not connected.
+    pub(crate) fn signs_of_running(&self, lost: &[NodeId], silent: &[NodeId]) -> Vec<String> {
+        self.notices.quorum.lock().signs_of_running(lost, silent)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -172,9 +177,9 @@ impl QuorumLoss {
         ))
     }
 
-    /// A recovery can lose writes, so it is advised only if nothing else explains why the voters are `missing`. The `silent`
-    /// voters are those among them that are not known to run with another database.
-    fn remedy(&self, missing: &[NodeId], silent: &[NodeId]) -> String {
+    /// A sentence for each sign that the `missing` voters are running. The `silent` voters are those among them that are not
+    /// known to run with another database.
+    fn signs_of_running(&self, missing: &[NodeId], silent: &[NodeId]) -> Vec<String> {
         let mut causes = Vec::new();
 
         if let Some(file) = &self.unusable_certificate
@@ -199,7 +204,12 @@ impl QuorumLoss {
                  first, and see \"Recover from quorum loss\" in docs/troubleshooting.md"
             ));
         }
+        causes
+    }
 
+    /// A recovery can lose writes, so it is advised only if nothing else explains why the voters are `missing`.
+    fn remedy(&self, missing: &[NodeId], silent: &[NodeId]) -> String {
+        let causes = self.signs_of_running(missing, silent);
         if !causes.is_empty() {
             return causes.join(". ");
         }
