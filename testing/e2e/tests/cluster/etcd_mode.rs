@@ -10,7 +10,7 @@ mod membership;
 mod mistakes;
 mod monitoring;
 mod outages;
-mod pki;
+pub mod pki;
 mod restart_check;
 mod supervisors;
 

@@ -23,6 +23,7 @@ mod operator;
 mod quotas;
 mod recover;
 mod renamed;
+mod start_files;
 mod status;
 mod tls;
 mod traces;

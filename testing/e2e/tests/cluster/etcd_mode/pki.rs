@@ -1,12 +1,16 @@
 //! Certificates without netsy's identities, as etcd's users have them.
 
 use netsy_e2e::etcdctl::Etcdctl;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair,
+    SanType,
+};
 use std::path::PathBuf;
 
 pub struct Ca {
     directory: tempfile::TempDir,
     issuer: Issuer<'static, KeyPair>,
+    expired_cert: String,
 }
 
 impl Ca {
@@ -15,7 +19,29 @@ impl Ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let (directory, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
         std::fs::write(directory.path().join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Self { directory, issuer: Issuer::new(params, key) }
+
+        let mut expired = params.clone();
+        expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        let expired_cert = expired.self_signed(&key).unwrap().pem();
+        Self { directory, issuer: Issuer::new(params, key), expired_cert }
+    }
+
+    /// The same CA with an end date in the past, in PEM.
+    pub fn expired_cert(&self) -> &str {
+        &self.expired_cert
+    }
+
+    /// A revocation list that revokes nothing, in PEM.
+    pub fn empty_crl(&self) -> String {
+        let list = CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2020, 1, 1),
+            next_update: rcgen::date_time_ymd(4096, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer).unwrap().pem().unwrap()
     }
 
     pub fn cert(&self) -> PathBuf {
@@ -24,15 +50,17 @@ impl Ca {
 
     /// A certificate for 127.0.0.1, and its key.
     pub fn issue(&self, common_name: &str) -> (PathBuf, PathBuf) {
-        self.issue_until(common_name, 4096)
+        self.issue_with(common_name, 4096, None)
     }
 
     pub fn issue_expired(&self, common_name: &str) -> (PathBuf, PathBuf) {
-        self.issue_until(common_name, 2020)
+        self.issue_with(common_name, 2020, None)
     }
 
-    fn issue_until(&self, common_name: &str, year: i32) -> (PathBuf, PathBuf) {
+    /// A certificate that ends with the start of this `year`. `identity` is a `netsy://` URI.
+    pub fn issue_with(&self, common_name: &str, year: i32, identity: Option<&str>) -> (PathBuf, PathBuf) {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.subject_alt_names.extend(identity.map(|uri| SanType::URI(uri.try_into().unwrap())));
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
         params.distinguished_name.push(DnType::CommonName, common_name);
         let key = KeyPair::generate().unwrap();

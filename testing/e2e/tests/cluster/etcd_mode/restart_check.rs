@@ -6,7 +6,6 @@ use netsy_api::etcdserverpb::MoveLeaderRequest;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually, netsy_only, retry, wait_for};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
 
 const READY: &str = "ready to serve client requests";
 
@@ -32,78 +31,30 @@ async fn await_problem(server: &Server, name: &str) {
     assert!(refusal.contains("problem"), "{refusal}");
 }
 
-/// New contents for some of a member's files. `None` deletes the file.
-type Fault = Vec<(PathBuf, Option<Vec<u8>>)>;
-
-fn apply(fault: &Fault) {
-    for (path, contents) in fault {
-        match contents {
-            Some(contents) => std::fs::write(path, contents).unwrap(),
-            None => std::fs::remove_file(path).unwrap(),
-        }
-    }
-}
-
-fn contents(path: &Path) -> Option<Vec<u8>> {
-    Some(std::fs::read(path).unwrap())
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn no_member_can_stop_whose_files_would_keep_it_from_rejoining() {
+async fn recover_warns_that_members_with_expired_certificates_may_be_running() {
     netsy_only!();
     let ca = Ca::new();
-    let other_ca = Ca::new();
     let peer_urls: Vec<_> = (0..3).map(|_| format!("https://{}", free_address())).collect();
     let mut members = Members::at(&peer_urls, "http", &ca.flags("peer-"));
-
-    // Only the last member reads these.
-    let directory = tempfile::tempdir().unwrap();
-    let (cert, key) = ca.issue("last");
-    let trusted = directory.path().join("ca.crt");
-    let cluster_file = directory.path().join("cluster.jsonc");
-    std::fs::copy(ca.cert(), &trusted).unwrap();
-    std::fs::write(&cluster_file, "{}").unwrap();
-    let options = members.servers[2].options_mut();
-    options.env.push(("NETSY_CONFIG".into(), cluster_file.display().to_string()));
-    for (flag, path) in [("cert-file", &cert), ("key-file", &key), ("trusted-ca-file", &trusted)] {
-        options.extra_args.push(format!("--peer-{flag}={}", path.display()));
-    }
-
-    let files = [&cert, &key, &trusted, &cluster_file];
-    let repair: Fault = files.iter().map(|path| (path.to_path_buf(), contents(path))).collect();
-    let mut faults: Vec<Fault> = vec![vec![(trusted.clone(), contents(&other_ca.cert()))]];
-    for (new_cert, new_key) in [ca.issue_expired("expired"), other_ca.issue("stranger")] {
-        faults.push(vec![(cert.clone(), contents(&new_cert)), (key.clone(), contents(&new_key))]);
-    }
-    for path in files {
-        faults.push(vec![(path.clone(), None)]);
-        faults.push(vec![(path.clone(), Some(b"{ malformed".to_vec()))]);
-    }
-
     members.start().await;
-    let [asked, _, last] = &mut members.servers[..] else { unreachable!() };
-    let can_stop = ["--can-stop", "Member-2"];
-    for fault in &faults {
-        let files: Vec<_> = fault.iter().map(|(path, contents)| (path, contents.as_ref().map(Vec::len))).collect();
-        await_all_clear(asked, &can_stop).await;
+    members.await_voters(3).await;
 
-        // The first command after the fault must already refuse.
-        apply(fault);
-        assert!(status(asked, &can_stop).is_err(), "{files:?}");
-        eventually(&format!("a condition with {files:?}"), || !conditions(asked).is_empty()).await;
+    // This replaces the files that the flags name.
+    members.servers.iter_mut().for_each(Server::kill);
+    ca.issue_expired("member");
+    members.servers.iter_mut().for_each(Server::spawn);
 
-        last.kill();
-        last.spawn();
-        let is_shut_out = || !last.is_running() || last.log_since_start().contains("peer_connection_refused");
-        eventually(&format!("the restart fails with {files:?}"), is_shut_out).await;
-        assert!(!last.log_since_start().contains(READY), "{files:?}");
+    let asked = &members.servers[0];
+    let plan = retry(60, async || {
+        let plan = asked.command(&["recover", "--lost", "Member-1,Member-2", "--endpoints", asked.address()])?;
+        if plan.contains("WARNING: This node cannot use") { Ok(plan) } else { Err(plan) }
+    })
+    .await;
 
-        last.kill();
-        apply(&repair);
-        last.spawn();
-        await_log(last, READY).await;
-    }
-    await_all_clear(asked, &["--check"]).await;
+    let (_, after_losses) = plan.split_once("Lost: ").unwrap();
+    let (_, after_warning) = after_losses.split_once("WARNING: the voters in --lost may still be running").unwrap();
+    assert!(after_warning.contains("--confirm "), "{plan}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
