@@ -96,11 +96,12 @@ pub use write::proposal::Written;
 
 #[doc(hidden)]
 pub use {
+    api::recover::RECOVERY_WARNING,
     api::status::{health::NodeHealth, tolerance::Tolerance},
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,
-    lifecycle::settings::{SettingsReader, StartFiles},
+    lifecycle::settings::{NextStart, SettingsReader, StartFiles},
     lifecycle::start::ask_members::ask_members,
     netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,
