@@ -173,10 +173,29 @@ async fn reconnect(node: &Components, peer: &NodeId) -> Reconnection {
         return Reconnection::Direct;
     }
 
-    let Err(error) = dial(node, peer, &urls).await else { return Reconnection::Direct };
+    let Err(error) = dial(node, peer, &urls).await else {
+        if lacks_connection_that_it_needs(node, peer).await {
+            let error = "it cannot dial this node, which its release needs in order to follow it";
+            return Reconnection::Impossible(error.to_owned());
+        }
+        return Reconnection::Direct;
+    };
+
     let response = node.peers.call(peer, PeerCall::DialBack, Bytes::new(), DIAL_TIMEOUT + PAUSE).await;
     let peer_can_dial = response.is_some_and(|its_error| its_error.is_empty());
     if peer_can_dial { Reconnection::OnlyByPeer(error) } else { Reconnection::Impossible(error) }
+}
+
+/// Whether `peer` cannot dial this node, and runs a release that uses only its own connection and makes no such check.
+async fn lacks_connection_that_it_needs(node: &Components, peer: &NodeId) -> bool {
+    let had_time_to_dial = node.peers.connected_for(peer).is_some_and(|time| time >= DIAL_TIMEOUT);
+    if node.peers.has_incoming(peer) || !had_time_to_dial {
+        return false;
+    }
+
+    // Such a release refuses the call at once. A later one responds, or is still dialing.
+    let call = node.peers.call(peer, PeerCall::DialBack, Bytes::new(), DIAL_TIMEOUT);
+    tokio::time::timeout(PAUSE, call).await == Ok(None)
 }
 
 /// Responds to a `peer` that cannot dial this node, and asks whether the other direction works.
