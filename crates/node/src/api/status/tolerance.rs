@@ -78,11 +78,24 @@ impl Voters {
     }
 }
 
+/// How many of the voters respond, and how many of those are unfit.
+#[derive(Clone, Copy, Default)]
+struct Responding {
+    all: usize,
+    unfit: usize,
+}
+
 /// How many voters can elect a Primary and commit writes. `None` if no number can.
-fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool) -> Option<usize> {
-    // The Elector takes over if too few voters remain to elect by themselves (R6), and the bucket commits what too few
-    // disks cannot (R5).
+fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool, responding: Responding) -> Option<usize> {
+    let of_voters_election = rule.commit.map(|commit| commit.max(rule.election));
+
+    // The Elector takes over if too few voters respond to elect by themselves (R6), and the bucket commits what too few
+    // disks cannot (R5). An unfit voter responds, and so keeps the Elector out, but it may be unable to store a promise.
     if has_bucket {
+        let voters_keep_election = is_delegated && of_voters_election.is_some_and(|quorum| responding.all > quorum);
+        if voters_keep_election && responding.unfit > 0 {
+            return of_voters_election;
+        }
         return Some(rule.election.max(1));
     }
 
@@ -90,7 +103,7 @@ fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool) -> Option<usiz
     if !is_delegated {
         return None;
     }
-    rule.commit.map(|commit| commit.max(rule.election))
+    of_voters_election
 }
 
 impl Node {
@@ -103,10 +116,12 @@ impl Node {
 
         let mut healthy = BTreeSet::new();
         let mut unreported = BTreeSet::new();
+        let mut responding = 0;
         for (node, progress) in cluster.nodes.iter().zip(&overview.progress) {
             let votes = node.votes_with.is_some() && node.votes_with == node.database;
             // Without a quorum of disks, the Primary does not track the replicas.
             let lags = progress.and_then(|progress| progress.lag).is_some_and(|lag| lag > LAG_ENTRIES_MAX);
+            responding += usize::from(votes && node.answers);
             if !votes || !node.answers || lags {
                 continue;
             }
@@ -126,7 +141,8 @@ impl Node {
         // Any of the healthy voters may be the one that remains, so each of them must reach the bucket.
         let lacks_bucket = |node: &NodeId| health.get(node).is_some_and(|report| report.bucket_trouble.is_some());
         let has_bucket = overview.bucket.trouble.is_none() && !healthy.iter().any(lacks_bucket);
-        let needed = needed(rule, has_bucket, is_delegated);
+        let responding = Responding { all: responding, unfit: responding - healthy.len() - unreported.len() };
+        let needed = needed(rule, has_bucket, is_delegated, responding);
 
         let is_serving = cluster.primary.is_some() && cluster.quorum_lost.is_none();
         let of_primary = cluster.primary.as_ref().and_then(|primary| health.get(primary)?.voters.as_ref());
@@ -142,6 +158,17 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool) -> Option<usize> {
+        super::needed(rule, has_bucket, is_delegated, Responding::default())
+    }
+
+    #[test]
+    fn beside_an_unfit_voter_the_others_must_elect_by_themselves_unless_too_few_respond() {
+        let of =
+            |voters| super::needed(QuorumRule::new(voters, -1, 2), true, true, Responding { all: voters, unfit: 1 });
+        assert_eq!([2, 3, 4, 5].map(of), [1, 2, 3, 3].map(Some));
+    }
 
     #[test]
     fn the_needed_voters_can_elect_and_without_the_bucket_also_commit() {
