@@ -103,6 +103,10 @@ async fn main(process: Arc<Process>) {
         Err(StartFailure::Error(error)) if error.is_failed_request() && was_refused && !is_voter => {
             world.journal.count("start refused by the store");
         }
+        // A Primary that cannot commit without the bucket exits after a lasting refusal, so that another node can try.
+        Ok(Exit::Failed(why)) if !world.scenario.lasting_faults.is_empty() && why.ends_with("status code: 403") => {
+            world.journal.count("exit after a lasting refusal");
+        }
         // A partition can hide from a new machine that its earlier process is gone, or that the cluster is its own.
         Err(failure) if !is_voter && failure.refusal().is_some_and(|refusal| is_unsure(world, refusal)) => {
             world.journal.count("replacement refused");
