@@ -3,7 +3,9 @@
 //! A controller's create fails if the key exists, and most confirm against the API server before they delete. Only
 //! the controllers that act on stale caches make a separate [`Stage`] necessary.
 
-use super::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SLICES, is_encrypted};
+use super::kubernetes::{
+    CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SLICES, VOLUMES, decode, is_encrypted,
+};
 use super::owners::without_owners;
 use super::plan::{Action, Step};
 use crate::Values;
@@ -13,8 +15,11 @@ use std::io;
 
 /// An upper bound on a write's encoded size, excluding key and value.
 const WRITE_FRAME_BYTES: usize = 48;
-const PASSIVE: [&str; 4] = ["configmaps", "secrets", CLAIMS, "persistentvolumes"];
+const PASSIVE: [&str; 4] = ["configmaps", "secrets", CLAIMS, VOLUMES];
 const ROOT_CA: (&str, &str) = ("configmaps", "kube-root-ca.crt");
+const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
+/// The label of an APIService that the API server registers by itself, such as that of a CRD's group.
+const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// Their owners' controllers create them again, and nothing is lost.
 const REPLACEABLE: [&str; 3] = ["replicasets", "controllerrevisions", SLICES];
 
@@ -31,6 +36,8 @@ pub struct Commits {
     /// The steps that are first written [`without_owners`], each with the steps of its owners.
     pub detached: BTreeMap<usize, Vec<usize>>,
     pub has_encrypted: bool,
+    /// What all the commits together cost of the database's quota.
+    pub quota_bytes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -69,14 +76,20 @@ enum Group {
 /// Divides a plan's steps into commits. `values` must belong to the same plan.
 pub fn commits(steps: &[Step], values: &Values, layout: &Layout) -> io::Result<Commits> {
     let mut items = Vec::with_capacity(steps.len());
+    let mut quota_bytes = 0;
     for step in steps {
         let value = match &step.wanted {
             Some(wanted) => values.get(wanted)?,
             None => vec![],
         };
+        if step.wanted.is_some() {
+            quota_bytes += plan::put_quota_bytes(step.key.len() + value.len());
+        }
         items.push(Item::new(&step.key, &value, step.action(), layout));
     }
-    Ok(divide(&items, Size { writes: plan::WRITES_MAX, bytes: plan::BYTES_MAX }))
+
+    let commits = divide(&items, Size { writes: plan::WRITES_MAX, bytes: plan::BYTES_MAX });
+    Ok(Commits { quota_bytes, ..commits })
 }
 
 /// What decides the commit of one step.
@@ -91,6 +104,8 @@ struct Item<'a> {
     object: Option<Box<Object>>,
     /// The object can be created without its owner references, and get them back later.
     is_detachable: bool,
+    /// The API server creates the object again by itself.
+    is_automanaged: bool,
 }
 
 impl<'a> Item<'a> {
@@ -103,7 +118,14 @@ impl<'a> Item<'a> {
         // A detached object is first created without its owner references, which only some encodings let us remove.
         let has_owners = object.as_ref().is_some_and(|object| !object.owners.is_empty());
         let is_detachable = action == Action::Create && has_owners && without_owners(value).is_some();
-        Self { path, namespace, action, bytes: WRITE_FRAME_BYTES + key.len() + value.len(), object, is_detachable }
+
+        let is_api_service = path.is_some_and(|path| path.resource == API_SERVICES);
+        let has_label =
+            || decode(value).is_some_and(|document| document["metadata"]["labels"][AUTOMANAGED].is_string());
+        let is_automanaged = is_api_service && has_label();
+
+        let bytes = WRITE_FRAME_BYTES + key.len() + value.len();
+        Self { path, namespace, action, bytes, object, is_detachable, is_automanaged }
     }
 
     fn resource(&self) -> &str {
@@ -138,7 +160,7 @@ impl<'a> Item<'a> {
         let is_controlled_pod = path.resource == PODS && self.object.as_ref().is_none_or(|pod| pod.has_controller);
         let lists_endpoints = [SLICES, "services/endpoints"].contains(&path.resource);
         let is_root_ca = (path.resource, path.name) == ROOT_CA;
-        is_controlled_pod || lists_endpoints || is_root_ca
+        is_controlled_pod || lists_endpoints || is_root_ca || self.is_automanaged
     }
 
     /// Whether the step overwrites an existing namespace, which is how a plan revives a terminating namespace.
@@ -375,6 +397,17 @@ mod tests {
             let expected = BTreeMap::from_iter((writes_max < 3).then(|| (0, vec![2])));
             assert_eq!(divided(&writes, writes_max).detached, expected, "{writes_max}");
         }
+    }
+
+    #[test]
+    fn only_an_api_service_that_the_api_server_registers_is_derived() {
+        let metadata = json!({ "labels": { AUTOMANAGED: "true" } });
+        let automanaged = json!({ "apiVersion": "v1", "kind": "APIService", "metadata": metadata }).to_string();
+        let writes = [
+            ("/apiregistration.k8s.io/apiservices/v1.example.com", automanaged),
+            ("/apiregistration.k8s.io/apiservices/v1beta1.metrics.k8s.io", object("m", &[])),
+        ];
+        assert_eq!(divided(&writes, 9).derived, [0]);
     }
 
     #[test]

@@ -3,11 +3,16 @@
 use super::kubernetes::{Layout, SERVICES, decode, is_encrypted, list};
 use super::plan::{Plan, Skip};
 use super::selection::{Scope, Selection};
+use super::wire;
 use crate::Values;
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
+use std::ops::ControlFlow;
+
+/// The number of `keyID` in the message that KMS v2 stores.
+const KMS_KEY_ID_FIELD: u64 = 2;
 
 /// [`observe`](Self::observe) the cluster's keys in the [`scopes`](Self::scopes), then [`finish`](Self::finish).
 pub struct Hazards<'a> {
@@ -16,12 +21,19 @@ pub struct Hazards<'a> {
     wanted: BTreeMap<Box<[u8]>, Vec<String>>,
     /// The addresses and node ports of the cluster's Services, each with the Service's key.
     taken: HashMap<String, Box<[u8]>>,
-    /// By resource and encryption key: when the plan's newest such value was written. Removed once a live value has
-    /// that key.
-    encrypted: BTreeMap<(String, String), Revision>,
+    /// By resource and form: when the plan's newest such value was written. Removed once a live value has that form.
+    forms: BTreeMap<(String, Form), Revision>,
     /// By resource: when its newest live value was written.
     newest: HashMap<String, Revision>,
     has_encrypted_services: bool,
+}
+
+/// How an API server has stored a value. It can read only the forms that its encryption configuration lists.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Form {
+    Plaintext,
+    /// Encrypted under the key with this name.
+    Encrypted(String),
 }
 
 /// What [`Hazards`] could not resolve by skipping a key.
@@ -30,6 +42,9 @@ pub struct Warnings {
     /// Encryption keys of the plan's values that no live value of the same resource has, although some were written
     /// later. One value that it cannot decrypt keeps an API server from listing that resource.
     pub retired_keys: BTreeSet<String>,
+    /// Resources of which the plan has plaintext values, although all live ones are encrypted, and some were written
+    /// later.
+    pub retired_plaintext: BTreeSet<String>,
     /// Like `retired_keys`, but no live value was written later, so the key may still be in use.
     pub unconfirmed_keys: BTreeSet<String>,
     /// The addresses of encrypted Services cannot be compared.
@@ -37,14 +52,14 @@ pub struct Warnings {
 }
 
 impl<'a> Hazards<'a> {
-    /// Collects what the plan's puts need: the encryption keys of their values, and the addresses of their Services. A
+    /// Collects what the plan's puts need: the forms of their values, and the addresses of their Services. A
     /// step without a wanted version is a delete, and needs nothing.
     pub fn new(plan: &Plan, values: &Values, layout: &'a Layout) -> io::Result<Self> {
         let mut hazards = Self {
             layout,
             wanted: BTreeMap::new(),
             taken: HashMap::new(),
-            encrypted: BTreeMap::new(),
+            forms: BTreeMap::new(),
             newest: HashMap::new(),
             has_encrypted_services: false,
         };
@@ -58,10 +73,9 @@ impl<'a> Hazards<'a> {
             }
 
             let value = values.get(&version)?;
-            if let Some(name) = encryption_key(&value) {
-                let written = hazards.encrypted.entry((resource.to_owned(), name)).or_default();
-                *written = version.mod_revision.max(*written);
-            }
+            let written = hazards.forms.entry((resource.to_owned(), Form::of(&value))).or_default();
+            *written = version.mod_revision.max(*written);
+
             if resource == SERVICES {
                 hazards.has_encrypted_services |= is_encrypted(&value);
                 hazards.wanted.insert(step.key.clone(), addresses(&value));
@@ -70,39 +84,34 @@ impl<'a> Hazards<'a> {
         Ok(hazards)
     }
 
-    /// The cluster's keys to observe: each resource of which the plan writes encrypted values, and perhaps the
-    /// Services.
+    /// The cluster's keys to observe: each resource that the plan writes.
     pub fn scopes(&self) -> Selection {
-        let prefix_of = |resource: &str| Scope::Prefix(self.layout.key(resource, ""));
-        let mut scopes: Vec<Scope> = self.encrypted.keys().map(|(resource, _)| prefix_of(resource)).collect();
-
-        let plan_writes_services = !self.wanted.is_empty();
-        if plan_writes_services {
-            scopes.push(prefix_of(SERVICES));
-        }
-        Selection { scopes, excluded: vec![] }
+        let resources: BTreeSet<&str> = self.forms.keys().map(|(resource, _)| resource.as_str()).collect();
+        let scopes = resources.into_iter().map(|resource| Scope::Prefix(self.layout.key(resource, "")));
+        Selection { scopes: scopes.collect(), excluded: vec![] }
     }
 
-    /// Takes note of one of the cluster's live keys.
-    pub fn observe(&mut self, current: &KeyValue) {
+    /// Takes note of one of the cluster's live keys. Breaks once the other keys of its resource can add nothing.
+    pub fn observe(&mut self, current: &KeyValue) -> ControlFlow<()> {
         let resource = self.layout.resource(&current.key);
         let newest = self.newest.entry(resource.to_owned()).or_default();
         *newest = Revision(current.mod_revision).max(*newest);
 
-        // An encryption key that a live value uses must still be configured, so the plan's use of that key is safe.
-        if let Some(name) = encryption_key(&current.value) {
-            self.encrypted.remove(&(resource.to_owned(), name));
-        }
+        // A form that a live value has must still be configured, so the plan's use of that form is safe.
+        self.forms.remove(&(resource.to_owned(), Form::of(&current.value)));
 
         // The plan's Services must not take a live Service's address. Encryption hides addresses, which merits a
         // warning.
         if resource == SERVICES {
-            let plan_writes_services = !self.wanted.is_empty();
-            self.has_encrypted_services |= plan_writes_services && is_encrypted(&current.value);
+            self.has_encrypted_services |= is_encrypted(&current.value);
             for address in addresses(&current.value) {
                 self.taken.insert(address, current.key[..].into());
             }
+            return ControlFlow::Continue(());
         }
+
+        let has_unconfirmed_form = self.forms.keys().any(|(of, _)| of == resource);
+        if has_unconfirmed_form { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
 
     /// Skips each Service of the plan whose address or node port a live Service keeps, and returns the remaining
@@ -116,25 +125,39 @@ impl<'a> Hazards<'a> {
             Some(Skip::AddressTaken { address: address.clone(), holder: holder.clone() })
         });
 
-        // The plan's values use these encryption keys, and no live value of the same resource does.
+        // The plan's values have these forms, and no live value of the same resource does.
         let mut warnings = Warnings { has_encrypted_services: self.has_encrypted_services, ..Warnings::default() };
-        for ((resource, key_name), last_used) in self.encrypted {
-            let has_later_value_without_key = self.newest.get(&resource).is_some_and(|newest| *newest > last_used);
-            if has_later_value_without_key {
-                warnings.retired_keys.insert(key_name);
-            } else {
-                warnings.unconfirmed_keys.insert(key_name);
-            }
+        for ((resource, form), last_used) in self.forms {
+            let is_retired = self.newest.get(&resource).is_some_and(|newest| *newest > last_used);
+            match form {
+                Form::Encrypted(key_name) if is_retired => warnings.retired_keys.insert(key_name),
+                Form::Encrypted(key_name) => warnings.unconfirmed_keys.insert(key_name),
+                Form::Plaintext if is_retired => warnings.retired_plaintext.insert(resource),
+                Form::Plaintext => continue,
+            };
         }
         warnings
     }
 }
 
-/// `PROVIDER:VERSION:NAME`, from `k8s:enc:PROVIDER:VERSION:NAME:CIPHERTEXT`.
+impl Form {
+    fn of(value: &[u8]) -> Self {
+        encryption_key(value).map_or(Self::Plaintext, Self::Encrypted)
+    }
+}
+
+/// `PROVIDER:VERSION:NAME`, from `k8s:enc:PROVIDER:VERSION:NAME:CIPHERTEXT`. For KMS v2, NAME is only the plugin's, so
+/// the ID of the key follows.
 fn encryption_key(value: &[u8]) -> Option<String> {
     let parts: Vec<&[u8]> = value.strip_prefix(b"k8s:enc:")?.splitn(4, |byte| *byte == b':').collect();
-    let [provider, version, name, _ciphertext] = parts[..] else { return None };
-    Some(String::from_utf8_lossy(&[provider, version, name].join(&b':')).into_owned())
+    let [provider, version, name, ciphertext] = parts[..] else { return None };
+
+    let mut words = vec![provider, version, name];
+    if provider == b"kms" && version == b"v2" {
+        let fields = wire::fields(ciphertext).unwrap_or_default();
+        words.extend(wire::bytes_of(&fields, KMS_KEY_ID_FIELD));
+    }
+    Some(String::from_utf8_lossy(&words.join(&b':')).into_owned())
 }
 
 /// The cluster IPs and node ports that a Service has reserved. Empty if the value cannot be decoded.

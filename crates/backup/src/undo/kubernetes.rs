@@ -10,6 +10,7 @@ pub(super) const SERVICES: &str = "services/specs";
 pub(super) const IP_ADDRESSES: &str = "ipaddresses";
 pub(super) const PODS: &str = "pods";
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
+pub(super) const VOLUMES: &str = "persistentvolumes";
 pub(super) const SLICES: &str = "endpointslices";
 pub(super) const EVENTS: &str = "events";
 /// What the API server sets, and refuses or misreads in a new object.

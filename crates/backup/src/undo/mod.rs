@@ -14,6 +14,7 @@
 mod aftermath;
 mod cbor;
 mod changes;
+mod claims;
 mod commits;
 mod comparison;
 mod deletions;
@@ -38,6 +39,7 @@ mod undelete;
 mod wire;
 
 pub use changes::{KeyChange, changes};
+pub use claims::{Claim, VolumeFault};
 pub use commits::{Commit, Commits, commits};
 pub use comparison::{Comparison, compare};
 pub use deletions::{Deletion, Latest};

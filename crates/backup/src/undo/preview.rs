@@ -16,6 +16,7 @@ use netsy_api::etcdserverpb::ResponseHeader;
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::mvccpb::KeyValue;
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::io;
 
@@ -69,7 +70,9 @@ impl Index {
     fn with_hazards(&self, mut preview: Preview, layout: &Layout, progress: &Progress) -> io::Result<Preview> {
         let mut hazards = Hazards::new(&preview.plan, &self.values_of(&preview.plan)?, layout)?;
         for scope in hazards.scopes().disjoint_scopes() {
-            self.each_current(scope, &|_| true, progress, |_, current| hazards.observe(current))?;
+            let is_settled = Cell::new(false);
+            let observe = |_: &Key, current: &KeyValue| is_settled.set(hazards.observe(current).is_break());
+            self.each_current(scope, &|_| !is_settled.get(), progress, observe)?;
         }
         preview.review.hazards = hazards.finish(&mut preview.plan);
         Ok(preview)

@@ -39,7 +39,10 @@ pub struct Review {
     pub survivors: Vec<Box<[u8]>>,
     /// The UIDs of the plan's unencrypted objects.
     pub uids: BTreeSet<String>,
-    pub has_claims: bool,
+    /// The claims of the plan, and the selected claims that are terminating. Each is checked after the plan is written.
+    pub claims: BTreeSet<Box<[u8]>>,
+    /// A claim of the plan is encrypted, which hides its volume.
+    pub has_encrypted_claims: bool,
     pub hazards: Warnings,
 }
 
@@ -224,7 +227,10 @@ impl<'a> Undeleter<'a> {
                 continue;
             }
 
-            review.has_claims |= resource == CLAIMS;
+            if resource == CLAIMS {
+                review.claims.insert(step.key.clone());
+                review.has_encrypted_claims |= object.is_none();
+            }
             if let Some(path) = path {
                 needed_containers.extend(layout.containers(path));
             }
@@ -243,6 +249,11 @@ impl<'a> Undeleter<'a> {
             let is_in_cluster = self.uids.contains(&owner.uid);
             !is_in_plan && !is_in_cluster
         });
+
+        // A claim that a Pod uses is only marked by its deletion, and the plan may not revive it.
+        let is_selected_claim = |key: &&Box<[u8]>| layout.resource(key) == CLAIMS && subject.contains(key);
+        review.claims.extend(self.terminating.iter().filter(is_selected_claim).cloned());
+
         self.review_containers(plan, needed_containers, &mut review);
         Ok(Review { existing: self.recreated, survivors: self.survivors, ..review })
     }

@@ -47,6 +47,8 @@ pub enum Cause {
     RequestTooLarge,
     /// The response exceeded the client's size limit.
     ResponseTooLarge,
+    /// The write would exceed the database's quota, or that of a prefix.
+    NoSpace,
     AuthNotEnabled,
     /// The user name or the password is wrong.
     AuthFailed,
@@ -68,6 +70,7 @@ impl Cause {
             "etcdserver: authentication is not enabled" => Self::AuthNotEnabled,
             "etcdserver: authentication failed, invalid user ID or password" => Self::AuthFailed,
             "etcdserver: request is too large" => Self::RequestTooLarge,
+            text if text.contains("database space exceeded") => Self::NoSpace,
             text if text.contains("received message larger than max") => Self::RequestTooLarge,
             text if text.ends_with("required revision has been compacted") => Self::Compacted,
             text if text.starts_with("etcdserver: request timed out") => Self::TimedOut,

@@ -12,18 +12,14 @@ use netsy_api::etcdserverpb::compare::TargetUnion;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use netsy_api::log::{Entry, Mutation};
-use netsy_api::plan::PlannedWrite;
+use netsy_api::plan::{PUT_OVERHEAD_BYTES, PlannedWrite, put_quota_bytes};
 use netsy_localdb::{self as localdb, Readers};
 use netsy_mvcc::WriteRequest;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// etcd's cost of a put, in addition to its key and value.
-const PUT_OVERHEAD_BYTES: u64 = 256;
 /// etcd's cost of a lease grant.
 const LEASE_BYTES: u64 = 64;
-/// The local database's page size. A row larger than half a page does not share one.
-const PAGE_BYTES: u64 = 4096;
 
 /// The minimum fan-out of an interior page in the local database's B-tree.
 const PAGES_BELOW_INNER: u64 = 256;
@@ -188,7 +184,7 @@ fn range_bytes(key: &[u8], range_end: &[u8]) -> u64 {
 /// Estimates the bytes that an entry of any kind adds to the database, including its share of interior pages.
 pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
     let bytes = entry.mutations.iter().map(|mutation| match mutation {
-        Mutation::Put { key, value, .. } => put_bytes(key.len() + value.len()),
+        Mutation::Put { key, value, .. } => put_quota_bytes(key.len() + value.len()),
         other => LEASE_BYTES + other.payload_bytes() as u64,
     });
     let bytes: u64 = bytes.sum();
@@ -210,16 +206,11 @@ fn txn_bytes(txn: &TxnRequest) -> u64 {
 
 /// The cost of these writes of a plan.
 pub(crate) fn plan_bytes<'a>(writes: impl Iterator<Item = &'a PlannedWrite>) -> u64 {
-    writes.map(|write| put_bytes(write.key.len() + write.value.len())).sum()
+    writes.map(|write| put_quota_bytes(write.key.len() + write.value.len())).sum()
 }
 
 fn put_request_bytes(put: &PutRequest) -> u64 {
-    put_bytes(put.key.len() + put.value.len())
-}
-
-fn put_bytes(payload: usize) -> u64 {
-    let bytes = payload as u64 + PUT_OVERHEAD_BYTES;
-    if bytes > PAGE_BYTES / 2 { bytes.next_multiple_of(PAGE_BYTES) } else { bytes }
+    put_quota_bytes(put.key.len() + put.value.len())
 }
 
 #[cfg(test)]

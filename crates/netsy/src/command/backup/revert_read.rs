@@ -10,6 +10,7 @@ use netsy_api::mvccpb::KeyValue;
 use netsy_backup::undo::{Plan, Planner, Scope, Selection};
 use netsy_backup::{Progress, State};
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 /// Compares `earlier` with the keys in the scopes for which `observe` returns true. It must have only such keys.
 pub async fn plan(
@@ -42,6 +43,20 @@ pub async fn each_key(
     progress: &Progress,
     mut visit: impl FnMut(&KeyValue),
 ) -> anyhow::Result<ResponseHeader> {
+    let visit_all = |kv: &KeyValue| {
+        visit(kv);
+        ControlFlow::Continue(())
+    };
+    each_key_while(node, selection, progress, visit_all).await
+}
+
+/// Like [`each_key`], but goes on to the next scope once `visit` breaks.
+pub async fn each_key_while(
+    node: &Connected,
+    selection: &Selection,
+    progress: &Progress,
+    mut visit: impl FnMut(&KeyValue) -> ControlFlow<()>,
+) -> anyhow::Result<ResponseHeader> {
     progress.begin("reading the cluster");
     let send = async |request: RangeRequest| node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
     let mut header = None;
@@ -52,11 +67,11 @@ pub async fn each_key(
             Scope::Prefix(prefix) => RangePages::new(prefix.clone(), prefix_end(prefix)),
         };
         while let Some(page) = pages.next(&send).await? {
-            for kv in &page.kvs {
-                progress.add(kv.key.len() + kv.value.len());
-                visit(kv);
-            }
             header = page.header;
+            progress.add(page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
+            if page.kvs.iter().try_for_each(&mut visit).is_break() {
+                break;
+            }
         }
     }
     header.context("the response has no header")

@@ -4,7 +4,8 @@ use super::output::text;
 use super::revert_keys::write_each;
 use super::revert_owners::attach_all;
 use super::undo::Prepared;
-use crate::command::node_connection::{CallError, Connected};
+use super::undo_space;
+use crate::command::node_connection::{CallError, Cause, Connected};
 use anyhow::Context;
 use netsy_api::ids::Revision;
 use netsy_api::plan::plan_conflict::Reason;
@@ -73,7 +74,7 @@ pub async fn write_plan(
         if prepared.is_atomic {
             let if_outdated = if number == 0 { if_outdated } else { IfOutdated::WriteOthers };
             let result = write_at_once(node, prepared, &indexes, if_outdated, progress).await;
-            written = result.with_context(|| remedy(prepared, number))?;
+            written = result.map_err(|error| with_remedy(error, prepared, number))?;
         } else {
             for group in &commit.groups {
                 let own = write_each(node, prepared, group, progress).await;
@@ -95,19 +96,26 @@ pub async fn write_plan(
     Ok(results)
 }
 
-/// What to do after the commit with this index has failed.
-fn remedy(Prepared { plan, commits, .. }: &Prepared, number: usize) -> String {
+/// Adds what to do after the commit with this index has failed.
+fn with_remedy(error: anyhow::Error, Prepared { plan, commits, .. }: &Prepared, number: usize) -> anyhow::Error {
     let count = commits.commits.len();
     let at = plan.at.revision;
     let which = if count == 1 { "the plan".to_owned() } else { format!("part {} of {count}", number + 1) };
-    let mut remedy = format!(
-        "{which} is written either whole or not at all; run the command again with --to {at} for what is missing"
-    );
+    let again = format!("run the command again with --to {at} for what is missing");
+
+    let is_refused = error.downcast_ref::<CallError>().is_some_and(CallError::is_about_request);
+    let mut remedy = if Cause::of(&error) == Cause::NoSpace {
+        format!("{which} was not written: {}. Then {again}", undo_space::REMEDY)
+    } else if is_refused {
+        format!("{which} was refused; remove the cause, and then {again}")
+    } else {
+        format!("{which} is written either whole or not at all; {again}")
+    };
     for index in commits.detached.keys() {
         remedy +=
             &format!("\n{} may lack its owners: pass it to `netsy revert --to {at}`", text(&plan.steps[*index].key));
     }
-    remedy
+    error.context(remedy)
 }
 
 async fn write_at_once(

@@ -4,7 +4,7 @@ use super::output::{self, count, text};
 use super::revert_write::{IfOutdated, Outdated, Written};
 use super::undelete_history::{History, Reader};
 use super::undo::{Prepared, UndoArgs};
-use super::{point, progress, revert_read, source, subject, undelete_check, undo_report};
+use super::{point, progress, revert_read, source, subject, undelete_check, undelete_claims, undo_report};
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
@@ -108,9 +108,15 @@ fn plan_and_write(args: &UndeleteArgs, claims: &mut BTreeSet<Box<[u8]>>) -> anyh
     if let Some(Outdated(index)) = applied.as_ref().err().and_then(|error| error.downcast_ref()) {
         return Ok(Some(plan.steps[*index].key.clone()));
     }
-    if let Some(written) = applied? {
-        check(&args.undo, &prepared, &written, &review, is_named)?;
-    }
+
+    // Both checks report their findings, because an endangered disk is the more urgent one.
+    let objects_checked = match applied? {
+        Some(written) => check(&args.undo, &prepared, &written, &review, is_named),
+        None => Ok(()),
+    };
+    check_claims(&args.undo, &review, &layout, plan)?;
+    objects_checked?;
+
     match plan.skipped.iter().find(|(step, skip)| matches!(skip, Skip::AddressTaken { .. }) && is_named(&step.key)) {
         Some((step, _)) => bail!("{} cannot be undeleted while another Service has its address", text(&step.key)),
         None => Ok(None),
@@ -151,6 +157,25 @@ fn check(
         count(failed, "key"),
         plan.at.revision
     );
+    Ok(())
+}
+
+/// Fails if a selected claim is terminating, or lacks its volume.
+fn check_claims(args: &UndoArgs, review: &Review, layout: &Layout, plan: &Plan) -> anyhow::Result<()> {
+    if args.dry_run || review.claims.is_empty() {
+        return Ok(());
+    }
+
+    let problems = progress::run(async |progress| {
+        progress.begin("checking the claims' volumes");
+        undelete_claims::problems(&args.connect().await?, &review.claims, layout, plan.at.revision).await
+    })
+    .context("the plan was written, but it is not known whether the claims have their volumes")?;
+
+    for problem in &problems {
+        logs::on_stderr(problem);
+    }
+    ensure!(problems.is_empty(), "the data of {} is lost or in danger: see above", count(problems.len(), "claim"));
     Ok(())
 }
 

@@ -4,8 +4,9 @@ use super::output::text;
 use super::revert_write::{self, IfOutdated, Written};
 use super::source::SourceArgs;
 use super::subject::SubjectArgs;
-use super::{progress, revert_identity, revert_read, undo_report};
+use super::{progress, revert_identity, revert_read, undo_report, undo_space};
 use crate::command::node_connection::Connected;
+use crate::logs;
 use anyhow::{Context, ensure};
 use clap::Args;
 use netsy_api::etcdserverpb::PutRequest;
@@ -30,7 +31,8 @@ pub struct UndoArgs {
     /// Accept the bucket or backup of another cluster, such as the one that this cluster was restored from.
     #[arg(long)]
     pub allow_other_cluster: bool,
-    /// Write values that Kubernetes encrypted with a key that no live value uses.
+    /// Write values that Kubernetes encrypted with a key that no live value uses, or that it left
+    /// unencrypted although every live value of their resource is encrypted now.
     #[arg(long)]
     allow_retired_key: bool,
     #[command(flatten)]
@@ -124,7 +126,7 @@ impl UndoArgs {
         let mut hazards = Hazards::new(&plan, &values, layout)?;
         let scopes = hazards.scopes();
         if !scopes.scopes.is_empty() {
-            revert_read::each_key(&self.connect().await?, &scopes, progress, |kv| hazards.observe(kv)).await?;
+            revert_read::each_key_while(&self.connect().await?, &scopes, progress, |kv| hazards.observe(kv)).await?;
         }
         let warnings = hazards.finish(&mut plan);
         if let Some(refusal) = undo_report::retired_keys(&warnings) {
@@ -137,9 +139,21 @@ impl UndoArgs {
 
     /// Asks, and writes. Returns the result of each step; `None` for a dry run and for an empty plan.
     pub fn apply(&self, prepared: &Prepared, if_outdated: IfOutdated) -> anyhow::Result<Option<Vec<Written>>> {
-        if prepared.plan.steps.is_empty() || self.dry_run {
+        if prepared.plan.steps.is_empty() {
             return Ok(None);
         }
+
+        let has_space =
+            progress::run(async |_| undo_space::require(&self.connect().await?, prepared.commits.quota_bytes).await);
+        if self.dry_run {
+            // A dry run succeeds with any plan, so that scripts can list it.
+            if let Err(error) = has_space {
+                logs::on_stderr(&format!("warning: {error:#}"));
+            }
+            return Ok(None);
+        }
+        has_space?;
+
         ensure!(self.yes || confirmed()?, "nothing was changed; confirm with y, or pass --yes");
         progress::run(async |progress| {
             revert_write::write_plan(&self.connect().await?, prepared, if_outdated, progress).await

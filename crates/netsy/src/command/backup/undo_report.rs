@@ -61,14 +61,22 @@ pub fn refusal(plan: &Plan, review: &Review) -> Option<String> {
     })
 }
 
+/// Why the API server may be unable to read values of the plan.
 pub fn retired_keys(hazards: &Warnings) -> Option<String> {
-    keys(&hazards.retired_keys).map(|names| {
-        format!(
-            "the plan has values under Kubernetes' encryption key {names}, which no live value uses any more. One value \
-             that it cannot decrypt keeps the API server from listing that resource: check that every API server has the \
-             key, then pass --allow-retired-key"
-        )
-    })
+    let encrypted = keys(&hazards.retired_keys)
+        .map(|names| format!("values under Kubernetes' encryption key {names}, which no live value uses any more"));
+    let plaintext = keys(&hazards.retired_plaintext)
+        .map(|resources| format!("plaintext values of {resources}, whose live values are all encrypted now"));
+
+    let found: Vec<String> = encrypted.into_iter().chain(plaintext).collect();
+    if found.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the plan has {}. One value that it cannot read keeps the API server from listing that resource: check that \
+         every API server has the key, or the provider `identity` for plaintext, then pass --allow-retired-key",
+        found.join(", and ")
+    ))
 }
 
 pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
@@ -103,9 +111,11 @@ pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
             format!("no live value of the same resource uses Kubernetes' encryption key {names}: check that every API \
                  server still has it")
         }),
-        review
-            .has_claims
+        (!review.claims.is_empty())
             .then(|| "a claim's PersistentVolume may have been deleted, and a volume's data does not come back".into()),
+        review
+            .has_encrypted_claims
+            .then(|| "claims are encrypted, so their volumes cannot be checked: check that each is bound again".into()),
     ];
     all.into_iter().flatten().collect()
 }

@@ -114,6 +114,58 @@ async fn a_taken_address_is_skipped_and_a_retired_key_is_refused() {
     assert!(client.get(key("headless")).await.is_some() && client.get(key("ip")).await.is_none());
 }
 
+#[tokio::test]
+async fn a_value_is_refused_unless_a_live_value_has_its_form() {
+    let (nodes, client) = started(1, "").await;
+    let kms = |key_id: &str| format!("k8s:enc:kms:v2:vault:\x0a\x01x\x12\x03{key_id}");
+    let plaintext = object("Secret", json!({}), json!({}));
+    let forms = [plaintext, "k8s:enc:aescbc:v1:key:x".to_owned(), kms("one"), kms("two")];
+
+    let key = "/registry/secrets/shop/deleted";
+    for deleted in &forms {
+        let point = client.put(key, deleted.as_str()).await.to_string();
+        client.delete(key).await;
+
+        for live in &forms {
+            client.put("/registry/secrets/other/live", live.as_str()).await;
+            let plan = on(&nodes, &["undelete", key, "--to", &point, "--dry-run"]).unwrap();
+            assert_eq!(plan.contains("--allow-retired-key"), deleted != live, "{deleted:?} beside {live:?}: {plan}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn undelete_fails_and_names_each_claim_whose_disk_is_in_danger() {
+    let (nodes, client) = started(1, "").await;
+    let claim = |name: &str| format!("/registry/persistentvolumeclaims/shop/{name}");
+    let volume = |name: &str| format!("/registry/persistentvolumes/{name}");
+    let released = |policy: &str| {
+        let spec = json!({ "persistentVolumeReclaimPolicy": policy });
+        json!({ "apiVersion": "v1", "kind": "V", "metadata": {}, "spec": spec, "status": { "phase": "Released" } })
+    };
+
+    let mut point = 0;
+    for name in ["retained", "released", "gone", "used"] {
+        point = client.put(claim(name), object("Claim", json!({}), json!({ "volumeName": name }))).await;
+    }
+    client.put(volume("retained"), released("Retain").to_string()).await;
+    client.put(volume("released"), released("Delete").to_string()).await;
+    client.put(claim("used"), marked("Claim")).await;
+    for name in ["retained", "released", "gone"] {
+        client.delete(claim(name)).await;
+    }
+
+    // An undelete of a prefix revives nothing.
+    let arguments = ["undelete", "--prefix", &claim(""), "--to", &point.to_string(), "--yes"];
+    let refusal = on(&nodes, &arguments).unwrap_err();
+    for expected in
+        ["shop/released\" was released", "shop/gone\" was deleted", "shop/used\" is terminating", "3 claims"]
+    {
+        assert!(refusal.contains(expected), "{expected}: {refusal}");
+    }
+    assert!(client.get(claim("retained")).await.is_some());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn undelete_fails_if_an_object_does_not_stay() {
     let (nodes, client) = started(1, "").await;

@@ -2,6 +2,7 @@
 
 use super::*;
 use netsy_api::etcdserverpb::HashKvRequest;
+use netsy_e2e::eventually;
 use netsy_e2e::ops::delete_range;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
@@ -74,9 +75,26 @@ async fn a_plan_over_a_quota_writes_nothing_and_raises_no_alarm() {
     let (nodes, client) = started(1, r#""limits": { "prefix_bytes_max": { "/app/": "150 KB" } },"#).await;
     put_and_delete(&client, 10, 10_000).await;
     let refusal = nodes.command(1, &["undelete", "--prefix=/app/", "--yes"]).unwrap_err();
-    assert!(refusal.contains("quota") || refusal.contains("space exceeded"), "{refusal}");
+    assert!(refusal.contains("space exceeded") && refusal.contains("etcdctl compact"), "{refusal}");
     assert!(keys_at(&client, 0).await.is_empty());
     client.put("/app/small", "fits").await;
+}
+
+#[tokio::test]
+async fn a_plan_that_fits_only_after_a_compaction_is_refused_before_its_first_commit() {
+    let (nodes, client) = started(1, r#""limits": { "db_bytes_max": "8 MB" },"#).await;
+    let deleted = put_and_delete(&client, 50, 100_000).await;
+    let undelete = |last: &str| nodes.command(1, &["undelete", "--prefix=/app/", last]);
+
+    let dry_run = || undelete("--dry-run").unwrap();
+    eventually("the size of the database is measured", || dry_run().contains("the plan needs")).await;
+    let refusal = undelete("--yes").unwrap_err();
+    assert!(refusal.contains("nothing was written") && refusal.contains("etcdctl compact"), "{refusal}");
+
+    client.compact(deleted, true).await.unwrap();
+    eventually("the compaction makes space", || !dry_run().contains("the plan needs")).await;
+    undelete("--yes").unwrap();
+    assert_eq!(keys_at(&client, 0).await.len(), 50);
 }
 
 #[tokio::test]
