@@ -19,6 +19,7 @@ use crate::connection::{
 };
 use crate::data_dir::DataDir;
 use crate::{Error, files};
+use netsy_runtime::last_error::LastError;
 use parking_lot::{Condvar, Mutex};
 use rusqlite::{Connection, ffi};
 use std::path::Path;
@@ -44,6 +45,14 @@ const READERS_WAIT_MAX: Duration = Duration::from_millis(500);
 const INDEX_BYTES: u32 = 32 << 10;
 const INDEX_FRAMES: u64 = 4_062;
 
+/// Why the WAL grows.
+#[derive(Default)]
+pub(crate) struct CheckpointErrors {
+    pub failed: LastError,
+    /// Lasts from a timed-out wait for readers until the WAL is reset.
+    pub blocked: LastError,
+}
+
 /// State shared by the writer and the checkpointer.
 pub(crate) struct WalState {
     /// Frames in the WAL after the last commit.
@@ -52,6 +61,7 @@ pub(crate) struct WalState {
     pub gate: Mutex<()>,
     /// The error of a failed database sync. Once it is set, checkpointed pages may be lost and writes are refused.
     pub sync_error: OnceLock<String>,
+    errors: Arc<CheckpointErrors>,
     connection: Mutex<Option<Connection>>,
     requests: Mutex<Requests>,
     requested: Condvar,
@@ -72,11 +82,12 @@ pub(crate) struct Checkpointer {
 }
 
 impl Checkpointer {
-    pub(crate) fn start(database: &Path, vfs: Option<&str>) -> Result<Self, Error> {
+    pub(crate) fn start(database: &Path, vfs: Option<&str>, errors: Arc<CheckpointErrors>) -> Result<Self, Error> {
         let state = Arc::new(WalState {
             frames: AtomicU32::new(0),
             gate: Mutex::new(()),
             sync_error: OnceLock::new(),
+            errors,
             connection: Mutex::new(Some(open(database, vfs, Role::Checkpointer)?)),
             requests: Mutex::new(Requests::default()),
             requested: Condvar::new(),
@@ -97,6 +108,10 @@ impl Checkpointer {
     /// Triggers a checkpoint if one is due. Call it after each commit.
     pub(crate) fn committed(&mut self) {
         let frames = self.state.frames.load(Ordering::Acquire);
+        if frames < READER_WAIT_FRAMES {
+            self.state.errors.blocked.clear();
+        }
+
         if frames + CHECKPOINT_FRAMES <= self.next {
             // The WAL was reset.
             self.next = CHECKPOINT_FRAMES;
@@ -144,7 +159,6 @@ impl Drop for Checkpointer {
 }
 
 fn run(state: &WalState, database: &Path) {
-    let mut failing = false;
     let mut wait_from = READER_WAIT_FRAMES;
     loop {
         {
@@ -160,15 +174,22 @@ fn run(state: &WalState, database: &Path) {
         let connection = state.connection.lock();
         let stepped = connection.as_ref().map_or(Ok(None), |connection| step(state, connection, &mut wait_from));
         drop(connection);
+
+        let was_failing = state.errors.failed.is_set();
+        state.errors.failed.record(&stepped);
         let e = match stepped {
             Err(e) => e,
             Ok(held_up) => {
-                failing = false;
                 if let Some(frames) = held_up {
+                    let bytes = u64::from(frames) * (PAGE_BYTES + FRAME_HEADER_BYTES);
+                    state
+                        .errors
+                        .blocked
+                        .set(format_args!("a long-running reader has let the WAL grow to {bytes} bytes"));
                     tracing::warn!(
                         event = "checkpoint_held_up",
                         database = %database.display(),
-                        bytes = u64::from(frames) * (PAGE_BYTES + FRAME_HEADER_BYTES),
+                        bytes,
                         "the WAL is growing because a long-running reader blocks checkpoints"
                     );
                 }
@@ -187,7 +208,7 @@ fn run(state: &WalState, database: &Path) {
         }
         // A failed checkpoint only lets the WAL grow, and a full or broken disk fails commits too. Log it once: on a
         // full disk, every retry of a commit triggers a checkpoint.
-        if !std::mem::replace(&mut failing, true) {
+        if !was_failing {
             tracing::warn!(
                 event = "checkpoint_failed",
                 database = %database.display(),
@@ -286,6 +307,7 @@ mod tests {
             std::thread::sleep(Duration::from_millis(5));
         };
         assert!(matches!(refused, Error::Stopped { .. }), "{refused:?}");
+        assert!(writer.checkpointer.state().errors.failed.is_set());
     }
 
     #[test]
@@ -368,5 +390,30 @@ mod tests {
             writer.wal_frames() < before
         });
         assert!(was_reset, "{} frames", writer.wal_frames());
+    }
+
+    #[test]
+    fn a_reader_that_blocks_checkpoints_is_reported_until_the_wal_is_reset() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (mut writer, readers, _) = LocalDb::open(dir.path(), &OpenOptions::new("test")).expect("open");
+        let mut value = vec![1_u8; CHECKPOINT_FRAMES as usize / 4 * PAGE_BYTES as usize];
+        let mut write_until_blocked_is = |expected: bool| {
+            let began = Instant::now();
+            while readers.checkpoint_blockage().is_some() != expected {
+                assert!(began.elapsed() < Duration::from_secs(120), "timed out waiting for blocked = {expected}");
+                // SQLite does not rewrite an unchanged page.
+                let byte = !value[0];
+                value.fill(byte);
+                writer.set_note("large", &value).expect("a note");
+            }
+        };
+
+        let reader = readers.acquire().expect("a connection");
+        reader.execute_batch("BEGIN").expect("a transaction");
+        reader.query_row("SELECT count(*) FROM notes", [], |row| row.get::<_, i64>(0)).expect("a number");
+        write_until_blocked_is(true);
+
+        reader.execute_batch("COMMIT").expect("its end");
+        write_until_blocked_is(false);
     }
 }

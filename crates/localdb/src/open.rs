@@ -86,6 +86,7 @@ impl LocalDb {
             damage_found: Default::default(),
             scans: Mutex::default(),
             wal_bytes: Arc::default(),
+            checkpoint_errors: Arc::default(),
         });
         shared.dir.sync()?;
         // Preallocation only speeds up syncs, and would dominate a simulated start.
@@ -93,7 +94,7 @@ impl LocalDb {
             preallocate_wal(&conn, path)?;
         }
         coalesce_wal_writes(&conn, &shared.wal_bytes).map_err(|e| Error::sqlite(path, "opening", e))?;
-        let checkpointer = Checkpointer::start(path, shared.vfs.as_deref())?;
+        let checkpointer = Checkpointer::start(path, shared.vfs.as_deref(), Arc::clone(&shared.checkpoint_errors))?;
         report_wal_frames(&conn, &checkpointer.state().frames);
         let readers = Readers::new(Arc::clone(&shared));
         let mut writer = Writer::new(shared, readers.clone(), conn, checkpointer, state, watermark);

@@ -351,6 +351,18 @@ impl Readers {
         self.shared().wal_bytes.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    /// The error of the last checkpoint, if it failed.
+    #[doc(hidden)]
+    pub fn checkpoint_error(&self) -> Option<String> {
+        self.shared().checkpoint_errors.failed.get()
+    }
+
+    /// Describes how a reader has kept the write-ahead log from being reset, until the next reset.
+    #[doc(hidden)]
+    pub fn checkpoint_blockage(&self) -> Option<String> {
+        self.shared().checkpoint_errors.blocked.get()
+    }
+
     pub(crate) fn shared(&self) -> &Shared {
         &self.pool.shared
     }

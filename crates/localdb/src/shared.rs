@@ -1,6 +1,7 @@
 //! What the writer and the readers of one database share.
 
 use crate::Error;
+use crate::checkpoint::CheckpointErrors;
 use crate::data_dir::{DAMAGE_SUFFIX, DataDir};
 use crate::index_cache::IndexCache;
 use crate::inventory::Inventory;
@@ -24,6 +25,7 @@ pub(crate) struct Shared {
     pub scans: Mutex<Vec<Weak<ScanState>>>,
     /// Bytes written to the write-ahead log since the database was opened.
     pub wal_bytes: Arc<AtomicU64>,
+    pub checkpoint_errors: Arc<CheckpointErrors>,
 }
 
 impl Shared {

@@ -15,6 +15,7 @@ use crate::bucket::{
     Version,
 };
 use crate::bucket_traits::BucketTraits;
+use crate::credentials;
 use crate::encryption::Keyring;
 use crate::keys;
 use crate::outage::Outage;
@@ -176,6 +177,7 @@ pub struct StoreMetrics {
     pub outage: Outage,
     pub(crate) traits: std::sync::Mutex<BucketTraits>,
     pub(crate) route: std::sync::OnceLock<String>,
+    pub(crate) credential_errors: Arc<credentials::Errors>,
 }
 
 impl StoreMetrics {
@@ -183,6 +185,18 @@ impl StoreMetrics {
     #[doc(hidden)]
     pub fn bucket_traits(&self) -> BucketTraits {
         self.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+    }
+
+    /// Whether a rewritten credentials file gives no working credentials, so that the old ones stay in use.
+    #[doc(hidden)]
+    pub fn has_unusable_credentials_file(&self) -> bool {
+        self.credential_errors.files.is_set()
+    }
+
+    /// Whether the last attempt to get or refresh the credentials failed.
+    #[doc(hidden)]
+    pub fn is_credentials_renewal_failing(&self) -> bool {
+        self.credential_errors.renewal.is_set()
     }
 
     /// The server and any proxy that the first request went to.

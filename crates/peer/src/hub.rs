@@ -149,6 +149,11 @@ impl Hub {
         self.slots.read().values().cloned().collect()
     }
 
+    /// Whether [`slot_or_new`](Self::slot_or_new) refuses every new node.
+    pub(crate) fn is_full(&self) -> bool {
+        self.slots.read().len() >= SLOTS_MAX
+    }
+
     /// Returns the node's slot, creating it if needed, or `None` if there are too many. Slots are never removed, so
     /// callers may keep them.
     pub(crate) fn slot_or_new(&self, node_id: &NodeId) -> Option<Arc<Slot>> {
@@ -366,5 +371,18 @@ mod tests {
             }
             assert_eq!(notes.events.lock()[2..], events);
         }
+    }
+
+    #[test]
+    fn a_hub_is_full_exactly_when_it_refuses_new_nodes() {
+        // It has one slot already.
+        let (hub, _slot, _notes, _begins) = hub();
+        for number in 1..SLOTS_MAX {
+            assert!(!hub.is_full());
+            hub.slot_or_new(&node_id(&format!("n{number}"))).expect("a slot");
+        }
+
+        assert!(hub.is_full());
+        assert!(hub.slot_or_new(&node_id("another")).is_none());
     }
 }

@@ -129,6 +129,12 @@ impl Peers {
         self.0.hub.slots().iter().filter_map(|slot| slot.newest()).map(|link| link.remote.clone()).collect()
     }
 
+    /// Whether the limit on distinct node IDs is reached, so that no further node can connect or be dialed.
+    #[doc(hidden)]
+    pub fn is_full(&self) -> bool {
+        self.0.hub.is_full()
+    }
+
     /// The traffic counters of each peer that is dialed or connected.
     pub fn traffic(&self) -> Vec<(NodeId, Arc<Traffic>)> {
         let slots = self.0.hub.slots();

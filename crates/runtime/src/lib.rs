@@ -14,6 +14,8 @@ pub mod histogram;
 pub mod hold;
 #[doc(hidden)]
 pub mod inline;
+#[doc(hidden)]
+pub mod last_error;
 pub mod low_priority;
 pub mod simulation;
 mod tasks;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 
-use super::{Files, TrialSlot, env, profile_file, rebuilt_after_suspend, retry};
+use super::{Errors, Files, TrialSlot, env, profile_file, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain, dns_suffix};
 
@@ -27,9 +27,14 @@ pub(crate) struct Found {
     pub region: Option<String>,
 }
 
-pub(crate) async fn provider(builder: &AmazonS3Builder, wire: &Wire, trial: TrialSlot<AwsCredential>) -> Result<Found> {
+pub(crate) async fn provider(
+    builder: &AmazonS3Builder,
+    wire: &Wire,
+    trial: TrialSlot<AwsCredential>,
+    errors: Arc<Errors>,
+) -> Result<Found> {
     check_variables()?;
-    let files = Files::new(credential_files());
+    let files = Files::new(credential_files(), errors);
     let Found { provider, region } = from_chain(builder, wire).await?;
     let builder = builder.clone();
     let wire = wire.clone();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use object_store::azure::{AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
 
-use super::{Files, env, rebuilt_after_suspend, retry};
+use super::{Errors, Files, env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -37,8 +37,8 @@ impl ConnectionString {
     }
 }
 
-pub(crate) fn provider(wire: &Wire) -> Result<AzureCredentialProvider> {
-    let files = Files::new(env("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect());
+pub(crate) fn provider(wire: &Wire, errors: Arc<Errors>) -> Result<AzureCredentialProvider> {
+    let files = Files::new(env("AZURE_FEDERATED_TOKEN_FILE").into_iter().map(PathBuf::from).collect(), errors);
     let first = from_chain(wire)?;
     let wire = wire.clone();
     let make = move || std::future::ready(from_chain(&wire)).boxed();

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
 
-use super::{Files, TrialSlot, env, rebuilt_after_suspend, retry};
+use super::{Errors, Files, TrialSlot, env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -25,6 +25,7 @@ pub(crate) async fn provider(
     scope: &'static str,
     wire: &Wire,
     trial: TrialSlot<GcpCredential>,
+    errors: Arc<Errors>,
 ) -> Result<GcpCredentialProvider> {
     if endpoint.is_some_and(|e| e.starts_with("http://")) {
         return Ok(Arc::new(StaticCredentialProvider::new(GcpCredential { bearer: "emulator".into() })));
@@ -32,7 +33,7 @@ pub(crate) async fn provider(
     // `object_store` also reads a key from the file that one of these names.
     let keys = ["SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH"];
     let keys = keys.into_iter().filter_map(env).map(PathBuf::from);
-    let files = Files::new(keys.chain(default_file().map(|(path, _)| path)).collect());
+    let files = Files::new(keys.chain(default_file().map(|(path, _)| path)).collect(), errors);
     let first = from_chain(scope, wire)?;
     let wire = wire.clone();
     let make = move || std::future::ready(from_chain(scope, &wire)).boxed();

@@ -13,6 +13,7 @@ use futures::FutureExt;
 use object_store::CredentialProvider;
 use parking_lot::Mutex;
 
+use super::Errors;
 use super::failure::classified;
 use crate::provider::chain;
 
@@ -30,13 +31,15 @@ struct Fallback<T> {
     last: Arc<Last<T>>,
     /// When `inner` last failed. Locked during a refresh, so that only one runs at a time.
     failed: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    errors: Arc<Errors>,
 }
 
 /// Wraps `inner`, falling back to its last credentials when it cannot return any immediately.
 pub(crate) fn with_fallback<T: Send + Sync + 'static>(
     inner: Arc<dyn CredentialProvider<Credential = T>>,
+    errors: Arc<Errors>,
 ) -> Arc<dyn CredentialProvider<Credential = T>> {
-    Arc::new(Fallback { inner, last: Arc::default(), failed: Arc::default() })
+    Arc::new(Fallback { inner, last: Arc::default(), failed: Arc::default(), errors })
 }
 
 /// Omits the credentials.
@@ -52,15 +55,16 @@ impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
         let last = self.last.lock().clone().filter(|(_, given)| given.elapsed() < VALID_FOR);
-        let Some((last, _)) = last else { return fetch(&*self.inner, &self.last).await };
+        let Some((last, _)) = last else { return fetch(&*self.inner, &self.last, &self.errors).await };
         let Ok(mut failed) = Arc::clone(&self.failed).try_lock_owned() else { return Ok(last) };
         if failed.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return Ok(last);
         }
         let inner = Arc::clone(&self.inner);
         let cached = Arc::clone(&self.last);
+        let errors = Arc::clone(&self.errors);
         let mut refresh = async move {
-            *failed = match fetch(&*inner, &cached).await {
+            *failed = match fetch(&*inner, &cached, &errors).await {
                 Ok(_) => None,
                 Err(error) => {
                     tracing::warn!(
@@ -82,8 +86,15 @@ impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
     }
 }
 
-async fn fetch<T>(inner: &dyn CredentialProvider<Credential = T>, last: &Last<T>) -> object_store::Result<Arc<T>> {
-    let found = inner.get_credential().await.map_err(|error| classified(&error))?;
+async fn fetch<T>(
+    inner: &dyn CredentialProvider<Credential = T>,
+    last: &Last<T>,
+    errors: &Errors,
+) -> object_store::Result<Arc<T>> {
+    let fetched = inner.get_credential().await.map_err(|error| classified(&error));
+    errors.renewal.record(&fetched);
+
+    let found = fetched?;
     *last.lock() = Some((Arc::clone(&found), Instant::now()));
     Ok(found)
 }
@@ -119,7 +130,7 @@ mod tests {
     /// The credentials returned as the service goes through `steps`. 0 stands for an error.
     async fn given(steps: &[Now]) -> Vec<u8> {
         let service = Arc::new(Service(Mutex::new(Now::Fails)));
-        let cached = with_fallback::<u8>(service.clone());
+        let cached = with_fallback::<u8>(service.clone(), Arc::default());
         let mut all = Vec::new();
         for &step in steps {
             *service.0.lock() = step;
@@ -133,5 +144,26 @@ mod tests {
     async fn valid_credentials_are_used_while_the_service_fails_or_hangs() {
         assert_eq!(given(&[Now::Fails, Now::Gives(1), Now::Gives(2), Now::Fails, Now::Fails]).await, [0, 1, 2, 2, 2]);
         assert_eq!(given(&[Now::Gives(1), Now::Hangs, Now::Hangs]).await, [1, 1, 1]);
+    }
+
+    #[tokio::test]
+    async fn a_failed_renewal_is_reported_until_one_succeeds() {
+        let service = Arc::new(Service(Mutex::new(Now::Gives(1))));
+        let errors = Arc::new(Errors::default());
+        let provider = Fallback::<u8> {
+            inner: service.clone(),
+            last: Arc::default(),
+            failed: Arc::default(),
+            errors: errors.clone(),
+        };
+
+        for (step, is_reported) in [(Now::Gives(1), false), (Now::Fails, true), (Now::Gives(2), false)] {
+            *service.0.lock() = step;
+            // Skips the backoff.
+            *provider.failed.lock().await = None;
+
+            provider.get_credential().await.expect("the new credentials or the old ones");
+            assert_eq!(errors.renewal.is_set(), is_reported, "{step:?}");
+        }
     }
 }

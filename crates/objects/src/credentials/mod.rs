@@ -13,6 +13,7 @@ mod sleep;
 
 use std::time::Duration;
 
+use netsy_runtime::last_error::LastError;
 use object_store::RetryConfig;
 
 pub(crate) use self::failure::{REJECTED, UNOBTAINABLE, failure_kind, has_transient_code};
@@ -23,6 +24,14 @@ use self::sleep::rebuilt_after_suspend;
 
 /// Timeout of one call to a token or metadata service.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The failures that working credentials hide. The errors may quote a file or a token service, so they are not for the status.
+#[derive(Debug, Default)]
+pub(crate) struct Errors {
+    /// Why the files that are on disk now give no working credentials.
+    pub(crate) files: LastError,
+    pub(crate) renewal: LastError,
+}
 
 /// Few retries, because these services either respond quickly or do not exist.
 fn retry() -> RetryConfig {

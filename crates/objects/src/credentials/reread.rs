@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use object_store::CredentialProvider;
 use parking_lot::Mutex;
 
+use super::Errors;
 use crate::bucket::Result;
 use crate::provider::chain;
 
@@ -68,12 +69,13 @@ pub(super) struct Files {
     checked: Instant,
     /// The files that last gave no credentials, and when.
     failed: Option<(Stamps, Instant)>,
+    errors: Arc<Errors>,
 }
 
 impl Files {
     /// Call this before building the first provider, so that no change is missed.
-    pub(super) fn new(paths: Vec<PathBuf>) -> Files {
-        Files { loaded: stamps(&paths), paths, checked: Instant::now(), failed: None }
+    pub(super) fn new(paths: Vec<PathBuf>, errors: Arc<Errors>) -> Files {
+        Files { loaded: stamps(&paths), paths, checked: Instant::now(), failed: None, errors }
     }
 
     /// Uses `first` until the files change, and then what `make` builds, once that has returned credentials and those pass
@@ -97,6 +99,11 @@ impl Files {
         }
         self.checked = Instant::now();
         let found = stamps(&self.paths);
+        if found == self.loaded {
+            // A symbolic link may lead to the loaded file again, which needs no reload.
+            self.errors.files.clear();
+        }
+
         // A file that was only removed or emptied is about to be written. Without it, the chain would go on to another
         // identity, such as the machine's.
         let is_new = found.iter().zip(&self.loaded).any(|(found, loaded)| found.is_some() && found != loaded);
@@ -115,6 +122,7 @@ impl Files {
             );
         }
         self.failed = Some((found, Instant::now()));
+        self.errors.files.set(error);
     }
 }
 
@@ -161,6 +169,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Rereading<T> {
                 Ok(provider) => {
                     *self.current.lock() = provider;
                     files.loaded = found;
+                    files.errors.files.clear();
                     tracing::info!(event = "credentials_reloaded", "using the credentials of the rewritten file");
                 }
                 Err(error) => files.fail(found, &error),
@@ -190,7 +199,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("credentials");
         std::fs::write(&path, "1").unwrap();
-        let files = Files::new(vec![path.clone()]);
+        let errors = Arc::new(Errors::default());
+        let files = Files::new(vec![path.clone()], errors.clone());
         let source = path.clone();
         let make: Make<u8> = Box::new(move || Box::pin(std::future::ready(read(&source))));
         // The store accepts only odd numbers and 22.
@@ -207,6 +217,9 @@ mod tests {
             file.set_modified(SystemTime::now() - 2 * FILE_AGE_MIN).unwrap();
             tokio::time::sleep(CHECK_INTERVAL).await;
             assert_eq!(*provider.get_credential().await.unwrap(), expected, "{text:?}");
+
+            let is_rejected = !text.is_empty() && text != expected.to_string();
+            assert_eq!(errors.files.is_set(), is_rejected, "{text:?}");
         }
     }
 }

@@ -53,7 +53,8 @@ impl AwsKms {
         let build = async {
             // Only the credentials of this client are used.
             let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
-            Ok::<_, Failure>(credentials::aws::provider(&builder, &wire, Default::default()).await?.provider)
+            let found = credentials::aws::provider(&builder, &wire, Default::default(), Default::default()).await?;
+            Ok::<_, Failure>(found.provider)
         };
         let own = own_credential(&credentials::env)?;
         let credential = match own {

@@ -39,7 +39,9 @@ impl CloudKms {
         let endpoint = service::endpoint(ENDPOINT_VARIABLE, "https://cloudkms.googleapis.com".to_owned())?;
         let wire = service::client(&[])?;
         let build = async {
-            credentials::gcp::provider(Some(&endpoint), SCOPE, &wire, Default::default()).await.map_err(Failure::from)
+            let provider =
+                credentials::gcp::provider(Some(&endpoint), SCOPE, &wire, Default::default(), Default::default());
+            provider.await.map_err(Failure::from)
         };
         let credential = self.identity.get(Box::pin(build)).await?;
         let bearer = format!("Bearer {}", credential.bearer);

@@ -30,7 +30,7 @@ impl<T: Send + Sync + 'static> Identity<T> {
             let mut kept = self.0.lock().await;
             let provider = match (*kept).clone() {
                 Some(provider) => provider,
-                None => credentials::with_fallback(build.await?),
+                None => credentials::with_fallback(build.await?, Arc::default()),
             };
             *kept = Some(provider.clone());
             provider

@@ -32,9 +32,10 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let once = Limits::control(config).once();
     let build = move |provider| template.clone().with_retry(once.clone()).with_credentials(provider).build();
     slot.get_or_init(|| trial(&prefix, build));
-    let credentials =
-        credentials::gcp::provider(endpoint.as_deref(), credentials::gcp::STORAGE_SCOPE, &wire, slot).await?;
-    let credentials = credentials::with_fallback(credentials);
+    let errors = &metrics.credential_errors;
+    let scope = credentials::gcp::STORAGE_SCOPE;
+    let credentials = credentials::gcp::provider(endpoint.as_deref(), scope, &wire, slot, errors.clone()).await?;
+    let credentials = credentials::with_fallback(credentials, errors.clone());
     let headers = object_headers(config)?;
     let budget = Arc::new(RetryBudget::default());
     let bucket = |limits: Limits, class| {

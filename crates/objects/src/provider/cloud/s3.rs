@@ -33,10 +33,11 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     }
     let wire = setup.wire_for(credentials::TIMEOUT)?;
     let slot = credentials::TrialSlot::default();
-    let found = credentials::aws::provider(&setup.plain_builder(), &wire, slot.clone()).await?;
+    let errors = &metrics.credential_errors;
+    let found = credentials::aws::provider(&setup.plain_builder(), &wire, slot.clone(), errors.clone()).await?;
     setup.region = setup.region.or(found.region);
     setup.check_partition()?;
-    let provider = credentials::with_fallback(found.provider);
+    let provider = credentials::with_fallback(found.provider, errors.clone());
     // Small and rewritten all the time: not for a class that bills by the month.
     let control = |setup: &Setup<'_>| setup.bucket(Limits::control(config), &provider, None, metrics);
     if let Some(variable) = setup.conflicting_endpoint() {

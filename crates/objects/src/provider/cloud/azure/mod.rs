@@ -28,8 +28,9 @@ pub(crate) fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Resul
              AZURE_STORAGE_ACCOUNT_NAME",
         )
     })?;
-    let credentials =
-        credentials::with_fallback(credentials::azure::provider(&Wire::new(credentials::TIMEOUT, None)?)?);
+    let errors = &metrics.credential_errors;
+    let provider = credentials::azure::provider(&Wire::new(credentials::TIMEOUT, None)?, errors.clone())?;
+    let credentials = credentials::with_fallback(provider, errors.clone());
     let budget = Arc::new(RetryBudget::default());
     let open = |limits: Limits| {
         let client = AzureClient {
