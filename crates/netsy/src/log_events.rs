@@ -9,24 +9,6 @@ use std::path::Path;
 const LEVELS: [&str; 3] = ["info", "warn", "error"];
 /// Field names that a JSON log line already uses.
 const TAKEN: [&str; 6] = ["timestamp", "level", "target", "message", "span", "spans"];
-/// The lasting states that no condition reports. A new one needs a condition, not an entry here.
-const WITHOUT_CONDITION: [&str; 15] = [
-    "bucket_work_failed",
-    "certificate_for_other_host",
-    "checkpoint_failed",
-    "checkpoint_held_up",
-    "clock_skew",
-    "cluster_cache_not_saved",
-    "compaction_failed",
-    "credentials_file_unusable",
-    "credentials_not_renewed",
-    "key_file_failed",
-    "local_store",
-    "migration_step_failed",
-    "peer_names_full",
-    "peer_not_called",
-    "traces_not_sent",
-];
 
 /// One invocation of a logging macro.
 #[derive(Debug)]
@@ -124,14 +106,10 @@ fn rows(page: &str, conditions: &[&str], wrong: &mut Vec<String>) -> BTreeMap<St
 
 /// What is wrong with an event's `cell` in the column "condition", where `conditions` has every known name.
 fn condition_fault(event: &str, levels: &str, cell: &str, conditions: &[&str]) -> Option<String> {
-    if WITHOUT_CONDITION.contains(&event) {
-        return (cell != "none").then(|| format!("{event} is in WITHOUT_CONDITION, but the page says {cell:?}"));
-    }
-
     match cell {
         "" if levels == "info" => None,
         "single" => None,
-        "" | "none" => Some(format!("{event} is a warning or an error: name its condition, or mark it as single")),
+        "" => Some(format!("{event} is a warning or an error: name its condition, or mark it as single")),
         _ => {
             let mut names = cell.split(',').map(|name| name.trim().trim_matches('`'));
             let unknown = names.find(|name| !conditions.contains(name))?;
@@ -233,9 +211,7 @@ fn the_check_finds_every_kind_of_problem() {
         (and(""), "| `b_c` | warn | single | `n` | it is | do |", "the page should say"),
         (and(""), "| `b_c` | warn | single | `n`, `why` | it is | |", "what to do"),
         (and(""), "| `b_c` | warn | | `n`, `why` | it is | do |", "name its condition"),
-        (and(""), "| `b_c` | warn | none | `n`, `why` | it is | do |", "name its condition"),
         (and(""), "| `b_c` | warn | `c`, `e` | `n`, `why` | it is | do |", "the unknown condition e"),
-        (and(""), "| `clock_skew` | warn | `c` | `n` | it is | do |", "is in WITHOUT_CONDITION"),
         (String::new(), page, "b_c is on the page, and nothing logs it"),
         (and(r#"fn g() { info!("t") }"#), page, "a.rs:2: no name"),
         (and(r#"fn g() { m!({ error!(%why, "t") }) }"#), page, "a.rs:2: no name"),

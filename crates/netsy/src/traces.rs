@@ -2,6 +2,8 @@
 
 use anyhow::{anyhow, bail, ensure};
 use netsy_node::trace::{self, SPANS};
+use netsy_node::{Node, Probed};
+use netsy_runtime::last_error::LastError;
 use opentelemetry::{Context, KeyValue, global};
 use opentelemetry_otlp::tonic_types::transport::{Certificate, ClientTlsConfig, Identity};
 use opentelemetry_otlp::{SpanExporter as Otlp, WithTonicConfig};
@@ -25,6 +27,14 @@ const BATCH_SPANS_MAX: usize = 512;
 const BATCH_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long the process waits at exit for the remaining spans to be exported.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+static EXPORT_ERROR: LastError = LastError::new();
+
+/// Makes a failing export a condition of `node`. The message omits the error, which may quote the endpoint.
+pub fn report_failures_to(node: &Node) {
+    let probe = || EXPORT_ERROR.is_set().then(|| "the export of traces fails, and spans are dropped".to_owned());
+    node.probe_condition(Probed::TraceExport, probe);
+}
 
 /// The running trace exporter.
 pub struct Traces {
@@ -185,7 +195,6 @@ impl SpanProcessor for Queue {
 
 /// Exports spans in batches until the queue is closed and empty. A batch that fails is dropped.
 async fn send(mut spans: mpsc::Receiver<SpanData>, exporter: impl SpanExporter) {
-    let mut fails = false;
     let mut batch = Vec::new();
     while spans.recv_many(&mut batch, BATCH_SPANS_MAX).await > 0 {
         let full = async {
@@ -201,14 +210,16 @@ async fn send(mut spans: mpsc::Receiver<SpanData>, exporter: impl SpanExporter) 
         let sent = exporter.export(std::mem::take(&mut batch)).await;
         let counter: &AtomicU64 = if sent.is_ok() { &SPANS.sent } else { &SPANS.failed };
         counter.fetch_add(count, Ordering::Relaxed);
+
+        let was_failing = EXPORT_ERROR.is_set();
+        EXPORT_ERROR.record(&sent);
         match &sent {
-            Err(error) if !fails => {
+            Err(error) if !was_failing => {
                 tracing::warn!(event = "traces_not_sent", %error, "trace export failed; dropping spans");
             }
-            Ok(()) if fails => tracing::info!(event = "traces_sent_again", "trace export recovered"),
+            Ok(()) if was_failing => tracing::info!(event = "traces_sent_again", "trace export recovered"),
             _ => {}
         }
-        fails = sent.is_err();
     }
 }
 

@@ -107,7 +107,7 @@ pub use {
     read::budget::SHORT_BYTES_MAX,
     refusal::{Refusal, StartFailure},
     snapshot::verdict::{Restorability, RestoreState},
-    telemetry::conditions::Condition,
+    telemetry::{conditions::Condition, probes::Probed},
 };
 
 /// Deprecated: the former name of [`stats`].

@@ -3,7 +3,8 @@
 use super::run_node::NodeCommand;
 use async_trait::async_trait;
 use netsy::launch::{Launch, Listen, Mode, Prepared, StartStatus};
-use netsy_net::tls::RELOAD_INTERVAL;
+use netsy_net::tls::{RELOAD_INTERVAL, TlsStore};
+use netsy_node::{Node, Probed};
 use netsy_objects::Buckets;
 
 pub struct NetsyMode(pub Listen);
@@ -26,7 +27,7 @@ impl Mode for NetsyMode {
         let prepared = self.0.prepare(launch, buckets, status).await?;
         let urls = &prepared.settings.config.advertise_client;
         if let Some(tls) = &self.0.tls
-            && let Some(host) = urls.iter().filter_map(|url| host_of(url)).find(|host| !tls.covers(host))
+            && let Some(host) = uncovered_host(tls, urls)
         {
             tracing::warn!(
                 event = "certificate_for_other_host",
@@ -37,6 +38,22 @@ impl Mode for NetsyMode {
         }
         Ok(prepared)
     }
+
+    async fn supervise(&self, node: &Node) {
+        if let Some(tls) = self.0.tls.clone() {
+            let urls = node.config().advertise_client.clone();
+            node.probe_condition(Probed::CertificateHost, move || {
+                let host = uncovered_host(&tls, &urls)?;
+                Some(format!("the server certificate does not cover the advertised host {host}"))
+            });
+        }
+        std::future::pending().await
+    }
+}
+
+/// The first host in `urls` that the server certificate in use does not cover.
+fn uncovered_host<'a>(tls: &TlsStore, urls: &'a [String]) -> Option<&'a str> {
+    urls.iter().filter_map(|url| host_of(url)).find(|host| !tls.covers(host))
 }
 
 /// The host in a URL.

@@ -194,6 +194,8 @@ impl Host for Process<'_> {
     }
 
     async fn announce(&self, node: &Node, server: &Server) {
+        crate::traces::report_failures_to(node);
+
         let served = tokio::select! {
             biased;
             served = node.serving() => served,

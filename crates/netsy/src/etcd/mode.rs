@@ -11,7 +11,7 @@ use netsy_api::ids::NodeId;
 use netsy_net::Url;
 use netsy_net::tls::{EtcdTls, PeerTls, RELOAD_INTERVAL};
 use netsy_node::membership::{Join, MemberFlags};
-use netsy_node::{Elections, Node, NodeSettings, StartFailure};
+use netsy_node::{Elections, Node, NodeSettings, Probed, StartFailure};
 use netsy_objects::Buckets;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -134,6 +134,11 @@ impl Mode for EtcdMode {
     }
 
     async fn supervise(&self, node: &Node) {
+        if self.cluster.uses_local_store {
+            let message = "NETSY_STORAGE_URL is not set, so all data stays in the data directory";
+            node.probe_condition(Probed::LocalStore, move || Some(message.to_owned()));
+        }
+
         node.removed().await;
         tracing::warn!(event = "member_removed", "the member has been permanently removed from the cluster");
     }

@@ -38,11 +38,13 @@ use crate::snapshot::check::{ArchiveStatus, BucketChecker};
 use crate::telemetry::BucketHealth;
 use crate::telemetry::conditions::Conditions;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::probes::Probes;
 use crate::watch::WatchHub;
 use crate::write::LogThread;
 use netsy_api::ids::{Revision, Term};
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::object_log::ObjectLog;
+use netsy_runtime::last_error::LastError;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +82,8 @@ pub(crate) struct Components {
     pub(crate) bucket_checker: Arc<BucketChecker>,
     pub(crate) status_cache: StatusCache,
     pub(crate) conditions: Conditions,
+    pub(crate) probes: Probes,
+    pub(crate) index_cache_error: LastError,
     /// Holds a `Node` itself, so `finish` removes it.
     pub(crate) forwarded: RwLock<Option<Arc<dyn Forwarded>>>,
     /// Held during a membership change, so that its checks stay valid.

@@ -10,6 +10,7 @@ use netsy_objects::encryption::KeyObject;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::manifest::{ClusterManifest, JsonObject, Registration};
 use netsy_runtime::hold;
+use netsy_runtime::last_error::LastError;
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -133,11 +134,13 @@ pub(crate) struct CacheWriter {
     data_dir: PathBuf,
     /// What the file holds. Locked while it is written.
     saved: Mutex<Option<CacheFile>>,
+    /// Of the periodic save.
+    pub(crate) error: LastError,
 }
 
 impl CacheWriter {
     pub(crate) fn new(registry: Arc<Registry>, data_dir: PathBuf) -> Arc<Self> {
-        Arc::new(Self { registry, data_dir, saved: Mutex::default() })
+        Arc::new(Self { registry, data_dir, saved: Mutex::default(), error: LastError::new() })
     }
 
     /// What the file should hold now. `None` until this node knows a manifest.
@@ -174,18 +177,44 @@ impl CacheWriter {
 
     /// Saves the file periodically. Warns only of the first of consecutive failures.
     pub(crate) async fn save_changes(self: Arc<Self>) {
-        let mut warned = false;
         loop {
             let saved = self.save().await;
-            if !warned && let Err(error) = &saved {
+            if !self.error.is_set()
+                && let Err(error) = &saved
+            {
                 tracing::warn!(
                     event = "cluster_cache_not_saved",
                     %error,
                     "could not write cluster-cache.json; this node may be unable to start during a bucket outage"
                 );
             }
-            warned = saved.is_err();
+            self.error.record(&saved);
             hold::round("cluster-cache", tokio::time::sleep(SAVE_INTERVAL)).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{alone, eventually};
+
+    #[tokio::test]
+    async fn a_failed_save_is_reported_until_one_succeeds() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |_| ()).await;
+        let cache = &node.0.cache;
+        let obstacle = cache.data_dir.join(format!("{FILE_NAME}.new"));
+        {
+            // The lock keeps a write from using that name meanwhile.
+            let mut saved = cache.saved.lock();
+            std::fs::create_dir(&obstacle).expect("a directory");
+            *saved = None;
+        }
+        eventually("the error", || cache.error.is_set()).await;
+
+        std::fs::remove_dir(&obstacle).expect("removed");
+        eventually("a save", || !cache.error.is_set()).await;
+        node.finish().await;
     }
 }

@@ -1,12 +1,13 @@
 //! Warns of peers whose wall clocks differ from this node's. Entries carry the Primary's time, and restores by time rely on it.
 
+use crate::api::{Components, Node};
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
 use crate::host::clock::unix_millis;
+use crate::telemetry::conditions::{Finding, Kind};
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// etcd's threshold.
@@ -20,11 +21,13 @@ pub(crate) fn serve() -> ForwardReply {
 }
 
 /// Periodically warns of each connected peer whose clock is too far ahead of this node's, or behind it.
-pub(crate) async fn watch(peers: Arc<PeerLinks>) {
+pub(crate) async fn watch(node: Node) {
+    let Components { peers, conditions, .. } = &*node.0;
     tokio::time::sleep(FIRST_CHECK).await;
     loop {
+        let mut findings = Vec::new();
         for remote in peers.connected() {
-            let Some(ahead_ms) = measure(&peers, &remote.node_id).await else { continue };
+            let Some(ahead_ms) = measure(peers, &remote.node_id).await else { continue };
             if ahead_ms.unsigned_abs() > SKEW_MS_MAX {
                 tracing::warn!(
                     event = "clock_skew",
@@ -32,10 +35,19 @@ pub(crate) async fn watch(peers: Arc<PeerLinks>) {
                     ahead_ms,
                     "a peer's clock differs from this node's by more than a second; synchronize the clocks"
                 );
+                findings.push(finding(&remote.node_id, ahead_ms));
             }
         }
+        conditions.set(Kind::ClocksDiffer, findings);
+
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+}
+
+fn finding(peer: &NodeId, ahead_ms: i64) -> Finding {
+    let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    let message = format!("the clock of {peer} is {} ms {direction} this node's", ahead_ms.unsigned_abs());
+    Finding::new(peer.as_str(), message)
 }
 
 /// By how many milliseconds the peer's clock is ahead. `None` if the peer is unreachable or runs an older release.

@@ -14,6 +14,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use netsy_api::ids::{LogIndex, Revision};
 use netsy_localdb as localdb;
+use netsy_runtime::last_error::LastError;
 use netsy_runtime::simulation::{self, Point};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -46,6 +47,7 @@ pub(crate) struct RowDeleter {
     pub(crate) metrics: Arc<Metrics>,
     /// The newest compaction whose rows are deleted.
     pub(crate) compacted: watch::Sender<Revision>,
+    pub(crate) error: LastError,
 }
 
 impl RowDeleter {
@@ -70,6 +72,7 @@ impl RowDeleter {
                     Ok(is_deleted) => break is_deleted,
                     Err(_) if self.host.is_stopping() || self.host.is_ended() => return,
                     Err(reason) => {
+                        self.error.set(&reason);
                         tracing::error!(event = "compaction_failed", %reason, "compaction: could not delete rows; retrying");
                         self.metrics.compactions.failed.observe_duration(began.elapsed());
                         self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
@@ -77,6 +80,8 @@ impl RowDeleter {
                     }
                 }
             };
+            self.error.clear();
+
             // Not 0 if a snapshot has replaced the rows.
             self.metrics.usage.deleted(released.footprint);
             if let (true, Cause::Compacted { revision, began, rows, versions }) = (is_deleted, released.cause) {

@@ -7,7 +7,7 @@ mod findings;
 mod history_limit;
 mod last_stop;
 mod repair;
-mod schedule;
+pub(crate) mod schedule;
 mod start_check;
 #[cfg(test)]
 mod tests;
@@ -40,6 +40,7 @@ pub(crate) struct Snapshotter {
     pub(crate) metrics: Arc<Metrics>,
     /// `limits.history_bytes_max`.
     pub(crate) history_bytes_max: Option<u64>,
+    pub(crate) errors: schedule::Errors,
 }
 
 /// The state at the last snapshot.

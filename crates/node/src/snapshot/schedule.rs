@@ -12,6 +12,7 @@ use netsy_objects::object_log::LogPoint;
 use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::CheckedSnapshot;
 use netsy_runtime::hold;
+use netsy_runtime::last_error::LastError;
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,6 +33,27 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Garbage collection runs this often even without a new segment or snapshot, because retention is time-based.
 const GC_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// What fails in the upkeep of the bucket. Most rounds neither merge nor collect garbage, so the success of a round says
+/// nothing about those steps.
+#[derive(Default)]
+pub(crate) struct Errors {
+    round: LastError,
+    merge: LastError,
+    garbage_collection: LastError,
+}
+
+impl Errors {
+    pub(crate) fn first(&self) -> Option<String> {
+        self.round.get().or(self.merge.get()).or(self.garbage_collection.get())
+    }
+
+    fn clear(&self) {
+        self.round.clear();
+        self.merge.clear();
+        self.garbage_collection.clear();
+    }
+}
 
 impl Snapshotter {
     pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
@@ -65,6 +87,7 @@ impl Snapshotter {
                 knows_history = false;
                 *self.metrics.history_bytes.lock() = None;
                 *self.metrics.newest_snapshot.lock() = None;
+                self.errors.clear();
                 continue;
             }
 
@@ -114,7 +137,9 @@ impl Snapshotter {
                     // Advance even if some chunks failed to merge. They are retried once enough new chunks have
                     // accumulated.
                     merged_to = tail.seq;
-                    first_error = first_error.or(failed.map(TaskError::in_step("merging chunks")));
+                    let merged = failed.map(TaskError::in_step("merging chunks")).map_or(Ok(()), Err);
+                    self.errors.merge.record(&merged);
+                    first_error = first_error.or(merged.err());
                     if !segments.is_empty() {
                         failpoint::hit("segment.created");
                         self.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
@@ -126,6 +151,7 @@ impl Snapshotter {
                     let began = Instant::now();
                     let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
                     self.metrics.clean_ups.ended(began, &done);
+                    self.errors.garbage_collection.record(&done);
                     match done {
                         Ok(()) => {
                             last_gc = Instant::now();
@@ -142,7 +168,9 @@ impl Snapshotter {
             let limit = ROUND_TIMEOUT + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
             let done = tokio::time::timeout(limit, work).await;
             let timed_out = done.is_err();
-            let Err(reason) = done.unwrap_or(Err(TaskError::TimedOut(limit))) else {
+            let done = done.unwrap_or(Err(TaskError::TimedOut(limit)));
+            self.errors.round.record(&done);
+            let Err(reason) = done else {
                 failures = 0;
                 continue;
             };
@@ -242,7 +270,7 @@ fn age_max(age: Duration, threshold_bytes: u64, bytes: u64) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_nodes::{buckets, member};
+    use crate::test_nodes::{buckets, eventually, member};
     use netsy_api::etcdserverpb::PutRequest;
     use netsy_mvcc::WriteRequest;
     use netsy_objects::Buckets;
@@ -286,8 +314,29 @@ mod tests {
         };
         assert_eq!(newest.node_id, a.identity().node_id);
         assert_eq!(refused.load(Ordering::Relaxed), u64::from(FAILURES_MAX), "then it makes no further attempt");
+        eventually("the end of the replica's error", || b.0.bucket_checker.snapshotter.errors.first().is_none()).await;
         b.finish().await;
         a.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_failing_snapshot_is_reported_until_one_succeeds() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let shared = buckets(directory.path()).await;
+        let refuses = Arc::new(FaultBucket::new(shared.data.clone()));
+        refuses.inject(BucketOp::Create, "snapshots/", 0, u64::MAX, BucketFault::Refused);
+
+        let buckets = Buckets { data: refuses.clone(), ..shared };
+        let node = member(directory.path(), "a", buckets, |config| config.snapshot_records = 1).await;
+        let errors = &node.0.bucket_checker.snapshotter.errors;
+
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+        node.write(WriteRequest::Put(put)).await.expect("a write");
+        eventually("the error", || errors.first().is_some()).await;
+
+        refuses.clear();
+        eventually("a snapshot", || errors.first().is_none()).await;
+        node.finish().await;
     }
 
     #[test]

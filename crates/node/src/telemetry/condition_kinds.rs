@@ -35,8 +35,20 @@ pub(crate) enum Kind {
     QuotaRefusing,
     VoterDisconnected,
 
+    BucketNotConfigured,
+    BucketUpkeepFailing,
+    CertificateLacksHost,
+    CheckpointBlocked,
+    CredentialsRenewalFailing,
+    CredentialsUnusable,
+    DiskUpkeepFailing,
+    EtcdNotFollowed,
+    PeerLimitReached,
+    TraceExportFailing,
+
     CertificateExpiring,
     CertificateUnusable,
+    ClocksDiffer,
     DiskUnmeasured,
     MemberAbsent,
     PeerEntryDead,
@@ -53,6 +65,8 @@ pub(super) enum Origin {
     Listed,
     /// Derived from a component's state. The list omits it, because the status reports that state from another field.
     Unlisted,
+    /// Derived from a component's state that no other field or alert reports. The list has the message, the remedy and the name.
+    Standalone,
     /// Set by the task that checks for it. The list has the message, the remedy and the name.
     Check,
 }
@@ -67,7 +81,7 @@ pub(super) struct Definition {
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 31] = [
+    pub(super) const ALL: [Self; 42] = [
         Self::BucketDamaged,
         Self::BucketMetadataDamaged,
         Self::BucketIgnoresConditions,
@@ -90,8 +104,19 @@ impl Kind {
         Self::QuorumLost,
         Self::QuotaRefusing,
         Self::VoterDisconnected,
+        Self::BucketNotConfigured,
+        Self::BucketUpkeepFailing,
+        Self::CertificateLacksHost,
+        Self::CheckpointBlocked,
+        Self::CredentialsRenewalFailing,
+        Self::CredentialsUnusable,
+        Self::DiskUpkeepFailing,
+        Self::EtcdNotFollowed,
+        Self::PeerLimitReached,
+        Self::TraceExportFailing,
         Self::CertificateExpiring,
         Self::CertificateUnusable,
+        Self::ClocksDiffer,
         Self::DiskUnmeasured,
         Self::MemberAbsent,
         Self::PeerEntryDead,
@@ -109,6 +134,16 @@ impl Kind {
             | Self::PrimaryMissing
             | Self::QuorumLate
             | Self::VoterDisconnected => GRACE_PERIOD,
+
+            // A retry often ends these.
+            Self::BucketUpkeepFailing
+            | Self::CheckpointBlocked
+            | Self::CredentialsRenewalFailing
+            | Self::CredentialsUnusable
+            | Self::DiskUpkeepFailing
+            | Self::EtcdNotFollowed
+            | Self::TraceExportFailing => GRACE_PERIOD,
+
             _ => Duration::ZERO,
         }
     }
@@ -249,6 +284,67 @@ impl Kind {
                 remedy: "start the voter, or repair the network between the two nodes",
             },
 
+            Self::BucketNotConfigured => Definition {
+                name: "bucket_not_configured",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "move to a bucket to survive the loss of this disk",
+            },
+            Self::BucketUpkeepFailing => Definition {
+                name: "bucket_upkeep_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the bucket's permissions and the object that the error names",
+            },
+            Self::CertificateLacksHost => Definition {
+                name: "certificate_lacks_host",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "add the name to the certificate, or correct --advertise-client",
+            },
+            Self::CheckpointBlocked => Definition {
+                name: "checkpoint_blocked",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "stop the program that reads the database",
+            },
+            Self::CredentialsRenewalFailing => Definition {
+                name: "credentials_renewal_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the identity provider or the instance metadata service",
+            },
+            Self::CredentialsUnusable => Definition {
+                name: "credentials_unusable",
+                severity: PROBLEM,
+                origin: Origin::Standalone,
+                remedy: "keep the node running, and correct the credentials file",
+            },
+            Self::DiskUpkeepFailing => Definition {
+                name: "disk_upkeep_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the data directory's disk",
+            },
+            Self::EtcdNotFollowed => Definition {
+                name: "etcd_not_followed",
+                severity: PROBLEM,
+                origin: Origin::Standalone,
+                remedy: "restore the Primary's access to etcd",
+            },
+            Self::PeerLimitReached => Definition {
+                name: "peer_limit_reached",
+                severity: PROBLEM,
+                origin: Origin::Standalone,
+                remedy: "restart the node, and use stable node IDs",
+            },
+            Self::TraceExportFailing => Definition {
+                name: "trace_export_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the collector and its endpoint",
+            },
+
             Self::CertificateExpiring => Definition {
                 name: "certificate_expiring",
                 severity: WARNING,
@@ -260,6 +356,12 @@ impl Kind {
                 severity: PROBLEM,
                 origin: Origin::Check,
                 remedy: "keep the node running, and replace the file",
+            },
+            Self::ClocksDiffer => Definition {
+                name: "clocks_differ",
+                severity: WARNING,
+                origin: Origin::Check,
+                remedy: "synchronize the clocks",
             },
             Self::DiskUnmeasured => Definition {
                 name: "disk_unmeasured",
@@ -325,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alert_on_conditions_omits_exactly_the_derived_problems() {
+    fn the_alert_on_conditions_omits_exactly_the_problems_that_are_reported_elsewhere() {
         let rules = include_str!("../../../../deploy/grafana/netsy-alerts.yaml");
         let matchers = rules.split("condition!~\"").skip(1);
         let patterns = matchers.filter_map(|matcher| matcher.split('"').next());
@@ -333,8 +435,9 @@ mod tests {
         omitted.sort_unstable();
 
         let problems = Kind::ALL.map(Kind::definition).into_iter().filter(|kind| kind.severity == PROBLEM);
-        let mut derived: Vec<_> = problems.filter(|kind| kind.origin != Origin::Check).map(|kind| kind.name).collect();
-        derived.sort_unstable();
-        assert_eq!(omitted, derived, "each derived problem needs an alert or a clause of its own");
+        let is_reported_elsewhere = |kind: &Definition| matches!(kind.origin, Origin::Listed | Origin::Unlisted);
+        let mut expected: Vec<_> = problems.filter(is_reported_elsewhere).map(|kind| kind.name).collect();
+        expected.sort_unstable();
+        assert_eq!(omitted, expected, "each such problem needs an alert or a clause of its own");
     }
 }

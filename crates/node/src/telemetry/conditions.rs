@@ -208,7 +208,7 @@ impl Conditions {
             match kind.definition().origin {
                 Origin::Listed => lines.extend(problems.map(|problem| problem.message.clone())),
                 Origin::Unlisted => {}
-                Origin::Check => lines.extend(problems.map(Condition::sentence)),
+                Origin::Standalone | Origin::Check => lines.extend(problems.map(Condition::sentence)),
             }
         }
         lines

@@ -9,6 +9,7 @@ pub(crate) mod faults;
 pub mod metrics;
 pub(crate) mod operations;
 pub(crate) mod outage;
+pub(crate) mod probes;
 pub(crate) mod quota;
 pub mod trace;
 

@@ -38,6 +38,8 @@ pub(super) struct Follower<'a> {
 pub(crate) async fn run(service: Arc<Service>) {
     let node = &service.node;
     let shared = &service.migrator;
+    shared.report_problems_to(node);
+
     let lead = async {
         loop {
             until_record(node, Migration::is_pending).await;

@@ -33,7 +33,7 @@ use futures::FutureExt;
 use netsy_api::operator::migrate_request::Cutover;
 use netsy_api::record::Migration;
 use netsy_backup::Progress;
-use netsy_node::Node;
+use netsy_node::{Node, Probed};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -48,7 +48,7 @@ pub(crate) struct Migrator {
     grants: leases::RecentGrants,
     progress: Progress,
     /// The current failure of each of the follower's tasks.
-    problems: Mutex<BTreeMap<&'static str, String>>,
+    problems: Arc<Mutex<BTreeMap<&'static str, String>>>,
     /// The cutover or dry run that was requested and has not ended.
     cutover: watch::Sender<Option<Requested>>,
     cutover_failure: Mutex<String>,
@@ -88,6 +88,13 @@ impl Migrator {
                 problems.insert(task, error);
             }
         }
+    }
+
+    /// Makes the failure of a task a condition of `node`.
+    fn report_problems_to(&self, node: &Node) {
+        let problems = self.problems.clone();
+        let probe = move || problems.lock().values().next().map(|why| format!("cannot follow etcd: {why}"));
+        node.probe_condition(Probed::Migration, probe);
     }
 
     /// Forgets the tasks of the follower's previous state.

@@ -254,11 +254,15 @@ async fn an_unreachable_collector_blocks_nothing_and_is_logged_once() {
     }
     let count = |event: &str| server.log_since_start().matches(event).count();
     assert_eq!(count("traces_not_sent"), 1);
+    let condition = r#"netsy_condition{condition="trace_export_failing",severity="warning"}"#;
+    until(&server, "the condition", |found| found[condition] == 1.0).await;
+
     let collector = Collector::start(&address, None).await;
     put(&client, 1, true).await;
     collector.await_spans(1, &["write"]).await;
     until(&server, "spans that are sent", |found| found["netsy_trace_spans_total{result=\"success\"}"] > 0.0).await;
     logged(&server, 60, &["traces_sent_again"]).await;
+    until(&server, "the end of the condition", |found| found[condition] == 0.0).await;
     assert_eq!((count("traces_not_sent"), count("traces_sent_again")), (1, 1));
     assert_eq!(scrape(&server).await["netsy_trace_spans_total{result=\"dropped\"}"], 0.0);
 }

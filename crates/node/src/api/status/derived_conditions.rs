@@ -2,8 +2,10 @@
 
 use crate::api::{Components, Node};
 use crate::telemetry::conditions::{Finding, Found, Kind};
+use crate::telemetry::probes::Probed;
 use netsy_api::ids::NodeId;
 use netsy_api::log::AlarmKind;
+use netsy_peer::Peers;
 
 /// With less free space, a node stores writes only until it has filled its preallocated WAL.
 const DISK_FREE_BYTES_MIN: u64 = 1 << 20;
@@ -14,11 +16,22 @@ impl Node {
         let node = &*self.0;
         node.conditions.refresh(|| {
             let mut found = of_bucket(node);
+            found.extend(of_credentials(node));
             found.extend(of_database(self));
+            found.extend(of_upkeep(node));
             found.extend(of_limits(node));
             found.extend(of_voters(node));
+            found.extend(node.probes.findings());
             found
         });
+    }
+
+    /// Reports a condition for as long as `probe` returns a message, which the unauthenticated status shows.
+    ///
+    /// The node keeps `probe` and calls it at least once a second, so it must neither block nor hold the node.
+    #[doc(hidden)]
+    pub fn probe_condition(&self, probed: Probed, probe: impl Fn() -> Option<String> + Send + 'static) {
+        self.0.probes.set(probed, Box::new(probe));
     }
 }
 
@@ -39,6 +52,49 @@ fn of_bucket(node: &Components) -> Found {
     if writes_plaintext && !keyring.settings().is_empty() {
         let message = "wrapping keys are configured, but the cluster does not encrypt";
         found.push((Kind::EncryptionOff, Finding::new("bucket", message)));
+    }
+    found
+}
+
+fn of_credentials(node: &Components) -> Found {
+    let store = &node.metrics.store;
+    let mut found = Vec::new();
+    if store.has_unusable_credentials_file() {
+        let message = "a restart would lose the bucket, because the rewritten credentials file does not work";
+        let blocks_restart_of = vec![node.config.node_id.clone()];
+        found.push((Kind::CredentialsUnusable, Finding { blocks_restart_of, ..Finding::new("bucket", message) }));
+    }
+
+    if store.is_credentials_renewal_failing() {
+        let message = "the node cannot refresh its credentials for the bucket";
+        found.push((Kind::CredentialsRenewalFailing, Finding::new("bucket", message)));
+    }
+    found
+}
+
+/// The background work that is retried, and that no client waits for.
+fn of_upkeep(node: &Components) -> Found {
+    let readers = &node.local.readers;
+    let on_disk = [
+        ("checkpoint", "cannot checkpoint the WAL", readers.checkpoint_error()),
+        ("cluster cache", "cannot write cluster-cache.json", node.cache.error.get()),
+        ("compaction", "cannot delete compacted rows", node.row_deleter.error.get()),
+        ("index cache", "cannot update the index cache", node.index_cache_error.get()),
+    ];
+
+    let mut found = Vec::new();
+    for (subject, failure, error) in on_disk {
+        let Some(error) = error else { continue };
+        found.push((Kind::DiskUpkeepFailing, Finding::new(subject, format!("{failure}: {error}"))));
+    }
+
+    if let Some(blockage) = readers.checkpoint_blockage() {
+        found.push((Kind::CheckpointBlocked, Finding::new("database", blockage)));
+    }
+
+    if let Some(error) = node.bucket_checker.snapshotter.errors.first() {
+        let message = format!("background work on the bucket has failed: {error}");
+        found.push((Kind::BucketUpkeepFailing, Finding::new("bucket", message)));
     }
     found
 }
@@ -79,6 +135,11 @@ fn of_limits(node: &Components) -> Found {
     for pattern in node.log_thread.overdraft.refusing() {
         let message = format!("the quota {pattern:?} of limits.prefix_bytes_max refuses writes");
         found.push((Kind::QuotaRefusing, Finding::new(pattern, message)));
+    }
+
+    if node.peers.get().is_some_and(Peers::is_full) {
+        let message = "this node has met too many node IDs, and connects to no new node";
+        found.push((Kind::PeerLimitReached, Finding::new("peers", message)));
     }
     found
 }
@@ -141,7 +202,10 @@ pub(super) fn disconnected_voters(node: &Components) -> Vec<NodeId> {
 mod tests {
     use super::*;
     use crate::test_nodes::{alone, eventually};
+    use netsy_api::etcdserverpb::PutRequest;
     use netsy_mvcc::WriteRequest;
+    use netsy_runtime::last_error::LastError;
+    use std::sync::Arc;
 
     #[tokio::test]
     async fn an_alarm_is_a_condition_without_a_status_request_and_adds_no_second_problem() {
@@ -157,6 +221,45 @@ mod tests {
 
         node.0.proposer.submit(alarm(false)).await.expect("disarmed");
         eventually("the end of the condition", || !is_raised()).await;
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_probed_condition_lasts_while_its_probe_has_a_message() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+        let state = Arc::new(LastError::new());
+        let probed = state.clone();
+        node.probe_condition(Probed::CertificateHost, move || probed.get());
+        let condition = || {
+            node.refresh_conditions();
+            node.0.conditions.all().into_iter().find(|condition| condition.name == "certificate_lacks_host")
+        };
+
+        state.set("another host");
+        let raised = condition().expect("a condition");
+        assert_eq!((raised.message.as_str(), raised.is_problem()), ("another host", false));
+
+        state.clear();
+        assert_eq!(condition(), None);
+        node.finish().await;
+    }
+
+    #[tokio::test]
+    async fn failed_upkeep_is_found_until_it_succeeds() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let node = alone(directory.path(), |config| config.copies_min = 1).await;
+
+        node.0.row_deleter.error.set("no disk");
+        let found = of_upkeep(&node.0);
+        let [(Kind::DiskUpkeepFailing, finding)] = &found[..] else { panic!("{} findings", found.len()) };
+        assert_eq!(finding.message, "cannot delete compacted rows: no disk");
+
+        let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        node.write(put()).await.expect("a write");
+        let revision = node.write(put()).await.expect("a write").revision;
+        node.write(WriteRequest::Compact { revision }).await.expect("compacted");
+        eventually("the deletion", || of_upkeep(&node.0).is_empty()).await;
         node.finish().await;
     }
 }

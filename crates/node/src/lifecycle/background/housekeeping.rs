@@ -96,7 +96,8 @@ pub(crate) async fn save_idle_progress(
 }
 
 /// Copies new keys to the file from which the next start reads them.
-pub(crate) async fn update_index_cache(local: Arc<LocalLog>) {
+pub(crate) async fn update_index_cache(node: Node) {
+    let Components { local, index_cache_error, .. } = &*node.0;
     loop {
         tokio::time::sleep(INDEX_CACHE_INTERVAL).await;
 
@@ -108,10 +109,12 @@ pub(crate) async fn update_index_cache(local: Arc<LocalLog>) {
                 Ok(false) => break,
                 Err(error) => {
                     tracing::warn!(event = "key_file_failed", %error, "could not update the index cache: a restart may take longer");
+                    index_cache_error.set(error);
                     tokio::time::sleep(INDEX_CACHE_RETRY_PAUSE).await;
                 }
             }
         }
+        index_cache_error.clear();
     }
 }
 

@@ -215,13 +215,13 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let latency =
         Arc::new(wire!(LatencyMonitor { state, log_thread, registry, peers, driver; findings: Default::default() }));
     let row_deleter = Arc::new(wire!(RowDeleter { host, state, local, log_thread, registry, driver, metrics;
-        compacted: watch::Sender::new(Revision(-1)) }));
+        compacted: watch::Sender::new(Revision(-1)), error: Default::default() }));
     let integrity = Arc::new(wire!(Integrity { host, state, local, log_thread, object_log, peers, driver;
         node_id: config.node_id.clone(), findings: Default::default(),
         damage_reports: DAMAGE_REPORTS.watch(&host, config.data_dir.clone()) }));
     let snapshotter = Arc::new(
         wire!(Snapshotter { config, state, local, log_thread, object_log, registry, driver, integrity, metrics;
-            history_bytes_max: settings.history_bytes_max }),
+            history_bytes_max: settings.history_bytes_max, errors: Default::default() }),
     );
     let bucket_checker = Arc::new(wire!(BucketChecker {
         config, state, local, object_log, driver, proposer, leases, snapshotter, metrics;
@@ -249,7 +249,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         config, host, metrics, health, local, object_log, registry, peers, state, log_thread, streams, driver,
         reader, proposer, leases, latency, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
-        conditions: Conditions::new(config.node_id.clone()),
+        conditions: Conditions::new(config.node_id.clone()), probes: Default::default(), index_cache_error: Default::default(),
         cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keep_vote_on_stop,
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
         slow_request_threshold: settings.slow_request_threshold, has_prefix_quotas: !settings.prefix_quotas.is_empty()
@@ -326,7 +326,7 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
     host.spawn_until_stop("sizes", housekeeping::measure_sizes(handle.clone()));
     let progress = housekeeping::save_idle_progress(state.clone(), local.clone(), log_thread.clone(), driver.clone());
     host.spawn_until_stop("saving progress", progress);
-    host.spawn_until_stop("index cache", housekeeping::update_index_cache(local.clone()));
+    host.spawn_until_stop("index cache", housekeeping::update_index_cache(handle.clone()));
 
     let complete_until = complete_until::run(registry.clone(), state.clone(), local.clone(), driver.clone());
     host.spawn_until_stop("completeness of the bucket", complete_until);
@@ -341,7 +341,7 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
 
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("latencies", node.latency.clone().run());
-    host.spawn_until_stop("clock skew", clock_skew::watch(peers.clone()));
+    host.spawn_until_stop("clock skew", clock_skew::watch(handle.clone()));
     host.spawn_until_stop("health", housekeeping::log_health(handle.clone()));
     host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));
 }
