@@ -36,8 +36,20 @@ pub(crate) enum Kind {
     VoterDatabaseLost,
     VoterDisconnected,
 
+    BucketNotConfigured,
+    BucketUpkeepFailing,
+    CertificateLacksHost,
+    CheckpointBlocked,
+    CredentialsRenewalFailing,
+    CredentialsUnusable,
+    DiskUpkeepFailing,
+    EtcdNotFollowed,
+    PeerLimitReached,
+    TraceExportFailing,
+
     CertificateExpiring,
     CertificateUnusable,
+    ClocksDiffer,
     DiskUnmeasured,
     MemberAbsent,
     PeerEntryDead,
@@ -50,8 +62,10 @@ pub(crate) enum Kind {
 /// Where the conditions of a kind come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Derived from a component's state. A node's list of problems has only the message.
+    /// Derived from a component's state that has an alert of its own. A node's list of problems has only the message.
     Derived,
+    /// Derived from a state that no other alert reports. The list has the message, the remedy and the name.
+    Standalone,
     /// Set by the task that checks for it. The list has the message, the remedy and the name.
     Check,
 }
@@ -66,7 +80,7 @@ pub(super) struct Definition {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 32] = [
+    pub(crate) const ALL: [Self; 43] = [
         Self::BucketDamaged,
         Self::BucketMetadataDamaged,
         Self::BucketIgnoresConditions,
@@ -90,8 +104,19 @@ impl Kind {
         Self::QuotaRefusing,
         Self::VoterDatabaseLost,
         Self::VoterDisconnected,
+        Self::BucketNotConfigured,
+        Self::BucketUpkeepFailing,
+        Self::CertificateLacksHost,
+        Self::CheckpointBlocked,
+        Self::CredentialsRenewalFailing,
+        Self::CredentialsUnusable,
+        Self::DiskUpkeepFailing,
+        Self::EtcdNotFollowed,
+        Self::PeerLimitReached,
+        Self::TraceExportFailing,
         Self::CertificateExpiring,
         Self::CertificateUnusable,
+        Self::ClocksDiffer,
         Self::DiskUnmeasured,
         Self::MemberAbsent,
         Self::PeerEntryDead,
@@ -103,13 +128,31 @@ impl Kind {
 
     /// How long a finding must last to become a condition. A healthy cluster passes through some of these states.
     pub(crate) fn grace_period(self) -> Duration {
-        let is_transient = matches!(self, Self::EncryptionOff | Self::NodeUnregistered);
-        if is_transient || self.denies_all_clear_at_once() { GRACE_PERIOD } else { Duration::ZERO }
+        match self {
+            Self::EncryptionOff | Self::NodeUnregistered => GRACE_PERIOD,
+
+            // A retry often ends these.
+            Self::BucketUpkeepFailing
+            | Self::CheckpointBlocked
+            | Self::CredentialsRenewalFailing
+            | Self::DiskUpkeepFailing
+            | Self::TraceExportFailing => GRACE_PERIOD,
+
+            _ if self.denies_all_clear_at_once() => GRACE_PERIOD,
+            _ => Duration::ZERO,
+        }
     }
 
     /// Whether a finding is a problem even in its grace period: no operator must act yet, but a restart would be unsafe.
     pub(super) fn denies_all_clear_at_once(self) -> bool {
-        matches!(self, Self::PrimaryMissing | Self::QuorumLate | Self::VoterDatabaseLost | Self::VoterDisconnected)
+        matches!(
+            self,
+            Self::EtcdNotFollowed
+                | Self::PrimaryMissing
+                | Self::QuorumLate
+                | Self::VoterDatabaseLost
+                | Self::VoterDisconnected
+        )
     }
 
     pub(super) fn definition(self) -> Definition {
@@ -244,7 +287,7 @@ impl Kind {
             Self::VoterDatabaseLost => Definition {
                 name: "voter_database_lost",
                 severity: PROBLEM,
-                origin: Origin::Derived,
+                origin: Origin::Standalone,
                 remedy: "keep the other voters running, and let the node reach the Primary and the bucket",
             },
             Self::VoterDisconnected => Definition {
@@ -252,6 +295,67 @@ impl Kind {
                 severity: PROBLEM,
                 origin: Origin::Derived,
                 remedy: "start the voter, or repair the network between the two nodes",
+            },
+
+            Self::BucketNotConfigured => Definition {
+                name: "bucket_not_configured",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "move to a bucket to survive the loss of this disk",
+            },
+            Self::BucketUpkeepFailing => Definition {
+                name: "bucket_upkeep_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the bucket's permissions and the object that the error names",
+            },
+            Self::CertificateLacksHost => Definition {
+                name: "certificate_lacks_host",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "add the name to the certificate, or correct --advertise-client",
+            },
+            Self::CheckpointBlocked => Definition {
+                name: "checkpoint_blocked",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "stop the program that reads the database",
+            },
+            Self::CredentialsRenewalFailing => Definition {
+                name: "credentials_renewal_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the identity provider or the instance metadata service",
+            },
+            Self::CredentialsUnusable => Definition {
+                name: "credentials_unusable",
+                severity: PROBLEM,
+                origin: Origin::Standalone,
+                remedy: "keep the node running, and correct the credentials file",
+            },
+            Self::DiskUpkeepFailing => Definition {
+                name: "disk_upkeep_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the data directory's disk",
+            },
+            Self::EtcdNotFollowed => Definition {
+                name: "etcd_not_followed",
+                severity: PROBLEM,
+                origin: Origin::Standalone,
+                remedy: "restore the Primary's access to etcd",
+            },
+            Self::PeerLimitReached => Definition {
+                name: "peer_limit_reached",
+                severity: PROBLEM,
+                origin: Origin::Standalone,
+                remedy: "restart the node, and use stable node IDs",
+            },
+            Self::TraceExportFailing => Definition {
+                name: "trace_export_failing",
+                severity: WARNING,
+                origin: Origin::Standalone,
+                remedy: "check the collector and its endpoint",
             },
 
             Self::CertificateExpiring => Definition {
@@ -265,6 +369,12 @@ impl Kind {
                 severity: PROBLEM,
                 origin: Origin::Check,
                 remedy: "keep the node running, and replace the file",
+            },
+            Self::ClocksDiffer => Definition {
+                name: "clocks_differ",
+                severity: WARNING,
+                origin: Origin::Check,
+                remedy: "synchronize the clocks",
             },
             Self::DiskUnmeasured => Definition {
                 name: "disk_unmeasured",
@@ -330,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alert_on_conditions_omits_exactly_the_derived_problems() {
+    fn the_alert_on_conditions_omits_exactly_the_problems_that_are_reported_elsewhere() {
         let rules = include_str!("../../../../deploy/grafana/netsy-alerts.yaml");
         let matchers = rules.split("condition!~\"").skip(1);
         let patterns = matchers.filter_map(|matcher| matcher.split('"').next());
@@ -338,8 +448,9 @@ mod tests {
         omitted.sort_unstable();
 
         let problems = Kind::ALL.map(Kind::definition).into_iter().filter(|kind| kind.severity == PROBLEM);
-        let mut derived: Vec<_> = problems.filter(|kind| kind.origin != Origin::Check).map(|kind| kind.name).collect();
-        derived.sort_unstable();
-        assert_eq!(omitted, derived, "each derived problem needs an alert or a clause of its own");
+        let is_reported_elsewhere = |kind: &Definition| kind.origin == Origin::Derived;
+        let mut expected: Vec<_> = problems.filter(is_reported_elsewhere).map(|kind| kind.name).collect();
+        expected.sort_unstable();
+        assert_eq!(omitted, expected, "each such problem needs an alert or a clause of its own");
     }
 }

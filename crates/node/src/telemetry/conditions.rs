@@ -212,7 +212,7 @@ impl Conditions {
 
                 lines.push(match kind.definition().origin {
                     Origin::Derived => condition.message.clone(),
-                    Origin::Check => condition.sentence(),
+                    Origin::Standalone | Origin::Check => condition.sentence(),
                 });
             }
         }
