@@ -251,8 +251,8 @@ impl<'a> Undeleter<'a> {
         });
 
         // A claim that a Pod uses is only marked by its deletion, and the plan may not revive it.
-        let is_selected_claim = |key: &&Box<[u8]>| layout.resource(key) == CLAIMS && subject.contains(key);
-        review.claims.extend(self.terminating.iter().filter(is_selected_claim).cloned());
+        let is_selected_claim = |key: &[u8]| layout.resource(key) == CLAIMS && subject.contains(key);
+        review.claims.extend(self.terminating.iter().filter(|key| is_selected_claim(key)).cloned());
 
         self.review_containers(plan, needed_containers, &mut review);
         Ok(Review { existing: self.recreated, survivors: self.survivors, ..review })
