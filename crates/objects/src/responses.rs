@@ -28,7 +28,7 @@ pub enum Outcome {
     Error(String),
     /// They succeed.
     Success {
-        /// The time since the last response.
+        /// The time since the last response. Zero if no request has begun since, because the store then owes none.
         age: Duration,
     },
 }
@@ -49,6 +49,8 @@ struct State {
     next_id: u64,
     in_flight: BTreeMap<u64, Request>,
     ended: Vec<Ended>,
+    /// The last request for each kind of object, even if it was cancelled.
+    last_begun: Vec<Request>,
     /// The last status that the HTTP client retries by itself, and when it arrived.
     retried_status: Option<(StatusCode, Instant)>,
 }
@@ -100,6 +102,9 @@ impl Responses {
 
 impl State {
     fn begin(&mut self, request: Request) -> u64 {
+        self.last_begun.retain(|earlier| earlier.kind != request.kind);
+        self.last_begun.push(request);
+
         self.next_id += 1;
         self.in_flight.insert(self.next_id, request);
         self.next_id
@@ -134,7 +139,12 @@ impl State {
         match newest_first().find_map(|ended| ended.error.as_ref()) {
             Some(error) if is_silence(error) => Some(Outcome::Silence),
             Some(StoreError { op, key, reason, .. }) => Some(Outcome::Error(format!("{op} {key:?}: {reason}"))),
-            None => newest_first().next().map(|ended| Outcome::Success { age: age(ended) }),
+            None => {
+                let newest = newest_first().next()?;
+                let is_later = |request: &Request| kinds.contains(&request.kind) && request.began > newest.at;
+                let owes_response = self.last_begun.iter().any(is_later);
+                Some(Outcome::Success { age: if owes_response { age(newest) } else { Duration::ZERO } })
+            }
         }
     }
 }
@@ -219,6 +229,18 @@ mod tests {
             end_with(&responses, Access::Write, Err(StoreError::unavailable("create", "k", reason))).await;
             assert_eq!(responses.outcome(CHUNKS), Some(Outcome::Error(format!("create \"k\": {reason}"))));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_success_ages_only_once_another_request_has_begun() {
+        let responses = Responses::default();
+        end_with(&responses, Access::Read, Ok(())).await;
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(responses.outcome(CHUNKS), Some(Outcome::Success { age: Duration::ZERO }));
+
+        let hung = responses.track(ObjectKind::Chunk, Access::Read, pending::<Result<()>>());
+        tokio::time::timeout(Duration::from_secs(1), hung).await.expect_err("cancelled");
+        assert_eq!(responses.outcome(CHUNKS), Some(Outcome::Success { age: Duration::from_secs(6) }));
     }
 
     #[tokio::test(start_paused = true)]
