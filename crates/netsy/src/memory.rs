@@ -16,6 +16,10 @@ const ALIGN: usize = 16;
 /// How often an idle process returns its free memory.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long a blocking thread waits for work before it exits and frees its heap. The threads take turns, so with a longer
+/// wait an idle node's few file operations would keep all the threads of a past burst alive.
+pub(crate) const IDLE_THREAD_LIFETIME: Duration = Duration::from_secs(1);
+
 unsafe extern "C" {
     /// The crate declares it only with a feature that would compile more of mimalloc's interface.
     safe fn mi_collect(force: bool);

@@ -96,7 +96,11 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
     open_files::raise_limit();
     netsy_runtime::activity::track();
     failpoint::arm_from_environment().map_err(StartError::Config)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_keep_alive(crate::memory::IDLE_THREAD_LIFETIME)
+        .enable_all()
+        .build()
+        .context("starting the runtime")?;
     let result = runtime.block_on(async {
         command.watch_certificates();
         tokio::spawn(crate::memory::release_while_idle());
