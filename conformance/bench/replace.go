@@ -22,8 +22,10 @@ const (
 	replacePutPause   = 10 * time.Millisecond
 	replacePutTimeout = 2 * time.Second
 	replaceKeyPrefix  = "/written/"
-	// After a restart, the Elector's lock changes hands and the new Primary checks the bucket.
-	restAfterRestart = 15 * time.Second
+	copyWriters       = 32
+	// After a restart, the Elector's lock changes hands, the new Primary checks the bucket, and the nodes use the bucket
+	// more often until the cluster has been steady for 40 s.
+	restAfterRestart = 75 * time.Second
 )
 
 var replacements = flag.Int("replace", 0, "instead of the rows, replace this many `machines` of three under writes, and compare with a new cluster")
@@ -182,21 +184,20 @@ func readWrites(g *group, acknowledged []string) (stored []*mvccpb.KeyValue, err
 	return stored, nil
 }
 
+// copyWrites puts each key by itself. The length of the log decides how a new node loads the data.
 func copyWrites(g *group, stored []*mvccpb.KeyValue) error {
-	for batch := range slices.Chunk(stored, keysPerLoad) {
-		var puts []clientv3.Op
-		for _, kv := range batch {
-			puts = append(puts, clientv3.OpPut(string(kv.Key), string(kv.Value)))
+	return parallel(context.Background(), copyWriters, func(ctx context.Context, writer int) error {
+		for index := writer; index < len(stored); index += copyWriters {
+			kv := stored[index]
+			putCtx, cancel := context.WithTimeout(ctx, drainTimeout)
+			_, err := g.machines[0].client.Put(putCtx, string(kv.Key), string(kv.Value))
+			cancel()
+			if err != nil {
+				return err
+			}
 		}
-
-		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
-		_, err := g.machines[0].client.Txn(ctx).Then(puts...).Commit()
-		cancel()
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // storeObjects puts as many keys as make a snapshot due by default.
