@@ -127,7 +127,13 @@ mod tests {
     use std::time::Duration;
 
     /// What the first node of a healthy `netsy dev --nodes 3` served, and whether `--check` and `--can-stop` pass on it.
-    const RELEASED: &[(&str, bool, bool)] = &[(RELEASE_0_4, true, true)];
+    const RELEASED: &[(&str, bool, bool)] = &[
+        (include_str!("../../tests/fixtures/status/bac25d6.json"), false, false),
+        (include_str!("../../tests/fixtures/status/af657fd.json"), false, false),
+        (include_str!("../../tests/fixtures/status/1c7a8929.json"), false, false),
+        (include_str!("../../tests/fixtures/status/9b1246b1.json"), true, false),
+        (RELEASE_0_4, true, true),
+    ];
     const RELEASE_0_4: &str = include_str!("../../tests/fixtures/status/48ab0181.json");
 
     fn parse(text: &str) -> Value {
