@@ -55,33 +55,33 @@ fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointErr
     if lower == "yesterday" {
         return Ok(Point::Time(UnixMillis(now.0 - DAY_MS)));
     }
-    let (days_ago, clock) = match lower.split_once(' ') {
-        Some(("yesterday", clock)) => (Some(1), clock.trim_start()),
-        Some(("today", clock)) => (Some(0), clock.trim_start()),
-        _ => (None, lower.as_str()),
-    };
-    let clock = clock.strip_prefix("at ").unwrap_or(clock);
+
+    let (days_ago, clock) = split_day(&lower);
     let in_utc = clock.strip_suffix('z').or(clock.strip_suffix("utc"));
-    let time = match time_of_day(in_utc.unwrap_or(clock).trim()) {
+    let time_of_day = time::time_of_day(in_utc.unwrap_or(&clock).trim()).map_err(PointError::Time)?;
+    let time = match time_of_day {
         Some(time) => {
             let zone = if in_utc.is_some() { TimeZone::UTC } else { zone()? };
             recent(time, days_ago, now, &zone).map_err(TimeError::OutOfRange)
         }
+        None if clock.is_empty() => Err(TimeError::NoTimeOfDay),
+        None if days_ago.is_some() => Err(TimeError::NotTimeOfDay(clock.clone())),
         None => time::parse(text, zone().ok().as_ref()),
     };
     time.map(|time| Point::Time(UnixMillis(time.as_millisecond()))).map_err(PointError::Time)
 }
 
-/// `8:50` or `08:50:30.5`.
-fn time_of_day(text: &str) -> Option<Time> {
-    let is_numeric = text.bytes().all(|byte| byte.is_ascii_digit() || b":.".contains(&byte));
-    if !is_numeric {
-        return None;
-    }
+/// How many days ago "today" or "yesterday" is, before or after the time, and the words that remain for the time.
+fn split_day(text: &str) -> (Option<i8>, String) {
+    let words: Vec<&str> = text.split_whitespace().map(|word| word.trim_end_matches(',')).collect();
+    let (days_ago, rest) = match &words[..] {
+        ["today", rest @ ..] | [rest @ .., "today"] => (Some(0), rest),
+        ["yesterday", rest @ ..] | [rest @ .., "yesterday"] => (Some(1), rest),
+        rest => (None, rest),
+    };
 
-    let hour_digits = text.find(':')?;
-    let padding = if hour_digits == 1 { "0" } else { "" };
-    format!("{padding}{text}").parse().ok()
+    let clock = rest.strip_prefix(&["at"]).unwrap_or(rest);
+    (days_ago, clock.join(" "))
 }
 
 /// Without a day, the latest occurrence. Fails for a time that a change of the clocks skipped or repeated.
@@ -150,5 +150,37 @@ mod tests {
             assert!(at(text).is_some() && at(text) == at(same), "{text}: {:?}", at(text));
         }
         assert_eq!([at("25:00"), at("08:50+01:00"), at("today")], [None; 3]);
+    }
+
+    #[test]
+    fn a_time_of_day_may_have_am_or_pm() {
+        let now = UnixMillis("2027-01-05T15:00Z".parse::<Timestamp>().unwrap().as_millisecond());
+        let at = |text: &str| parse_at(text, now, || Ok(TimeZone::fixed(jiff::tz::offset(2))));
+        for (text, same) in [
+            ("yesterday 8:50 AM", "2027-01-04T06:50Z"),
+            ("Yesterday, 8:50\u{202f}a.m.", "2027-01-04T06:50Z"),
+            ("8:50am yesterday", "2027-01-04T06:50Z"),
+            ("8:50 pm", "2027-01-04T18:50Z"),
+            ("8am", "2027-01-05T06:00Z"),
+            ("today at 1 PM UTC", "2027-01-05T13:00Z"),
+            ("12:05 AM", "2027-01-04T22:05Z"),
+            ("12:05:30 PM", "2027-01-05T10:05:30Z"),
+        ] {
+            assert_eq!(at(text).unwrap(), at(same).unwrap(), "{text}");
+        }
+
+        for (text, problem) in [
+            ("13:00 pm", "an hour from 1 to 12"),
+            ("yesterday 0am", "an hour from 1 to 12"),
+            ("8:60 am", "\"8:60 am\" is not a time of day"),
+            ("850pm", "\"850pm\" is not a time of day"),
+            ("pm", "\"pm\" is not a time of day"),
+            ("yesterday 8", "\"8\" is not a time of day"),
+            ("yesterday 8:50 am pst", "\"8:50 am pst\" is not a time of day"),
+            ("today", "no time of day"),
+        ] {
+            let error = at(text).unwrap_err().to_string();
+            assert!(error.contains(problem), "{text}: {error}");
+        }
     }
 }

@@ -30,6 +30,8 @@ const ZONES: [(i32, &[&str]); 17] = [
     (12, &["nzst"]),
     (13, &["nzdt"]),
 ];
+/// Each with whether it means the afternoon.
+const MERIDIEMS: [(&str, bool); 4] = [("am", false), ("a.m.", false), ("pm", true), ("p.m.", true)];
 
 #[derive(Debug, thiserror::Error)]
 pub enum TimeError {
@@ -43,6 +45,8 @@ pub enum TimeError {
     NoDate,
     #[error("it has no time of day")]
     NoTimeOfDay,
+    #[error("{0:?} is not a time of day like 20:50, 8:50 PM, 8am or 20:50 UTC")]
+    NotTimeOfDay(String),
     #[error("it has no zone")]
     NoZone,
     #[error("{date} is a {:?}", date.weekday())]
@@ -87,6 +91,49 @@ pub fn parse(text: &str, local: Option<&TimeZone>) -> Result<Timestamp, TimeErro
     Ok(time)
 }
 
+/// Parses `8:50`, `08:50:30.5`, `8:50 pm` or `8am`, in lower case. `None` for a text of another form.
+pub(super) fn time_of_day(text: &str) -> Result<Option<Time>, TimeError> {
+    let (clock, is_afternoon) = split_meridiem(text);
+    let is_numeric = clock.bytes().all(|byte| byte.is_ascii_digit() || b":.".contains(&byte));
+    // A number alone could be a revision or a day.
+    let is_marked_as_time = clock.contains(':') || is_afternoon.is_some();
+    if !is_numeric || !is_marked_as_time {
+        return Ok(None);
+    }
+
+    let time = parse_clock(clock).ok_or_else(|| TimeError::NotTimeOfDay(text.to_owned()))?;
+    on_24_hour_clock(time, is_afternoon).map(Some)
+}
+
+/// The text without its final AM or PM, and whether that means the afternoon.
+fn split_meridiem(text: &str) -> (&str, Option<bool>) {
+    for (suffix, is_afternoon) in MERIDIEMS {
+        if let Some(clock) = text.strip_suffix(suffix) {
+            return (clock.trim_end(), Some(is_afternoon));
+        }
+    }
+    (text, None)
+}
+
+/// `8`, `8:50` or `08:50:30.5`.
+fn parse_clock(text: &str) -> Option<Time> {
+    let (hour, rest) = text.split_once(':').unwrap_or((text, "00"));
+    if hour.is_empty() {
+        return None;
+    }
+    format!("{hour:0>2}:{rest}").parse().ok()
+}
+
+fn on_24_hour_clock(time: Time, is_afternoon: Option<bool>) -> Result<Time, TimeError> {
+    let Some(is_afternoon) = is_afternoon else { return Ok(time) };
+    if !(1..=12).contains(&time.hour()) {
+        return Err(TimeError::NotTwelveHour);
+    }
+
+    let hour = time.hour() % 12 + if is_afternoon { 12 } else { 0 };
+    Ok(time.with().hour(hour).build()?)
+}
+
 #[derive(Default)]
 struct Words {
     date: Option<Date>,
@@ -117,8 +164,11 @@ impl Words {
         if let Some((hours, _)) = ZONES.iter().find(|(_, names)| names.contains(&word)) {
             return set(&mut self.zone, hours * 3600);
         }
+        if let (clock, Some(is_afternoon)) = split_meridiem(word) {
+            set(&mut self.is_afternoon, is_afternoon)?;
+            return if clock.is_empty() { Some(()) } else { set(&mut self.time, parse_clock(clock)?) };
+        }
         match word.as_bytes() {
-            b"am" | b"pm" => set(&mut self.is_afternoon, word == "pm"),
             // Go prints the zone's name after the offset, which decides.
             letters if self.offset.is_some() && letters.iter().all(u8::is_ascii_alphabetic) => set(&mut self.zone, 0),
             [b'+' | b'-', ..] => set(&mut self.offset, offset_seconds(word)?),
@@ -147,14 +197,7 @@ impl Words {
         if self.weekday.is_some_and(|weekday| weekday != date.weekday().to_monday_one_offset()) {
             return Err(TimeError::OtherWeekday { date });
         }
-        let mut time = self.time.ok_or(TimeError::NoTimeOfDay)?;
-        if let Some(is_afternoon) = self.is_afternoon {
-            if !(1..=12).contains(&time.hour()) {
-                return Err(TimeError::NotTwelveHour);
-            }
-            let hour = time.hour() % 12 + if is_afternoon { 12 } else { 0 };
-            time = time.with().hour(hour).build()?;
-        }
+        let time = on_24_hour_clock(self.time.ok_or(TimeError::NoTimeOfDay)?, self.is_afternoon)?;
         let offset = Offset::from_seconds(self.offset.or(self.zone).ok_or(TimeError::NoZone)?);
         offset.and_then(|offset| offset.to_timestamp(date.to_datetime(time))).map_err(TimeError::OutOfRange)
     }
@@ -212,6 +255,8 @@ mod tests {
             "2027-01-05 22:00:00.000 +0800 CST",
             "2027/01/05 9:00:00 -05:00",
             "@1799157600",
+            "2027-01-05 2pm UTC",
+            "Jan 5, 2027 9:00am EST",
         ] {
             assert_eq!(parse(text).ok(), Some(expected), "{text}");
         }
