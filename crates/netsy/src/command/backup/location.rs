@@ -1,7 +1,7 @@
 //! Names a bucket on the command line: by URL, directory or cluster file.
 
 use crate::command::cluster_args::{as_url, environment};
-use crate::config::sources::Sources;
+use crate::config::sources::{Overlap, Sources};
 use crate::config::{self, ClusterConfig, document};
 use crate::{etcd, input, logs};
 use anyhow::{bail, ensure};
@@ -100,7 +100,7 @@ impl BucketArgs {
     /// Finds the bucket as a node in the same environment does, unless a flag names another.
     pub fn location(&self) -> anyhow::Result<Location> {
         if let Some(location) = &self.bucket {
-            return parse(location);
+            return parse_as_member(location);
         }
         let (sources, overlap) = environment(self.config.clone())?;
         match (&sources.storage_url, sources.cluster_file.as_deref().map(as_url)) {
@@ -121,6 +121,45 @@ impl BucketArgs {
             },
         }
     }
+}
+
+/// Like [`parse`], but the URL of the bucket of the node in this environment gets that node's settings, since a URL
+/// cannot carry an endpoint.
+pub(super) fn parse_as_member(location: &str) -> anyhow::Result<Location> {
+    let named = parse(location)?;
+    if local_path(input::trim(location)).is_some() {
+        return Ok(named);
+    }
+
+    match environment(None).and_then(|(sources, overlap)| member_config(&sources, overlap)) {
+        Ok(Some(member)) => Ok(with_member_settings(named, member)),
+        Ok(None) => Ok(named),
+        // The URL may name another bucket, which a broken cluster file must not make unreadable.
+        Err(error) => {
+            logs::on_stderr(&format!("warning: reading the bucket without the settings in NETSY_CONFIG: {error:#}"));
+            Ok(named)
+        }
+    }
+}
+
+/// `None` without a cluster file, since only a file has settings that a URL lacks.
+fn member_config(sources: &Sources, overlap: Overlap) -> anyhow::Result<Option<ClusterConfig>> {
+    let Some(file) = sources.cluster_file.as_deref().filter(|file| as_url(file).is_none()) else { return Ok(None) };
+    let loaded = match sources.merged(overlap, None)? {
+        Some(loaded) => loaded,
+        None => load_with_optional_id(file)?,
+    };
+    Ok(Some(loaded.config))
+}
+
+/// Another bucket or prefix may be on another store, so it gets none of the member's settings.
+fn with_member_settings(named: Location, member: ClusterConfig) -> Location {
+    let own = member.storage;
+    let is_same_bucket = own.provider == named.storage.provider && own.bucket == named.storage.bucket;
+    if !is_same_bucket || own.key_prefix != named.storage.key_prefix {
+        return named;
+    }
+    Location { storage: own, keys: member.encryption }
 }
 
 /// Must not be called within a runtime.
@@ -189,4 +228,36 @@ pub fn parse(location: &str) -> anyhow::Result<Location> {
         key_prefix: prefix.trim_matches('/').into(),
         ..StorageConfig::new(provider)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    const ENDPOINT: &str = "https://store.invalid";
+
+    #[test]
+    fn only_a_members_own_url_gets_its_endpoint() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("cluster.json");
+        for (storage_url, storage) in [
+            (Some("s3://data/prod"), json!({ "endpoint": ENDPOINT })),
+            (None, json!({ "endpoint": ENDPOINT, "bucket_name": "data", "key_prefix": "prod" })),
+        ] {
+            std::fs::write(&file, json!({ "storage": storage }).to_string()).unwrap();
+            let sources = Sources { storage_url: storage_url.map(str::to_owned), cluster_file: Some(file.clone()) };
+            let endpoint = |url: &str| {
+                let member = member_config(&sources, Overlap::Merge).unwrap().unwrap();
+                with_member_settings(parse(url).unwrap(), member).storage.endpoint
+            };
+
+            for own in ["s3://data/prod", "S3://data/prod/"] {
+                assert_eq!(endpoint(own).as_deref(), Some(ENDPOINT), "{own}");
+            }
+            for other in ["s3://data", "s3://data/prod2", "s3://backup/prod", "gs://data/prod"] {
+                assert_eq!(endpoint(other), None, "{other}");
+            }
+        }
+    }
 }

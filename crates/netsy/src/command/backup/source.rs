@@ -45,7 +45,7 @@ impl SourceArgs {
         let is_from_node =
             self.data_dir.is_none() && !self.bucket.is_named() && (names_node || !location::has_dev_store());
         let location = if let Some(directory) = &self.data_dir {
-            location::parse(&recorded_in(directory)?)?
+            location::parse_as_member(&recorded_in(directory)?)?
         } else if is_from_node {
             let view = self.node.call::<ClusterView>("Cluster", &ClusterRequest {}).context(
                 "no bucket is named: pass --bucket URL, --config FILE, --data-dir DIR, or a running node's --endpoints",
