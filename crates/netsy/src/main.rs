@@ -138,8 +138,8 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     // These take keys, in which every byte counts.
     let is_one_of = |names: &[&str]| arguments.first().is_some_and(|command| names.iter().any(|name| command == name));
     let takes_keys = is_one_of(&["history", "diff", "get", "undelete", "revert", "usage"]);
-    let is_for_etcdctl =
-        is_one_of(&["get"]) && !arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--at"));
+    let has_flag = |flag: &str| arguments.iter().any(|word| word.as_encoded_bytes().starts_with(flag.as_bytes()));
+    let is_for_etcdctl = is_one_of(&["get"]) && !["--at", "--output", "-o"].into_iter().any(has_flag);
     if !takes_keys {
         input::normalize_arguments(arguments, &mut warnings)?;
     }

@@ -1,7 +1,7 @@
 //! What Kubernetes' keys and values say about its objects.
 
-use super::cbor;
 use super::protobuf::{self, Binary};
+use super::{cbor, served};
 use serde_json::Value;
 
 pub(super) const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
@@ -33,9 +33,11 @@ pub fn decode(value: &[u8]) -> Option<Value> {
     }
 }
 
-/// An object as `kubectl apply` accepts it: without its status, its owners and what the API server assigns.
+/// An object as `kubectl apply` accepts it: in a version that the API server serves, and without its status, its
+/// owners and what the API server assigns.
 pub fn manifest(value: &[u8]) -> Option<Value> {
     let mut object = protobuf::decode(value, Binary::Base64).or_else(|| decode(value)).filter(is_object)?;
+    served::convert(&mut object);
     remove_fields(&mut object, "", &["status"]);
     remove_fields(&mut object, "/metadata", &ASSIGNED_METADATA);
 

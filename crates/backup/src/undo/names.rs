@@ -8,28 +8,36 @@ use netsy_api::log::Row;
 use std::io;
 
 const CRD_KIND: &str = "CustomResourceDefinition";
-const SHORT_NAMES: [(&str, &str); 21] = [
+const SHORT_NAMES: [(&str, &str); 29] = [
     ("cj", "cronjob"),
     ("cm", "configmap"),
     ("crd", "customresourcedefinition"),
     ("crds", "customresourcedefinition"),
+    ("csr", "certificatesigningrequest"),
     ("deploy", "deployment"),
     ("ds", "daemonset"),
     ("ep", "endpoints"),
+    ("ev", "event"),
     ("hpa", "horizontalpodautoscaler"),
     ("ing", "ingress"),
+    ("ip", "ipaddress"),
+    ("limits", "limitrange"),
     ("netpol", "networkpolicy"),
+    ("no", "node"),
     ("ns", "namespace"),
+    ("pc", "priorityclass"),
     ("pdb", "poddisruptionbudget"),
     ("po", "pod"),
     ("pv", "persistentvolume"),
     ("pvc", "persistentvolumeclaim"),
     ("quota", "resourcequota"),
+    ("rc", "replicationcontroller"),
     ("rs", "replicaset"),
     ("sa", "serviceaccount"),
     ("sc", "storageclass"),
     ("sts", "statefulset"),
     ("svc", "service"),
+    ("vac", "volumeattributesclass"),
 ];
 /// The resources whose keys do not have their plural.
 const STORED_AS: [(&str, &str); 6] = [
@@ -59,23 +67,26 @@ fn parse(word: &[u8]) -> Option<(String, &str)> {
     if name.is_empty() || name.contains('/') {
         return None;
     }
+    Some((resource_of(kind)?, name))
+}
 
+/// How keys spell the resource that kubectl calls `KIND[.GROUP]`.
+pub(super) fn resource_of(kind: &str) -> Option<String> {
     // A built-in group has no dot, like `apps`, or ends with `.k8s.io`. Other groups may reuse a built-in kind's name.
     let kind = kind.to_ascii_lowercase();
     let (kind, group) = kind.split_once('.').unwrap_or((&kind, ""));
     let is_custom_group = group.contains('.') && !group.ends_with(".k8s.io");
     if is_custom_group {
-        return Some((format!("{group}/{kind}"), name));
+        return Some(format!("{group}/{kind}"));
     }
 
     let kind = SHORT_NAMES.iter().find(|(short, _)| *short == kind).map_or(kind, |(_, long)| long);
-    let resource = match built_in_resource(kind) {
-        Some(resource) => resource,
-        None if group.is_empty() => return None,
+    match built_in_resource(kind) {
+        Some(resource) => Some(resource),
+        None if group.is_empty() => None,
         // Some custom resources, such as the Gateway API's, also have a group below `k8s.io`.
-        None => format!("{group}/{kind}"),
-    };
-    Some((resource, name))
+        None => Some(format!("{group}/{kind}")),
+    }
 }
 
 /// How keys spell the resource of a built-in kind, which is given in lower case, as singular or plural.
@@ -150,5 +161,12 @@ mod tests {
             assert_eq!(key(word), Some(format!("/r/{resource}/n/a")), "{word}");
         }
         assert_eq!(["app/a", "/pods/a", "pods/a/b", "pods/", "ns/a"].map(key), [const { None }; 5]);
+    }
+
+    #[test]
+    fn every_short_name_is_of_a_known_kind() {
+        for (short, _) in SHORT_NAMES {
+            assert!(resource_of(short).is_some(), "{short}");
+        }
     }
 }

@@ -71,7 +71,11 @@ impl Decoder {
         object.extend(numbered(&unknown, self.guessed_depth));
 
         // A message with an unnamed field only wraps a list, and its JSON is that list.
-        Some(object.shift_remove("").unwrap_or(Value::Object(object)))
+        let wraps_list = matches!(known, [FieldSchema { name: "", shape: Shape::List, .. }]);
+        if wraps_list {
+            return Some(object.shift_remove("").unwrap_or(Value::Array(vec![])));
+        }
+        Some(Value::Object(object))
     }
 
     /// Adds a field to `object` as Kubernetes' JSON would have it. `None` if the field does not match its schema.
@@ -253,5 +257,13 @@ pub(super) mod tests {
         });
         assert_eq!(decode(&value, Binary::Text), Some(expected));
         assert!((0..value.len()).all(|length| decode(&value[..length], Binary::Text).is_none()));
+    }
+
+    #[test]
+    fn a_wrapped_list_is_a_list_even_if_it_is_empty() {
+        let decoder = Decoder { binary: Binary::Base64, guessed_depth: DEPTH_MAX };
+        let list = |bytes: &[u8]| decoder.value("certificates/v1.ExtraValue", Field::Bytes(bytes), DEPTH_MAX);
+        assert_eq!(list(&message(&[(1, b"a")])), Some(json!(["a"])));
+        assert_eq!(list(b""), Some(json!([])));
     }
 }

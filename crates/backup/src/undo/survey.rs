@@ -58,11 +58,6 @@ pub struct Activity {
     pub columns: Vec<Column>,
 }
 
-/// Whether `word` occurs in `key`, ignoring ASCII case. Every key has the empty word.
-fn has_word(key: &[u8], word: &[u8]) -> bool {
-    word.is_empty() || key.windows(word.len()).any(|window| window.eq_ignore_ascii_case(word))
-}
-
 /// The branch below `prefix` that has the first of these sorted keys, still without its sums, and how many keys it has.
 /// A key without a further slash is a branch by itself.
 fn first_branch<'a>(keys: &'a [Key], prefix: &[u8]) -> (Branch<'a>, usize) {
@@ -81,15 +76,6 @@ fn first_branch<'a>(keys: &'a [Key], prefix: &[u8]) -> (Branch<'a>, usize) {
 }
 
 impl Index {
-    /// The keys that have all these words, in key order, each with whether it exists at the end.
-    pub fn search<'a>(&'a self, words: &'a [&'a [u8]]) -> impl Iterator<Item = io::Result<(&'a [u8], bool)>> {
-        let has_all_words = move |key: &&Key| words.iter().all(|word| has_word(&key.name, word));
-        self.keys.iter().filter(has_all_words).map(|key| {
-            let exists = self.record(key.newest)?.is_put();
-            Ok((&key.name[..], exists))
-        })
-    }
-
     /// The keys and longer prefixes directly below `prefix`, with their sizes at a revision, largest first. A key that
     /// exists only at other revisions counts as absent.
     pub fn branches(&self, prefix: &[u8], at: Revision) -> io::Result<Vec<Branch<'_>>> {

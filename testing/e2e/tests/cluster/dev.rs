@@ -174,6 +174,7 @@ fn commands_that_newcomers_guess_work_or_point_to_etcdctl() {
     for words in [&["get", "key", "--prefix"][..], &["put", "key", "value"]] {
         assert!(server.command(words).unwrap_err().contains("etcdctl get KEY"));
     }
+    assert!(server.command(&["get", "svc/web", "-o", "ymal"]).unwrap_err().contains("yaml"));
 }
 
 #[tokio::test]

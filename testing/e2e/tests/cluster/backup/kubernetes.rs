@@ -154,7 +154,7 @@ async fn objects_are_named_as_for_kubectl_and_their_status_is_folded() {
         }
         assert!(on(&nodes, &[command, &["-nshop", "--all-fields"]].concat()).unwrap().contains("generation: 3 -> 0"));
     }
-    let get = || on(&nodes, &["get", "deployment/web", "--at=latest", "-oyaml"]);
+    let get = || on(&nodes, &["get", "deployment/web", "-oyaml"]);
     let expected =
         "apiVersion: v1\nkind: Deployment\nmetadata:\n  name: web\n  namespace: shop\nspec:\n  replicas: 7\n";
     assert!(get().unwrap().starts_with(expected), "{:?}", get());

@@ -263,6 +263,8 @@ mod suite_browser {
         await_text(&mut browser, "#deletions .chosen", "17 keys in the namespace \"shop\"").await;
         await_text(&mut browser, "#plan pre", " --namespace=shop").await;
         browser.wait_for("document.querySelectorAll('[aria-busy=true]').length", |busy| *busy == 0).await;
+        let is_on_first_screen = "document.getElementById('name').getBoundingClientRect().bottom < innerHeight";
+        assert_eq!(browser.evaluate(is_on_first_screen), true);
         let choose = "(list => { list.value = 'other'; list.dispatchEvent(new Event('change')) })";
         browser.evaluate(&format!("{choose}(document.getElementById('namespace'))"));
         await_text(&mut browser, "#deletions tr", "/registry/jobs/other/old").await;
@@ -277,7 +279,7 @@ mod suite_browser {
         assert!(!browser.evaluate("location.href").to_string().contains(&ui.token));
 
         // A shared address has the view, and the tab has kept the token.
-        browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=Configmap/web'"));
+        browser.evaluate(&format!("location.hash = 'prefix=/registry/&at={good}&name=cm/web'"));
         await_text(&mut browser, "#search .gone", web).await;
         await_text(&mut browser, "#plan", "create 17 keys").await;
         await_text(&mut browser, "#plan", "configmaps: 13").await;

@@ -89,7 +89,7 @@ impl History {
 
     /// The first page of the keys that have every word of `text`.
     pub fn search(&self, query: &Query) -> anyhow::Result<Value> {
-        let words: Vec<&[u8]> = query.bytes("text").split(|byte| b" /".contains(byte)).collect();
+        let words: Vec<&[u8]> = query.bytes("text").split(u8::is_ascii_whitespace).collect();
         let mut found = self.index.search(&words);
         let mut rows = vec![];
         for key in found.by_ref().take(ROWS_PER_PAGE) {

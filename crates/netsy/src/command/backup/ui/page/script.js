@@ -167,7 +167,7 @@ function drawDeletions(page) {
 }
 
 function drawSearch(found) {
-  if (!found) return [element("p", "soft", "Finds the keys, deleted or not, that have every word.")];
+  if (!found) return [element("p", "soft", "Finds the keys, deleted or not, that have every word. Name a Kubernetes object as for kubectl.")];
   const link = row => button(`link key ${row.exists ? "" : "gone"}`, row.text, () => openKey(row.id));
   const rows = found.rows.map(row => element("tr", "", element("td", "", link(row))));
   return [
