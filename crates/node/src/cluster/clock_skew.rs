@@ -1,10 +1,9 @@
 //! Warns of peers whose wall clocks differ from this node's. Entries carry the Primary's time, and restores by time rely on it.
 
-use crate::api::{Components, Node};
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
 use crate::host::clock::unix_millis;
-use crate::telemetry::conditions::{Finding, Kind};
+use crate::telemetry::conditions::Finding;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
@@ -12,36 +11,28 @@ use std::time::Duration;
 
 /// etcd's threshold.
 const SKEW_MS_MAX: u64 = 1_000;
-const FIRST_CHECK: Duration = Duration::from_secs(5);
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn serve() -> ForwardReply {
     ForwardReply::Answer(Bytes::copy_from_slice(&unix_millis().0.to_be_bytes()))
 }
 
-/// Periodically warns of each connected peer whose clock is too far ahead of this node's, or behind it.
-pub(crate) async fn watch(node: Node) {
-    let Components { peers, conditions, .. } = &*node.0;
-    tokio::time::sleep(FIRST_CHECK).await;
-    loop {
-        let mut findings = Vec::new();
-        for remote in peers.connected() {
-            let Some(ahead_ms) = measure(peers, &remote.node_id).await else { continue };
-            if ahead_ms.unsigned_abs() > SKEW_MS_MAX {
-                tracing::warn!(
-                    event = "clock_skew",
-                    peer = %remote.node_id,
-                    ahead_ms,
-                    "a peer's clock differs from this node's by more than a second; synchronize the clocks"
-                );
-                findings.push(finding(&remote.node_id, ahead_ms));
-            }
+/// Warns of each connected peer whose clock is too far ahead of this node's, or behind it.
+pub(crate) async fn check(peers: &PeerLinks) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for remote in peers.connected() {
+        let Some(ahead_ms) = measure(peers, &remote.node_id).await else { continue };
+        if ahead_ms.unsigned_abs() > SKEW_MS_MAX {
+            tracing::warn!(
+                event = "clock_skew",
+                peer = %remote.node_id,
+                ahead_ms,
+                "a peer's clock differs from this node's by more than a second; synchronize the clocks"
+            );
+            findings.push(finding(&remote.node_id, ahead_ms));
         }
-        conditions.set(Kind::ClocksDiffer, findings);
-
-        tokio::time::sleep(CHECK_INTERVAL).await;
     }
+    findings
 }
 
 fn finding(peer: &NodeId, ahead_ms: i64) -> Finding {

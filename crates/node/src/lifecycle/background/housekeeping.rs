@@ -2,9 +2,9 @@
 
 use crate::api::{Components, Node};
 use crate::apply::AppliedState;
-use crate::cluster::Registry;
 use crate::cluster::description::responding_voters;
 use crate::cluster::peers::PeerLinks;
+use crate::cluster::{Registry, clock_skew};
 use crate::driver::Driver;
 use crate::error::LogStopped;
 use crate::host::blocking;
@@ -30,6 +30,8 @@ const INDEX_CACHE_INTERVAL: Duration = Duration::from_secs(1);
 /// Long, because each attempt starts the file again.
 const INDEX_CACHE_RETRY_PAUSE: Duration = Duration::from_secs(600);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_CLOCK_CHECK: Duration = Duration::from_secs(5);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Measures the database and its disk, for the quota, the status and the metrics.
 pub(crate) async fn measure_sizes(node: Node) {
@@ -128,6 +130,15 @@ pub(crate) async fn log_health(node: Node) {
         bucket_checker.log_changes();
         node.refresh_conditions();
         tokio::time::sleep(HEALTH_INTERVAL).await;
+    }
+}
+
+pub(crate) async fn compare_clocks(node: Node) {
+    let Components { peers, conditions, .. } = &*node.0;
+    tokio::time::sleep(FIRST_CLOCK_CHECK).await;
+    loop {
+        conditions.set(Kind::ClocksDiffer, clock_skew::check(peers).await);
+        tokio::time::sleep(CLOCK_INTERVAL).await;
     }
 }
 

@@ -19,7 +19,7 @@ use crate::cluster::manifest_store::Expected;
 use crate::cluster::member_list::MemberList;
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::token_keys::TokenKeys;
-use crate::cluster::{clock_skew, encryption, founding};
+use crate::cluster::{encryption, founding};
 use crate::compaction::automatic::AutoCompactor;
 use crate::compaction::by_revision::RevisionCompactor;
 use crate::compaction::deletion::RowDeleter;
@@ -341,7 +341,7 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
 
     host.spawn_until_stop("data keys", encryption::load_current_keys(registry.store.keyring.clone()));
     host.spawn_until_stop("latencies", node.latency.clone().run());
-    host.spawn_until_stop("clock skew", clock_skew::watch(handle.clone()));
+    host.spawn_until_stop("clock skew", housekeeping::compare_clocks(handle.clone()));
     host.spawn_until_stop("health", housekeeping::log_health(handle.clone()));
     host.spawn_until_stop("waiting for a leader", housekeeping::end_leaderless_watches(state.clone(), driver.clone()));
 }
