@@ -263,7 +263,7 @@ mod tests {
             (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision", Cause::Other),
             (Code::OutOfRange, "Error, decoded message length too large", Cause::ResponseTooLarge),
             (Code::ResourceExhausted, "grpc: received message larger than max (9 vs. 8)", Cause::RequestTooLarge),
-            (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", Cause::Other),
+            (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded", Cause::NoSpace),
             (Code::FailedPrecondition, "etcdserver: authentication is not enabled", Cause::AuthNotEnabled),
         ] {
             let error = anyhow::Error::new(CallError::new(Status::new(code, text))).context("node at a");

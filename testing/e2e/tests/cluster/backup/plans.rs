@@ -84,7 +84,7 @@ async fn a_plan_over_a_quota_writes_nothing_and_raises_no_alarm() {
 async fn a_plan_that_fits_only_after_a_compaction_is_refused_before_its_first_commit() {
     let (nodes, client) = started(1, r#""limits": { "db_bytes_max": "8 MB" },"#).await;
     let deleted = put_and_delete(&client, 50, 100_000).await;
-    let undelete = |last: &str| nodes.command(1, &["undelete", "--prefix=/app/", last]);
+    let undelete = |last: &str| on(&nodes, &["undelete", "--prefix=/app/", last]);
 
     let dry_run = || undelete("--dry-run").unwrap();
     eventually("the size of the database is measured", || dry_run().contains("the plan needs")).await;
