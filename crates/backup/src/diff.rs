@@ -2,14 +2,15 @@
 
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point};
-use crate::scan::{Batch, scan};
+use crate::scan::{Batch, Output, scan};
 use crate::state::Version;
+use crate::temporary::{TemporaryFile, in_temporary};
 use crate::timeline::Timeline;
 use netsy_api::ids::Position;
 use netsy_api::log::Mutation;
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 
 /// A key that was added, deleted, or has another value or lease.
@@ -55,17 +56,22 @@ pub struct Values {
     places: HashMap<Position, Option<(u64, usize)>>,
 }
 
-/// Explains a failure to store values in a temporary file.
-pub(crate) fn in_temporary(error: io::Error) -> Error {
-    Error::unusable(std::env::temp_dir().display(), format_args!("{error}: set TMPDIR to a directory with free space"))
-}
-
 impl Values {
     /// The versions must be those of the state `at`.
     pub async fn fetch(timeline: &Timeline, at: Moment, versions: impl Iterator<Item = &Version>) -> Result<Self> {
-        let mut places: HashMap<_, _> = versions.map(|version| (version.position, None)).collect();
-        let mut file = BufWriter::new(tempfile::tempfile().map_err(in_temporary)?);
-        let mut offset = 0;
+        let point = Point::Revision(at.revision);
+        let positions = versions.map(|version| version.position);
+        Self::read(timeline, positions, async |output| timeline.scan(point, &output).await).await
+    }
+
+    /// `produce` must send the puts at these positions.
+    pub(crate) async fn read(
+        timeline: &Timeline,
+        positions: impl Iterator<Item = Position>,
+        produce: impl AsyncFnOnce(Output) -> Result<Moment>,
+    ) -> Result<Self> {
+        let mut places: HashMap<_, _> = positions.map(|position| (position, None)).collect();
+        let mut file = TemporaryFile::new().map_err(in_temporary)?;
         if !places.is_empty() {
             timeline.progress.begin("reading values");
             let consume = async |batch: Batch| {
@@ -73,20 +79,18 @@ impl Values {
                     if let (Some(place @ None), Mutation::Put { value, .. }) =
                         (places.get_mut(&row.position), &row.mutation)
                     {
-                        file.write_all(value).map_err(in_temporary)?;
-                        *place = Some((offset, value.len()));
-                        offset += value.len() as u64;
+                        *place = Some((file.append(value).map_err(in_temporary)?, value.len()));
                     }
                 }
                 Ok(())
             };
-            let point = Point::Revision(at.revision);
-            scan(&timeline.progress, async |output| timeline.scan(point, &output).await, consume).await?;
+            scan(&timeline.progress, produce, consume).await?;
         }
+
         if places.values().any(Option::is_none) {
             return Err(Error::unusable(timeline.name(), "it changed while it was read: try again"));
         }
-        Ok(Self { file: file.into_inner().map_err(|error| in_temporary(error.into_error()))?, places })
+        Ok(Self { file: file.finish().map_err(in_temporary)?, places })
     }
 
     pub(crate) fn in_file(file: File, places: HashMap<Position, Option<(u64, usize)>>) -> Self {
@@ -100,7 +104,11 @@ impl Values {
 
     /// Fails for a version that was not fetched.
     pub fn get(&self, version: &Version) -> io::Result<Vec<u8>> {
-        let (offset, length) = self.places.get(&version.position).copied().flatten().ok_or(io::ErrorKind::NotFound)?;
+        self.at(version.position)
+    }
+
+    pub(crate) fn at(&self, position: Position) -> io::Result<Vec<u8>> {
+        let (offset, length) = self.places.get(&position).copied().flatten().ok_or(io::ErrorKind::NotFound)?;
         let mut value = vec![0; length];
         self.file.read_exact_at(&mut value, offset).map(|()| value)
     }

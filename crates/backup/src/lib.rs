@@ -21,6 +21,7 @@ mod restore;
 mod scan;
 mod source;
 mod state;
+mod temporary;
 mod timeline;
 #[doc(hidden)]
 pub mod undo;

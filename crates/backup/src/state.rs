@@ -24,6 +24,18 @@ pub struct Version {
 }
 
 impl Version {
+    pub(crate) fn new(
+        position: Position,
+        value: &[u8],
+        create_revision: Revision,
+        mod_revision: Revision,
+        version: i64,
+        lease: LeaseId,
+    ) -> Self {
+        let value_hash = xxhash_rust::xxh3::xxh3_128(value);
+        Self { position, value_hash, create_revision, mod_revision, version, lease }
+    }
+
     /// Compares by a 128-bit hash.
     pub fn has_value(&self, value: &[u8]) -> bool {
         self.value_hash == xxhash_rust::xxh3::xxh3_128(value)
@@ -63,6 +75,16 @@ impl State {
         prefix: &[u8],
         produce: impl AsyncFnOnce(Output) -> Result<Moment>,
     ) -> Result<Self> {
+        Self::read_each_at(progress, prefix, |_| Revision(i64::MAX), produce).await
+    }
+
+    /// Like [`Self::read`], but ignores the changes of a key after `point_of` that key.
+    pub(crate) async fn read_each_at(
+        progress: &Progress,
+        prefix: &[u8],
+        point_of: impl Fn(&[u8]) -> Revision,
+        produce: impl AsyncFnOnce(Output) -> Result<Moment>,
+    ) -> Result<Self> {
         progress.begin("reading keys");
         let mut state = Self::default();
         let consume = async |batch: Batch| {
@@ -70,7 +92,13 @@ impl State {
                 state = Self::default();
             }
             for row in &batch.into_rows() {
-                state.apply(row, prefix);
+                let is_too_late = match &row.mutation {
+                    Mutation::Put { key, .. } | Mutation::Delete { key } => row.revision > point_of(key),
+                    _ => false,
+                };
+                if !is_too_late {
+                    state.apply(row, prefix);
+                }
             }
             Ok(())
         };
@@ -90,10 +118,7 @@ impl State {
         self.key_changes += u64::from(row.mutation.is_key_change());
         match row.mutation {
             Mutation::Put { ref key, ref value, create_revision, version, lease } if key.starts_with(prefix) => {
-                let position = row.position;
-                let mod_revision = row.revision;
-                let value_hash = xxhash_rust::xxh3::xxh3_128(value);
-                let version = Version { position, value_hash, create_revision, mod_revision, version, lease };
+                let version = Version::new(row.position, value, create_revision, row.revision, version, lease);
                 self.keys.insert(key[..].into(), version);
             }
             Mutation::Delete { ref key } => drop(self.keys.remove(&key[..])),

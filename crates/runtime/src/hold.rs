@@ -38,6 +38,7 @@ const NAMES: &[&str] = &[
     "restore.sealed",
     "restore.snapshot-written",
     "snapshot.parts-written",
+    "undelete.protected",
     "undelete.written",
     // Time limits.
     "member-copy-timeout",

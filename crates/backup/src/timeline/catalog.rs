@@ -2,7 +2,8 @@
 
 use super::Timeline;
 use crate::error::Result;
-use netsy_api::ids::ChunkSeq;
+use futures::{StreamExt, stream};
+use netsy_api::ids::{ChunkSeq, LogIndex};
 use netsy_objects::encryption::{key_id_of, lacks_key};
 use netsy_objects::format::CHUNK_HEADER_READ_BYTES;
 use netsy_objects::manifest::SnapshotManifest;
@@ -15,6 +16,8 @@ use std::sync::Arc;
 
 /// The objects at the start of a log among which its first data key is looked for. Seals have none.
 const FIRST_HEADERS_MAX: usize = 8;
+/// A day of a busy cluster has hundreds of snapshots.
+const MANIFESTS_PARALLEL: usize = 64;
 
 /// A snapshot, or `None` for the empty state before the first chunk.
 pub(crate) type Base = Option<Arc<SnapshotManifest>>;
@@ -114,12 +117,13 @@ impl Timeline {
         let damaged = self.damaged_keys();
         let mut snapshots = vec![];
         let mut refusal = None;
-        for index in list_snapshots(bucket).await? {
-            if damaged.contains(&keys::snapshot_manifest(index)) {
-                continue;
-            }
-            match read_snapshot_manifest(bucket, self.log.cluster_id(), index).await {
-                Ok(manifest) => snapshots.push(Arc::new(manifest)),
+        let mut indexes = list_snapshots(bucket).await?;
+        indexes.retain(|index| !damaged.contains(&keys::snapshot_manifest(*index)));
+
+        let mut manifests = stream::iter(indexes).map(|index| self.manifest(index)).buffered(MANIFESTS_PARALLEL);
+        while let Some(manifest) = manifests.next().await {
+            match manifest {
+                Ok(manifest) => snapshots.push(manifest),
                 Err(ReadError::Missing { .. }) => {} // Garbage-collected since the listing.
                 Err(ReadError::Store(error)) if lacks_key(&error) => {
                     // The log from an earlier snapshot leads through the same key.
@@ -135,6 +139,18 @@ impl Timeline {
             None => {}
         }
         Ok(snapshots)
+    }
+
+    async fn manifest(&self, index: LogIndex) -> Result<Arc<SnapshotManifest>, ReadError> {
+        if let Some(cached) = self.manifests.as_ref().and_then(|cache| cache.lock().get(&index).cloned()) {
+            return Ok(cached);
+        }
+
+        let manifest = Arc::new(read_snapshot_manifest(&**self.log.bucket(), self.log.cluster_id(), index).await?);
+        if let Some(cache) = &self.manifests {
+            cache.lock().insert(index, manifest.clone());
+        }
+        Ok(manifest)
     }
 
     /// Whether points were left out because their data key is not at hand.

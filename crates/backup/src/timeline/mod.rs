@@ -9,6 +9,7 @@ mod completeness;
 mod etcd_copy;
 mod interval;
 mod replay;
+mod windows;
 
 pub(crate) use catalog::{Base, Catalog, Plan, last_chunk, start_of};
 pub(crate) use interval::Search;
@@ -21,15 +22,16 @@ use crate::state::State;
 use completeness::Claims;
 use etcd_copy::EtcdCopy;
 use futures::StreamExt;
-use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, Revision, UnixMillis};
+use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
 use netsy_objects::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
 use netsy_objects::log_reader::LogPiece;
+use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{ObjectLog, Source};
 use netsy_objects::placeholder::{BackupState, ClusterObject, Contents};
 use netsy_objects::read::{ReadError, retried};
 use netsy_objects::{Bucket, keys};
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// Only reads its bucket.
@@ -45,6 +47,8 @@ pub struct Timeline {
     shortfall: Mutex<Option<String>>,
     damage: Mutex<Vec<ReadError>>,
     missed_once: Mutex<HashSet<String>>,
+    /// The snapshots' manifests that have been read. `None` if each listing reads them again.
+    manifests: Option<Mutex<HashMap<LogIndex, Arc<SnapshotManifest>>>>,
 }
 
 impl Timeline {
@@ -114,7 +118,14 @@ impl Timeline {
             shortfall: Mutex::default(),
             damage: Mutex::default(),
             missed_once: Mutex::default(),
+            manifests: None,
         }
+    }
+
+    /// Reads each snapshot's manifest only once. A repair can replace a manifest, so this suits only a short command.
+    #[doc(hidden)]
+    pub fn cache_manifests(&mut self) {
+        self.manifests.get_or_insert_default();
     }
 
     /// Lets a past time after [`Self::complete_until`] select the last state, although it may lack writes.

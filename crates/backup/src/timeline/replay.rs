@@ -44,7 +44,7 @@ impl Stop {
 }
 
 /// Stops at the first later base, since a wrong clock can give an early time to the ones after it.
-fn last_before(bases: &[Base], point: Point) -> Option<&Base> {
+pub(super) fn last_before(bases: &[Base], point: Point) -> Option<&Base> {
     let precedes = |base: &&Base| match (base.as_ref(), point) {
         (None, _) | (_, Point::Latest) => true,
         (Some(snapshot), Point::Revision(revision)) => snapshot.revision <= revision,
@@ -110,11 +110,16 @@ impl Timeline {
     }
 
     pub(super) async fn scan_to(&self, point: Point, stop: Stop, output: &Output) -> Result<Moment> {
+        self.scan_from(stop, point, stop, output).await
+    }
+
+    /// Begins at the newest snapshot that `start` includes, and ends at `stop`, which `point` names in an error.
+    pub(super) async fn scan_from(&self, start: Stop, point: Point, stop: Stop, output: &Output) -> Result<Moment> {
         let mut blocked: Option<(ChunkSeq, Option<ReadError>)> = None;
         loop {
             let catalog = self.catalog().await?;
             let precedes =
-                |base: &&Base| base.as_ref().is_none_or(|base| stop.includes(base.last_index, base.revision));
+                |base: &&Base| base.as_ref().is_none_or(|base| start.includes(base.last_index, base.revision));
             let base = catalog.bases.iter().rfind(precedes).cloned();
             // After a gap, only a snapshot that has appeared since can help.
             let is_new = |base: &Base| blocked.as_ref().is_none_or(|(tried, _)| start_of(base).seq > *tried);

@@ -1,75 +1,136 @@
-//! Adds to a [`Review`] what only the history after the plan's point can tell.
+//! What the losses after a plan's point add to its [`Review`].
 
 use super::deletions::Deletion;
 use super::difference::differences;
-use super::index::{Index, Record};
-use super::kubernetes::{EVENTS, Object, PODS};
+use super::earlier::ValueSource;
+use super::facts::{Facts, Uid};
+use super::loss::{End, Loss, Losses};
 use super::plan::Plan;
+use super::review::{Remainder, Review};
+use super::selection::Scope;
 use super::subject::Subject;
-use super::undelete::Review;
-use crate::{Values, Version};
-use std::collections::BTreeSet;
+use crate::{Result, Values, Version};
+use netsy_api::ids::{Position, Revision};
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 
-impl Index {
-    /// Reviews a plan whose point in the history the operator chose. Finds the later changes that the plan leaves out,
-    /// and whether the point lies within a deletion.
-    pub fn review_point(&self, subject: &Subject, plan: &Plan, values: &Values, review: &mut Review) -> io::Result<()> {
-        let point = plan.at.revision;
-        for deletion in self.deletions(subject)? {
-            for (key, last_put) in &deletion.versions {
-                let restored = plan.step_for(key).and_then(|step| step.wanted);
-                if let Some(restored) = &restored {
-                    review.check_for_mark(subject, &deletion, key, last_put, restored);
-                }
+/// Reviews a plan whose point the operator chose. Finds the later changes that the plan leaves out, and whether the
+/// point lies within a deletion.
+pub(super) async fn review_point(
+    losses: &Losses,
+    subject: &Subject,
+    plan: &Plan,
+    values: &Values,
+    source: &impl ValueSource,
+    review: &mut Review,
+) -> Result<()> {
+    let point = plan.at.revision;
+    let deletions = losses.deletions(subject);
 
-                // Keys that come and go in normal operation do not merit a warning.
-                let is_routine = last_put.has_lease() || [EVENTS, PODS].contains(&subject.layout.resource(key));
-                let was_written_after_point = last_put.revision > point;
-                if is_routine || !was_written_after_point {
-                    continue;
+    // Each with the version that the plan writes, and the last version before its loss.
+    let mut rewritten: Vec<(&Loss, Version, Position)> = vec![];
+    for deletion in &deletions {
+        for loss in losses.counted(deletion) {
+            let Some(restored) = plan.step_for(&loss.key).and_then(|step| step.wanted) else {
+                if loss.created > point && !loss.exists {
+                    review.created_later.insert(loss.key.clone());
                 }
+                continue;
+            };
 
-                if let Some(restored) = restored {
-                    if differs_materially(&values.get(&restored)?, &self.value(last_put)?) {
-                        review.changed_later.insert(key.clone());
-                    }
-                } else if last_put.create_revision > point && !self.exists(key)? {
-                    review.created_later.insert(key.clone());
-                }
+            // Encryption hides the `deletionTimestamp` of a namespace or CRD, so the inferred mark is the only evidence.
+            if loss.is_inferred && subject.layout.is_container(&loss.key) && loss.was_in_progress_at(point) {
+                review.being_deleted.insert(loss.key.clone());
             }
+
+            let later = loss.intact.filter(|intact| intact.revision > point && deletion.before.revision > point);
+            rewritten.extend(later.map(|later| (loss, restored, later.position)));
         }
-        Ok(())
     }
 
-    /// Finds the objects outside the subject that the plan's objects owned, and that were deleted after the plan's
-    /// point.
-    pub fn review_dependents(&self, subject: &Subject, plan: &Plan, review: &mut Review) -> io::Result<()> {
-        let has_changed = self.changed_after(plan.at.revision)?;
-        let mut deleted: Vec<(&[u8], Object)> = vec![];
-        for key in self.keys.iter().filter(|key| has_changed(key) && subject.may_own(&key.name)) {
-            let newest = self.record(key.newest)?;
-            let is_deleted = !newest.is_put();
-            if let Some(last_put) = self.previous_put(&newest)?
-                && is_deleted
-                && let Some(object) = Object::of(&self.value(&last_put)?)
-            {
-                deleted.push((&key.name[..], object));
-            }
+    let later_puts: Vec<Position> = rewritten.iter().map(|(_, _, later)| *later).collect();
+    let later_values = source.values(&later_puts, losses.range.last.revision).await?;
+    for (loss, restored, later) in rewritten {
+        if differs_materially(&values.get(&restored)?, &later_values.at(later)?) {
+            review.changed_later.insert(loss.key.clone());
+        }
+    }
+
+    let in_progress = losses.first_marking(subject, &review.being_deleted, point);
+    review.before_deletion = in_progress.map(|deletion| deletion.before.revision);
+    review.owned_elsewhere = losses.owned_elsewhere(subject, plan, values)?;
+    Ok(())
+}
+
+impl Loss {
+    /// Whether the object existed at this revision, and was marked.
+    fn was_in_progress_at(&self, revision: Revision) -> bool {
+        let has_ended = match self.end {
+            End::Pending => false,
+            End::Deleted => self.last.revision <= revision,
+            End::Revived(revival) => revival.revision <= revision,
+        };
+        self.began.revision <= revision && !has_ended
+    }
+}
+
+impl Losses {
+    /// The earliest of the subject's deletions that had marked one of these keys at `point`.
+    pub fn first_marking(&self, subject: &Subject, keys: &BTreeSet<Box<[u8]>>, point: Revision) -> Option<Deletion> {
+        if keys.is_empty() {
+            return None;
         }
 
-        // Kubernetes' deletes cascade, so the dependents that one round finds are the owners of the next round.
-        let mut owner_uids: BTreeSet<String> = review.uids.clone();
-        while !owner_uids.is_empty() {
-            let is_owned = |object: &Object| object.owners.iter().any(|owner| owner_uids.contains(&owner.uid));
-            let mut dependent_uids = BTreeSet::new();
-            for (key, dependent) in deleted.extract_if(.., |(_, object)| is_owned(object)) {
-                review.owned_elsewhere.insert(key.into());
-                dependent_uids.insert(dependent.uid);
-            }
-            owner_uids = dependent_uids;
+        let has_marked = |loss: &Loss| keys.contains(&loss.key) && loss.was_in_progress_at(point);
+        let marking = self.deletions(subject).into_iter().filter(|deletion| self.losses_of(deletion).any(has_marked));
+        marking.min_by_key(|deletion| deletion.before.revision)
+    }
+
+    /// The objects outside the subject that the plan's objects owned, and that were lost after the plan's point.
+    fn owned_elsewhere(&self, subject: &Subject, plan: &Plan, values: &Values) -> io::Result<BTreeSet<Box<[u8]>>> {
+        let mut owners: HashSet<Uid> = HashSet::new();
+        for step in &plan.steps {
+            let Some((path, wanted)) = subject.layout.path(&step.key).zip(step.wanted) else { continue };
+            owners.extend(Facts::of(Some(path), &values.get(&wanted)?).uid);
         }
-        Ok(())
+
+        let is_left = |loss: &&Loss| !loss.is_routine && loss.is_in_effect() && !subject.covers(&loss.key);
+        let mut left: Vec<&Loss> = self.all.iter().filter(is_left).collect();
+        left.retain(|loss| loss.began.revision > plan.at.revision);
+
+        // Kubernetes' deletes cascade, so the dependents that one round finds are the owners of the next round.
+        let mut owned = BTreeSet::new();
+        while !owners.is_empty() {
+            let is_owned = |loss: &mut &Loss| loss.facts.parent.is_some_and(|parent| owners.contains(&parent));
+            let dependents: Vec<&Loss> = left.extract_if(.., is_owned).collect();
+            owned.extend(dependents.iter().map(|loss| loss.key.clone()));
+            owners = dependents.iter().filter_map(|loss| loss.facts.uid).collect();
+        }
+        Ok(owned)
+    }
+
+    /// For each burst across the whole cluster that has one of these deletions: what the plan leaves lost, other than
+    /// by an exclusion.
+    pub(super) fn remainders(&self, subject: &Subject, deletions: &[Deletion], plan: &Plan) -> Vec<Remainder> {
+        let own: HashSet<usize> = deletions.iter().flat_map(|own| &own.members).map(|member| member.index).collect();
+        let is_left = |loss: &&Loss| {
+            let is_handled = subject.covers(&loss.key) || subject.selection.excludes(&loss.key);
+            loss.is_in_effect() && !is_handled && plan.step_for(&loss.key).is_none()
+        };
+
+        let mut remainders = vec![];
+        for deletion in self.deletions(&Subject::of_scope(&Scope::Prefix(vec![]), subject.layout.clone())) {
+            if !deletion.members.iter().any(|member| own.contains(&member.index)) {
+                continue;
+            }
+
+            let keys: BTreeSet<Box<[u8]>> =
+                self.counted(&deletion).filter(is_left).map(|loss| loss.key.clone()).collect();
+            if !keys.is_empty() {
+                remainders.push(Remainder { deletion, keys });
+            }
+        }
+        remainders
     }
 }
 
@@ -82,44 +143,4 @@ fn differs_materially(old: &[u8], new: &[u8]) -> bool {
     // Encrypted values yield no differences, so any change to them counts.
     let differences = differences(old, new, true);
     differences.is_empty() || differences.iter().any(|difference| !difference.is_minor)
-}
-
-impl Review {
-    /// Records whether `deletion` had already marked the version of `key` that the plan restores, so that Kubernetes
-    /// would delete the object again. `last_put` is the key's last put before the deletion began.
-    fn check_for_mark(
-        &mut self,
-        subject: &Subject,
-        deletion: &Deletion,
-        key: &[u8],
-        last_put: &Record,
-        restored: &Version,
-    ) {
-        let is_same_object = restored.create_revision == last_put.create_revision;
-        let was_written_after_deletion_began = restored.mod_revision > last_put.revision;
-        if !is_same_object || !was_written_after_deletion_began {
-            return;
-        }
-
-        // Encryption hides the `deletionTimestamp` of a namespace or CRD, so the inferred deletion is the only
-        // evidence.
-        let has_hidden_mark = deletion.is_inferred && subject.layout.is_container(key);
-        let has_known_mark = self.being_deleted.contains(key);
-        if has_hidden_mark || has_known_mark {
-            self.being_deleted.insert(key.into());
-            let before = deletion.before.revision;
-            self.before_deletion = Some(self.before_deletion.map_or(before, |earliest| earliest.min(before)));
-        }
-    }
-}
-
-impl Subject {
-    /// Whether the key is outside the subject, and may hold a dependent that [`Index::review_dependents`] should
-    /// report.
-    pub fn may_own(&self, key: &[u8]) -> bool {
-        let resource = self.layout.resource(key);
-        let is_kubernetes = !resource.is_empty();
-        let is_short_lived = [EVENTS, PODS].contains(&resource);
-        is_kubernetes && !is_short_lived && !self.covers(key)
-    }
 }

@@ -2,6 +2,7 @@
 
 use super::subject::Subject;
 use crate::history::{Cause, scan_changes};
+use crate::temporary::check_growth;
 use crate::{Point, Range, Result, Timeline};
 use netsy_api::ids::LeaseId;
 use netsy_api::log::{Mutation, Row};
@@ -102,7 +103,8 @@ impl Latest {
             Some(old) if old.capacity >= value.len() => (old.offset, old.capacity),
             _ => (self.end, value.len().next_power_of_two()),
         };
-        self.end = self.end.max(offset + capacity as u64);
+        let old_end = self.end;
+        self.end = old_end.max(offset + capacity as u64);
         self.slots.insert(key.into(), Slot { offset, capacity, length: value.len(), lease: *lease });
 
         // There is no file if only one key is tracked.
@@ -110,6 +112,7 @@ impl Latest {
             self.only_value = value.to_vec();
             return Ok(());
         };
+        check_growth(file, old_end, self.end).map_err(name_directory)?;
         file.write_all_at(value, offset).map_err(name_directory)
     }
 }

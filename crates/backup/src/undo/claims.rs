@@ -1,57 +1,191 @@
 //! Whether a PersistentVolumeClaim has its volume. An object can be brought back, but a deleted disk cannot.
 
-use super::kubernetes::{Layout, Object, VOLUMES, decode, is_object};
+use super::kubernetes::{CLAIMS, Layout, NAMESPACES, VOLUMES, decode, is_encrypted, is_object};
+use super::loss::Losses;
+use super::object::Object;
+use super::plan::{Action, Plan};
+use super::review::Review;
 use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// A claim's part in its binding.
+/// The reclaim policy under which Kubernetes never touches a disk.
+pub const RETAIN: &str = "Retain";
+
+/// A volume's part in its binding.
 #[derive(Debug)]
-pub struct Claim {
-    uid: String,
-    pub is_terminating: bool,
-    /// The key of the volume that it is bound to; `None` if it was never bound.
-    pub volume: Option<Vec<u8>>,
+pub struct Volume {
+    /// The UID of its claim. Empty if it is free, or only reserved for a claim's name.
+    pub(super) holder: String,
+    pub policy: String,
+    phase: String,
+    is_terminating: bool,
 }
 
-/// Why a claim's volume is lost or in danger.
+impl Volume {
+    /// `None` for a value that is encrypted, or no object.
+    pub fn of(value: &[u8]) -> Option<Self> {
+        let document: Value = decode(value).filter(is_object)?;
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        Some(Self {
+            holder: text(&document["spec"]["claimRef"]["uid"]),
+            // A volume that was created by hand defaults to `Retain`.
+            policy: document["spec"]["persistentVolumeReclaimPolicy"].as_str().unwrap_or(RETAIN).to_owned(),
+            phase: text(&document["status"]["phase"]),
+            is_terminating: !document["metadata"]["deletionTimestamp"].is_null(),
+        })
+    }
+
+    pub fn is_bound(&self) -> bool {
+        self.phase == "Bound"
+    }
+
+    /// Whether its provisioner may delete the disk at any moment. Under `Retain`, Kubernetes binds a released volume
+    /// again once its claim is back.
+    pub(super) fn is_released_for_deletion(&self) -> bool {
+        ["Released", "Failed"].contains(&self.phase.as_str()) && self.policy != RETAIN
+    }
+
+    fn belongs_to_other_than(&self, claim_uid: &str) -> bool {
+        !self.holder.is_empty() && self.holder != claim_uid
+    }
+}
+
+/// A claim as it must be after an undelete.
+#[derive(Clone, Debug)]
+pub struct ExpectedClaim {
+    uid: String,
+    /// The key of the volume that it was bound to; `None` if it was never bound.
+    pub volume: Option<Vec<u8>>,
+    /// The history shows that volume released under a policy other than `Retain`.
+    pub was_released: bool,
+}
+
+/// Why a claim's data is lost or in danger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VolumeFault {
+pub enum ClaimFault {
     Missing,
     Terminating,
-    BoundToAnother,
+    /// A new claim has its name, but not its volume.
+    Replaced,
+    VolumeMissing,
+    VolumeTerminating,
+    VolumeTaken,
     /// Kubernetes has released the volume under the policy `Delete`, so its provisioner may have deleted the disk.
-    Released,
+    VolumeReleased,
 }
 
-impl Claim {
+impl ExpectedClaim {
     /// `None` for a value that is encrypted, or no object.
-    pub fn of(value: &[u8], layout: &Layout) -> Option<Self> {
-        let object = Object::of(value)?;
+    fn of(value: &[u8], layout: &Layout) -> Option<Self> {
+        let uid = Object::of(value)?.uid;
         let document = decode(value)?;
 
         let volume_name = document["spec"]["volumeName"].as_str().filter(|name| !name.is_empty());
-        let volume = volume_name.map(|name| layout.key(VOLUMES, name));
-        Some(Self { uid: object.uid, is_terminating: object.is_being_deleted, volume })
+        Some(Self { uid, volume: volume_name.map(|name| layout.key(VOLUMES, name)), was_released: false })
     }
 
-    /// Judges the current value of the claim's volume. An encrypted volume shows only that it exists.
-    pub fn fault_of(&self, volume: Option<&[u8]>) -> Option<VolumeFault> {
-        let Some(volume) = volume else { return Some(VolumeFault::Missing) };
-        let volume: Value = decode(volume).filter(is_object)?;
-
-        if !volume["metadata"]["deletionTimestamp"].is_null() {
-            return Some(VolumeFault::Terminating);
+    /// Judges the current values of the claim and of its earlier volume. An encrypted value shows only that it exists.
+    pub fn fault(&self, claim: Option<&[u8]>, volume: Option<&[u8]>, layout: &Layout) -> Option<ClaimFault> {
+        if claim.and_then(Object::of).is_some_and(|claim| claim.is_being_deleted) {
+            return Some(ClaimFault::Terminating);
         }
 
-        // A reference without a UID reserves the volume for a claim's name, and Kubernetes then binds the two.
-        let holder = volume["spec"]["claimRef"]["uid"].as_str().unwrap_or_default();
-        if !holder.is_empty() && holder != self.uid {
-            return Some(VolumeFault::BoundToAnother);
+        // A claim that was never bound had no data.
+        self.volume.as_ref()?;
+        if self.was_released {
+            return Some(ClaimFault::VolumeReleased);
+        }
+        let Some(claim) = claim else { return Some(ClaimFault::Missing) };
+        let current = Self::of(claim, layout).unwrap_or_else(|| self.clone());
+        if current.volume != self.volume {
+            return Some(ClaimFault::Replaced);
         }
 
-        // Under `Retain`, Kubernetes binds a released volume again once its claim is back.
-        let was_released = volume["status"]["phase"] == "Released" || volume["status"]["phase"] == "Failed";
-        let is_retained = volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain";
-        (was_released && !is_retained).then_some(VolumeFault::Released)
+        let Some(volume) = volume else { return Some(ClaimFault::VolumeMissing) };
+        let volume = Volume::of(volume)?;
+        if volume.is_terminating {
+            return Some(ClaimFault::VolumeTerminating);
+        }
+        if volume.belongs_to_other_than(&current.uid) {
+            return Some(ClaimFault::VolumeTaken);
+        }
+        volume.is_released_for_deletion().then_some(ClaimFault::VolumeReleased)
+    }
+}
+
+/// Collects the claims of an undelete and the cluster's volumes, and finds the disks that are in danger.
+pub(super) struct ClaimReview<'a> {
+    layout: &'a Layout,
+    /// The claims that the undelete brings back or saves.
+    claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
+    /// The selected claims that are terminating, which the plan may leave as they are.
+    marked_claims: BTreeMap<Box<[u8]>, ExpectedClaim>,
+    has_encrypted_claims: bool,
+    /// `None` for an encrypted volume.
+    volumes: HashMap<Box<[u8]>, Option<Volume>>,
+}
+
+impl<'a> ClaimReview<'a> {
+    pub(super) fn new(layout: &'a Layout) -> Self {
+        Self {
+            layout,
+            claims: BTreeMap::new(),
+            marked_claims: BTreeMap::new(),
+            has_encrypted_claims: false,
+            volumes: HashMap::new(),
+        }
+    }
+
+    pub(super) fn add_claim(&mut self, key: &[u8], value: &[u8]) {
+        self.has_encrypted_claims |= is_encrypted(value);
+        self.claims.extend(ExpectedClaim::of(value, self.layout).map(|claim| (key.into(), claim)));
+    }
+
+    pub(super) fn add_marked_claim(&mut self, key: &[u8], value: &[u8]) {
+        self.marked_claims.extend(ExpectedClaim::of(value, self.layout).map(|claim| (key.into(), claim)));
+    }
+
+    /// Takes a volume's current value.
+    pub(super) fn add_volume(&mut self, key: &[u8], value: &[u8]) {
+        self.volumes.insert(key.into(), Volume::of(value));
+    }
+
+    pub(super) fn named_volumes(&self) -> BTreeSet<&[u8]> {
+        self.claims.values().filter_map(|claim| claim.volume.as_deref()).collect()
+    }
+
+    pub(super) fn finish(mut self, plan: &Plan, losses: Option<&Losses>, review: &mut Review) {
+        let mut may_hide_danger = self.has_encrypted_claims;
+        for (key, claim) in &mut self.claims {
+            let Some(volume_key) = claim.volume.as_deref() else { continue };
+            let released = losses.and_then(|losses| losses.releases.get(volume_key));
+            claim.was_released = released.is_some_and(|released| *released > plan.at.revision);
+
+            // Any other claim is back already.
+            let is_in_danger = plan.step_for(key).is_some() || review.survivors.contains(key);
+            let is_replaced = review.existing.contains(key);
+            match self.volumes.get(volume_key) {
+                _ if !is_in_danger && !is_replaced => {}
+                Some(Some(volume)) if volume.policy != RETAIN && !volume.belongs_to_other_than(&claim.uid) => {
+                    review.rescue.volumes.insert(volume_key.into(), volume.policy.clone());
+                }
+                Some(None) => may_hide_danger = true,
+                _ => {}
+            }
+        }
+
+        if may_hide_danger || !review.rescue.volumes.is_empty() {
+            for (index, step) in plan.steps.iter().enumerate() {
+                let holds_disk = [NAMESPACES, CLAIMS, VOLUMES].contains(&self.layout.resource(&step.key));
+                if holds_disk && step.action() == Action::Update {
+                    review.rescue.revivals.push(index);
+                }
+            }
+        }
+
+        review.has_encrypted_claims = self.has_encrypted_claims;
+        review.claims = self.marked_claims;
+        review.claims.append(&mut self.claims);
     }
 }
 
@@ -60,34 +194,43 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn claim(spec: &Value) -> Claim {
-        let object = json!({ "apiVersion": "v1", "kind": "K", "metadata": { "uid": "own" }, "spec": spec });
-        Claim::of(object.to_string().as_bytes(), &Layout::new("/registry")).expect("an object")
+    fn claim(uid: &str, volume: &str) -> Vec<u8> {
+        let object =
+            json!({ "apiVersion": "v1", "kind": "K", "metadata": { "uid": uid }, "spec": { "volumeName": volume } });
+        object.to_string().into_bytes()
     }
 
     #[test]
-    fn only_a_bound_claim_names_a_volume() {
-        assert_eq!(claim(&json!({ "volumeName": "v" })).volume.unwrap(), b"/registry/persistentvolumes/v");
-        assert_eq!(claim(&json!({ "volumeName": "" })).volume, None);
-        assert_eq!(claim(&json!({})).volume, None);
+    fn only_a_bound_claim_can_lose_data() {
+        let layout = Layout::new("/registry");
+        let bound = ExpectedClaim::of(&claim("own", "v"), &layout).unwrap();
+        assert_eq!(bound.volume.as_deref(), Some(&b"/registry/persistentvolumes/v"[..]));
+        assert_eq!(bound.fault(None, None, &layout), Some(ClaimFault::Missing));
+        assert_eq!(bound.fault(Some(&claim("new", "")), None, &layout), Some(ClaimFault::Replaced));
+
+        let unbound = ExpectedClaim::of(&claim("own", ""), &layout).unwrap();
+        assert_eq!(unbound.fault(None, None, &layout), None);
     }
 
     #[test]
     fn a_volume_is_safe_only_if_kubernetes_keeps_it_for_this_claim() {
-        use VolumeFault::{BoundToAnother, Missing, Released, Terminating};
-        let claim = claim(&json!({ "volumeName": "v" }));
-        assert_eq!(claim.fault_of(None), Some(Missing));
-        assert_eq!(claim.fault_of(Some(b"k8s:enc:aescbc:v1:key:x")), None);
+        use ClaimFault::{VolumeMissing, VolumeReleased, VolumeTaken, VolumeTerminating};
+        let layout = Layout::new("/registry");
+        let value = claim("own", "v");
+        let expected_claim = ExpectedClaim::of(&value, &layout).unwrap();
+        let fault = |volume: Option<&[u8]>| expected_claim.fault(Some(&value), volume, &layout);
+        assert_eq!(fault(None), Some(VolumeMissing));
+        assert_eq!(fault(Some(b"k8s:enc:aescbc:v1:key:x")), None);
 
         let cases = [
             ("Delete", "Bound", "own", false, None),
             ("Retain", "Released", "own", false, None),
             ("Retain", "Available", "", false, None),
-            ("Delete", "Released", "own", false, Some(Released)),
-            ("Delete", "Failed", "own", false, Some(Released)),
-            ("Recycle", "Released", "own", false, Some(Released)),
-            ("Retain", "Bound", "another", false, Some(BoundToAnother)),
-            ("Retain", "Bound", "own", true, Some(Terminating)),
+            ("Delete", "Released", "own", false, Some(VolumeReleased)),
+            ("Delete", "Failed", "own", false, Some(VolumeReleased)),
+            ("Recycle", "Released", "own", false, Some(VolumeReleased)),
+            ("Retain", "Bound", "another", false, Some(VolumeTaken)),
+            ("Retain", "Bound", "own", true, Some(VolumeTerminating)),
         ];
         for (policy, phase, holder, is_marked, expected) in cases {
             let volume = json!({
@@ -97,7 +240,7 @@ mod tests {
                 "spec": { "persistentVolumeReclaimPolicy": policy, "claimRef": { "uid": holder } },
                 "status": { "phase": phase },
             });
-            assert_eq!(claim.fault_of(Some(volume.to_string().as_bytes())), expected, "{volume}");
+            assert_eq!(fault(Some(volume.to_string().as_bytes())), expected, "{volume}");
         }
     }
 }

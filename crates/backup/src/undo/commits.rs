@@ -3,10 +3,9 @@
 //! A controller's create fails if the key exists, and most confirm against the API server before they delete. Only
 //! the controllers that act on stale caches make a separate [`Stage`] necessary.
 
-use super::kubernetes::{
-    CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, Object, PODS, SLICES, VOLUMES, decode, is_encrypted,
-};
-use super::owners::without_owners;
+use super::edit::without_owners;
+use super::kubernetes::{CLAIMS, CRDS, KeyPath, Layout, NAMESPACES, PODS, SLICES, VOLUMES, decode, is_encrypted};
+use super::object::Object;
 use super::plan::{Action, Step};
 use crate::Values;
 use netsy_api::plan;
@@ -157,7 +156,8 @@ impl<'a> Item<'a> {
         let Some(path) = self.path else { return false };
 
         // An encrypted Pod cannot be decoded, and is assumed to have a controller.
-        let is_controlled_pod = path.resource == PODS && self.object.as_ref().is_none_or(|pod| pod.has_controller);
+        let is_controlled_pod =
+            path.resource == PODS && self.object.as_ref().is_none_or(|pod| pod.controller().is_some());
         let lists_endpoints = [SLICES, "services/endpoints"].contains(&path.resource);
         let is_root_ca = (path.resource, path.name) == ROOT_CA;
         is_controlled_pod || lists_endpoints || is_root_ca || self.is_automanaged

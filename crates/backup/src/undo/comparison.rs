@@ -1,14 +1,12 @@
 //! Compares two points by the changes between them. It reads back only until it has the changed keys' earlier values.
 
-use crate::diff::in_temporary;
 use crate::scan::{Batch, scan};
+use crate::temporary::{TemporaryFile, in_temporary};
 use crate::timeline::Search;
 use crate::{Change, Diff, Point, Result, State, Timeline, Values};
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::{Mutation, Row};
 use std::collections::{BTreeSet, HashMap};
-use std::fs::File;
-use std::io::{BufWriter, Write};
 
 /// The result of [`compare`].
 pub struct Comparison {
@@ -167,15 +165,14 @@ impl Search for Earlier<'_> {
 /// A state, with its values in an unnamed temporary file.
 struct Recorder {
     state: State,
-    file: BufWriter<File>,
-    end: u64,
+    file: TemporaryFile,
     places: HashMap<Position, Option<(u64, usize)>>,
 }
 
 impl Recorder {
     fn new() -> Result<Self> {
-        let file = BufWriter::new(tempfile::tempfile().map_err(in_temporary)?);
-        Ok(Self { state: State::default(), file, end: 0, places: HashMap::new() })
+        let file = TemporaryFile::new().map_err(in_temporary)?;
+        Ok(Self { state: State::default(), file, places: HashMap::new() })
     }
 
     /// Applies a row to the state. A put's value is appended to the file, and the place of the replaced value is
@@ -187,15 +184,14 @@ impl Recorder {
         self.state.apply(row, b"");
 
         if let Mutation::Put { value, .. } = &row.mutation {
-            self.file.write_all(value).map_err(in_temporary)?;
-            self.places.insert(row.position, Some((self.end, value.len())));
-            self.end += value.len() as u64;
+            let offset = self.file.append(value).map_err(in_temporary)?;
+            self.places.insert(row.position, Some((offset, value.len())));
         }
         Ok(())
     }
 
     fn finish(self) -> Result<(State, Values)> {
-        let file = self.file.into_inner().map_err(|error| in_temporary(error.into_error()))?;
+        let file = self.file.finish().map_err(in_temporary)?;
         Ok((self.state, Values::in_file(file, self.places)))
     }
 }

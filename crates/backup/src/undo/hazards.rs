@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 const KMS_KEY_ID_FIELD: u64 = 2;
 
 /// [`observe`](Self::observe) the cluster's keys in the [`scopes`](Self::scopes), then [`finish`](Self::finish).
-pub struct Hazards<'a> {
+pub(super) struct Hazards<'a> {
     layout: &'a Layout,
     /// The addresses and node ports of each Service that the plan writes.
     wanted: BTreeMap<Box<[u8]>, Vec<String>>,
@@ -36,7 +36,7 @@ enum Form {
     Encrypted(String),
 }
 
-/// What [`Hazards`] could not resolve by skipping a key.
+/// What a planner could not resolve by skipping a key.
 #[derive(Debug, Default)]
 pub struct Warnings {
     /// Encryption keys of the plan's values that no live value of the same resource has, although some were written
@@ -54,7 +54,7 @@ pub struct Warnings {
 impl<'a> Hazards<'a> {
     /// Collects what the plan's puts need: the forms of their values, and the addresses of their Services. A
     /// step without a wanted version is a delete, and needs nothing.
-    pub fn new(plan: &Plan, values: &Values, layout: &'a Layout) -> io::Result<Self> {
+    pub(super) fn new(plan: &Plan, values: &Values, layout: &'a Layout) -> io::Result<Self> {
         let mut hazards = Self {
             layout,
             wanted: BTreeMap::new(),
@@ -85,14 +85,14 @@ impl<'a> Hazards<'a> {
     }
 
     /// The cluster's keys to observe: each resource that the plan writes.
-    pub fn scopes(&self) -> Selection {
+    pub(super) fn scopes(&self) -> Selection {
         let resources: BTreeSet<&str> = self.forms.keys().map(|(resource, _)| resource.as_str()).collect();
         let scopes = resources.into_iter().map(|resource| Scope::Prefix(self.layout.key(resource, "")));
         Selection { scopes: scopes.collect(), excluded: vec![] }
     }
 
     /// Takes note of one of the cluster's live keys. Breaks once the other keys of its resource can add nothing.
-    pub fn observe(&mut self, current: &KeyValue) -> ControlFlow<()> {
+    pub(super) fn observe(&mut self, current: &KeyValue) -> ControlFlow<()> {
         let resource = self.layout.resource(&current.key);
         let newest = self.newest.entry(resource.to_owned()).or_default();
         *newest = Revision(current.mod_revision).max(*newest);
@@ -116,7 +116,7 @@ impl<'a> Hazards<'a> {
 
     /// Skips each Service of the plan whose address or node port a live Service keeps, and returns the remaining
     /// hazards.
-    pub fn finish(mut self, plan: &mut Plan) -> Warnings {
+    pub(super) fn finish(mut self, plan: &mut Plan) -> Warnings {
         // A Service that the plan overwrites or deletes releases its addresses.
         self.taken.retain(|_, holder| plan.step_for(holder).is_none());
         plan.skip(|step| {

@@ -1,20 +1,26 @@
-//! A history that is read once and then queried many times.
+//! A window of a history that is read once and then queried many times.
 //!
 //! Memory holds each key's name. The changes and their values are in two unnamed temporary files, in log order.
 
+use super::loss::{Losses, scan_newest};
 use super::selection::Scope;
+use super::subject::Subject;
+use super::tracker::Tracker;
 use crate::history::{Cause, Causes};
-use crate::scan::{Batch, scan};
+use crate::scan::Batch;
+use crate::temporary::{TemporaryFile, in_temporary};
 use crate::{Error, Moment, Point, Range, Result, Timeline};
-use netsy_api::ids::{LeaseId, Revision, UnixMillis};
+use netsy_api::ids::{LeaseId, Position, Revision, UnixMillis};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::writer::Writer;
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io;
 use std::os::unix::fs::FileExt;
 
-const RECORD_BYTES: usize = 10 * 8;
+const RECORD_FIELDS: usize = 11;
+const RECORD_BYTES: usize = RECORD_FIELDS * 8;
 const RECORDS_PER_READ: usize = 4096;
 
 /// Positions in [`Index::keys`].
@@ -25,6 +31,7 @@ pub(super) type Span = std::ops::Range<usize>;
 pub struct Record {
     /// The record's place in the index, in log order.
     pub(super) number: u64,
+    pub(super) position: Position,
     pub(super) key_id: usize,
     /// The number of the key's previous record.
     previous: Option<u64>,
@@ -47,16 +54,7 @@ impl Record {
         self.version > 0
     }
 
-    /// Whether this is a put to a key that already existed.
-    pub(super) fn is_update(&self) -> bool {
-        self.version > 1
-    }
-
-    pub(super) fn has_lease(&self) -> bool {
-        self.lease.0 != 0
-    }
-
-    fn encode(&self) -> [[u8; 8]; 10] {
+    fn encode(&self) -> [[u8; 8]; RECORD_FIELDS] {
         let fields = [
             self.key_id as i64,
             self.previous.map_or(-1, |number| number as i64),
@@ -68,6 +66,7 @@ impl Record {
             self.offset as i64,
             self.length as i64,
             self.writer_offset as i64,
+            self.position.0 as i64,
         ];
         fields.map(i64::to_le_bytes)
     }
@@ -87,6 +86,7 @@ impl Record {
             offset: field(7) as u64,
             length: field(8) as usize,
             writer_offset: field(9) as u64,
+            position: Position(field(10) as u64),
         }
     }
 }
@@ -110,8 +110,9 @@ pub struct Index {
     pub name: String,
     /// No change within this range is missing. Some older changes come from the snapshot that begins it.
     pub range: Range,
-    /// The ranges before a gap, which are not indexed.
-    pub omitted: Vec<Range>,
+    pub losses: Losses,
+    /// The size of the values in bytes.
+    pub value_bytes: u64,
     /// Every key that has a record, sorted.
     pub(super) keys: Vec<Key>,
     /// The position in `keys` of each key ID.
@@ -126,29 +127,12 @@ pub struct Index {
 }
 
 impl Index {
-    /// Reads the wanted keys from the last snapshot before `since`.
-    pub async fn read(
-        timeline: &Timeline,
-        since: Option<Point>,
-        wants: &(dyn Fn(&[u8]) -> bool + Sync),
-    ) -> Result<Self> {
+    /// Reads from the last snapshot before `since`. `subject` must have every key, and gives the layout of the losses.
+    pub async fn read(timeline: &Timeline, subject: &Subject, since: Point) -> Result<Self> {
         timeline.progress.begin("reading history");
-        let mut builder = Builder::new().map_err(in_temporary)?;
-        let mut causes = Causes::default();
-        let consume =
-            async |batch: Batch| -> Result<()> { builder.add_batch(&mut causes, batch, wants).map_err(in_temporary) };
-        let mut stretches =
-            scan(&timeline.progress, async |output| timeline.replay_since(since, &output).await, consume).await?;
-
-        // A stretch is an unbroken part of the log. Only the newest is indexed, and it must reach the end of the log.
-        let range = match stretches.pop() {
-            Some((_, last)) if last.gap.is_none() => last.range,
-            broken => {
-                let gap = broken.and_then(|(_, last)| last.gap);
-                return Err(timeline.unavailable(Point::Latest, gap).await);
-            }
-        };
-        let omitted: Vec<Range> = stretches.iter().map(|(_, stretch)| stretch.range).collect();
+        let mut builder = Builder::new(subject).map_err(in_temporary)?;
+        let consume = |batch: Batch| builder.add_batch(batch).map_err(in_temporary);
+        let (range, omitted) = scan_newest(timeline, Some(since), consume).await?;
         builder.finish(timeline.name(), range, omitted).map_err(in_temporary)
     }
 
@@ -230,42 +214,22 @@ impl Index {
         Ok(Record::decode(number, &bytes))
     }
 
-    /// The put that this change replaced or deleted, if the history has it.
-    pub(super) fn previous_put(&self, record: &Record) -> io::Result<Option<Record>> {
-        let Some(number) = record.previous else { return Ok(None) };
-        let previous = self.record(number)?;
-
-        // A put with another create revision created the key again, and replaced nothing. A delete has no create
-        // revision.
-        let recreates_key = record.is_put() && record.create_revision != previous.create_revision;
-        Ok((previous.is_put() && !recreates_key).then_some(previous))
-    }
-
-    /// Whether the key exists at the end of the indexed range.
-    pub(super) fn exists(&self, key: &[u8]) -> io::Result<bool> {
-        Ok(self.versions(key, self.range.last.revision, 1)?.first().is_some_and(Record::is_put))
-    }
-
     pub(super) fn key_of(&self, record: &Record) -> &[u8] {
         &self.keys[self.ranks[record.key_id]].name
     }
 
-    /// The time of the first record at or after a revision, or else of the end of the range. Records are sorted by
-    /// revision.
-    pub(super) fn time_of(&self, revision: Revision) -> io::Result<UnixMillis> {
-        let mut low = 0;
-        let mut high = self.count;
-        let mut time = self.range.last.time;
-        while low < high {
-            let middle = self.record(low.midpoint(high))?;
-            if middle.revision < revision {
-                low = middle.number + 1;
-            } else {
-                high = middle.number;
-                time = middle.time;
+    /// The record of the row at this position. Records are sorted by position.
+    pub(super) fn record_at(&self, position: Position) -> io::Result<Option<Record>> {
+        let mut candidates = 0..self.count;
+        while !candidates.is_empty() {
+            let middle = self.record(candidates.start.midpoint(candidates.end))?;
+            match middle.position.cmp(&position) {
+                Ordering::Less => candidates.start = middle.number + 1,
+                Ordering::Equal => return Ok(Some(middle)),
+                Ordering::Greater => candidates.end = middle.number,
             }
         }
-        Ok(time)
+        Ok(None)
     }
 
     /// Where the scope's keys are among the sorted `keys`.
@@ -296,13 +260,6 @@ impl Index {
         Ok(())
     }
 
-    /// Returns a test of whether a key has a record after `revision`.
-    pub(super) fn changed_after(&self, revision: Revision) -> io::Result<impl Fn(&Key) -> bool + use<>> {
-        let mut first_later = 0;
-        self.each_until(revision, |number, _| first_later = number + 1)?;
-        Ok(move |key: &Key| key.newest >= first_later)
-    }
-
     /// For each key of the span, the put that gives the key its value at `revision`, or `None` if the key is absent
     /// then.
     pub(super) fn live_at(&self, span: &Span, revision: Revision) -> io::Result<Vec<Option<Live>>> {
@@ -317,11 +274,6 @@ impl Index {
     }
 }
 
-fn in_temporary(error: io::Error) -> Error {
-    let reason = format!("{error}: set TMPDIR to a directory with free space, or read less history with --since");
-    Error::unusable(std::env::temp_dir().display(), reason)
-}
-
 /// A key's newest record so far.
 #[derive(Clone, Copy)]
 struct Head {
@@ -330,39 +282,41 @@ struct Head {
     lease: LeaseId,
 }
 
-struct Builder {
+pub(super) struct Builder<'a> {
+    subject: &'a Subject,
+    causes: Causes,
+    tracker: Tracker<'a>,
     heads: BTreeMap<Box<[u8]>, Head>,
     leases: BTreeSet<LeaseId>,
     plans: Vec<(Revision, Revision)>,
-    values: BufWriter<File>,
-    value_bytes: u64,
+    values: TemporaryFile,
     /// The last writer among the values, and its offset.
     writer: Option<(Writer, u64)>,
-    records: BufWriter<File>,
+    records: TemporaryFile,
     count: u64,
 }
 
-impl Builder {
-    fn new() -> io::Result<Self> {
-        let values = BufWriter::new(tempfile::tempfile()?);
-        let records = BufWriter::new(tempfile::tempfile()?);
+impl<'a> Builder<'a> {
+    pub(super) fn new(subject: &'a Subject) -> io::Result<Self> {
         Ok(Self {
+            subject,
+            causes: Causes::default(),
+            tracker: Tracker::new(subject),
             heads: BTreeMap::new(),
             leases: BTreeSet::new(),
             plans: vec![],
-            values,
-            value_bytes: 0,
+            values: TemporaryFile::new()?,
             writer: None,
-            records,
+            records: TemporaryFile::new()?,
             count: 0,
         })
     }
 
-    /// Indexes a batch's changes to the wanted keys, and tracks all leases and plans.
-    fn add_batch(&mut self, causes: &mut Causes, batch: Batch, wants: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
+    /// Indexes a batch's changes, and tracks the leases and plans.
+    pub(super) fn add_batch(&mut self, batch: Batch) -> io::Result<()> {
         // The scan begins again after a gap in the log. A key that was deleted in the gap must not seem to exist.
         if matches!(batch, Batch::Begin(_)) {
-            *self = Self::new()?;
+            *self = Self::new(self.subject)?;
         }
 
         // A plan is an earlier undelete or revert: one log entry that spans several revisions.
@@ -371,6 +325,7 @@ impl Builder {
             self.plans.extend(plans.map(|entry| (entry.revision_before(), entry.revision)));
         }
 
+        let mut causes = std::mem::take(&mut self.causes);
         let rows = causes.rows_of(batch);
         for row in &rows {
             if let Mutation::LeaseGrant { id, .. } = &row.mutation {
@@ -380,7 +335,9 @@ impl Builder {
             }
         }
 
-        causes.each_change(&rows, |key, row, cause| if wants(key) { self.add_change(key, row, cause) } else { Ok(()) })
+        causes.each_change(&rows, |key, row, cause| self.add_change(key, row, cause))?;
+        self.causes = causes;
+        Ok(())
     }
 
     /// Stores who made a change, and returns the offset among the values. Consecutive changes by one writer share a
@@ -393,22 +350,22 @@ impl Builder {
         }
 
         let value = writer.encode();
-        let offset = self.value_bytes;
-        self.values.write_all(&(value.len() as u64).to_le_bytes())?;
-        self.values.write_all(&value)?;
-        self.value_bytes += 8 + value.len() as u64;
+        let offset = self.values.append(&(value.len() as u64).to_le_bytes())?;
+        self.values.append(&value)?;
         self.writer = Some((writer.clone(), offset));
         Ok(offset)
     }
 
     /// Appends the record of a put or a delete, linked to the key's previous record. A new key gets the next key ID.
     fn add_change(&mut self, key: &[u8], row: &Row, cause: Cause<'_>) -> io::Result<()> {
+        self.tracker.add_change(key, row, cause);
         let writer_offset = self.add_writer(cause.writer)?;
         let old: Option<Head> = self.heads.get(key).copied();
 
         // These are the fields of a delete. A put overrides some of them.
         let mut record = Record {
             number: self.count,
+            position: row.position,
             key_id: old.map_or(self.heads.len(), |old| old.key_id),
             previous: old.map(|old| old.number),
             revision: row.revision,
@@ -416,7 +373,7 @@ impl Builder {
             create_revision: Revision(0),
             version: 0,
             lease: cause.ended_lease(old.map(|old| old.lease)).unwrap_or_default(),
-            offset: self.value_bytes,
+            offset: self.values.length(),
             length: 0,
             writer_offset,
         };
@@ -425,19 +382,21 @@ impl Builder {
             record.version = *version;
             record.lease = *lease;
             record.length = value.len();
-            self.values.write_all(value)?;
-            self.value_bytes += value.len() as u64;
+            self.values.append(value)?;
         }
 
-        self.records.write_all(record.encode().as_flattened())?;
+        self.records.append(record.encode().as_flattened())?;
         self.heads.insert(key.into(), Head { key_id: record.key_id, number: self.count, lease: record.lease });
         self.count += 1;
         Ok(())
     }
 
-    fn finish(self, name: String, range: Range, omitted: Vec<Range>) -> io::Result<Index> {
-        let values = self.values.into_inner().map_err(|error| error.into_error())?;
-        let records = self.records.into_inner().map_err(|error| error.into_error())?;
+    pub(super) fn finish(self, name: String, range: Range, omitted: Vec<Range>) -> io::Result<Index> {
+        // This frees the tracker's keys before the index copies its own.
+        let losses = self.tracker.finish(range, omitted);
+        let value_bytes = self.values.length();
+        let values = self.values.finish()?;
+        let records = self.records.finish()?;
 
         let mut ranks = vec![0_usize; self.heads.len()];
         let mut keys: Vec<Key> = Vec::with_capacity(self.heads.len());
@@ -449,7 +408,8 @@ impl Builder {
         Ok(Index {
             name,
             range,
-            omitted,
+            losses,
+            value_bytes,
             keys,
             ranks,
             leases: self.leases,

@@ -1,6 +1,8 @@
 //! What Kubernetes' keys and values say about its objects.
 
+use super::object::Object;
 use super::protobuf::{self, Binary};
+use super::selection::Scope;
 use super::{cbor, served};
 use serde_json::Value;
 
@@ -13,6 +15,8 @@ pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const VOLUMES: &str = "persistentvolumes";
 pub(super) const SLICES: &str = "endpointslices";
 pub(super) const EVENTS: &str = "events";
+pub(super) const JOBS: &str = "jobs";
+pub(super) const SECRETS: &str = "secrets";
 /// What the API server sets, and refuses or misreads in a new object.
 const ASSIGNED_METADATA: [&str; 9] = [
     "creationTimestamp",
@@ -75,48 +79,6 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
     Object::of(value).map_or_else(|| key.starts_with(b"/registry/secrets/"), |object| object.kind == "Secret")
 }
 
-/// An entry of `metadata.ownerReferences`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Owner {
-    pub kind: String,
-    pub name: String,
-    pub uid: String,
-}
-
-/// The summary of an object. An absent string is empty.
-#[derive(Clone, Debug)]
-pub struct Object {
-    pub kind: String,
-    pub namespace: String,
-    pub uid: String,
-    pub owners: Vec<Owner>,
-    pub has_controller: bool,
-    /// The object has a `deletionTimestamp`.
-    pub is_being_deleted: bool,
-}
-
-impl Object {
-    /// `None` for a value that is no Kubernetes object, or is encrypted.
-    pub fn of(value: &[u8]) -> Option<Self> {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let document = decode(value).filter(is_object)?;
-        let kind = document["kind"].as_str()?;
-        let metadata = &document["metadata"];
-        let references = list(&metadata["ownerReferences"]);
-
-        let owner =
-            |owner: &Value| Owner { kind: text(&owner["kind"]), name: text(&owner["name"]), uid: text(&owner["uid"]) };
-        Some(Self {
-            kind: kind.to_owned(),
-            namespace: text(&metadata["namespace"]),
-            uid: text(&metadata["uid"]),
-            owners: references.iter().map(owner).collect(),
-            has_controller: references.iter().any(|owner| owner["controller"] == true),
-            is_being_deleted: !metadata["deletionTimestamp"].is_null(),
-        })
-    }
-}
-
 pub(super) fn list(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
@@ -162,6 +124,11 @@ impl Layout {
             _ => None,
         };
         namespace.into_iter().chain(definition)
+    }
+
+    /// The prefixes of all namespaces and CRDs.
+    pub(super) fn container_prefixes(&self) -> [Scope; 2] {
+        [NAMESPACES, CRDS].map(|resource| Scope::Prefix(self.key(resource, "")))
     }
 
     /// Whether the key is that of a namespace or a CRD, whose deletion deletes other objects.

@@ -1,12 +1,12 @@
 //! The writes of a revert or an undelete.
 
 use super::selection::Selection;
-use crate::{Moment, Result, Timeline, Values, Version};
+use crate::{Moment, Values, Version};
 use bytes::Bytes;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use netsy_api::ids::Revision;
+use netsy_api::ids::{Position, Revision};
 use netsy_api::plan::PlannedWrite;
 use std::io;
 
@@ -35,13 +35,20 @@ pub enum Skip {
     Leased,
     /// Another Service has this Service's address or node port.
     AddressTaken { address: String, holder: Box<[u8]> },
+    /// A claim, a volume, or an object that one of them needs. The step could cost a disk.
+    HoldsVolume,
 }
 
 impl Plan {
     /// The step that puts or deletes `key`, if there is one.
-    pub(super) fn step_for(&self, key: &[u8]) -> Option<&Step> {
+    pub fn step_for(&self, key: &[u8]) -> Option<&Step> {
         let index = self.steps.binary_search_by(|step| step.key[..].cmp(key)).ok()?;
         Some(&self.steps[index])
+    }
+
+    /// The puts whose values the steps write.
+    pub(super) fn wanted_puts(&self) -> Vec<Position> {
+        self.steps.iter().filter_map(|step| step.wanted).map(|wanted| wanted.position).collect()
     }
 
     /// Moves the steps for which there is a reason to `skipped`.
@@ -56,7 +63,7 @@ impl Plan {
 
     /// Skips the steps that would recreate a released lock or election candidacy, whose holder would not know that it
     /// has the key again. The operator can override that by naming the exact key.
-    pub fn skip_released_locks(&mut self, selection: &Selection) {
+    pub(super) fn skip_released_locks(&mut self, selection: &Selection) {
         self.skip(|step| {
             let lease = step.wanted?.lease.0;
             // etcd's clients name such a key `PREFIX/LEASE`, with the ID of its lease in hexadecimal.
@@ -64,11 +71,6 @@ impl Plan {
             let is_released_lock = is_lock && step.action() == Action::Create;
             (is_released_lock && !selection.names(&step.key)).then_some(Skip::Leased)
         });
-    }
-
-    /// Reads the values that the steps write, from the source of the earlier state.
-    pub async fn values(&self, source: &Timeline) -> Result<Values> {
-        Values::fetch(source, self.at, self.steps.iter().flat_map(|step| &step.wanted)).await
     }
 }
 

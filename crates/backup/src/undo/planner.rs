@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Builds a [`Plan`]: [`compare`](Self::compare) every key, look up the [`leases`](Self::leases), then
 /// [`finish`](Self::finish).
-pub struct Planner {
+pub(super) struct Planner {
     at: Moment,
     /// The earlier keys that the cluster has not shown yet.
     missing: BTreeMap<Box<[u8]>, Version>,
@@ -18,13 +18,13 @@ pub struct Planner {
 }
 
 impl Planner {
-    pub fn new(earlier: State) -> Self {
+    pub(super) fn new(earlier: State) -> Self {
         Self { at: earlier.at, missing: earlier.keys, steps: vec![], contradiction: None }
     }
 
     /// Adds a step if a key of the cluster differs from the earlier state. Call this once for each of the cluster's
     /// keys within that state's prefix. The keys may be read at different revisions, since each step has its own guard.
-    pub fn compare(&mut self, current: &KeyValue) {
+    pub(super) fn compare(&mut self, current: &KeyValue) {
         let key = &current.key[..];
         let mod_revision = Revision(current.mod_revision);
         let wanted = self.missing.remove(key);
@@ -45,7 +45,7 @@ impl Planner {
     }
 
     /// The leases that the steps would attach keys to.
-    pub fn leases(&self) -> BTreeSet<LeaseId> {
+    pub(super) fn leases(&self) -> BTreeSet<LeaseId> {
         let updated = self.steps.iter().flat_map(|step| &step.wanted);
         let wanted = updated.chain(self.missing.values());
         wanted.map(|version| version.lease).filter(|lease| lease.0 != 0).collect()
@@ -53,7 +53,7 @@ impl Planner {
 
     /// `header` is that of the last response with keys. `ended` has the [`leases`](Self::leases) that the cluster
     /// lacks.
-    pub fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> Plan {
+    pub(super) fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> Plan {
         let Self { at, missing, mut steps, contradiction } = self;
         for (key, wanted) in missing {
             steps.push(Step { key, mod_revision: Revision(0), wanted: Some(wanted) });

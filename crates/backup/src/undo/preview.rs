@@ -1,187 +1,160 @@
-//! Reads earlier states from an [`Index`], and plans a revert or an undelete without the cluster: the end of the index stands
-//! in for its keys and leases.
+//! Plans a revert or an undelete without the cluster: the end of an [`Index`] stands in for its keys and leases.
 
+use super::cluster::{Cluster, Planned};
 use super::deletions::Deletion;
-use super::hazards::Hazards;
+use super::earlier::ValueSource;
 use super::index::{Index, Key, Record};
 use super::kubernetes::Layout;
-use super::plan::Plan;
-use super::planner::Planner;
+use super::revert::plan_revert;
 use super::selection::{Scope, Selection};
 use super::subject::Subject;
-use super::undelete::{Review, Undeleter};
-use crate::{Moment, Progress, State, Values};
+use super::undelete::{Undelete, plan_undelete};
+use crate::{Error, Moment, Progress, Result, State, Values, Version};
 use bytes::Bytes;
+use futures::executor::block_on;
 use netsy_api::etcdserverpb::ResponseHeader;
-use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term};
-use netsy_api::log::{Mutation, Row};
+use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::mvccpb::KeyValue;
-use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::io;
-
-/// Selects the keys whose records and values are read, which is what takes the time.
-type Filter<'a> = &'a dyn Fn(&Key) -> bool;
-
-/// What a command would do to a cluster that has had no write since the index was read.
-pub struct Preview {
-    pub plan: Plan,
-    /// A revert's review has only the hazards.
-    pub review: Review,
-}
+use std::ops::ControlFlow;
 
 impl Index {
-    /// The state before a deletion. Each deleted key has the value that it had when the deletion reached it.
-    pub fn state_before(&self, deletion: &Deletion, progress: &Progress) -> io::Result<State> {
-        let mut state = self.state(&Scope::Prefix(vec![]), &|_| true, deletion.before, progress)?;
-        for (key, record) in &deletion.versions {
-            add_put(&mut state, key, *record, self.value(record)?.into());
-        }
-        Ok(state)
+    /// What `revert` would do to a cluster that has had no write since the index was read.
+    pub fn preview_revert(&self, subject: &Subject, at: Moment, progress: &Progress) -> Result<Planned> {
+        let view = View::new(self, &subject.layout, at.revision, progress)?;
+        let earlier = view.state(subject.outer_scopes().common_prefix(), at)?;
+        block_on(plan_revert(subject, earlier, self, &view))
     }
 
-    /// The values of a plan whose earlier state came from this index.
-    pub fn values_of(&self, plan: &Plan) -> io::Result<Values> {
+    /// The same for `undelete --to`.
+    pub fn preview_undelete(&self, subject: &Subject, at: Moment, progress: &Progress) -> Result<Planned> {
+        let view = View::new(self, &subject.layout, at.revision, progress)?;
+        let earlier = view.state(&subject.state_prefix(), at)?;
+
+        let revived = &BTreeSet::new();
+        let request = Undelete { subject, deletions: None, losses: Some(&self.losses), is_current: true, revived };
+        block_on(plan_undelete(&request, earlier, self, &view))
+    }
+
+    /// The same for an `undelete` of some of the subject's deletions. `None` without any.
+    pub fn preview_undo(
+        &self,
+        subject: &Subject,
+        deletions: &[Deletion],
+        progress: &Progress,
+    ) -> Result<Option<Planned>> {
+        let Some(lost) = self.losses.lost_keys(subject, deletions) else { return Ok(None) };
+        let view = View::new(self, &subject.layout, lost.before.revision, progress)?;
+
+        let mut earlier = view.state(&subject.state_prefix(), lost.before)?;
+        for (key, point) in lost.keys.iter().chain(&lost.volumes).filter(|(_, point)| **point != lost.before.revision) {
+            match self.versions(key, *point, 1)?.pop().filter(Record::is_put) {
+                Some(put) => earlier.keys.insert(key.clone(), self.version(&put)?),
+                None => earlier.keys.remove(key),
+            };
+        }
+
+        let revived = &BTreeSet::new();
+        let deletions = Some((deletions, &lost));
+        let request = Undelete { subject, deletions, losses: Some(&self.losses), is_current: true, revived };
+        block_on(plan_undelete(&request, earlier, self, &view)).map(Some)
+    }
+
+    fn version(&self, put: &Record) -> io::Result<Version> {
+        let value = self.value(put)?;
+        Ok(Version::new(put.position, &value, put.create_revision, put.revision, put.version, put.lease))
+    }
+}
+
+impl ValueSource for Index {
+    async fn values(&self, puts: &[Position], _: Revision) -> Result<Values> {
         let mut places: HashMap<Position, Option<(u64, usize)>> = HashMap::new();
-        for wanted in plan.steps.iter().filter_map(|step| step.wanted) {
-            let record = self.record(wanted.position.0)?;
-            places.insert(wanted.position, Some((record.offset, record.length)));
+        for position in puts {
+            let record = self.record_at(*position)?;
+            places.insert(*position, record.map(|record| (record.offset, record.length)));
         }
         Ok(Values::in_file(self.values.try_clone()?, places))
     }
+}
 
-    /// Plans a revert of the scope to `at`. The end of the index stands in for the cluster.
-    pub fn preview_revert(
-        &self,
-        scope: &Scope,
-        layout: &Layout,
-        at: Moment,
-        progress: &Progress,
-    ) -> io::Result<Preview> {
-        let has_changed = self.changed_after(at.revision)?;
-        let mut planner = Planner::new(self.state(scope, &has_changed, at, progress)?);
-        self.each_current(scope, &has_changed, progress, |_, current| planner.compare(current))?;
+/// The keys of an index that can affect a plan, because reading their values is what takes the time.
+struct View<'a> {
+    index: &'a Index,
+    layout: &'a Layout,
+    /// The number of the first record after the plan's point.
+    first_later: u64,
+    /// For each key, the number of the put that it has at the end of the index.
+    current: Vec<Option<u64>>,
+    progress: &'a Progress,
+}
 
-        let mut plan = self.plan_of(planner);
-        plan.skip_released_locks(&Selection { scopes: vec![scope.clone()], excluded: vec![] });
-        self.with_hazards(Preview { plan, review: Review::default() }, layout, progress)
+impl<'a> View<'a> {
+    fn new(index: &'a Index, layout: &'a Layout, point: Revision, progress: &'a Progress) -> io::Result<Self> {
+        let mut first_later = 0;
+        index.each_until(point, |number, _| first_later = number + 1)?;
+
+        let live = index.live_at(&(0..index.keys.len()), index.range.last.revision)?;
+        let current = live.into_iter().map(|put| put.map(|put| put.number)).collect();
+        Ok(Self { index, layout, first_later, current, progress })
     }
 
-    fn with_hazards(&self, mut preview: Preview, layout: &Layout, progress: &Progress) -> io::Result<Preview> {
-        let mut hazards = Hazards::new(&preview.plan, &self.values_of(&preview.plan)?, layout)?;
-        for scope in hazards.scopes().disjoint_scopes() {
-            let is_settled = Cell::new(false);
-            let observe = |_: &Key, current: &KeyValue| is_settled.set(hazards.observe(current).is_break());
-            self.each_current(scope, &|_| !is_settled.get(), progress, observe)?;
-        }
-        preview.review.hazards = hazards.finish(&mut preview.plan);
-        Ok(preview)
+    /// Only a changed key can need a step. Kubernetes' other keys show the surviving owners, volumes and addresses.
+    fn has(&self, key: &Key) -> bool {
+        key.newest >= self.first_later || self.layout.path(&key.name).is_some()
     }
 
-    /// Plans an undelete from `at`. The end of the index stands in for the cluster.
-    pub fn preview_undelete(&self, request: &Subject, at: Moment, progress: &Progress) -> io::Result<Preview> {
-        let scope = Scope::Prefix(request.state_prefix());
-        let has_changed = self.changed_after(at.revision)?;
-        // Only a changed key can need a step. A selected namespace's unchanged keys show where the surviving owners
-        // are.
-        let is_compared = |key: &Key| has_changed(key) || request.path_in_namespaces(&key.name).is_some();
-        let mut earlier = self.state(&scope, &is_compared, at, progress)?;
+    fn state(&self, prefix: &[u8], at: Moment) -> io::Result<State> {
+        self.progress.begin("reading the earlier keys");
+        let span = self.index.span(&Scope::Prefix(prefix.to_vec()));
+        let live = self.index.live_at(&span, at.revision)?;
 
-        let (mut undeleter, read) = Undeleter::new(request, &mut earlier, None);
-        for deletion in self.deletions(request)? {
-            undeleter.expect_terminating(&deletion);
-        }
-
-        // The planner must see only the keys that `earlier` was read for, or it would take the others for new keys.
-        let mut planner = Planner::new(earlier);
-        self.each_current(&scope, &|key| read.contains(&key.name), progress, |key, current| {
-            undeleter.observe(current);
-            if is_compared(key) {
-                planner.compare(current);
-            }
-        })?;
-
-        progress.begin("checking the plan");
-        let mut plan = self.plan_of(planner);
-        undeleter.narrow(&mut plan);
-        let values = self.values_of(&plan)?;
-        let mut review = undeleter.finish(&mut plan, &values)?;
-
-        self.review_point(request, &plan, &values, &mut review)?;
-        let may_restore_owners = !review.uids.is_empty();
-        if may_restore_owners {
-            self.review_dependents(request, &plan, &mut review)?;
-        }
-        self.with_hazards(Preview { plan, review }, &request.layout, progress)
-    }
-
-    /// The wanted keys at a moment. Each version's position is the number of its record.
-    fn state(&self, scope: &Scope, wants: Filter<'_>, at: Moment, progress: &Progress) -> io::Result<State> {
-        progress.begin("reading the earlier keys");
         let mut state = State { at, ..State::default() };
-        self.each_live(scope, wants, at.revision, progress, |record, key, value| {
-            add_put(&mut state, &key.name, record, value);
-        })?;
+        for (key, put) in self.index.keys[span].iter().zip(live).filter(|(key, _)| self.has(key)) {
+            let Some(put) = put else { continue };
+            self.progress.add(key.name.len() + put.length);
+            state.keys.insert(key.name.clone(), self.index.version(&self.index.record(put.number)?)?);
+        }
         Ok(state)
     }
 
-    /// Visits the scope's wanted keys at the end of the index, as a range request would return them.
-    fn each_current(
-        &self,
-        scope: &Scope,
-        wants: Filter<'_>,
-        progress: &Progress,
-        mut visit: impl FnMut(&Key, &KeyValue),
-    ) -> io::Result<()> {
-        progress.begin("comparing the latest keys");
-        self.each_live(scope, wants, self.range.last.revision, progress, |record, key, value| {
-            let current = KeyValue {
-                key: Bytes::copy_from_slice(&key.name),
-                create_revision: record.create_revision.0,
-                mod_revision: record.revision.0,
-                version: record.version,
-                value,
-                lease: record.lease.0,
-            };
-            visit(key, &current);
+    /// As a range request would return it.
+    fn key_value(&self, key: &Key, number: u64) -> io::Result<KeyValue> {
+        let record = self.index.record(number)?;
+        self.progress.add(key.name.len() + record.length);
+        Ok(KeyValue {
+            key: Bytes::copy_from_slice(&key.name),
+            create_revision: record.create_revision.0,
+            mod_revision: record.revision.0,
+            version: record.version,
+            value: self.index.value(&record)?.into(),
+            lease: record.lease.0,
         })
-    }
-
-    /// Visits the scope's wanted keys that exist at `revision`, each with its last put and its value.
-    fn each_live(
-        &self,
-        scope: &Scope,
-        wants: Filter<'_>,
-        revision: Revision,
-        progress: &Progress,
-        mut visit: impl FnMut(Record, &Key, Bytes),
-    ) -> io::Result<()> {
-        let span = self.span(scope);
-        let live = self.live_at(&span, revision)?;
-        for (key, put) in self.keys[span].iter().zip(live) {
-            let Some(put) = put else { continue };
-            if !wants(key) {
-                continue;
-            }
-
-            let record = self.record(put.number)?;
-            progress.add(key.name.len() + record.length);
-            visit(record, key, Bytes::from(self.value(&record)?));
-        }
-        Ok(())
-    }
-
-    fn plan_of(&self, planner: Planner) -> Plan {
-        let ended: BTreeSet<LeaseId> = planner.leases().difference(&self.leases).copied().collect();
-        planner.finish(&ResponseHeader { revision: self.range.last.revision.0, ..Default::default() }, &ended)
     }
 }
 
-fn add_put(state: &mut State, key: &[u8], record: Record, value: Bytes) {
-    let Record { number, revision, time, create_revision, version, lease, .. } = record;
-    let mutation = Mutation::Put { key: Bytes::copy_from_slice(key), value, create_revision, version, lease };
-    let position = Position(number);
-    let index = LogIndex(0);
-    let term = Term(0);
-    state.apply(&Row { position, index, term, time, revision, sub: 0, mutation }, b"");
+impl Cluster for View<'_> {
+    type Error = Error;
+
+    async fn each_key(
+        &self,
+        scopes: &Selection,
+        mut visit: impl FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> Result<ResponseHeader> {
+        self.progress.begin("comparing the latest keys");
+        for scope in scopes.disjoint_scopes() {
+            for rank in self.index.span(scope) {
+                let key = &self.index.keys[rank];
+                let Some(number) = self.current[rank] else { continue };
+                if self.has(key) && visit(&self.key_value(key, number)?).is_break() {
+                    break;
+                }
+            }
+        }
+        Ok(ResponseHeader { revision: self.index.range.last.revision.0, ..Default::default() })
+    }
+
+    async fn ended_leases(&self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>> {
+        Ok(leases.difference(&self.index.leases).copied().collect())
+    }
 }

@@ -96,7 +96,7 @@ impl Selection {
     }
 
     /// Whether the operator named this exact key, and not just a prefix of it.
-    pub(super) fn names(&self, key: &[u8]) -> bool {
+    pub fn names(&self, key: &[u8]) -> bool {
         self.scopes.iter().any(|scope| matches!(scope, Scope::Key(named) if named == key))
     }
 

@@ -39,7 +39,7 @@ impl Subject {
     }
 
     /// A subject for each key, prefix, namespace and CRD. Every part keeps all the exclusions.
-    pub(super) fn parts(&self) -> Vec<Self> {
+    pub fn parts(&self) -> Vec<Self> {
         let with_scopes = |scopes: Vec<Scope>| {
             let selection = Selection { scopes, excluded: self.selection.excluded.clone() };
             Self::new(selection, self.layout.clone())
@@ -85,12 +85,6 @@ impl Subject {
         }
     }
 
-    /// Whether a history needs the key to tell what happened to the subject. Any namespace or CRD may have taken the
-    /// subject's keys with it.
-    pub fn depends_on(&self, key: &[u8]) -> bool {
-        self.covers(key) || self.layout.is_container(key)
-    }
-
     /// Whether the operator named this exact key, and not just its prefix or namespace.
     pub(super) fn names(&self, key: &[u8]) -> bool {
         self.selection.names(key)
@@ -129,7 +123,7 @@ impl Subject {
         Selection { scopes, excluded: vec![] }
     }
 
-    /// The prefix of the earlier state that [`Undeleter::new`](super::Undeleter::new) needs.
+    /// The prefix of the earlier state that [`plan_undelete`](super::plan_undelete) needs.
     pub fn state_prefix(&self) -> Vec<u8> {
         let mut outer = self.outer_scopes();
         outer.scopes.extend(self.context());
@@ -145,6 +139,6 @@ impl Subject {
             return vec![];
         }
 
-        Vec::from([NAMESPACES, CRDS].map(|resource| Scope::Prefix(self.layout.key(resource, ""))))
+        Vec::from(self.layout.container_prefixes())
     }
 }

@@ -1,153 +1,250 @@
-//! Narrows a revert to the keys that existed at the earlier point and are absent or terminating now.
+//! Plans an undelete: the writes of the keys that existed earlier, and are absent or marked now.
 
+use super::aftermath;
+use super::claims::ClaimReview;
+use super::cluster::{self, Cluster, Planned};
 use super::deletions::Deletion;
-use super::hazards::Warnings;
-use super::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, Object, Owner, PODS, is_encrypted};
+use super::earlier::{LostKeys, ValueSource};
+use super::facts::{Facts, is_helm_release};
+use super::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, KeyPath, PODS, VOLUMES, is_encrypted};
+use super::loss::{End, Losses};
+use super::object::Object;
 use super::plan::{Action, Plan, Skip, Step};
-use super::selection::{Scope, Selection};
+use super::review::Review;
+use super::selection::{Scope, Selection, common_prefix_length};
 use super::subject::Subject;
-use crate::{State, Values};
-use netsy_api::ids::Revision;
+use crate::{State, Values, Version};
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// What an operator must know besides the plan's steps.
-#[derive(Debug, Default)]
-pub struct Review {
-    /// Keys that were created again since the earlier point. They are left.
-    pub existing: Vec<Box<[u8]>>,
-    /// Events, IPAddresses, and Pods that a controller replaces.
-    pub transient: usize,
-    /// Objects that already had a `deletionTimestamp`. Kubernetes would finish deleting them.
-    pub being_deleted: BTreeSet<Box<[u8]>>,
-    /// The last revision before their deletion began, if the history has it.
-    pub before_deletion: Option<Revision>,
-    /// Namespaces and definitions that Kubernetes is still emptying, and that the plan does not revive.
-    pub terminating: BTreeSet<Vec<u8>>,
-    /// Namespaces and definitions that objects of the plan need, and that neither the plan nor the cluster has.
-    pub missing: BTreeSet<Vec<u8>>,
-    /// Owners that are neither in the plan nor among the keys that were read from the cluster.
-    pub unknown_owners: BTreeSet<Owner>,
-    /// Keys of the plan that had a newer value when they were deleted.
-    pub changed_later: BTreeSet<Box<[u8]>>,
-    /// Selected keys that were created after the earlier point, and deleted too.
-    pub created_later: BTreeSet<Box<[u8]>>,
-    /// Deleted objects that are not selected, and that objects of the plan owned.
-    pub owned_elsewhere: BTreeSet<Box<[u8]>>,
-    /// The objects that a terminating namespace or definition still has. Its controller may be about to delete them.
-    pub survivors: Vec<Box<[u8]>>,
-    /// The UIDs of the plan's unencrypted objects.
-    pub uids: BTreeSet<String>,
-    /// The claims of the plan, and the selected claims that are terminating. Each is checked after the plan is written.
-    pub claims: BTreeSet<Box<[u8]>>,
-    /// A claim of the plan is encrypted, which hides its volume.
-    pub has_encrypted_claims: bool,
-    pub hazards: Warnings,
+/// What to undelete.
+pub struct Undelete<'a> {
+    pub subject: &'a Subject,
+    /// The deletions to undo, with their keys. `None` for all keys that the earlier state has.
+    pub deletions: Option<(&'a [Deletion], &'a LostKeys)>,
+    /// The losses since the earlier state, if they could be read.
+    pub losses: Option<&'a Losses>,
+    /// The losses reach the cluster's present.
+    pub is_current: bool,
+    /// The namespaces that this command has revived. Their controller may have changed them since.
+    pub revived: &'a BTreeSet<Box<[u8]>>,
 }
 
-/// Accompanies a [`Planner`](super::Planner): [`observe`](Self::observe) each key that it compares,
-/// [`narrow`](Self::narrow) its plan, fetch the values, then [`finish`](Self::finish).
-pub struct Undeleter<'a> {
-    subject: &'a Subject,
-    /// The selected keys of the earlier state, with their create revisions.
-    earlier: BTreeMap<Box<[u8]>, Revision>,
-    recreated: Vec<Box<[u8]>>,
+/// `earlier` must have the keys below the subject's [`state_prefix`](Subject::state_prefix).
+pub async fn plan_undelete<C: Cluster>(
+    request: &Undelete<'_>,
+    mut earlier: State,
+    source: &impl ValueSource,
+    cluster: &C,
+) -> Result<Planned, C::Error> {
+    let mut undeleter = Undeleter::new(request, &earlier);
+    let read = undeleter.scopes_to_read(&earlier);
+    earlier.keys.retain(|key, _| read.contains(key));
+
+    let observe = |current: &KeyValue| {
+        undeleter.observe(current);
+        true
+    };
+    let mut plan = cluster::compare(cluster, &read, earlier, observe).await?;
+    undeleter.narrow(&mut plan);
+
+    // The earlier value of a claim names its volume, even if the claim needs no step.
+    let mut puts = plan.wanted_puts();
+    puts.extend(undeleter.earlier_claims().map(|(_, version)| version.position));
+    let until = request.deletions.map_or(plan.at.revision, |(_, lost)| lost.last_point());
+    let values = source.values(&puts, until).await?;
+
+    let (mut review, claims) = undeleter.finish(&mut plan, &values)?;
+    review.hazards = cluster::avoid_hazards(cluster, &mut plan, &values, &request.subject.layout).await?;
+    claims.finish(&plan, request.losses, &mut review);
+
+    if let Some(losses) = request.losses {
+        match request.deletions {
+            Some((deletions, _)) => review.remainders = losses.remainders(request.subject, deletions, &plan),
+            None => aftermath::review_point(losses, request.subject, &plan, &values, source, &mut review).await?,
+        }
+    }
+    Ok(Planned { plan, values, review })
+}
+
+struct Undeleter<'a> {
+    request: &'a Undelete<'a>,
+    /// The earlier versions of the keys to bring back.
+    selected: BTreeMap<Box<[u8]>, Version>,
+    /// The earlier versions of the lost volumes that are not selected, unless a claim names them.
+    spare_volumes: BTreeMap<Box<[u8]>, Version>,
+    recreated: BTreeSet<Box<[u8]>>,
     /// The UIDs of the cluster's objects.
     uids: BTreeSet<String>,
     /// The cluster's namespaces and definitions.
     containers: BTreeSet<Vec<u8>>,
-    /// The cluster's objects that have a `deletionTimestamp`.
-    terminating: BTreeSet<Box<[u8]>>,
-    /// The terminating objects whose deletion the history shows, and which can therefore be revived.
-    terminating_in_history: BTreeSet<Box<[u8]>>,
+    /// The cluster's objects that are marked.
+    marked: BTreeSet<Box<[u8]>>,
+    /// The objects whose mark the history shows, and which can therefore be revived.
+    marked_in_history: BTreeSet<Box<[u8]>>,
     survivors: Vec<Box<[u8]>>,
+    claims: ClaimReview<'a>,
 }
 
 impl<'a> Undeleter<'a> {
-    /// Also returns the keys to read from the cluster, and removes all other keys from `earlier`. With `only`, just the
-    /// subject's keys that this deletion removed are undeleted.
-    pub fn new(subject: &'a Subject, earlier: &mut State, only: Option<&Deletion>) -> (Self, Selection) {
-        let mut scopes: BTreeSet<Scope> = subject.named_scopes().into_iter().collect();
-        scopes.extend(subject.context());
-        for (plural, group) in subject.crds.iter().filter_map(|name| name.split_once('.')) {
-            scopes.insert(Scope::Prefix(subject.layout.key(&format!("{group}/{plural}"), "")));
-        }
-
-        let mut selected: BTreeMap<Box<[u8]>, Revision> = BTreeMap::new();
-        for (key, version) in &earlier.keys {
-            // A selected namespace has no single prefix, so read `RESOURCE/NAMESPACE/` for each resource that it had.
-            if let Some(path) = subject.path_in_namespaces(key) {
-                scopes.insert(Scope::Prefix(key[..key.len() - path.name.len()].to_vec()));
-            }
-
-            let is_selected = subject.contains(key) && only.is_none_or(|deletion| deletion.versions.contains_key(key));
-            if is_selected {
-                selected.insert(key.clone(), version.create_revision);
-            }
-        }
-
-        let read = Selection { scopes: scopes.into_iter().collect(), excluded: vec![] };
-        earlier.keys.retain(|key, _| read.contains(key));
-
-        let undeleter = Self {
-            subject,
-            earlier: selected,
-            recreated: vec![],
+    fn new(request: &'a Undelete<'a>, earlier: &State) -> Self {
+        let subject = request.subject;
+        let mut undeleter = Self {
+            request,
+            selected: BTreeMap::new(),
+            spare_volumes: BTreeMap::new(),
+            recreated: BTreeSet::new(),
             uids: BTreeSet::new(),
             containers: BTreeSet::new(),
-            terminating: BTreeSet::new(),
-            terminating_in_history: BTreeSet::new(),
+            marked: BTreeSet::new(),
+            marked_in_history: BTreeSet::new(),
             survivors: vec![],
+            claims: ClaimReview::new(&subject.layout),
         };
-        (undeleter, read)
+
+        let lost = request.deletions.map(|(_, lost)| lost);
+        for (key, version) in &earlier.keys {
+            let is_lost = lost.is_none_or(|lost| lost.keys.contains_key(key));
+            let is_spare_volume = lost.is_some_and(|lost| lost.volumes.contains_key(key));
+            if is_lost && subject.contains(key) {
+                undeleter.selected.insert(key.clone(), *version);
+            } else if is_spare_volume && !subject.selection.excludes(key) {
+                undeleter.spare_volumes.insert(key.clone(), *version);
+            }
+        }
+
+        let current_losses = if request.is_current { request.losses } else { None };
+        for loss in current_losses.iter().flat_map(|losses| &losses.all).filter(|loss| loss.end == End::Pending) {
+            if undeleter.earlier_version(&loss.key).is_none() {
+                continue;
+            }
+            undeleter.marked_in_history.insert(loss.key.clone());
+
+            // `observe` cannot see the mark in an encrypted value.
+            if loss.is_inferred {
+                undeleter.marked.insert(loss.key.clone());
+            }
+        }
+        undeleter
     }
 
-    /// Lets the plan give the objects that are still terminating their earlier values. The deletion must have ceased.
-    pub fn expect_terminating(&mut self, deletion: &Deletion) {
-        self.terminating_in_history.extend(deletion.terminating.iter().cloned());
+    fn earlier_version(&self, key: &[u8]) -> Option<&Version> {
+        self.selected.get(key).or(self.spare_volumes.get(key))
+    }
 
-        // An inferred deletion has encrypted values, in which `observe` cannot see the `deletionTimestamp`.
-        if deletion.is_inferred {
-            self.terminating.extend(deletion.terminating.iter().cloned());
+    fn earlier_claims(&self) -> impl Iterator<Item = (&[u8], Version)> {
+        let layout = &self.request.subject.layout;
+        let claims = self.selected.iter().filter(|(key, _)| layout.resource(key) == CLAIMS);
+        claims.map(|(key, version)| (&key[..], *version))
+    }
+
+    /// The cluster's keys that decide the plan and its warnings. A deletion needs only those near its own keys.
+    fn scopes_to_read(&self, earlier: &State) -> Selection {
+        let subject = self.request.subject;
+        let layout = &subject.layout;
+        let mut scopes: BTreeSet<Scope> = BTreeSet::new();
+        let mut namespaces: BTreeSet<&str> = subject.namespaces.iter().map(String::as_str).collect();
+
+        scopes.extend(subject.context());
+        for scope in subject.named_scopes() {
+            let is_narrowed = self.request.deletions.is_some() && matches!(scope, Scope::Prefix(_));
+            if is_narrowed {
+                scopes.extend(self.prefix_of_other_keys(&scope));
+            } else {
+                scopes.insert(scope);
+            }
         }
+
+        for key in self.selected.keys().filter(|key| !subject.names(key)) {
+            let Some(path) = layout.path(key) else { continue };
+            if self.request.deletions.is_some() {
+                scopes.extend(layout.container_prefixes());
+                namespaces.extend(layout.namespace(key));
+            }
+            if self.request.deletions.is_some() || !subject.selection.contains(key) {
+                scopes.insert(parent_prefix(key, path));
+            }
+        }
+
+        // A namespace has no single prefix, so read `RESOURCE/NAMESPACE/` for each resource that it had.
+        let mut has_claims = self.earlier_claims().next().is_some();
+        for key in earlier.keys.keys() {
+            let Some(path) = layout.path(key) else { continue };
+            if path.namespace.is_some_and(|namespace| namespaces.contains(namespace)) {
+                scopes.insert(parent_prefix(key, path));
+                has_claims |= path.resource == CLAIMS;
+            }
+        }
+
+        if has_claims {
+            scopes.insert(Scope::Prefix(layout.key(VOLUMES, "")));
+        }
+        let prefix = subject.state_prefix();
+        scopes.retain(|scope| scope.bytes().starts_with(&prefix));
+
+        // The plan needs the header of at least one response.
+        if scopes.is_empty() {
+            scopes.extend(subject.named_scopes());
+        }
+        Selection { scopes: scopes.into_iter().collect(), excluded: vec![] }
+    }
+
+    /// The longest prefix of the scope's selected keys that are not Kubernetes'. `None` if there are none.
+    fn prefix_of_other_keys(&self, scope: &Scope) -> Option<Scope> {
+        let layout = &self.request.subject.layout;
+        let mut keys = self.selected.keys().filter(|key| scope.contains(key) && layout.path(key).is_none());
+
+        // The keys are sorted.
+        let first = keys.next()?;
+        let last = keys.next_back().unwrap_or(first);
+        Some(Scope::Prefix(first[..common_prefix_length(first, last)].to_vec()))
     }
 
     /// Takes note of one of the cluster's live keys.
-    pub fn observe(&mut self, current: &KeyValue) {
-        let layout = &self.subject.layout;
+    fn observe(&mut self, current: &KeyValue) {
+        let subject = self.request.subject;
+        let layout = &subject.layout;
         let key = &current.key[..];
-        let was_recreated = self.earlier.get(key).is_some_and(|created| created.0 != current.create_revision);
-        if was_recreated {
-            self.recreated.push(key.into());
+        if self.earlier_version(key).is_some_and(|earlier| earlier.create_revision.0 != current.create_revision) {
+            self.recreated.insert(key.into());
         }
 
-        // The rest concerns only Kubernetes' keys. A container is a namespace or CRD.
+        // The rest concerns only Kubernetes' keys.
         let Some(path) = layout.path(key) else { return };
         if layout.is_container(key) {
             self.containers.insert(key.to_vec());
         }
+        let facts = Facts::of(Some(path), &current.value);
+        if facts.is_marked() {
+            self.marked.insert(key.into());
+        }
+        self.uids.extend(Object::of(&current.value).map(|object| object.uid));
 
         // A survivor is a selected object that the deletion of its container has not reached yet, but still may.
         let is_short_lived = [EVENTS, PODS].contains(&path.resource);
-        let is_terminating = |key: &[u8]| self.terminating_in_history.contains(key);
-        let is_at_risk = !is_short_lived && layout.containers(path).any(|container| is_terminating(&container));
-        if is_at_risk && self.subject.contains(key) && !is_terminating(key) {
+        let is_marked = |key: &[u8]| self.marked_in_history.contains(key);
+        let is_at_risk = !is_short_lived && layout.containers(path).any(|container| is_marked(&container));
+        let is_survivor = is_at_risk && subject.contains(key) && !is_marked(key);
+        if is_survivor {
             self.survivors.push(key.into());
         }
 
-        // An encrypted value does not decode.
-        let Some(object) = Object::of(&current.value) else { return };
-        if object.is_being_deleted {
-            self.terminating.insert(key.into());
+        // A claim that a Pod uses is only marked by its deletion, and the plan may not revive it.
+        let is_marked_selection = facts.is_terminating && subject.contains(key);
+        match path.resource {
+            CLAIMS if is_survivor => self.claims.add_claim(key, &current.value),
+            CLAIMS if is_marked_selection => self.claims.add_marked_claim(key, &current.value),
+            VOLUMES => self.claims.add_volume(key, &current.value),
+            _ => {}
         }
-        self.uids.insert(object.uid);
     }
 
     /// Narrows a revert's plan to the steps that undelete a key. Skipped steps are not written, but are reported.
-    pub fn narrow(&self, plan: &mut Plan) {
+    fn narrow(&self, plan: &mut Plan) {
         // Kubernetes' Events all have leases, and are too many to report singly. `finish` drops the unnamed Events.
-        let is_event = |step: &Step| self.subject.layout.resource(&step.key) == EVENTS;
+        let subject = self.request.subject;
+        let is_event = |step: &Step| subject.layout.resource(&step.key) == EVENTS;
         plan.steps.retain(|step| self.undeletes(step));
         plan.skipped.retain(|(step, _)| self.undeletes(step) && !is_event(step));
 
@@ -155,14 +252,13 @@ impl<'a> Undeleter<'a> {
         plan.skip(|step| {
             let is_leased = step.wanted.is_some_and(|wanted| wanted.lease.0 != 0);
             let must_be_named = is_leased && !is_event(step);
-            (must_be_named && !self.subject.names(&step.key)).then_some(Skip::Leased)
+            (must_be_named && !subject.names(&step.key)).then_some(Skip::Leased)
         });
     }
 
-    /// Whether the step brings back a selected key that is absent, or revives a selected object that is terminating.
+    /// Whether the step brings back a key that is absent, or revives an object that is marked.
     fn undeletes(&self, step: &Step) -> bool {
-        let is_selected = self.earlier.contains_key(&step.key);
-        if !is_selected {
+        if self.earlier_version(&step.key).is_none() {
             return false;
         }
 
@@ -173,31 +269,34 @@ impl<'a> Undeleter<'a> {
         }
     }
 
-    /// Whether the plan may overwrite an existing Kubernetes object with its value from before it began terminating.
+    /// Whether the plan may overwrite an existing Kubernetes object with its value from before its mark.
     fn can_revive(&self, key: &[u8]) -> bool {
-        // Both the history and the live cluster must show the unfinished deletion.
-        let is_terminating = self.terminating_in_history.contains(key) && self.terminating.contains(key);
-        if !is_terminating {
-            return false;
-        }
-
-        // An undelete of a prefix never changes an existing key.
-        let is_selected_by_prefix = self.subject.selection.contains(key) && !self.subject.names(key);
-        // A kubelet does not resume a Pod that it has begun to stop.
-        let is_pod = self.subject.layout.resource(key) == PODS;
-        if is_selected_by_prefix || is_pod {
-            return false;
-        }
+        let subject = self.request.subject;
 
         // A key that was deleted and created again holds another object than the earlier state's.
-        let was_recreated = self.recreated.iter().any(|recreated| **recreated == *key);
-        !was_recreated
+        if self.recreated.contains(key) {
+            return false;
+        }
+        if self.request.revived.contains(key) {
+            return true;
+        }
+
+        // Both the history and the live cluster must show the unfinished deletion.
+        let is_marked = self.marked_in_history.contains(key) && self.marked.contains(key);
+        // A point and a prefix say nothing about which marks were mistakes.
+        let is_selected_by_prefix = subject.selection.contains(key) && !subject.names(key);
+        let is_imprecise = self.request.deletions.is_none() && is_selected_by_prefix;
+        // A kubelet does not resume a Pod that it has begun to stop.
+        let is_pod = subject.layout.resource(key) == PODS;
+        is_marked && !is_imprecise && !is_pod
     }
 
     /// Removes the steps that their values rule out, and returns what the operator must know about the remaining plan.
-    pub fn finish(self, plan: &mut Plan, values: &Values) -> io::Result<Review> {
-        let subject = self.subject;
+    fn finish(mut self, plan: &mut Plan, values: &Values) -> io::Result<(Review, ClaimReview<'a>)> {
+        let subject = self.request.subject;
         let layout = &subject.layout;
+        self.select_volumes(plan, values)?;
+
         let mut review = Review::default();
         let mut needed_containers = BTreeSet::<Vec<u8>>::new();
         for step in std::mem::take(&mut plan.steps) {
@@ -208,7 +307,7 @@ impl<'a> Undeleter<'a> {
 
             // A key only suggests its namespace, so the value must confirm it, unless the value is encrypted or no
             // object.
-            let is_selected_by_namespace = !subject.covers_directly(&step.key);
+            let is_selected_by_namespace = subject.covers(&step.key) && !subject.covers_directly(&step.key);
             let is_elsewhere = object.as_ref().is_some_and(|object| !subject.namespaces.contains(&object.namespace));
             if is_selected_by_namespace && is_elsewhere {
                 continue;
@@ -216,55 +315,58 @@ impl<'a> Undeleter<'a> {
 
             let is_kubernetes_value = object.is_some() || is_encrypted(&value);
             let path = if is_kubernetes_value { layout.path(&step.key) } else { None };
-            let resource = path.map_or("", |path| path.resource);
-
-            // Kubernetes replaces or does not need transient objects, so they come back only if the operator names
-            // them.
-            let is_controlled_pod = resource == PODS && object.as_ref().is_some_and(|pod| pod.has_controller);
-            let is_transient = is_controlled_pod || [EVENTS, IP_ADDRESSES].contains(&resource);
-            if is_transient && !subject.names(&step.key) {
+            if path.is_some_and(|path| is_transient(path, object.as_ref())) && !subject.names(&step.key) {
                 review.transient += 1;
                 continue;
             }
 
-            if resource == CLAIMS {
-                review.claims.insert(step.key.clone());
-                review.has_encrypted_claims |= object.is_none();
-            }
             if let Some(path) = path {
                 needed_containers.extend(layout.containers(path));
+                if object.is_none() && is_helm_release(path) {
+                    review.encrypted_releases.insert(step.key.clone());
+                }
             }
             if let Some(object) = object {
                 if object.is_being_deleted {
                     review.being_deleted.insert(step.key.clone());
                 }
-                review.uids.insert(object.uid);
+                self.uids.insert(object.uid);
                 review.unknown_owners.extend(object.owners);
             }
             plan.steps.push(step);
         }
 
-        review.unknown_owners.retain(|owner| {
-            let is_in_plan = review.uids.contains(&owner.uid);
-            let is_in_cluster = self.uids.contains(&owner.uid);
-            !is_in_plan && !is_in_cluster
-        });
-
-        // A claim that a Pod uses is only marked by its deletion, and the plan may not revive it.
-        let is_selected_claim = |key: &[u8]| layout.resource(key) == CLAIMS && subject.contains(key);
-        review.claims.extend(self.terminating.iter().filter(|key| is_selected_claim(key)).cloned());
-
+        review.unknown_owners.retain(|owner| !self.uids.contains(&owner.uid));
         self.review_containers(plan, needed_containers, &mut review);
-        Ok(Review { existing: self.recreated, survivors: self.survivors, ..review })
+
+        let existing = self.recreated.into_iter().filter(|key| self.selected.contains_key(key)).collect();
+        Ok((Review { existing, survivors: self.survivors, ..review }, self.claims))
+    }
+
+    /// Finds the volume of each lost claim, and drops the steps of the volumes that no selected claim names.
+    fn select_volumes(&mut self, plan: &mut Plan, values: &Values) -> io::Result<()> {
+        // Without a deletion, the selection also has the claims that were never lost.
+        let was_lost = |key: &[u8]| {
+            self.request.deletions.is_some() || plan.step_for(key).is_some() || self.recreated.contains(key)
+        };
+        let lost = self.earlier_claims().filter(|(key, _)| was_lost(key));
+        let lost: Vec<(Box<[u8]>, Version)> = lost.map(|(key, version)| (key.into(), version)).collect();
+        for (key, version) in lost {
+            self.claims.add_claim(&key, &values.get(&version)?);
+        }
+
+        let named = self.claims.named_volumes();
+        plan.steps.retain(|step| !self.spare_volumes.contains_key(&step.key) || named.contains(&step.key[..]));
+        Ok(())
     }
 
     /// Reports the namespaces and CRDs that would still be terminating or absent after the plan. `needed` has the keys
     /// of those that the plan's objects belong to.
     fn review_containers(&self, plan: &Plan, needed: BTreeSet<Vec<u8>>, review: &mut Review) {
         let is_planned = |key: &[u8]| plan.step_for(key).is_some();
-        let named = self.subject.named_scopes();
+        let named = self.request.subject.named_scopes();
         for key in &self.containers {
-            let stays_terminating = self.terminating.contains(&key[..]) && !is_planned(key);
+            let stays_terminating = self.marked.contains(&key[..]) && !is_planned(key);
             let is_needed_or_named = needed.contains(key) || named.contains(&Scope::Key(key.clone()));
             if stays_terminating && is_needed_or_named {
                 review.terminating.insert(key.clone());
@@ -278,4 +380,15 @@ impl<'a> Undeleter<'a> {
             }
         }
     }
+}
+
+/// Whether Kubernetes replaces the object, or does not need it. `object` is `None` if it is encrypted.
+pub(super) fn is_transient(path: KeyPath<'_>, object: Option<&Object>) -> bool {
+    let is_controlled_pod = path.resource == PODS && object.is_some_and(|pod| pod.controller().is_some());
+    is_controlled_pod || [EVENTS, IP_ADDRESSES].contains(&path.resource)
+}
+
+/// `RESOURCE/` or `RESOURCE/NAMESPACE/`.
+fn parent_prefix(key: &[u8], path: KeyPath<'_>) -> Scope {
+    Scope::Prefix(key[..key.len() - path.name.len()].to_vec())
 }

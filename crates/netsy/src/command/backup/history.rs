@@ -1,20 +1,22 @@
 //! `netsy history`.
 
+use super::shell::Commands;
 use super::source::{self, SourceArgs};
 use super::subject::{self, SubjectArgs};
 use super::value_view::ChangeViewArgs;
-use super::{deleted, freshness, output, point, progress, shell};
+use super::{deleted, freshness, output, point, progress};
 use crate::logs;
 use anyhow::ensure;
 use clap::Args;
 use netsy_api::log::Mutation;
 use netsy_api::mvccpb::KeyValue;
 use netsy_api::printable;
-use netsy_backup::undo::{self, Index, KeyChange, Subject};
+use netsy_backup::undo::{self, KeyChange, Subject};
 use netsy_backup::{Point, Range, Timeline, utc};
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::{self, Write};
+use std::num::NonZeroUsize;
 
 #[derive(Args)]
 pub struct HistoryArgs {
@@ -29,6 +31,9 @@ pub struct HistoryArgs {
     /// List the deletions, each with its writer, its size and the command that undoes it.
     #[arg(long, conflicts_with_all = ["decoder", "all_fields"])]
     deleted: bool,
+    /// List only this many deletions, the latest. That reads only as much history as they need.
+    #[arg(long, value_name = "COUNT", requires = "deleted")]
+    limit: Option<NonZeroUsize>,
     /// List only the changes after this revision or time, such as 08:50, yesterday or "15m ago".
     #[arg(long, value_name = "POINT", value_parser = point::parse_past)]
     since: Option<Point>,
@@ -94,14 +99,15 @@ async fn list_deletions(
     timeline: &Timeline,
     subject: &Subject,
 ) -> anyhow::Result<(usize, Vec<Range>)> {
-    let index = Index::read(timeline, args.since, &|key| subject.depends_on(key)).await?;
-    let deletions = deleted::after(&index, subject, args.since)?;
-    let flags = shell::source_flags(&args.source);
+    let limit = args.limit.map(NonZeroUsize::get);
+    let (deletions, range) = deleted::find(timeline, subject, args.since, limit).await?;
+
+    let commands = Commands::new(&args.source, &args.subject.etcd_prefix);
     progress::clear();
     for deletion in &deletions {
-        writeln!(io::stdout(), "{}", deleted::entry(deletion, subject, &args.subject.etcd_prefix, &flags, args.json))?;
+        writeln!(io::stdout(), "{}", deleted::entry(deletion, &subject.layout, &commands, args.json))?;
     }
-    Ok((deletions.len(), vec![index.range]))
+    Ok((deletions.len(), vec![range]))
 }
 
 fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::Result<String> {

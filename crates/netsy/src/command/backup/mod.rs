@@ -29,6 +29,8 @@ pub mod undelete;
 mod undelete_check;
 mod undelete_claims;
 mod undelete_history;
+mod undelete_plan;
+mod undelete_volumes;
 mod undo;
 mod undo_report;
 mod undo_space;

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
 use netsy_api::ids::{Revision, UnixMillis};
+use netsy_backup::undo::Revisions;
 use netsy_backup::{Point, now};
 use std::path::Path;
 
@@ -69,6 +70,18 @@ fn parse_at(text: &str, now: UnixMillis, zone: fn() -> Result<TimeZone, PointErr
         None => time::parse(text, zone().ok().as_ref()),
     };
     time.map(|time| Point::Time(UnixMillis(time.as_millisecond()))).map_err(PointError::Time)
+}
+
+/// The name of a deletion, such as `4102..4391`.
+pub fn parse_range(text: &str) -> Result<Revisions, String> {
+    let revision = |text: &str| text.trim().parse::<i64>().ok().filter(|number| *number > 0).map(Revision);
+    let ends = text.split_once("..").and_then(|(first, last)| revision(first).zip(revision(last)));
+    match ends {
+        Some((first, last)) if first <= last => Ok(Revisions { first, last }),
+        _ => {
+            Err("write the first and the last revision, like 4102..4391, as `netsy history --deleted` does".to_owned())
+        }
+    }
 }
 
 /// How many days ago "today" or "yesterday" is, before or after the time, and the words that remain for the time.
@@ -150,6 +163,14 @@ mod tests {
             assert!(at(text).is_some() && at(text) == at(same), "{text}: {:?}", at(text));
         }
         assert_eq!([at("25:00"), at("08:50+01:00"), at("today")], [None; 3]);
+    }
+
+    #[test]
+    fn a_range_has_two_revisions_in_order() {
+        assert_eq!(parse_range("7..7"), Ok(Revisions { first: Revision(7), last: Revision(7) }));
+        for text in ["7", "7..", "..7", "8..7", "0..7", "7...8", "7-8"] {
+            assert!(parse_range(text).is_err(), "{text}");
+        }
     }
 
     #[test]

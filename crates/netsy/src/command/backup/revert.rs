@@ -1,15 +1,16 @@
 //! `netsy revert`.
 
 use super::output::{count, text};
+use super::revert_read::LiveCluster;
 use super::revert_write::{IfOutdated, Written};
-use super::undo::UndoArgs;
-use super::{point, progress, revert_read, source, undo_report};
+use super::shell::Commands;
+use super::undo::{Confirmation, UndoArgs};
+use super::{point, progress, source, undo_report};
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::ensure;
 use clap::Args;
-use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{Plan, Review, Scope, Subject};
+use netsy_backup::undo::{Past, Planned, Scope, Subject, plan_revert};
 use netsy_backup::{Point, Progress, Timeline};
 use std::ffi::OsString;
 
@@ -31,11 +32,8 @@ pub struct RevertArgs {
 pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     let selection = args.undo.selection(&args.names, &args.prefix)?;
     let source = args.undo.source.find()?;
-    let (subject, (prepared, hazards)) = progress::run(async |progress| {
-        let mut timeline = source.open(progress).await?;
-        // The cluster's revision shows whether the bucket is stale.
-        timeline.allow_stale();
-
+    let (subject, (prepared, review)) = progress::run(async |progress| {
+        let timeline = args.undo.open(&source, progress).await?;
         let subject = args.undo.subject.resolve(&timeline, selection).await?;
         let flag_selects_namespace = args.undo.subject.has_namespace() && !subject.namespaces.is_empty();
         let has_keys_or_prefixes = !args.names.is_empty() || !args.prefix.is_empty();
@@ -45,9 +43,8 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
              or leave out --namespace"
         );
 
-        let plan = plan(args, &timeline, &subject, progress).await?;
-        let values = plan.values(&timeline).await?;
-        let prepared = args.undo.prepare(plan, values, &subject.layout, progress).await?;
+        let planned = plan(args, &timeline, &subject, progress).await?;
+        let prepared = args.undo.prepare(planned, &subject.layout).await?;
         progress::warn_of_damage(&timeline);
         Ok((subject, prepared))
     })?;
@@ -56,12 +53,14 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     let scopes = subject.named_scopes();
     let names: Vec<String> = scopes.iter().map(|scope| text(scope.bytes())).collect();
     let keys = count(plan.steps.len(), "key");
-    let lines = undo_report::describe(plan);
+    let lines = undo_report::describe(plan, &review);
     say(&format!("Reverting {} to {}:\n{lines}{keys} to revert.\n", names.join(", "), plan.at))?;
-    undo_report::warn(&prepared, &Review { hazards, ..Review::default() });
+    undo_report::warn(&prepared, &review, &Commands::new(&args.undo.source, &args.undo.subject.etcd_prefix));
 
     // A key that is written all the time would outdate every plan.
-    let Some(written) = args.undo.apply(&prepared, IfOutdated::WriteOthers)? else { return Ok(()) };
+    let Some(written) = args.undo.apply(&prepared, IfOutdated::WriteOthers, Confirmation::Needed)? else {
+        return Ok(());
+    };
     let mut left = vec![];
     for (step, written) in plan.steps.iter().zip(&written) {
         match written {
@@ -79,9 +78,13 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn plan(args: &RevertArgs, timeline: &Timeline, subject: &Subject, progress: &Progress) -> anyhow::Result<Plan> {
-    let outer = subject.outer_scopes();
-    let mut earlier = timeline.state(args.to, outer.common_prefix()).await?;
+async fn plan(
+    args: &RevertArgs,
+    timeline: &Timeline,
+    subject: &Subject,
+    progress: &Progress,
+) -> anyhow::Result<Planned> {
+    let (past, earlier) = Past::at(timeline, args.to, subject.outer_scopes().common_prefix()).await?;
     if let Point::Revision(revision) = args.to {
         // Rounding down would delete a key that `netsy history` shows at that revision.
         ensure!(
@@ -91,25 +94,16 @@ async fn plan(args: &RevertArgs, timeline: &Timeline, subject: &Subject, progres
             earlier.at.revision
         );
     }
-    let mut empty = subject.named_scopes();
-    empty.retain(|scope| !earlier.keys.keys().any(|key| scope.contains(key)));
-    let mut unused = subject.selection.excluded.clone();
-    unused.retain(|prefix| !earlier.keys.keys().any(|key| key.starts_with(prefix)));
-    earlier.keys.retain(|key, _| subject.contains(key));
-    let observe = |current: &KeyValue| {
-        empty.retain(|scope| !scope.contains(&current.key));
-        unused.retain(|prefix| !current.key.starts_with(prefix));
-        subject.contains(&current.key)
-    };
-    args.undo.check_identity(timeline).await?;
-    let node = args.undo.connect().await?;
-    let mut plan = revert_read::plan(&node, &outer, earlier, observe, progress).await?;
-    args.undo.check_source(timeline, &node, &plan, Some(args.to)).await?;
-    plan.skip_released_locks(&subject.selection);
+
+    let planned = plan_revert(subject, earlier, &past, &LiveCluster { args: &args.undo, progress }).await?;
+    let Planned { plan, review, .. } = &planned;
+    args.undo.check_source(timeline, plan, Some(args.to)).await?;
+
     // A mistyped exclusion would revert the keys that it was meant to protect, and an unknown key may be the rest of an
     // unquoted --to.
-    let (mut fatal, empty): (Vec<_>, Vec<_>) = empty.into_iter().partition(|scope| matches!(scope, Scope::Key(_)));
-    fatal.extend(unused.into_iter().map(Scope::Prefix));
+    let (mut fatal, empty): (Vec<_>, Vec<_>) =
+        review.unmatched.iter().cloned().partition(|scope| matches!(scope, Scope::Key(_)));
+    fatal.extend(review.unused_exclusions.iter().cloned().map(Scope::Prefix));
     let point = Point::Revision(plan.at.revision);
     let mistakes = source::unmatched(timeline, point, &fatal).await?;
     ensure!(
@@ -118,5 +112,5 @@ async fn plan(args: &RevertArgs, timeline: &Timeline, subject: &Subject, progres
         mistakes.join("; ")
     );
     source::warn_of_unmatched(timeline, point, &empty).await?;
-    Ok(plan)
+    Ok(planned)
 }

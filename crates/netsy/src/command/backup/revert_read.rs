@@ -1,57 +1,53 @@
-//! Reads the running cluster's keys and leases for the plan of a revert.
+//! Reads the running cluster's keys and leases for the plan of a revert or an undelete.
 
+use super::undo::UndoArgs;
 use crate::command::node_connection::Connected;
 use crate::command::range_pages::RangePages;
 use anyhow::Context;
 use netsy_api::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
+use netsy_api::ids::LeaseId;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{Plan, Planner, Scope, Selection};
-use netsy_backup::{Progress, State};
+use netsy_backup::Progress;
+use netsy_backup::undo::{Cluster, Scope, Selection};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// Compares `earlier` with the keys in the scopes for which `observe` returns true. It must have only such keys.
-pub async fn plan(
-    node: &Connected,
-    scopes: &Selection,
-    earlier: State,
-    mut observe: impl FnMut(&KeyValue) -> bool,
-    progress: &Progress,
-) -> anyhow::Result<Plan> {
-    let mut planner = Planner::new(earlier);
-    let mut ended = BTreeSet::new();
-    let compare = |kv: &KeyValue| {
-        if observe(kv) {
-            planner.compare(kv);
-        }
-    };
-    let header = each_key(node, scopes, progress, compare).await?;
-    for id in planner.leases() {
-        let request = LeaseTimeToLiveRequest { id: id.0, keys: false };
-        let lease: LeaseTimeToLiveResponse = node.call("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
-        ended.extend((lease.ttl < 0).then_some(id));
+/// Connects for each step of a plan, because the step before may have outlasted the token.
+pub struct LiveCluster<'a> {
+    pub args: &'a UndoArgs,
+    pub progress: &'a Progress,
+}
+
+impl Cluster for LiveCluster<'_> {
+    type Error = anyhow::Error;
+
+    async fn each_key(
+        &self,
+        scopes: &Selection,
+        visit: impl FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> anyhow::Result<ResponseHeader> {
+        each_key(&self.args.connect().await?, scopes, self.progress, visit).await
     }
-    Ok(planner.finish(&header, &ended))
+
+    async fn ended_leases(&self, leases: BTreeSet<LeaseId>) -> anyhow::Result<BTreeSet<LeaseId>> {
+        if leases.is_empty() {
+            return Ok(leases);
+        }
+
+        let node = self.args.connect().await?;
+        let mut ended = BTreeSet::new();
+        for id in leases {
+            let request = LeaseTimeToLiveRequest { id: id.0, keys: false };
+            let lease: LeaseTimeToLiveResponse = node.call("/etcdserverpb.Lease/LeaseTimeToLive", &request).await?;
+            ended.extend((lease.ttl < 0).then_some(id));
+        }
+        Ok(ended)
+    }
 }
 
-/// Returns the header of the last response.
-pub async fn each_key(
-    node: &Connected,
-    selection: &Selection,
-    progress: &Progress,
-    mut visit: impl FnMut(&KeyValue),
-) -> anyhow::Result<ResponseHeader> {
-    let visit_all = |kv: &KeyValue| {
-        visit(kv);
-        ControlFlow::Continue(())
-    };
-    each_key_while(node, selection, progress, visit_all).await
-}
-
-/// Like [`each_key`], but goes on to the next scope once `visit` breaks.
-pub async fn each_key_while(
+async fn each_key(
     node: &Connected,
     selection: &Selection,
     progress: &Progress,

@@ -2,7 +2,7 @@
 
 use crate::command::backup::source::SourceArgs;
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{Layout, Scope, Subject};
+use netsy_backup::undo::{Layout, Revisions, Scope, Subject};
 
 /// One word for a shell. Bytes other than printable ASCII need `$'…'`, which bash, zsh and ksh read.
 fn quoted(word: &[u8]) -> String {
@@ -30,40 +30,65 @@ fn flag(name: &str, value: &[u8]) -> String {
     format!("{name}={}", quoted(value))
 }
 
-/// The flags that name the same bucket and nodes. They have no password.
-pub fn source_flags(source: &SourceArgs) -> String {
-    let node = source.node.as_options();
-    match source.given_flag() {
-        Some((name, value)) => format!("{} {node}", flag(name, value.as_encoded_bytes())),
-        None => node,
+/// Writes commands for one cluster. Each is `None` if its scope has a zero byte, which no argument can have.
+pub struct Commands {
+    /// The flags that name the same bucket and nodes. They have no password.
+    source_flags: String,
+    etcd_prefix: String,
+}
+
+impl Commands {
+    pub fn new(source: &SourceArgs, etcd_prefix: &str) -> Self {
+        let node = source.node.as_options();
+        let source_flags = match source.given_flag() {
+            Some((name, value)) => format!("{} {node}", flag(name, value.as_encoded_bytes())),
+            None => node,
+        };
+        Self { source_flags, etcd_prefix: etcd_prefix.to_owned() }
+    }
+
+    pub fn revert(&self, scope: &Scope, to: Revision) -> Option<String> {
+        self.command(&format!("revert --to={to}"), scope, select(scope))
+    }
+
+    pub fn undelete(&self, scope: &Scope, to: Revision) -> Option<String> {
+        self.command(&format!("undelete --to={to}"), scope, self.select_with_objects(scope))
+    }
+
+    /// Undoes the scope's part of a deletion.
+    pub fn undo(&self, scope: &Scope, revisions: Revisions) -> Option<String> {
+        self.command(&format!("undelete --range={revisions}"), scope, self.select_with_objects(scope))
+    }
+
+    /// The key of a namespace or CRD also selects its objects.
+    fn select_with_objects(&self, scope: &Scope) -> String {
+        let subject = Subject::of_scope(scope, Layout::new(&self.etcd_prefix));
+        match (subject.namespaces.first(), subject.crds.first()) {
+            (Some(name), _) => flag("--namespace", name.as_bytes()),
+            (_, Some(name)) => flag("--crd", name.as_bytes()),
+            (None, None) => select(scope),
+        }
+    }
+
+    fn command(&self, start: &str, scope: &Scope, selection: String) -> Option<String> {
+        if scope.bytes().contains(&0) {
+            return None;
+        }
+
+        let mut words: Vec<String> = vec![format!("netsy {start}"), self.source_flags.clone()];
+        if self.etcd_prefix != Layout::DEFAULT_PREFIX {
+            words.push(flag("--etcd-prefix", self.etcd_prefix.as_bytes()));
+        }
+        words.push(selection);
+        Some(words.join(" "))
     }
 }
 
-/// A revert of the scope, unless `undelete` is given. `None` for a zero byte, which no argument can have.
-pub fn command(
-    scope: &Scope,
-    undelete: Option<&Subject>,
-    to: Revision,
-    etcd_prefix: &str,
-    source_flags: &str,
-) -> Option<String> {
-    if scope.bytes().contains(&0) {
-        return None;
+fn select(scope: &Scope) -> String {
+    match scope {
+        Scope::Prefix(prefix) => flag("--prefix", prefix),
+        Scope::Key(key) => format!("-- {}", quoted(key)),
     }
-    let verb = if undelete.is_some() { "undelete" } else { "revert" };
-    let mut words: Vec<String> = vec![format!("netsy {verb} --to={to}"), source_flags.to_owned()];
-    if etcd_prefix != Layout::DEFAULT_PREFIX {
-        words.push(flag("--etcd-prefix", etcd_prefix.as_bytes()));
-    }
-    match (undelete, scope) {
-        (Some(request), _) if request.selection.scopes.is_empty() => {
-            words.extend(request.namespaces.iter().map(|name| flag("--namespace", name.as_bytes())));
-            words.extend(request.crds.iter().map(|name| flag("--crd", name.as_bytes())));
-        }
-        (_, Scope::Prefix(prefix)) => words.push(flag("--prefix", prefix)),
-        (_, Scope::Key(key)) => words.push(format!("-- {}", quoted(key))),
-    }
-    Some(words.join(" "))
 }
 
 #[cfg(test)]
@@ -86,7 +111,8 @@ mod tests {
 
     #[test]
     fn no_key_passes_for_a_flag_or_is_cut_short() {
-        let revert = |scope: Scope| command(&scope, None, Revision(7), "/k", "--bucket=b");
+        let commands = Commands { source_flags: "--bucket=b".to_owned(), etcd_prefix: "/k".to_owned() };
+        let revert = |scope: Scope| commands.revert(&scope, Revision(7));
         let start = "netsy revert --to=7 --bucket=b --etcd-prefix=/k";
         assert_eq!(revert(Scope::Key(b"--yes".to_vec())), Some(format!("{start} -- --yes")));
         assert_eq!(revert(Scope::Prefix(vec![])), Some(format!("{start} --prefix=''")));

@@ -78,7 +78,9 @@ fn recorded_in(directory: &Path) -> anyhow::Result<String> {
 impl Source<'_> {
     /// On this machine, the URL that a node uses can lead to another cluster's bucket.
     pub async fn open(&self, progress: &Progress) -> anyhow::Result<Timeline> {
-        let timeline = self.location.open_timeline(progress).await?;
+        let mut timeline = self.location.open_timeline(progress).await?;
+        timeline.cache_manifests();
+
         let expected = match &self.args.data_dir {
             Some(directory) => ClusterCache::read(directory).and_then(|cache| cache.manifest.cluster_uid()),
             None if self.is_from_node => revert_identity::running_identity(&self.args.node.connect().await?).await?,

@@ -2,15 +2,15 @@
 
 use super::output::text;
 use super::revert_write::{self, IfOutdated, Written};
-use super::source::SourceArgs;
+use super::source::{Source, SourceArgs};
 use super::subject::SubjectArgs;
-use super::{progress, revert_identity, revert_read, undo_report, undo_space};
+use super::{progress, revert_identity, undo_report, undo_space};
 use crate::command::node_connection::Connected;
 use crate::logs;
 use anyhow::{Context, ensure};
 use clap::Args;
 use netsy_api::etcdserverpb::PutRequest;
-use netsy_backup::undo::{Commits, Hazards, Layout, Plan, Scope, Selection, Warnings, without_owners};
+use netsy_backup::undo::{Commits, Layout, Plan, Planned, Review, Scope, Selection, without_owners};
 use netsy_backup::{Point, Progress, Timeline, Values};
 use std::ffi::OsString;
 use std::io::Write;
@@ -37,6 +37,13 @@ pub struct UndoArgs {
     allow_retired_key: bool,
     #[command(flatten)]
     pub source: SourceArgs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Confirmation {
+    Needed,
+    /// The operator has confirmed a plan that had all these keys.
+    Given,
 }
 
 /// A plan that is ready to be written.
@@ -84,21 +91,20 @@ impl UndoArgs {
         Ok(self.source.node.connect().await?.accepting_largest_values())
     }
 
-    pub async fn check_identity(&self, timeline: &Timeline) -> anyhow::Result<()> {
-        if self.allow_other_cluster {
-            return Ok(());
+    /// Fails for the bucket of another cluster.
+    pub async fn open(&self, source: &Source<'_>, progress: &Progress) -> anyhow::Result<Timeline> {
+        let mut timeline = source.open(progress).await?;
+        // The cluster's revision shows whether the bucket is stale.
+        timeline.allow_stale();
+
+        if !self.allow_other_cluster {
+            revert_identity::check_identity(&timeline, &self.connect().await?).await?;
         }
-        revert_identity::check_identity(timeline, &self.connect().await?).await
+        Ok(timeline)
     }
 
     /// Checks that `timeline` is the cluster's past, up to the requested point if there is one.
-    pub async fn check_source(
-        &self,
-        timeline: &Timeline,
-        node: &Connected,
-        plan: &Plan,
-        requested: Option<Point>,
-    ) -> anyhow::Result<()> {
+    pub async fn check_source(&self, timeline: &Timeline, plan: &Plan, requested: Option<Point>) -> anyhow::Result<()> {
         if let Some(requested) = requested {
             ensure!(
                 !plan.is_source_stale(timeline, requested).await?,
@@ -110,35 +116,35 @@ impl UndoArgs {
             );
         }
         if !self.allow_other_cluster {
-            revert_identity::check_history(timeline, node, plan)?;
+            revert_identity::check_history(timeline, &self.connect().await?, plan)?;
         }
         Ok(())
     }
 
-    /// Skips or refuses what would harm Kubernetes' live objects, and divides the rest into commits.
-    pub async fn prepare(
-        &self,
-        mut plan: Plan,
-        values: Values,
-        layout: &Layout,
-        progress: &Progress,
-    ) -> anyhow::Result<(Prepared, Warnings)> {
-        let mut hazards = Hazards::new(&plan, &values, layout)?;
-        let scopes = hazards.scopes();
-        if !scopes.scopes.is_empty() {
-            revert_read::each_key_while(&self.connect().await?, &scopes, progress, |kv| hazards.observe(kv)).await?;
-        }
-        let warnings = hazards.finish(&mut plan);
-        if let Some(refusal) = undo_report::retired_keys(&warnings) {
+    /// Refuses values that Kubernetes may be unable to read, and divides the plan into commits.
+    pub async fn prepare(&self, planned: Planned, layout: &Layout) -> anyhow::Result<(Prepared, Review)> {
+        let Planned { plan, values, review } = planned;
+        if let Some(refusal) = undo_report::retired_keys(&review.hazards) {
             ensure!(self.allow_retired_key || self.dry_run, "{refusal}");
         }
+
         let commits = netsy_backup::undo::commits(&plan.steps, &values, layout)?;
         let is_atomic = plan.steps.is_empty() || revert_write::accepts_plans(&self.connect().await?).await?;
-        Ok((Prepared { plan, values, commits, is_atomic }, warnings))
+        Ok((Prepared { plan, values, commits, is_atomic }, review))
+    }
+
+    pub fn confirm(&self) -> anyhow::Result<()> {
+        ensure!(self.yes || confirmed()?, "nothing was changed by this plan; confirm with y, or pass --yes");
+        Ok(())
     }
 
     /// Asks, and writes. Returns the result of each step; `None` for a dry run and for an empty plan.
-    pub fn apply(&self, prepared: &Prepared, if_outdated: IfOutdated) -> anyhow::Result<Option<Vec<Written>>> {
+    pub fn apply(
+        &self,
+        prepared: &Prepared,
+        if_outdated: IfOutdated,
+        confirmation: Confirmation,
+    ) -> anyhow::Result<Option<Vec<Written>>> {
         if prepared.plan.steps.is_empty() {
             return Ok(None);
         }
@@ -154,7 +160,9 @@ impl UndoArgs {
         }
         has_space?;
 
-        ensure!(self.yes || confirmed()?, "nothing was changed; confirm with y, or pass --yes");
+        if confirmation == Confirmation::Needed {
+            self.confirm()?;
+        }
         progress::run(async |progress| {
             revert_write::write_plan(&self.connect().await?, prepared, if_outdated, progress).await
         })

@@ -1,17 +1,18 @@
 //! Puts a plan, and what it leaves out or endangers, into words.
 
 use super::output::{count, escaped, text};
+use super::shell::Commands;
 use super::undo::Prepared;
 use crate::logs;
 use netsy_api::plan::{BYTES_MAX, WRITES_MAX};
-use netsy_backup::undo::{Plan, Review, Skip, Warnings};
+use netsy_backup::undo::{Plan, Remainder, Review, Skip, Warnings};
 
 /// Of a longer list, a message names only the start.
 const NAMED_MAX: usize = 5;
-pub const TRANSIENT: &str = "Events, IPAddresses, and Pods that a controller replaces";
+const TRANSIENT: &str = "Events, IPAddresses, and Pods that a controller replaces";
 
 /// One line for each key.
-pub fn describe(plan: &Plan) -> String {
+pub fn describe(plan: &Plan, review: &Review) -> String {
     let mut lines = String::new();
     for step in &plan.steps {
         let lease = super::output::lease(step.wanted.map_or(0, |wanted| wanted.lease.0));
@@ -20,6 +21,9 @@ pub fn describe(plan: &Plan) -> String {
     for (step, skip) in &plan.skipped {
         lines += &format!("  skip    {} ({})\n", text(&step.key), reason(skip));
     }
+    if review.transient > 0 {
+        lines += &format!("  skip    {} ({TRANSIENT})\n", count(review.transient, "key"));
+    }
     lines
 }
 
@@ -27,6 +31,7 @@ pub fn reason(skip: &Skip) -> String {
     match skip {
         Skip::LeaseEnded => "its lease has ended".to_owned(),
         Skip::Leased => "it was attached to a lease, like a lock: name the key to write it".to_owned(),
+        Skip::HoldsVolume => "a disk may depend on it: name the key to write it".to_owned(),
         Skip::AddressTaken { address, holder } => {
             format!("{} has its {} now", text(holder), escaped(address.as_bytes()))
         }
@@ -79,9 +84,23 @@ pub fn retired_keys(hazards: &Warnings) -> Option<String> {
     ))
 }
 
-pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
+/// Names what else a burst has cost, and the command that undoes all of it.
+fn remainder(remainder: &Remainder, commands: &Commands) -> String {
+    let Remainder { deletion, keys: lost } = remainder;
+    let command = commands.undo(&deletion.scope, deletion.revisions);
+    let advice = command.map(|command| format!(". If that was the same mistake, undo all of it: {command}"));
+    format!(
+        "{} outside the selection went in the same burst of deletes: {}{}",
+        count(lost.len(), "key"),
+        keys(lost).unwrap_or_default(),
+        advice.unwrap_or_default()
+    )
+}
+
+pub fn warnings(plan: &Plan, review: &Review, commands: &Commands) -> Vec<String> {
     let owners = review.unknown_owners.iter().map(|owner| escaped(format!("{} {}", owner.kind, owner.name).as_bytes()));
     let taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. })).count();
+    let kept = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).count();
     let later = "leave out --to to get the keys as they were just before their deletion";
     let all = [
         keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {later}")),
@@ -111,17 +130,21 @@ pub fn warnings(plan: &Plan, review: &Review) -> Vec<String> {
             format!("no live value of the same resource uses Kubernetes' encryption key {names}: check that every API \
                  server still has it")
         }),
-        (!review.claims.is_empty())
-            .then(|| "a claim's PersistentVolume may have been deleted, and a volume's data does not come back".into()),
+        keys(&review.encrypted_releases).map(|keys| {
+            format!("the status of the Helm release in {keys} is encrypted: if it is `uninstalling`, run `helm rollback`")
+        }),
+        (kept > 0).then(|| format!("the plan keeps {}: claims and volumes, and what they need", count(kept, "key"))),
         review
             .has_encrypted_claims
             .then(|| "claims are encrypted, so their volumes cannot be checked: check that each is bound again".into()),
     ];
-    all.into_iter().flatten().collect()
+
+    let remainders = review.remainders.iter().map(|rest| remainder(rest, commands));
+    remainders.chain(all.into_iter().flatten()).collect()
 }
 
 /// Prints the [`warnings`], and those about how the plan will be written.
-pub fn warn(prepared: &Prepared, review: &Review) {
+pub fn warn(prepared: &Prepared, review: &Review, commands: &Commands) {
     let Prepared { plan, commits, is_atomic, .. } = prepared;
     let own = [
         (!is_atomic && commits.objects.len() > 1).then(|| {
@@ -138,7 +161,7 @@ pub fn warn(prepared: &Prepared, review: &Review) {
             )
         }),
     ];
-    for warning in warnings(plan, review).into_iter().chain(own.into_iter().flatten()) {
+    for warning in warnings(plan, review, commands).into_iter().chain(own.into_iter().flatten()) {
         logs::on_stderr(&format!("warning: {warning}"));
     }
 }

@@ -32,11 +32,14 @@ async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
     let (cleaned, volume) = ("/registry/configmaps/shop/cleaned", "/registry/persistentvolumes/v");
     client.put(cleaned, object("ConfigMap", json!({}), json!({}))).await;
     client.put(volume, object("PersistentVolume", json!({ "ownerReferences": [{ "uid": "pg" }] }), json!({}))).await;
-    for (key, value) in &objects {
+    for (key, value) in &objects[1..] {
         client.put(*key, value.as_str()).await;
     }
+    // A creation after the delete shows that the namespace's deletion is another action.
     client.delete(cleaned).await;
-    let before = client.put(NAMESPACE, marked("Namespace")).await - 1;
+    client.put(NAMESPACE, objects[0].1.as_str()).await;
+    let mark = client.put(NAMESPACE, marked("Namespace")).await;
+    let before = mark - 1;
     client.put(claim, marked("PersistentVolumeClaim")).await;
     client.put(set, object("StatefulSet", json!({ "uid": "pg" }), json!({ "degraded": true }))).await;
     client.delete(set).await;
@@ -50,14 +53,16 @@ async fn a_namespace_that_is_stuck_on_a_finalizer_comes_back() {
 
     let listed = on(&nodes, &["history", "--deleted", "--namespace=shop"]).unwrap();
     assert!(listed.contains("3 keys in the namespace \"shop\", still terminating"), "{listed}");
+    let at_point = on(&nodes, &["undelete", "namespace/shop", "--dry-run", "--to", &before.to_string()]).unwrap();
+    assert!(at_point.contains(&format!("owned \"{volume}\"")), "{at_point}");
     let output = on(&nodes, &["undelete", "namespace/shop", "--yes"]).unwrap();
-    assert!(output.contains("Undeleted 3 keys.") && output.contains(&format!("owned \"{volume}\"")), "{output}");
+    assert!(output.contains("Undeleted 3 keys.") && output.contains(&format!("deletes: \"{volume}\"")), "{output}");
     for (key, expected) in &objects {
         assert_eq!(&value(&client, key).await, expected);
     }
     assert!(client.get(cleaned).await.is_none());
     let listed = on(&nodes, &["history", "--deleted", "--namespace=shop"]).unwrap();
-    assert!(listed.contains(&format!("shop\"  by 127.0.0.1\n    netsy undelete --to={before} ")), "{listed}");
+    assert!(listed.contains(&format!("shop\"  by 127.0.0.1\n    netsy undelete --range={mark}..{mark} ")), "{listed}");
 }
 
 #[tokio::test]
@@ -164,6 +169,43 @@ async fn undelete_fails_and_names_each_claim_whose_disk_is_in_danger() {
         assert!(refusal.contains(expected), "{expected}: {refusal}");
     }
     assert!(client.get(claim("retained")).await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn volumes_are_retained_while_a_sweep_goes_on_and_get_their_policy_back() {
+    let (nodes, client) = started(1, "").await;
+    let claim = "/registry/persistentvolumeclaims/shop/data";
+    let volume = "/registry/persistentvolumes/disk";
+    let spec = json!({ "persistentVolumeReclaimPolicy": "Delete", "claimRef": { "uid": "data" } });
+    let bound =
+        json!({ "apiVersion": "v1", "kind": "V", "metadata": {}, "spec": spec, "status": { "phase": "Bound" } });
+    let objects = [
+        (NAMESPACE, object("Namespace", json!({}), json!({ "finalizers": ["kubernetes"] }))),
+        (claim, object("Claim", json!({ "uid": "data" }), json!({ "volumeName": "disk" }))),
+        (volume, bound.to_string()),
+    ];
+    for (key, value) in &objects {
+        client.put(*key, value.as_str()).await;
+    }
+    client.put(NAMESPACE, marked("Namespace")).await;
+
+    let mut undelete = Process::new("undelete", nodes.directory().join("undelete.log"));
+    undelete.hold("undelete.protected");
+    undelete.start(&mut netsy(&["undelete", "-nshop", "--yes", "--endpoints", &nodes.endpoints()])).unwrap();
+    undelete.await_held("undelete.protected").await;
+    assert!(value(&client, volume).await.contains("Retain"));
+    assert_eq!(value(&client, NAMESPACE).await, objects[0].1);
+
+    // The controller finishes its pass, and then removes its finalizer.
+    client.delete(claim).await;
+    client.put(NAMESPACE, object("Namespace", json!({}), json!({}))).await;
+    undelete.release("undelete.protected");
+
+    let status = undelete.wait(Duration::from_secs(60)).await.unwrap().expect("it exits");
+    assert!(status.success(), "{}", undelete.log_since_start());
+    for (key, expected) in &objects {
+        assert_eq!(&value(&client, key).await, expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

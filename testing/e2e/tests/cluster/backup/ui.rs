@@ -194,6 +194,39 @@ async fn the_ui_explains_a_deletion_and_its_command_undoes_it() {
     assert!(plan["create"] == 0 && plan["command"].is_null(), "{plan}");
 }
 
+#[tokio::test]
+async fn the_ui_reads_older_history_on_request_and_plans_a_listed_deletion() {
+    let (nodes, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
+    client.put("/app/old", "value").await;
+    client.delete("/app/old").await;
+    client.compact(client.put("/app/new", "").await, true).await.unwrap();
+    write_until(&nodes, &client, || manifests(&nodes.store()).len() >= 2).await;
+
+    let ui = Ui::start(&nodes, &["--since", &client.revision().await.to_string()]).await;
+    assert_eq!(ui.get("deletions")["total"], 0);
+    while ui.get("status")["has_older"] == true {
+        ui.send("POST /api/reload?older", &ui.address, &ui.token);
+        ui.await_ready().await;
+    }
+
+    assert_eq!(ui.get("deletions")["rows"][0]["range"], "3..3");
+    let command = &ui.get("plan?command=undelete&key=/app/old&at=2&range=3..3")["command"];
+    assert!(command.as_str().unwrap().contains("--range=3..3"), "{command}");
+    assert!(paste(command).contains("Undeleted 1 key."));
+}
+
+#[tokio::test]
+async fn the_ui_shows_an_object_as_yaml_without_its_managed_fields() {
+    let (nodes, client) = started(1, "").await;
+    let key = "/registry/configmaps/shop/web";
+    client.put(key, object("ConfigMap", "helm", json!({ "file": "one\ntwo\n" }))).await;
+
+    let shown = Ui::start(&nodes, &[]).await.get(&format!("value?key={key}"));
+    let expected =
+        "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  namespace: shop\ndata:\n  file: |\n    one\n    two\n";
+    assert_eq!(shown["text"], expected);
+}
+
 /// Waits until the panel has loaded and has a button with this text, and clicks it.
 async fn click(browser: &mut Browser, panel: &str, label: &str) {
     let buttons = format!("[...document.querySelectorAll('#{panel}[aria-busy=false] button')]");
@@ -223,6 +256,7 @@ mod suite_browser {
         client.put(markup, markup).await;
         client.put("/registry/jobs/other/old", object("Job", "helm", json!({}))).await;
         client.delete("/registry/jobs/other/old").await;
+        // Its creation after that delete separates the two deletions.
         let namespace = "/registry/namespaces/shop";
         client.put(namespace, object("Namespace", "kubectl-create", json!({}))).await;
         for (resource, kind) in [("deployments", "Deployment"), ("secrets", "Secret"), ("services/specs", "Service")] {

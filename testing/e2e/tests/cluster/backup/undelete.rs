@@ -74,7 +74,7 @@ async fn both_commands_order_a_namespace_below_another_etcd_prefix() {
     assert!(history.contains("ConfigMap, manager creator"), "{history}");
 
     for (command, selection, expected) in [
-        ("undelete", "--namespace=shop", &["Undeleted 4 keys.", "a volume's data does not come back"][..]),
+        ("undelete", "--namespace=shop", &["Undeleted 4 keys."][..]),
         ("revert", "--prefix=/k8s/", &["Reverted 4 keys."]),
         ("revert", "--namespace=shop", &["Reverted 4 keys."]),
     ] {

@@ -1,9 +1,9 @@
 //! The parameters of a request. They are percent-encoded bytes, since a key need not be text.
 
 use crate::command::backup::point;
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use netsy_backup::Point;
-use netsy_backup::undo::Scope;
+use netsy_backup::undo::{Revisions, Scope};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::collections::BTreeMap;
 
@@ -50,6 +50,15 @@ impl Query {
             return Ok(Point::Latest);
         }
         Ok(point::parse_past(&text)?)
+    }
+
+    /// The revisions of a deletion.
+    pub fn range(&self) -> anyhow::Result<Option<Revisions>> {
+        let text = String::from_utf8_lossy(self.bytes("range"));
+        if text.is_empty() {
+            return Ok(None);
+        }
+        point::parse_range(&text).map(Some).map_err(|remedy| anyhow!("range is {text:?}: {remedy}"))
     }
 
     /// `key`, or else `prefix`.

@@ -4,14 +4,17 @@
 
 use super::query::{self, Query};
 use crate::command::backup::output::{self, escaped};
-use crate::command::backup::{deleted, get, shell, undo_report, yaml};
+use crate::command::backup::shell::Commands;
+use crate::command::backup::{deleted, get, undo_report, yaml};
 use anyhow::{Context, bail};
 use netsy_api::ids::Revision;
 use netsy_backup::undo::{
-    self, Action, Deletion, Difference, Index, Layout, Object, Part, Preview, Record, Scope, Subject,
+    self, Action, Deletion, Difference, Index, Layout, Object, Part, Planned, Record, Revisions, Scope, Selection,
+    Subject,
 };
 use netsy_backup::{Moment, Progress, utc};
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -30,19 +33,35 @@ const TEXT_BYTES_MAX: usize = 400;
 const CONTEXT_BYTES: usize = 80;
 const VALUE_BYTES_MAX: usize = 256 << 10;
 
-/// The selection, the revision to return to, and whether it is a revert.
-type PlanRequest = (Scope, Revision, bool);
+/// What a plan was made for.
+#[derive(Clone, PartialEq)]
+pub struct PlanRequest {
+    scope: Scope,
+    to: Revision,
+    /// The deletion to undo. `to` applies if the scope lost nothing in it.
+    range: Option<Revisions>,
+    is_revert: bool,
+}
+
+/// A plan with the command that makes it on the running cluster.
+pub struct Preview {
+    planned: Planned,
+    command: Option<String>,
+}
 
 /// A bucket's history as it was read, and how to show it.
 pub struct History {
     pub index: Index,
+    /// The revision of the snapshot at which the index begins.
+    pub start: Revision,
+    pub has_older: bool,
     /// Oldest first.
     pub deletions: Vec<Deletion>,
     pub cluster: String,
     pub warnings: Vec<String>,
     pub show_secrets: bool,
-    pub etcd_prefix: String,
-    pub source_flags: String,
+    pub layout: Layout,
+    pub commands: Commands,
     /// Kept for its further pages.
     pub last_plan: Mutex<Option<(PlanRequest, Preview)>>,
 }
@@ -55,25 +74,27 @@ impl History {
             "bucket": self.index.name,
             "first": moment(self.index.range.first),
             "last": moment(self.index.range.last),
+            "has_older": self.has_older,
             "warnings": self.warnings,
         })
     }
 
     /// Newest first. `namespace` selects those within one, and the response names all that have any.
     pub fn deletions(&self, query: &Query) -> anyhow::Result<Value> {
-        let layout = Layout::new(&self.etcd_prefix);
-        let wanted = query.bytes("namespace");
-        let namespaces: BTreeSet<&str> =
-            self.deletions.iter().filter_map(|deletion| layout.namespace(deletion.scope.bytes())).collect();
-        let is_wanted = |deletion: &&Deletion| {
-            wanted.is_empty() || layout.namespace(deletion.scope.bytes()).is_some_and(|own| own.as_bytes() == wanted)
-        };
-        let selected: Vec<&Deletion> = self.deletions.iter().filter(is_wanted).collect();
+        let namespaces: BTreeSet<&String> = self.deletions.iter().flat_map(|deletion| &deletion.namespaces).collect();
+        let wanted = String::from_utf8_lossy(query.bytes("namespace"));
+        let mut selected = Cow::Borrowed(&self.deletions[..]);
+        if !wanted.is_empty() {
+            let nothing = Subject::new(Selection::default(), self.layout.clone());
+            selected =
+                self.index.losses.deletions(&Subject { namespaces: vec![wanted.into_owned()], ..nothing }).into();
+        }
+
         let mut rows: Vec<Value> = vec![];
         for deletion in selected.iter().rev().skip(query.offset()?).take(DELETIONS_PER_PAGE) {
-            let own = Subject::of_scope(&deletion.scope, layout.clone());
-            let place = deleted::place(deletion, &own);
+            let place = deleted::place(deletion, &self.layout);
             rows.push(json!({
+                "range": deletion.revisions.to_string(),
                 "before": moment(deletion.before),
                 "keys": deletion.count,
                 "place": &place[..place.floor_char_boundary(TEXT_BYTES_MAX)],
@@ -82,7 +103,7 @@ impl History {
                 "is_key": matches!(deletion.scope, Scope::Key(_)),
             }));
         }
-        let option = |name: &&str| json!({ "id": query::encode(name.as_bytes()), "text": shown(name.as_bytes()) });
+        let option = |name: &&String| json!({ "id": query::encode(name.as_bytes()), "text": shown(name.as_bytes()) });
         let namespaces: Vec<Value> = namespaces.iter().take(NAMESPACES_MAX).map(option).collect();
         Ok(json!({ "rows": rows, "total": selected.len(), "page_size": DELETIONS_PER_PAGE, "namespaces": namespaces }))
     }
@@ -246,28 +267,44 @@ impl History {
         if !is_revert && verb != "undelete" {
             bail!("command is {verb:?}: pass undelete or revert");
         }
-        let scope = query.scope();
+
         let offset = query.offset()?;
         let at = self.index.moment(query.point()?)?;
-        let layout = Layout::new(&self.etcd_prefix);
-        let undelete = (!is_revert).then(|| Subject::of_scope(&scope, layout.clone()));
-        let request: PlanRequest = (scope.clone(), at.revision, is_revert);
+        let request = PlanRequest { scope: query.scope(), to: at.revision, range: query.range()?, is_revert };
+
         let mut last_plan = self.last_plan.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = last_plan.take().filter(|last| last.0 == request);
-        let preview = match (kept, &undelete) {
-            (Some((_, preview)), _) => preview,
-            (None, Some(undelete)) => self.index.preview_undelete(undelete, at, progress)?,
-            (None, None) => self.index.preview_revert(&scope, &layout, at, progress)?,
+        let preview = match last_plan.take() {
+            Some((last_request, preview)) if last_request == request => preview,
+            _ => self.preview(&request, at, progress)?,
         };
-        let command = shell::command(&scope, undelete.as_ref(), at.revision, &self.etcd_prefix, &self.source_flags);
-        let page = plan_page(&preview, &layout, command, offset);
+        let page = plan_page(&preview, &self.layout, &self.commands, offset);
         *last_plan = Some((request, preview));
         Ok(page)
     }
+
+    fn preview(&self, request: &PlanRequest, at: Moment, progress: &Progress) -> anyhow::Result<Preview> {
+        let PlanRequest { scope, to, range, is_revert } = request;
+        if *is_revert {
+            let subject =
+                Subject::new(Selection { scopes: vec![scope.clone()], excluded: vec![] }, self.layout.clone());
+            let planned = self.index.preview_revert(&subject, at, progress)?;
+            return Ok(Preview { planned, command: self.commands.revert(scope, *to) });
+        }
+
+        let subject = Subject::of_scope(scope, self.layout.clone());
+        if let Some(deletion) = range.and_then(|range| self.index.losses.deletion_in(&subject, range))
+            && let Some(planned) = self.index.preview_undo(&subject, std::slice::from_ref(&deletion), progress)?
+        {
+            return Ok(Preview { planned, command: self.commands.undo(scope, deletion.revisions) });
+        }
+
+        let planned = self.index.preview_undelete(&subject, at, progress)?;
+        Ok(Preview { planned, command: self.commands.undelete(scope, *to) })
+    }
 }
 
-fn plan_page(preview: &Preview, layout: &Layout, command: Option<String>, offset: usize) -> Value {
-    let Preview { plan, review } = preview;
+fn plan_page(preview: &Preview, layout: &Layout, commands: &Commands, offset: usize) -> Value {
+    let Preview { planned: Planned { plan, review, .. }, command } = preview;
     let steps = plan.steps.iter().map(|step| (step.action().name(), &step.key, None));
     let skipped = plan.skipped.iter().map(|(step, skip)| ("skip", &step.key, Some(undo_report::reason(skip))));
     let existing = review.existing.iter().map(|key| ("leave", key, Some("it exists again".to_owned())));
@@ -286,7 +323,7 @@ fn plan_page(preview: &Preview, layout: &Layout, command: Option<String>, offset
     let zero_byte = "no command line can hold a zero byte: select a prefix that ends before it";
     let refusal = undo_report::refusal(plan, review).or_else(|| command.is_none().then(|| zero_byte.to_owned()));
     let would_write = refusal.is_none() && !plan.steps.is_empty();
-    let command = if would_write { command } else { None };
+    let command = if would_write { command.as_ref() } else { None };
 
     let count = |action: Action| plan.steps.iter().filter(|step| step.action() == action).count();
     let total = plan.steps.len() + plan.skipped.len() + review.existing.len();
@@ -297,7 +334,7 @@ fn plan_page(preview: &Preview, layout: &Layout, command: Option<String>, offset
         "delete": count(Action::Delete),
         "transient": review.transient,
         "resources": resources,
-        "warnings": undo_report::warnings(plan, review),
+        "warnings": undo_report::warnings(plan, review, commands),
         "refusal": refusal,
         "earlier": review.before_deletion.map(|revision| revision.to_string()),
         "command": command,

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -42,10 +43,18 @@ pub enum Phase {
     Ready(Arc<History>),
 }
 
+/// How the page wants the bucket to be read again.
+#[derive(Clone, Copy)]
+pub enum Reload {
+    SameWindow,
+    WithOlder,
+}
+
 pub struct Site {
     token: String,
     phase: watch::Sender<Phase>,
     reload: Notify,
+    wants_older: AtomicBool,
     loading: Progress,
     planning: Progress,
     queries: Arc<Semaphore>,
@@ -59,6 +68,7 @@ impl Site {
             token,
             phase: watch::Sender::new(Phase::Loading),
             reload: Notify::new(),
+            wants_older: AtomicBool::new(false),
             loading,
             planning: Progress::default(),
             queries: Arc::new(Semaphore::new(QUERIES_MAX)),
@@ -67,9 +77,10 @@ impl Site {
     }
 
     /// Returns when the page requests that the bucket be read again.
-    pub async fn serve_until_reload(&self, phase: Phase) {
+    pub async fn serve_until_reload(&self, phase: Phase) -> Reload {
         self.phase.send_replace(phase);
         self.reload.notified().await;
+        if self.wants_older.load(Ordering::SeqCst) { Reload::WithOlder } else { Reload::SameWindow }
     }
 
     fn current(&self) -> Phase {
@@ -97,9 +108,10 @@ impl Site {
     }
 
     /// Frees the old index first, so that there are never two.
-    fn request_reload(&self) {
+    fn request_reload(&self, wants_older: bool) {
         let previous = self.phase.send_replace(Phase::Loading);
         if !matches!(previous, Phase::Loading) {
+            self.wants_older.store(wants_older, Ordering::SeqCst);
             self.reload.notify_one();
         }
     }
@@ -143,7 +155,7 @@ async fn respond(site: Arc<Site>, request: Parts) -> Result<Reply, Infallible> {
         return Ok(json_reply(StatusCode::OK, &site.status()));
     }
     if method == "POST" {
-        site.request_reload();
+        site.request_reload(request.uri.query() == Some("older"));
         return Ok(json_reply(StatusCode::OK, &json!({})));
     }
     let permits = if path == "/api/plan" { site.plans.clone() } else { site.queries.clone() };

@@ -3,7 +3,7 @@
 const POLL_MS = 400;
 // `prefix`, `key` and `namespace` are percent-encoded, as the server sends them. `after` and `until` are the timeline's revisions.
 const START = {
-  prefix: "", key: "", at: "", after: "", until: "", command: "undelete", name: "", older: "", namespace: "",
+  prefix: "", key: "", at: "", range: "", after: "", until: "", command: "undelete", name: "", older: "", namespace: "",
   deletionsOffset: 0, treeOffset: 0, planOffset: 0,
 };
 
@@ -122,10 +122,10 @@ function openKey(key) {
   byId("versions-section").scrollIntoView({ block: "nearest" });
 }
 const viewOfDeletion = row => ({
-  at: row.before.revision, key: row.is_key ? row.id : "", prefix: row.is_key ? "" : row.id,
+  at: row.before.revision, range: row.range, key: row.is_key ? row.id : "", prefix: row.is_key ? "" : row.id,
   command: "undelete", older: "", treeOffset: 0,
 });
-const goTo = at => go({ at, treeOffset: 0 });
+const goTo = at => go({ at, range: "", treeOffset: 0 });
 
 function render() {
   const scope = view.key ? `key=${view.key}` : `prefix=${view.prefix}`;
@@ -134,11 +134,11 @@ function render() {
   byId("command").value = view.command;
   byId("name").value = view.name;
   // The fragments are not sent. They redraw a panel whose highlight has moved.
-  fill("deletions", `deletions?namespace=${view.namespace}&offset=${view.deletionsOffset}#${scope}&${at}`, drawDeletions);
+  fill("deletions", `deletions?namespace=${view.namespace}&offset=${view.deletionsOffset}#${scope}&${view.range}`, drawDeletions);
   fill("search", view.name && `search?text=${encodeURIComponent(view.name)}`, drawSearch);
   fill("timeline", `timeline?prefix=${view.prefix}&after=${view.after}&until=${view.until}#${at}`, drawTimeline);
   fill("tree", `tree?prefix=${view.prefix}&${at}&offset=${view.treeOffset}#${view.key}`, drawTree);
-  fill("plan", view.at && `plan?${scope}&${at}&command=${view.command}&offset=${view.planOffset}`, drawPlan);
+  fill("plan", view.at && `plan?${scope}&${at}&range=${view.range}&command=${view.command}&offset=${view.planOffset}`, drawPlan);
   fill("versions", view.key && `versions?key=${view.key}&until=${view.older}`, drawVersions);
 }
 
@@ -154,11 +154,11 @@ function drawDeletions(page) {
   const options = [{ id: "", text: "All namespaces" }, ...page.namespaces].map(({ id, text }) => new Option(text, id));
   byId("namespace").replaceChildren(...options);
   Object.assign(byId("namespace"), { value: view.namespace, hidden: !page.namespaces.length && !view.namespace });
-  if (!page.total && view.namespace) return [element("p", "soft", "The history has no deletion in this namespace.")];
-  if (!page.total) return [element("p", "soft", "The history has no deletion, other than of leased keys, Events and a controller's Pods.")];
+  if (!page.total && view.namespace) return [element("p", "soft", "This part of the history has no deletion in this namespace.")];
+  if (!page.total) return [element("p", "soft", "This part of the history has only routine deletes, such as those of leased keys and controllers.")];
   const rows = page.rows.map(row => {
     const own = viewOfDeletion(row);
-    const isChosen = ["at", "key", "prefix"].every(name => own[name] === view[name]);
+    const isChosen = ["range", "key", "prefix"].every(name => own[name] === view[name]);
     const what = button("link", `${count(row.keys, "key")} ${row.place}`, () => go(own));
     const cause = element("span", "soft", row.cause && ` ${row.cause}`);
     return element("tr", isChosen ? "chosen" : "", element("td", "", clock(row.before.time)), element("td", "", what, cause));
@@ -329,14 +329,14 @@ function drawVersions(versions) {
   ];
 }
 
-// Waits until the bucket has been read.
-async function load(again) {
+// Waits until the bucket has been read. `reload` is the route that has it read again first.
+async function load(reload) {
   const [notices, started] = [byId("notices"), Date.now()];
-  byId("main").hidden = byId("reload").hidden = true;
+  byId("main").hidden = byId("reload").hidden = byId("older").hidden = true;
   requests.forEach(request => request.controller.abort());
   requests.clear();
   try {
-    if (again) await api("reload", { method: "POST" });
+    if (reload) await api(reload, { method: "POST" });
     let status;
     while ((status = await api("status")).phase === "loading") {
       notices.replaceChildren(progress(status, started));
@@ -344,6 +344,7 @@ async function load(again) {
     }
     byId("reload").hidden = false;
     if (status.error) throw new Error(status.error);
+    byId("older").hidden = !status.has_older;
     byId("cluster").textContent = status.cluster;
     byId("source").textContent = `${status.bucket}, ${moment(status.first)} to ${moment(status.last)}`;
     notices.replaceChildren(...status.warnings.map(warning => notice("", warning)));
@@ -371,11 +372,12 @@ onSubmit("prefix", text => openPrefix(encodeURIComponent(text)));
 onSubmit("name", text => go({ name: text.trim() }));
 byId("command").addEventListener("change", event => go({ command: event.target.value }));
 byId("namespace").addEventListener("change", event => go({ namespace: event.target.value, deletionsOffset: 0 }));
-byId("reload").addEventListener("click", () => load(true));
+byId("reload").addEventListener("click", () => load("reload"));
+byId("older").addEventListener("click", () => load("reload?older"));
 addEventListener("popstate", () => {
   // Opening a new address of the same port changes only the fragment.
   if (hasToken()) return location.reload();
   view = viewOfAddress();
   render();
 });
-load(false);
+load();

@@ -1,4 +1,4 @@
-//! Removes and restores the `ownerReferences` of a stored object, and leaves the rest of its value as it is.
+//! Changes one field of a stored object, and leaves the rest of its value as it is.
 
 use super::protobuf::MAGIC;
 use super::wire;
@@ -7,6 +7,25 @@ use serde_json::Value;
 const BODY: u32 = 2;
 const METADATA: u32 = 1;
 const OWNER_REFERENCES: u64 = 13;
+const SPEC: u32 = 2;
+const RECLAIM_POLICY: u32 = 5;
+
+/// A PersistentVolume with another reclaim policy. `None` unless the value is protobuf or JSON, and has a policy.
+pub fn with_reclaim_policy(volume: &[u8], policy: &str) -> Option<Vec<u8>> {
+    let Some(envelope) = volume.strip_prefix(MAGIC) else {
+        let mut object: Value = serde_json::from_slice(volume).ok()?;
+        *object.pointer_mut("/spec/persistentVolumeReclaimPolicy")? = policy.into();
+        return serde_json::to_vec(&object).ok();
+    };
+
+    let body = child(envelope, BODY)?;
+    let spec = child(body, SPEC)?;
+    child(spec, RECLAIM_POLICY)?;
+
+    let spec = with_child(spec, RECLAIM_POLICY, policy.as_bytes())?;
+    let envelope = with_child(envelope, BODY, &with_child(body, SPEC, &spec)?)?;
+    Some([MAGIC, &envelope].concat())
+}
 
 /// `None` unless the value is an object in protobuf or JSON.
 pub fn without_owners(value: &[u8]) -> Option<Vec<u8>> {
@@ -81,6 +100,17 @@ fn with_child(message: &[u8], number: u32, child: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::undo::protobuf::tests::{envelope, message};
+
+    #[test]
+    fn only_the_reclaim_policy_of_a_volume_changes() {
+        let volume = |policy: &[u8]| envelope("PersistentVolume", b"", &message(&[(3, b"a"), (5, policy), (6, b"b")]));
+        assert_eq!(with_reclaim_policy(&volume(b"Delete"), "Retain"), Some(volume(b"Retain")));
+
+        let json = |policy: &str| format!(r#"{{"spec":{{"persistentVolumeReclaimPolicy":"{policy}","a":1}}}}"#);
+        assert_eq!(with_reclaim_policy(json("Delete").as_bytes(), "Retain"), Some(json("Retain").into_bytes()));
+        assert_eq!(with_reclaim_policy(&envelope("PersistentVolume", b"", b""), "Retain"), None);
+        assert_eq!(with_reclaim_policy(b"k8s:enc:x", "Retain"), None);
+    }
 
     #[test]
     fn owners_return_to_a_value_that_changed_meanwhile() {

@@ -1,0 +1,55 @@
+//! Reads only the part of a long history that a question needs.
+
+use super::replay::{Stop, last_before};
+use super::{Base, Timeline};
+use crate::error::Result;
+use crate::point::{Moment, Point};
+use crate::scan::Output;
+use netsy_api::ids::Revision;
+
+impl Timeline {
+    /// The starts of ever longer windows of the history, each of which reaches to its end. The first begins at the
+    /// newest snapshot, and each further window has twice as many snapshots. The last begins before `since`, or with
+    /// the history.
+    #[doc(hidden)]
+    pub async fn windows(&self, since: Option<Point>) -> Result<Vec<Revision>> {
+        let bases = self.catalog().await?.bases;
+        let oldest = since.and_then(|since| last_before(&bases, since)).map_or(Revision(0), revision_of);
+
+        let mut starts: Vec<Revision> = bases.iter().map(revision_of).filter(|start| *start >= oldest).collect();
+        starts.dedup();
+        if starts.is_empty() {
+            // Reading this window reports why there is no history.
+            return Ok(vec![Revision(1)]);
+        }
+        Ok(doubling(&starts))
+    }
+
+    /// Sends the last snapshot at or before `first`, and the log from there to `last`.
+    pub(crate) async fn scan_between(&self, first: Revision, last: Revision, output: &Output) -> Result<Moment> {
+        self.scan_from(Stop::Revision(first), Point::Revision(last), Stop::Revision(last), output).await
+    }
+}
+
+fn revision_of(base: &Base) -> Revision {
+    base.as_ref().map_or(Revision(1), |snapshot| snapshot.revision)
+}
+
+/// The last item, the second last, the fourth last and so on, and finally the first.
+fn doubling(items: &[Revision]) -> Vec<Revision> {
+    let counts = std::iter::successors(Some(1), |count| Some(count * 2)).take_while(|count| *count < items.len());
+    counts.chain([items.len()]).map(|count| items[items.len() - count]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn windows_double_until_they_have_everything() {
+        let starts = |count: i64| doubling(&Vec::from_iter((1..=count).map(Revision)));
+        assert_eq!(starts(1), [Revision(1)]);
+        assert_eq!(starts(4), [4, 3, 1].map(Revision));
+        assert_eq!(starts(10), [10, 9, 7, 3, 1].map(Revision));
+    }
+}

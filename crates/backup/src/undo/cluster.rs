@@ -1,0 +1,74 @@
+//! The running cluster, as the planners see it.
+
+use super::hazards::{Hazards, Warnings};
+use super::kubernetes::Layout;
+use super::plan::Plan;
+use super::planner::Planner;
+use super::review::Review;
+use super::selection::Selection;
+use crate::{State, Values};
+use netsy_api::etcdserverpb::ResponseHeader;
+use netsy_api::ids::LeaseId;
+use netsy_api::mvccpb::KeyValue;
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::ControlFlow;
+
+/// The current keys and leases.
+#[expect(async_fn_in_trait, reason = "no caller moves the future to another thread")]
+pub trait Cluster {
+    type Error: From<crate::Error> + From<io::Error>;
+
+    /// Visits each key of the scopes once, and goes on to the next scope once `visit` breaks. Returns the header of the
+    /// last response.
+    async fn each_key(
+        &self,
+        scopes: &Selection,
+        visit: impl FnMut(&KeyValue) -> ControlFlow<()>,
+    ) -> Result<ResponseHeader, Self::Error>;
+
+    /// Those of the leases that no longer exist.
+    async fn ended_leases(&self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, Self::Error>;
+}
+
+/// A plan with all that is needed to explain it and to write it.
+pub struct Planned {
+    pub plan: Plan,
+    pub values: Values,
+    pub review: Review,
+}
+
+/// Compares `earlier` with the keys in the scopes for which `observe` returns true. It must have only such keys.
+pub(super) async fn compare<C: Cluster>(
+    cluster: &C,
+    scopes: &Selection,
+    earlier: State,
+    mut observe: impl FnMut(&KeyValue) -> bool,
+) -> Result<Plan, C::Error> {
+    let mut planner = Planner::new(earlier);
+    let visit = |current: &KeyValue| {
+        if observe(current) {
+            planner.compare(current);
+        }
+        ControlFlow::Continue(())
+    };
+    let header = cluster.each_key(scopes, visit).await?;
+
+    let ended = cluster.ended_leases(planner.leases()).await?;
+    Ok(planner.finish(&header, &ended))
+}
+
+/// Skips the steps that would harm Kubernetes' live objects, and returns the hazards that remain.
+pub(super) async fn avoid_hazards<C: Cluster>(
+    cluster: &C,
+    plan: &mut Plan,
+    values: &Values,
+    layout: &Layout,
+) -> Result<Warnings, C::Error> {
+    let mut hazards = Hazards::new(plan, values, layout)?;
+    let scopes = hazards.scopes();
+    if !scopes.scopes.is_empty() {
+        cluster.each_key(&scopes, |current| hazards.observe(current)).await?;
+    }
+    Ok(hazards.finish(plan))
+}
