@@ -144,7 +144,7 @@ impl ObjectLog {
 
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
         let stored = ReadBudget::new(READ_BYTES_MAX);
-        let decoded_budget = ReadBudget::new(DECODED_BYTES_MAX);
+        let decoded_budget = ReadBudget::new(self.decoded_bytes_max);
         let fetcher = self.clone();
         let decoder = self.clone();
         // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.

@@ -6,6 +6,7 @@ use crate::format::chunk::decode_chunk_with;
 use crate::format::encrypted::encrypt;
 use crate::format::{ChunkFile, ChunkMeta, EncodedFile, encode_chunk};
 use crate::keys;
+use crate::log_reader::DECODED_BYTES_MAX;
 use crate::read::{ReadError, get, list_all, twice};
 use crate::rules;
 use crate::settle::{Settled, create_hedged};
@@ -189,6 +190,8 @@ pub struct ObjectLog {
     bucket: Arc<dyn Bucket>,
     cluster_id: Arc<str>,
     unsettled: Arc<Mutex<Option<Unsettled>>>,
+    /// Limit on the memory of the objects that a read has decoded ahead, in bytes.
+    pub(crate) decoded_bytes_max: u64,
 }
 
 /// The chunk whose creation has no outcome yet.
@@ -203,7 +206,13 @@ struct Unsettled {
 impl ObjectLog {
     /// The log of `cluster_id`. Reading an object of another cluster is an error.
     pub fn new(bucket: Arc<dyn Bucket>, cluster_id: &str) -> Self {
-        Self { bucket, cluster_id: cluster_id.into(), unsettled: Arc::default() }
+        Self { bucket, cluster_id: cluster_id.into(), unsettled: Arc::default(), decoded_bytes_max: DECODED_BYTES_MAX }
+    }
+
+    /// Replaces [`DECODED_BYTES_MAX`] in later reads.
+    #[doc(hidden)]
+    pub fn limit_read_ahead(&mut self, decoded_bytes_max: u64) {
+        self.decoded_bytes_max = decoded_bytes_max;
     }
 
     /// The bucket it is in.

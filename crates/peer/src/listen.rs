@@ -385,7 +385,10 @@ impl Accepting {
     /// Sends the response headers and starts the pump of `outbox`. The failure of a `vital` stream ends the connection.
     fn open(&self, respond: &mut SendResponse<Bytes>, outbox: Arc<Outbox>, vital: bool) -> Option<()> {
         let send = send_response_headers(respond)?;
-        self.tasks.spawn_vital(async move { pump(outbox, send, true).await.filter(|_| vital) });
+        self.tasks.spawn_vital(async move {
+            let lost = pump(outbox, send, true).await;
+            if vital { lost } else { None }
+        });
         Some(())
     }
 

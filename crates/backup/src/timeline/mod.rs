@@ -34,6 +34,8 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+const QUERY_READ_AHEAD_BYTES: u64 = 64 << 20;
+
 /// Only reads its bucket.
 pub struct Timeline {
     pub(crate) log: ObjectLog,
@@ -122,9 +124,11 @@ impl Timeline {
         }
     }
 
-    /// Reads each snapshot's manifest only once. A repair can replace a manifest, so this suits only a short command.
+    /// Suits a short command that may run in a member's container. It reads less far ahead, and reads each snapshot's
+    /// manifest only once, although a repair can replace one.
     #[doc(hidden)]
-    pub fn cache_manifests(&mut self) {
+    pub fn tune_for_queries(&mut self) {
+        self.log.limit_read_ahead(QUERY_READ_AHEAD_BYTES);
         self.manifests.get_or_insert_default();
     }
 

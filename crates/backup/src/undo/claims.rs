@@ -41,7 +41,7 @@ impl Volume {
 
     /// Whether its provisioner may delete the disk at any moment. Under `Retain`, Kubernetes binds a released volume
     /// again once its claim is back.
-    pub(super) fn is_released_for_deletion(&self) -> bool {
+    pub fn is_released_for_deletion(&self) -> bool {
         ["Released", "Failed"].contains(&self.phase.as_str()) && self.policy != RETAIN
     }
 

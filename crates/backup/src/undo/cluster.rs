@@ -6,7 +6,7 @@ use super::plan::Plan;
 use super::planner::Planner;
 use super::review::Review;
 use super::selection::Selection;
-use crate::{State, Values};
+use crate::Values;
 use netsy_api::etcdserverpb::ResponseHeader;
 use netsy_api::ids::LeaseId;
 use netsy_api::mvccpb::KeyValue;
@@ -38,14 +38,13 @@ pub struct Planned {
     pub review: Review,
 }
 
-/// Compares `earlier` with the keys in the scopes for which `observe` returns true. It must have only such keys.
+/// Gives the planner the keys in the scopes for which `observe` returns true. Its earlier state must have only such keys.
 pub(super) async fn compare<C: Cluster>(
     cluster: &C,
     scopes: &Selection,
-    earlier: State,
+    mut planner: Planner,
     mut observe: impl FnMut(&KeyValue) -> bool,
 ) -> Result<Plan, C::Error> {
-    let mut planner = Planner::new(earlier);
     let visit = |current: &KeyValue| {
         if observe(current) {
             planner.compare(current);

@@ -64,6 +64,8 @@ pub struct Deletion {
     pub is_inferred: bool,
     /// Kubernetes has marked an object, and not deleted it yet.
     pub is_terminating: bool,
+    /// The history begins after its first mark, so its name is not known.
+    pub is_cut_off: bool,
     pub(super) members: Vec<Member>,
 }
 
@@ -104,10 +106,19 @@ struct Tree {
 impl Losses {
     /// The subject's deletions, oldest first. The bursts follow the subject's own losses.
     pub fn deletions(&self, subject: &Subject) -> Vec<Deletion> {
+        self.deletions_in(subject, Revisions { first: Revision(0), last: Revision(i64::MAX) })
+    }
+
+    /// Like [`deletions`](Self::deletions), but only of the roots in these revisions.
+    pub fn deletions_in(&self, subject: &Subject, revisions: Revisions) -> Vec<Deletion> {
         // Any of the API servers may make a delete, so they all count as one writer.
         let mut by_writer: BTreeMap<Option<Vec<u8>>, Vec<Tree>> = BTreeMap::new();
         for tree in self.trees(subject) {
             let root = &self.all[tree.root];
+            if !revisions.contains(root.began.revision) {
+                continue;
+            }
+
             let writer = (!root.facts.is_kubernetes).then(|| root.writer.encode());
             by_writer.entry(writer).or_default().push(tree);
         }
@@ -118,17 +129,6 @@ impl Losses {
         }
         deletions.sort_by_key(|deletion| deletion.revisions.last);
         deletions
-    }
-
-    /// What the subject lost through the roots in these revisions. `None` if it had only routine losses.
-    pub fn deletion_in(&self, subject: &Subject, revisions: Revisions) -> Option<Deletion> {
-        let mut trees = self.trees(subject);
-        trees.retain(|tree| revisions.contains(self.all[tree.root].began.revision));
-
-        // The range may begin or end with routine losses, which belong to no deletion.
-        let first = trees.iter().position(|tree| self.counts(tree))?;
-        let last = trees.iter().rposition(|tree| self.counts(tree))?;
-        self.summarize(subject, self.with_same_revisions(&trees, first, last))
     }
 
     /// Finds what an undelete undoes by default, among the deletions that began at or before `until`.
@@ -284,6 +284,7 @@ impl Losses {
             is_kubernetes: objects().next().is_some(),
             is_inferred: roots.chain(counted.iter().copied()).any(|loss| loss.is_inferred),
             is_terminating: losses().any(|loss| loss.end == End::Pending && !loss.facts.is_uninstalled),
+            is_cut_off: first.facts.is_marked() && first.intact.is_none() && first.created < first.began.revision,
             members,
         })
     }

@@ -6,7 +6,7 @@ use super::loss::Losses;
 use super::subject::Subject;
 use crate::{Moment, Point, Result, State, Timeline, Values};
 use netsy_api::ids::{Position, Revision};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The keys that some deletions have cost a subject. Each returns as it was at a revision of its own.
 pub struct LostKeys {
@@ -21,6 +21,11 @@ impl LostKeys {
     /// The revision whose version of the key the earlier state has.
     pub(super) fn point_of(&self, key: &[u8]) -> Revision {
         self.keys.get(key).or(self.volumes.get(key)).copied().unwrap_or(self.before.revision)
+    }
+
+    /// The volumes that were lost before the first deletion began.
+    pub(super) fn older_keys(&self) -> BTreeSet<Box<[u8]>> {
+        self.volumes.iter().filter(|(_, point)| **point < self.before.revision).map(|(key, _)| key.clone()).collect()
     }
 
     pub(super) fn last_point(&self) -> Revision {
@@ -94,7 +99,10 @@ impl<'a> Past<'a> {
 
         let produce = async |output| timeline.scan_between(first, last, &output).await;
         let state = State::read_each_at(&timeline.progress, prefix, |key| lost.point_of(key), produce).await?;
-        Ok((Self { timeline, first }, State { at: lost.before, ..state }))
+
+        // A point inside the commit of a revert rounds down.
+        let at = Moment { revision: lost.before.revision.min(state.at.revision), ..lost.before };
+        Ok((Self { timeline, first }, State { at, ..state }))
     }
 }
 

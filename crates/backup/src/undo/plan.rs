@@ -8,6 +8,7 @@ use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use netsy_api::ids::{Position, Revision};
 use netsy_api::plan::PlannedWrite;
+use std::collections::BTreeSet;
 use std::io;
 
 /// What differs between a cluster and an earlier state.
@@ -18,6 +19,8 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// What the plan leaves out on purpose.
     pub skipped: Vec<(Step, Skip)>,
+    /// The volumes to write with the reclaim policy `Retain` in place of their earlier one.
+    pub retained: BTreeSet<Box<[u8]>>,
     /// The cluster's revision when its last key was read.
     pub cluster_revision: Revision,
     /// As in etcd's response headers.

@@ -14,12 +14,19 @@ pub(super) struct Planner {
     /// The earlier keys that the cluster has not shown yet.
     missing: BTreeMap<Box<[u8]>, Version>,
     steps: Vec<Step>,
+    /// The earlier state has these keys as they were before its point.
+    older: BTreeSet<Box<[u8]>>,
     contradiction: Option<Box<[u8]>>,
 }
 
 impl Planner {
     pub(super) fn new(earlier: State) -> Self {
-        Self { at: earlier.at, missing: earlier.keys, steps: vec![], contradiction: None }
+        Self { at: earlier.at, missing: earlier.keys, steps: vec![], older: BTreeSet::new(), contradiction: None }
+    }
+
+    /// For an earlier state that has these keys as they were before its point.
+    pub(super) fn with_older(self, older: BTreeSet<Box<[u8]>>) -> Self {
+        Self { older, ..self }
     }
 
     /// Adds a step if a key of the cluster differs from the earlier state. Call this once for each of the cluster's
@@ -33,7 +40,7 @@ impl Planner {
         // The earlier state must have every write that is this old, or else it is not from this cluster's history.
         let is_unwritten_since = mod_revision <= self.at.revision;
         let is_same_write = has_same_value && wanted.is_some_and(|wanted| wanted.mod_revision == mod_revision);
-        if is_unwritten_since && !is_same_write {
+        if is_unwritten_since && !is_same_write && !self.older.contains(key) {
             self.contradiction.get_or_insert_with(|| key.into());
         }
 
@@ -54,7 +61,7 @@ impl Planner {
     /// `header` is that of the last response with keys. `ended` has the [`leases`](Self::leases) that the cluster
     /// lacks.
     pub(super) fn finish(self, header: &ResponseHeader, ended: &BTreeSet<LeaseId>) -> Plan {
-        let Self { at, missing, mut steps, contradiction } = self;
+        let Self { at, missing, mut steps, contradiction, .. } = self;
         for (key, wanted) in missing {
             steps.push(Step { key, mod_revision: Revision(0), wanted: Some(wanted) });
         }
@@ -62,7 +69,8 @@ impl Planner {
 
         let cluster_id = header.cluster_id;
         let cluster_revision = Revision(header.revision);
-        let mut plan = Plan { at, steps, skipped: vec![], cluster_revision, cluster_id, contradiction };
+        let mut plan =
+            Plan { at, steps, skipped: vec![], retained: BTreeSet::new(), cluster_revision, cluster_id, contradiction };
 
         // A key that came back without its lease would never expire.
         plan.skip(|step| {

@@ -4,8 +4,10 @@ use super::cluster::{self, Cluster, Planned};
 use super::earlier::ValueSource;
 use super::kubernetes::{CLAIMS, EVENTS, VOLUMES, is_encrypted};
 use super::object::Object;
-use super::plan::{Action, Plan, Skip, Step};
+use super::plan::{Plan, Skip, Step};
+use super::planner::Planner;
 use super::review::Review;
+use super::selection::{Scope, Selection};
 use super::subject::Subject;
 use super::undelete::is_transient;
 use crate::{State, Values};
@@ -13,12 +15,26 @@ use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
+use std::ops::ControlFlow;
 
 /// A Kubernetes object that was written after the earlier point.
 struct Changed {
     create_revision: Revision,
     /// `None` if it is encrypted.
     object: Option<Object>,
+}
+
+impl Changed {
+    fn of(current: &KeyValue, point: Revision, subject: &Subject) -> Option<(Box<[u8]>, Self)> {
+        if current.mod_revision <= point.0 || subject.layout.path(&current.key).is_none() {
+            return None;
+        }
+
+        let object = Object::of(&current.value);
+        let is_kubernetes_value = object.is_some() || is_encrypted(&current.value);
+        let changed = Self { create_revision: Revision(current.create_revision), object };
+        is_kubernetes_value.then(|| (current.key[..].into(), changed))
+    }
 }
 
 /// `earlier` must have the keys in the subject's [`outer_scopes`](Subject::outer_scopes).
@@ -41,20 +57,26 @@ pub async fn plan_revert<C: Cluster>(
     let mut changed: BTreeMap<Box<[u8]>, Changed> = BTreeMap::new();
     let observe = |current: &KeyValue| {
         let is_selected = note_key(&current.key);
-        if is_selected && current.mod_revision > point.0 && subject.layout.path(&current.key).is_some() {
-            let object = Object::of(&current.value);
-            if object.is_some() || is_encrypted(&current.value) {
-                let create_revision = Revision(current.create_revision);
-                changed.insert(current.key[..].into(), Changed { create_revision, object });
-            }
+        if is_selected {
+            changed.extend(Changed::of(current, point, subject));
         }
         is_selected
     };
-    let mut plan = cluster::compare(cluster, &subject.outer_scopes(), earlier, observe).await?;
+    let mut plan = cluster::compare(cluster, &subject.outer_scopes(), Planner::new(earlier), observe).await?;
     plan.skip_released_locks(&subject.selection);
 
     let values = source.values(&plan.wanted_puts(), point).await?;
     let transient = drop_transient(&mut plan, subject, &changed, &values)?;
+
+    // An object that the plan removes may own a claim or volume outside the selection.
+    if plan.steps.iter().any(|step| removes_object(step, &changed)) {
+        let scopes = [CLAIMS, VOLUMES].map(|resource| Scope::Prefix(subject.layout.key(resource, "")));
+        let observe = |current: &KeyValue| {
+            changed.extend(Changed::of(current, point, subject));
+            ControlFlow::Continue(())
+        };
+        cluster.each_key(&Selection { scopes: scopes.into(), excluded: vec![] }, observe).await?;
+    }
     keep_volumes(&mut plan, subject, &changed);
 
     let hazards = cluster::avoid_hazards(cluster, &mut plan, &values, &subject.layout).await?;
@@ -98,21 +120,23 @@ fn is_transient_step(
     Ok(is_kubernetes_value && is_transient(path, object.as_ref()))
 }
 
+/// Whether the step deletes a Kubernetes object, or replaces it with another of the same name.
+fn removes_object(step: &Step, changed: &BTreeMap<Box<[u8]>, Changed>) -> bool {
+    let current = changed.get(&step.key).map(|current| current.create_revision);
+    current.is_some() && step.wanted.map(|wanted| wanted.create_revision) != current
+}
+
 /// Skips the steps that would delete or unbind a claim or volume that the operator did not name, or remove what it needs.
 fn keep_volumes(plan: &mut Plan, subject: &Subject, changed: &BTreeMap<Box<[u8]>, Changed>) {
     let layout = &subject.layout;
-    let removes_object = |step: &Step| {
-        let current = changed.get(&step.key).map(|current| current.create_revision);
-        current.is_some() && step.wanted.map(|wanted| wanted.create_revision) != current
-    };
+    let removes_object = |step: &Step| removes_object(step, changed);
 
     let mut pending: Vec<Box<[u8]>> = vec![];
-    for step in plan.steps.iter().filter(|step| step.action() != Action::Create) {
-        let Some(current) = changed.get(&step.key) else { continue };
+    for (key, current) in changed.iter().filter(|(key, _)| [CLAIMS, VOLUMES].contains(&layout.resource(key))) {
         let is_terminating = current.object.as_ref().is_some_and(|object| object.is_being_deleted);
-        let is_revival = is_terminating && !removes_object(step);
-        if [CLAIMS, VOLUMES].contains(&layout.resource(&step.key)) && !is_revival {
-            pending.push(step.key.clone());
+        let is_revived = is_terminating && plan.step_for(key).is_some_and(|step| !removes_object(step));
+        if !is_revived {
+            pending.push(key.clone());
         }
     }
 

@@ -1,7 +1,7 @@
 //! Plans an undelete: the writes of the keys that existed earlier, and are absent or marked now.
 
 use super::aftermath;
-use super::claims::ClaimReview;
+use super::claims::{ClaimReview, RETAIN, Volume};
 use super::cluster::{self, Cluster, Planned};
 use super::deletions::Deletion;
 use super::earlier::{LostKeys, ValueSource};
@@ -10,6 +10,7 @@ use super::kubernetes::{CLAIMS, EVENTS, IP_ADDRESSES, KeyPath, PODS, VOLUMES, is
 use super::loss::{End, Losses};
 use super::object::Object;
 use super::plan::{Action, Plan, Skip, Step};
+use super::planner::Planner;
 use super::review::Review;
 use super::selection::{Scope, Selection, common_prefix_length};
 use super::subject::Subject;
@@ -46,7 +47,8 @@ pub async fn plan_undelete<C: Cluster>(
         undeleter.observe(current);
         true
     };
-    let mut plan = cluster::compare(cluster, &read, earlier, observe).await?;
+    let older = request.deletions.map(|(_, lost)| lost.older_keys()).unwrap_or_default();
+    let mut plan = cluster::compare(cluster, &read, Planner::new(earlier).with_older(older), observe).await?;
     undeleter.narrow(&mut plan);
 
     // The earlier value of a claim names its volume, even if the claim needs no step.
@@ -336,11 +338,27 @@ impl<'a> Undeleter<'a> {
             plan.steps.push(step);
         }
 
+        plan.retained = self.volumes_without_claims(plan, values)?;
         review.unknown_owners.retain(|owner| !self.uids.contains(&owner.uid));
         self.review_containers(plan, needed_containers, &mut review);
 
         let existing = self.recreated.into_iter().filter(|key| self.selected.contains_key(key)).collect();
         Ok((Review { existing, survivors: self.survivors, ..review }, self.claims))
+    }
+
+    /// The volumes that Kubernetes would destroy once they are written, because their claims are not known to exist.
+    fn volumes_without_claims(&self, plan: &Plan, values: &Values) -> io::Result<BTreeSet<Box<[u8]>>> {
+        let mut keys = BTreeSet::new();
+        for step in plan.steps.iter().filter(|step| self.request.subject.layout.resource(&step.key) == VOLUMES) {
+            let Some(wanted) = &step.wanted else { continue };
+            let Some(volume) = Volume::of(&values.get(wanted)?) else { continue };
+
+            let lacks_claim = !volume.holder.is_empty() && !self.uids.contains(&volume.holder);
+            if lacks_claim && volume.policy != RETAIN {
+                keys.insert(step.key.clone());
+            }
+        }
+        Ok(keys)
     }
 
     /// Finds the volume of each lost claim, and drops the steps of the volumes that no selected claim names.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::undo::Revisions;
 
 const SHOP: &str = "namespaces/shop";
 
@@ -88,13 +89,19 @@ fn each_part_of_a_selection_returns_as_it_was_before_its_own_deletion() {
 
     let written = writes(&history.undelete(&namespaces(&["first", "second"])));
     assert_eq!((written.len(), &written["configmaps/second/c"]["data"]), (2, &json!("new")));
+
+    // So does each deletion of a range that has several.
+    let index = history.index();
+    let both = index.losses.deletions_in(&everything(), Revisions { first: Revision(1), last: history.revision() });
+    assert_eq!(writes(&plan(&index, &everything(), &both)), written);
 }
 
 #[test]
 fn a_helm_release_returns_as_deployed_with_its_older_versions() {
     for keeps_history in [false, true] {
         let mut history = History::default();
-        let [old, current] = ["secrets/shop/sh.helm.release.v1.web.v1", "secrets/shop/sh.helm.release.v1.web.v2"];
+        let old = "secrets/shop/sh.helm.release.v1.web.v1";
+        let current = "secrets/shop/sh.helm.release.v1.web.v2";
         let status = |status: &str| json!({ "metadata": { "labels": { "status": status } } });
         history.create(old, status("superseded"));
         history.create(current, status("deployed"));
@@ -186,4 +193,16 @@ fn a_window_has_the_beginning_only_if_a_pause_precedes_it() {
     let has_beginning =
         history.deletions().iter().map(|deletion| losses.has_beginning_of(deletion)).collect::<Vec<_>>();
     assert_eq!(has_beginning, [false, true]);
+}
+
+#[test]
+fn a_deletion_whose_mark_was_compacted_has_no_name() {
+    let mut history = History::default();
+    history.create_all(&[SHOP]);
+    history.mark(SHOP);
+    history.patch(SHOP, json!({ "status": "stuck" }));
+    assert!(!history.deletions()[0].is_cut_off);
+
+    history.rows.drain(..2);
+    assert!(history.deletions()[0].is_cut_off);
 }

@@ -119,16 +119,21 @@ impl History {
     fn undo(&self, listed: &Deletion) -> Planned {
         let index = self.index();
         let subject = Subject::of_scope(&listed.scope, Layout::new(ROOT));
-        let deletion = index.losses.deletion_in(&subject, listed.revisions).expect("the listed deletion");
-        index.preview_undo(&subject, &[deletion], &Progress::default()).unwrap().unwrap()
+        plan(&index, &subject, &index.losses.deletions_in(&subject, listed.revisions))
     }
 
     /// Plans an undelete with only a selection.
     fn undelete(&self, subject: &Subject) -> Planned {
         let index = self.index();
         let latest = index.losses.latest(subject, self.revision());
-        index.preview_undo(subject, &latest.deletions, &Progress::default()).unwrap().expect("a deletion")
+        plan(&index, subject, &latest.deletions)
     }
+}
+
+fn plan(index: &Index, subject: &Subject, deletions: &[Deletion]) -> Planned {
+    let planned = index.preview_undo(subject, deletions, &Progress::default()).unwrap().expect("a deletion");
+    assert_eq!(planned.plan.contradiction, None);
+    planned
 }
 
 fn merge(object: &mut Value, fields: Value) {

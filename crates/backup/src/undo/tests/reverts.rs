@@ -32,6 +32,9 @@ fn a_revert_keeps_newer_claims_with_their_volumes_owners_and_namespaces() {
     );
     assert_eq!(planned.review.transient, 2);
 
+    let sets = Subject::of_scope(&Scope::Prefix(format!("{ROOT}statefulsets/").into()), Layout::new(ROOT));
+    assert_eq!(kept(&revert(&history, &sets, point).plan), ["statefulsets/shop/pg"]);
+
     for key in [CLAIM, "pods/shop/pg-0"] {
         let named = Subject::of_scope(&Scope::Key(format!("{ROOT}{key}").into()), Layout::new(ROOT));
         assert_eq!(keys_of(&revert(&history, &named, point).plan), [key]);

@@ -84,3 +84,17 @@ fn a_volume_that_another_claim_has_taken_is_left_alone() {
     history.patch(VOLUME, json!({ "spec": { "claimRef": { "uid": "another" } } }));
     assert!(history.undelete(&namespaces(&["shop"])).review.rescue.is_empty());
 }
+
+#[test]
+fn a_volume_returns_without_its_claim_only_as_retained() {
+    let mut history = History::default();
+    history.create_all(&[SHOP]);
+    bind(&mut history, "Delete");
+    for step in SWEEP {
+        step(&mut history);
+    }
+    assert!(history.undelete(&namespaces(&["shop"])).plan.retained.is_empty());
+
+    let alone = Subject::of_scope(&Scope::Key(format!("{ROOT}{VOLUME}").into()), Layout::new(ROOT));
+    assert_eq!(history.undelete(&alone).plan.retained.iter().map(|key| short(key)).collect::<Vec<_>>(), [VOLUME]);
+}

@@ -55,7 +55,10 @@ pub fn place(deletion: &Deletion, layout: &Layout) -> String {
         (.., Scope::Prefix(prefix)) => format!("below {}{}", text(prefix), namespaces(deletion)),
         (.., Scope::Key(key)) => format!("at {}", text(key)),
     };
-    if deletion.is_terminating { place + ", still terminating" } else { place }
+
+    let state = if deletion.is_terminating { ", still terminating" } else { "" };
+    let start = if deletion.is_cut_off { ", begun before this part of the history" } else { "" };
+    format!("{place}{state}{start}")
 }
 
 /// A prefix does not show that two teams have deleted at once.
@@ -69,7 +72,7 @@ fn namespaces(deletion: &Deletion) -> String {
 
 /// Two lines for people, or one of JSON.
 pub fn entry(deletion: &Deletion, layout: &Layout, commands: &Commands, is_json: bool) -> String {
-    let command = commands.undo(&deletion.scope, deletion.revisions);
+    let command = if deletion.is_cut_off { None } else { commands.undo(&deletion.scope, deletion.revisions) };
     let time = utc(deletion.before.time);
     if is_json {
         let (writer_kind, writer) = output::writer(&deletion.writer).unzip();

@@ -79,7 +79,7 @@ impl Source<'_> {
     /// On this machine, the URL that a node uses can lead to another cluster's bucket.
     pub async fn open(&self, progress: &Progress) -> anyhow::Result<Timeline> {
         let mut timeline = self.location.open_timeline(progress).await?;
-        timeline.cache_manifests();
+        timeline.tune_for_queries();
 
         let expected = match &self.args.data_dir {
             Some(directory) => ClusterCache::read(directory).and_then(|cache| cache.manifest.cluster_uid()),

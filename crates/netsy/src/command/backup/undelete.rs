@@ -4,7 +4,7 @@ use super::output::{count, text};
 use super::revert_write::{IfOutdated, Outdated, Written};
 use super::shell::Commands;
 use super::undelete_history::Target;
-use super::undelete_plan::{Planning, Proposal};
+use super::undelete_plan::{Planning, Proposal, needs_rescue};
 use super::undelete_volumes::Protection;
 use super::undo::{Confirmation, UndoArgs};
 use super::{point, progress, undelete_check, undelete_claims, undo_report};
@@ -84,7 +84,7 @@ struct Undelete<'a> {
 impl Undelete<'_> {
     fn plan_and_write(&mut self) -> anyhow::Result<()> {
         let mut proposal = self.propose()?;
-        if !proposal.review.rescue.is_empty() && !self.args.undo.dry_run {
+        while needs_rescue(&proposal.review, self.protection.as_ref()) && !self.args.undo.dry_run {
             self.protect_volumes(&proposal)?;
             proposal = self.propose()?;
         }
@@ -127,16 +127,19 @@ impl Undelete<'_> {
         Ok(proposal)
     }
 
-    /// Makes the confirmed plan's disks safe. The rest of the plan waits until Kubernetes has ceased deleting.
+    /// Makes the confirmed plan's disks safe. The rest of the plan waits until Kubernetes has ceased deleting. A volume
+    /// that the deletion reaches meanwhile is retained without another question.
     fn protect_volumes(&mut self, proposal: &Proposal) -> anyhow::Result<()> {
-        self.present(proposal)?;
-        self.args.undo.confirm()?;
-        self.confirmed = proposal.prepared.plan.steps.iter().map(|step| step.key.clone()).collect();
+        if self.protection.is_none() {
+            self.present(proposal)?;
+            self.args.undo.confirm()?;
+            self.confirmed = proposal.prepared.plan.steps.iter().map(|step| step.key.clone()).collect();
+        }
 
-        let protection = self.protection.insert(Protection::default());
+        let protection = self.protection.get_or_insert_default();
         progress::run(async |progress| {
             progress.begin("protecting the volumes");
-            protection.write(&self.args.undo.connect().await?, proposal, &self.layout).await?;
+            protection.write(&self.args.undo.connect().await?, proposal, &self.confirmed, &self.layout).await?;
             netsy_runtime::hold::point("undelete.protected").await;
             Ok(())
         })?;
@@ -254,6 +257,12 @@ impl Undelete<'_> {
         let undo = &self.args.undo;
         if undo.dry_run || self.claims.is_empty() {
             return Ok(());
+        }
+
+        // The bucket may not have a release yet, and `Retain` has hidden it since.
+        let was_released = |volume: &[u8]| self.protection.as_ref().is_some_and(|own| own.released.contains(volume));
+        for claim in self.claims.values_mut() {
+            claim.was_released |= claim.volume.as_deref().is_some_and(was_released);
         }
 
         let faults = progress::run(async |progress| {

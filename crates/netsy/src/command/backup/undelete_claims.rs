@@ -15,15 +15,16 @@ pub async fn faults<'a>(
     claims: &'a BTreeMap<Box<[u8]>, ExpectedClaim>,
     layout: &Layout,
 ) -> anyhow::Result<BTreeMap<&'a [u8], ClaimFault>> {
-    let check = async |(key, expected): (&'a Box<[u8]>, &ExpectedClaim)| {
+    let check = async |(key, expected): (&'a [u8], &ExpectedClaim)| {
         let claim = current(node, key).await?.map(|claim| claim.value);
         let volume = match &expected.volume {
             Some(volume_key) => current(node, volume_key).await?.map(|volume| volume.value),
             None => None,
         };
-        anyhow::Ok(expected.fault(claim.as_deref(), volume.as_deref(), layout).map(|fault| (&key[..], fault)))
+        anyhow::Ok(expected.fault(claim.as_deref(), volume.as_deref(), layout).map(|fault| (key, fault)))
     };
 
+    let claims = claims.iter().map(|(key, expected)| (&key[..], expected));
     let found: Vec<Option<_>> = stream::iter(claims).map(check).buffered(READS_PARALLEL).try_collect().await?;
     Ok(found.into_iter().flatten().collect())
 }

@@ -97,7 +97,7 @@ impl Reader<'_> {
         let only = |deletions: Vec<Deletion>| Latest { deletions, earlier: None, intact: vec![] };
         let found = match target {
             Target::Latest { until, .. } => losses.latest(subject, until),
-            Target::Range(revisions) => only(Vec::from_iter(losses.deletion_in(subject, revisions))),
+            Target::Range(revisions) => only(losses.deletions_in(subject, revisions)),
             Target::Point(_) => only(losses.deletions(subject)),
         };
         Ok(History { losses, found, is_current, read_at, read_instant })

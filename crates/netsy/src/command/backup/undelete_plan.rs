@@ -26,6 +26,17 @@ pub struct Proposal {
     pub notes: Vec<String>,
 }
 
+/// A plan that may still be refused, with its notes.
+type Draft = (Planned, Vec<String>);
+
+/// Whether something must be written before the plan, given what has been written already.
+pub fn needs_rescue(review: &Review, protection: Option<&Protection>) -> bool {
+    match protection {
+        Some(protection) => protection.lacks_any_of(&review.rescue),
+        None => !review.rescue.is_empty(),
+    }
+}
+
 pub struct Planning<'a> {
     pub args: &'a UndoArgs,
     pub timeline: &'a Timeline,
@@ -54,23 +65,20 @@ impl Planning<'_> {
             }
 
             let remaining = history.as_ref().map(|history| calm.remaining(history)).transpose()?.flatten();
-            let proposing = async {
-                match (at_point, &history) {
-                    (Some((point, earlier)), _) => self.propose_point(point, earlier, history.as_ref()).await,
-                    (None, Some(history)) => self.propose_deletions(*target, history).await,
-                    (None, None) => bail!("the history cannot be read"),
-                }
+            let drafted = match (at_point, &history) {
+                (Some((point, earlier)), _) => Some(self.draft_point(point, earlier, history.as_ref()).await?),
+                (None, Some(history)) => self.draft_deletions(*target, history).await?,
+                (None, None) => bail!("the history cannot be read"),
             };
-            let Some(remaining) = remaining else { return proposing.await };
 
-            // A refusal may be premature. If it stays, the last plan reports it.
-            if self.protection.is_none()
-                && let Ok(proposal) = proposing.await
-                && !proposal.review.rescue.is_empty()
-            {
-                return Ok(proposal);
+            // While Kubernetes deletes, a deletion may yet appear and a refusal may lapse. But no disk can wait for that.
+            let is_urgent = drafted.as_ref().is_some_and(|(planned, _)| needs_rescue(&planned.review, self.protection));
+            match (remaining, drafted, &history) {
+                (Some(remaining), ..) if !is_urgent => calm.wait(remaining).await,
+                (_, Some((planned, notes)), _) => return self.proposal(planned, notes).await,
+                (_, None, Some(history)) => return Err(self.no_deletion(*target, history).await?),
+                (_, None, None) => bail!("the history cannot be read"),
             }
-            calm.wait(remaining).await;
         }
     }
 
@@ -94,12 +102,12 @@ impl Planning<'_> {
         }
     }
 
-    async fn propose_point(
+    async fn draft_point(
         &self,
         point: Point,
         (past, earlier): (Past<'_>, State),
         history: Option<&History>,
-    ) -> anyhow::Result<Proposal> {
+    ) -> anyhow::Result<Draft> {
         let mut planned = self.plan(None, history, earlier, &past).await?;
         self.args.check_source(self.timeline, &planned.plan, Some(point)).await?;
 
@@ -113,10 +121,11 @@ impl Planning<'_> {
                 planned.review.before_deletion = Some(deletion.before.revision);
             }
         }
-        self.proposal(planned, vec![]).await
+        Ok((planned, vec![]))
     }
 
-    async fn propose_deletions(&self, target: Target, history: &History) -> anyhow::Result<Proposal> {
+    /// `None` if a part of the subject has no deletion.
+    async fn draft_deletions(&self, target: Target, history: &History) -> anyhow::Result<Option<Draft>> {
         let History { losses, found, .. } = history;
         let range = losses.range;
         let mut notes = vec![];
@@ -129,7 +138,7 @@ impl Planning<'_> {
         }
 
         let (Some(lost), []) = (losses.lost_keys(self.subject, &found.deletions), &found.intact[..]) else {
-            return Err(self.no_deletion(target, history).await?);
+            return Ok(None);
         };
         notes.extend(announcement(target, found, self.subject));
         if lost.before.revision < range.first.revision {
@@ -140,7 +149,7 @@ impl Planning<'_> {
         self.check_scopes(&earlier, vec![]).await?;
         let planned = self.plan(Some((&found.deletions, &lost)), Some(history), earlier, &past).await?;
         self.args.check_source(self.timeline, &planned.plan, None).await?;
-        self.proposal(planned, notes).await
+        Ok(Some((planned, notes)))
     }
 
     async fn no_deletion(&self, target: Target, history: &History) -> anyhow::Result<anyhow::Error> {

@@ -7,12 +7,12 @@ use super::revert_write::Written;
 use super::undelete_plan::Proposal;
 use crate::command::node_connection::Connected;
 use crate::logs;
-use anyhow::{Context, bail};
-use futures::{StreamExt, TryStreamExt, stream};
+use anyhow::{Context, bail, ensure};
+use futures::{StreamExt, stream};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{Layout, RETAIN, Step, Volume, with_reclaim_policy};
+use netsy_backup::undo::{Layout, RETAIN, Rescue, Step, Volume, with_reclaim_policy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -30,35 +30,67 @@ const BINDING_POLL: Duration = Duration::from_millis(500);
 pub struct Protection {
     /// The volumes that were set to `Retain` and still have that policy, each with its earlier policy.
     retained: BTreeMap<Box<[u8]>, String>,
+    /// The volumes that were released already when they were set to `Retain`.
+    pub released: BTreeSet<Box<[u8]>>,
     revived_count: usize,
     pub revived_namespaces: BTreeSet<Box<[u8]>>,
 }
 
 impl Protection {
-    /// Sets the endangered volumes to `Retain`, and then takes the marks back. An object that is gone already is left
-    /// to the next plan.
-    pub async fn write(&mut self, node: &Connected, proposal: &Proposal, layout: &Layout) -> anyhow::Result<()> {
-        let rescue = &proposal.review.rescue;
+    /// Whether a plan has found a volume in danger that has not been set to `Retain` before.
+    pub fn lacks_any_of(&self, rescue: &Rescue) -> bool {
+        rescue.volumes.keys().any(|key| !self.retained.contains_key(key))
+    }
 
-        // If a write fails, the operator must still learn of those that succeeded.
-        self.retained = rescue.volumes.clone();
-        let retain = async |key: &[u8]| {
-            let is_retained = update(node, key, |volume| with_policy(&volume.value, RETAIN).map(Some)).await?;
-            anyhow::Ok((!is_retained).then(|| key.to_vec()))
+    /// Sets the endangered volumes to `Retain`, and then takes the marks of the `confirmed` keys back. An object that is
+    /// gone already is left to the next plan. One failure does not keep the other writes from being tried.
+    pub async fn write(
+        &mut self,
+        node: &Connected,
+        proposal: &Proposal,
+        confirmed: &BTreeSet<Box<[u8]>>,
+        layout: &Layout,
+    ) -> anyhow::Result<()> {
+        let Proposal { prepared, review, .. } = proposal;
+        let mut failures = 0;
+        let mut report = |error: anyhow::Error| {
+            logs::on_stderr(&format!("not protected: {error:#}"));
+            failures += 1;
         };
-        let retains = stream::iter(rescue.volumes.keys()).map(|key| retain(key)).buffered(WRITES_PARALLEL);
-        for gone in retains.try_collect::<Vec<_>>().await?.into_iter().flatten() {
-            self.retained.remove(&gone[..]);
-        }
 
-        let steps = rescue.revivals.iter().map(|index| &proposal.prepared.plan.steps[*index]);
-        let revivals = stream::iter(steps.clone()).map(|step| revive(node, step, proposal)).buffered(WRITES_PARALLEL);
-        for (step, is_revived) in steps.zip(revivals.try_collect::<Vec<bool>>().await?) {
-            self.revived_count += usize::from(is_revived);
-            if is_revived && layout.resource(&step.key) == "namespaces" {
-                self.revived_namespaces.insert(step.key.clone());
+        let volumes = &review.rescue.volumes;
+        let retains = stream::iter(volumes.keys()).map(|key| retain(node, key)).buffered(WRITES_PARALLEL);
+        for ((key, policy), result) in volumes.iter().zip(retains.collect::<Vec<_>>().await) {
+            match result {
+                Ok(Some(replaced)) => {
+                    self.retained.insert(key.clone(), policy.clone());
+                    if Volume::of(&replaced.value).is_some_and(|volume| volume.is_released_for_deletion()) {
+                        self.released.insert(key.clone());
+                    }
+                }
+                Ok(None) => {}
+                Err(error) => report(error),
             }
         }
+
+        let mut indexes = review.rescue.revivals.clone();
+        indexes.retain(|index| confirmed.contains(&prepared.plan.steps[*index].key));
+        let revivals = stream::iter(&indexes).map(|index| revive(node, *index, proposal)).buffered(WRITES_PARALLEL);
+        for result in revivals.collect::<Vec<_>>().await {
+            match result {
+                Ok(Some(replaced)) => {
+                    self.revived_count += 1;
+                    if layout.resource(&replaced.key) == "namespaces" {
+                        self.revived_namespaces.insert(replaced.key[..].into());
+                    }
+                }
+                Ok(None) => {}
+                Err(error) => report(error),
+            }
+        }
+
+        let remedy = "set each volume's reclaim policy to Retain with kubectl now, and remove the cause above";
+        ensure!(failures == 0, "{} could not be protected: {remedy}", count(failures, "object"));
         Ok(())
     }
 
@@ -73,7 +105,7 @@ impl Protection {
                     let is_bound = Volume::of(&current.value).is_some_and(|volume| volume.is_bound());
                     is_bound.then(|| with_policy(&current.value, policy)).transpose()
                 };
-                if update(node, key, restore).await? {
+                if update(node, key, restore).await?.is_some() {
                     self.retained.remove(*key);
                 }
             }
@@ -105,13 +137,16 @@ impl fmt::Display for Protection {
     }
 }
 
-/// Writes the step's value over the same object, whatever its controller has changed since the plan was made.
-async fn revive(node: &Connected, step: &Step, proposal: &Proposal) -> anyhow::Result<bool> {
-    let Some(wanted) = &step.wanted else { return Ok(false) };
-    let mut value = proposal.prepared.values.get(wanted)?;
-    if proposal.review.rescue.volumes.contains_key(&step.key) {
-        value = with_policy(&value, RETAIN)?;
-    }
+async fn retain(node: &Connected, key: &[u8]) -> anyhow::Result<Option<KeyValue>> {
+    update(node, key, |volume| with_policy(&volume.value, RETAIN).map(Some)).await
+}
+
+/// Writes a step's value over the same object, whatever its controller has changed since the plan was made.
+async fn revive(node: &Connected, index: usize, proposal: &Proposal) -> anyhow::Result<Option<KeyValue>> {
+    let step = &proposal.prepared.plan.steps[index];
+    let Some((wanted, put)) = step.wanted.zip(proposal.prepared.put(index)?) else { return Ok(None) };
+    let is_retained = proposal.review.rescue.volumes.contains_key(&step.key);
+    let value = if is_retained { with_policy(&put.value, RETAIN)? } else { put.value.to_vec() };
 
     let is_same_object = |current: &KeyValue| current.create_revision == wanted.create_revision.0;
     update(node, &step.key, |current| Ok(is_same_object(current).then(|| value.clone()))).await
@@ -122,21 +157,23 @@ fn with_policy(volume: &[u8], policy: &str) -> anyhow::Result<Vec<u8>> {
         .with_context(|| format!("netsy cannot edit its encoding: set its reclaim policy to {policy} with kubectl"))
 }
 
-/// Replaces a key's value with the result of `edit`. Returns false if the key is absent, or if that result is `None`.
+/// Replaces a key's value with the result of `edit`, and returns what it has replaced. `None` if the key is absent, or if
+/// that result is `None`.
 async fn update(
     node: &Connected,
     key: &[u8],
     edit: impl Fn(&KeyValue) -> anyhow::Result<Option<Vec<u8>>>,
-) -> anyhow::Result<bool> {
+) -> anyhow::Result<Option<KeyValue>> {
     let name = text(key);
     for _ in 0..ATTEMPTS_MAX {
-        let Some(current) = current(node, key).await? else { return Ok(false) };
-        let Some(value) = edit(&current).with_context(|| name.clone())? else { return Ok(false) };
+        let Some(current) = current(node, key).await? else { return Ok(None) };
+        let Some(value) = edit(&current).with_context(|| name.clone())? else { return Ok(None) };
 
         let guard = Step { key: key.into(), mod_revision: Revision(current.mod_revision), wanted: None };
-        let put = PutRequest { key: current.key, value: value.into(), lease: current.lease, ..Default::default() };
+        let put =
+            PutRequest { key: current.key.clone(), value: value.into(), lease: current.lease, ..Default::default() };
         match write(node, &guard, Some(put)).await? {
-            Written::At(_) => return Ok(true),
+            Written::At(_) => return Ok(Some(current)),
             Written::Changed => {}
             Written::Failed(reason) => bail!("{name} cannot be written: {reason}"),
         }

@@ -10,7 +10,9 @@ use crate::logs;
 use anyhow::{Context, ensure};
 use clap::Args;
 use netsy_api::etcdserverpb::PutRequest;
-use netsy_backup::undo::{Commits, Layout, Plan, Planned, Review, Scope, Selection, without_owners};
+use netsy_backup::undo::{
+    Commits, Layout, Plan, Planned, RETAIN, Review, Scope, Selection, with_reclaim_policy, without_owners,
+};
 use netsy_backup::{Point, Progress, Timeline, Values};
 use std::ffi::OsString;
 use std::io::Write;
@@ -58,7 +60,14 @@ pub struct Prepared {
 impl Prepared {
     /// What a step writes in its commit; `None` for a deletion.
     pub fn put(&self, index: usize) -> anyhow::Result<Option<PutRequest>> {
-        let mut put = self.plan.steps[index].put(&self.values)?;
+        let step = &self.plan.steps[index];
+        let mut put = step.put(&self.values)?;
+        if self.plan.retained.contains(&step.key)
+            && let Some(put) = &mut put
+        {
+            put.value = with_reclaim_policy(&put.value, RETAIN).context("its reclaim policy cannot be set")?.into();
+        }
+
         let is_detached = self.commits.detached.contains_key(&index);
         if is_detached && let Some(put) = &mut put {
             put.value = without_owners(&put.value).context("its owners cannot be removed")?.into();

@@ -130,6 +130,9 @@ pub fn warnings(plan: &Plan, review: &Review, commands: &Commands) -> Vec<String
             format!("no live value of the same resource uses Kubernetes' encryption key {names}: check that every API \
                  server still has it")
         }),
+        keys(&plan.retained).map(|keys| {
+            format!("the plan gives {keys} the reclaim policy Retain, because its claim is not known to exist")
+        }),
         keys(&review.encrypted_releases).map(|keys| {
             format!("the status of the Helm release in {keys} is encrypted: if it is `uninstalling`, run `helm rollback`")
         }),

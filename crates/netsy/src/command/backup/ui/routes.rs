@@ -292,10 +292,11 @@ impl History {
         }
 
         let subject = Subject::of_scope(scope, self.layout.clone());
-        if let Some(deletion) = range.and_then(|range| self.index.losses.deletion_in(&subject, range))
-            && let Some(planned) = self.index.preview_undo(&subject, std::slice::from_ref(&deletion), progress)?
-        {
-            return Ok(Preview { planned, command: self.commands.undo(scope, deletion.revisions) });
+        if let Some(range) = *range {
+            let deletions = self.index.losses.deletions_in(&subject, range);
+            if let Some(planned) = self.index.preview_undo(&subject, &deletions, progress)? {
+                return Ok(Preview { planned, command: self.commands.undo(scope, range) });
+            }
         }
 
         let planned = self.index.preview_undelete(&subject, at, progress)?;
