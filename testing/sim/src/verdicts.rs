@@ -22,6 +22,8 @@ const LATE_VERDICT_MAX: u64 = 60_000;
 const REQUESTS: u64 = 4;
 /// `--check` passes within this many milliseconds after every fault has healed.
 const ALL_CLEAR_MAX: u64 = 60_000;
+/// A node that can dial nobody waits for its peers to list the registrations, which they do every 30 s.
+const REJOIN_MAX: u64 = 30_000 + SETTLE_MAX;
 
 /// A status whose restart checks must be at most `age_max` old, as after the command line's wait.
 struct Verdicts {
@@ -177,7 +179,7 @@ async fn expect_write(world: &World, promise: Promise) {
 async fn expect_rejoin(world: &Arc<World>, machine: usize, promise: Promise) {
     boot_after(world, machine, 0);
     let status = || world.process(machine)?.status();
-    if !wait_until(SETTLE_MAX, || status().is_some_and(|status| status.primary_ready)).await {
+    if !wait_until(REJOIN_MAX, || status().is_some_and(|status| status.primary_ready)).await {
         let state = describe(world);
         world.journal.violation(format!("n{machine} does not rejoin, although the status said {promise:?}: {state}"));
     }
