@@ -277,10 +277,13 @@ impl Undelete<'_> {
         if let Some(protection) = &mut self.protection {
             let safe_claims = self.claims.iter().filter(|(key, _)| !faults.contains_key(&key[..]));
             let safe_volumes = safe_claims.filter_map(|(_, claim)| claim.volume.as_deref()).collect();
-            progress::run(async |progress| {
+            let restored = progress::run(async |progress| {
                 progress.begin("waiting until the volumes are bound");
                 protection.restore_policies(&undo.connect().await?, safe_volumes).await
             })?;
+            if restored > 0 {
+                say(&format!("Restored the reclaim policy of {}.\n", count(restored, "bound volume")))?;
+            }
         }
 
         ensure!(faults.is_empty(), "the data of {} is lost or in danger: see above", count(faults.len(), "claim"));

@@ -95,8 +95,9 @@ impl Protection {
     }
 
     /// Gives each of these volumes its earlier policy once it is bound. Under that policy, a released volume would be
-    /// destroyed.
-    pub async fn restore_policies(&mut self, node: &Connected, mut volumes: Vec<&[u8]>) -> anyhow::Result<()> {
+    /// destroyed. Returns the number of restored policies.
+    pub async fn restore_policies(&mut self, node: &Connected, mut volumes: Vec<&[u8]>) -> anyhow::Result<usize> {
+        let retained_before = self.retained.len();
         let deadline = Instant::now() + BINDING_WAIT_MAX;
         loop {
             for key in &volumes {
@@ -112,7 +113,7 @@ impl Protection {
 
             volumes.retain(|key| self.retained.contains_key(*key));
             if volumes.is_empty() || Instant::now() >= deadline {
-                return Ok(());
+                return Ok(retained_before - self.retained.len());
             }
             sleep(BINDING_POLL).await;
         }
