@@ -31,15 +31,16 @@ var (
 	_            = flag.Bool("undelete", false, "instead of the rows, measure how long other writes wait for netsy undelete")
 	_            = flag.Bool("ui", false, "instead of the rows, measure netsy ui on -keys keys")
 	_            = flag.Bool("writer-cost", false, "instead of the rows, measure what recording the writers costs")
+	historySize  = flag.Int64("history", 0, "instead of the rows, measure undo on a history of this many `revisions`, such as 8000000")
 	bucketMs     = flag.String("bucket-ms", "", "instead of the rows, measure commits through a bucket with these `delays`, such as 30,100")
 	fillURL      = flag.String("fill", "", "instead of the rows, put -keys values of 4 KiB into the server at this `URL`")
 	overwriteURL = flag.String("overwrite", "", "instead of the rows, overwrite 1 % of what -fill put into the server at this `URL`")
 	cutoverURL   = flag.String("cutover", "", "instead of the rows, measure writes while the empty netsy at this `URL` takes over from etcd")
 	fromURL      = flag.String("from", "", "with -cutover, the `URL` of etcd; with -neighbour, that of its server")
 	noiseName    = flag.String("neighbour", "", "instead of the rows, be the neighbour of the row beside-`name` until standard input ends")
-	writeRate    = flag.Int("rate", 1000, "with -cutover, writes per second")
+	writeRate    = flag.Int("rate", 1000, "with -cutover, writes per second; with -history, those around each deletion")
 	leaseTotal   = flag.Int("leases", 10_000, "with -cutover, leases that are kept alive")
-	keyTotal     = flag.Int("keys", 1_000_000, "keys of the memory row, -usage, -ui, -fill and -overwrite")
+	keyTotal     = flag.Int("keys", 1_000_000, "keys of the memory row, -usage, -ui, -fill and -overwrite; -history defaults to 50000")
 	config       = flag.String("config", "{}", "`JSON` to merge into netsy's cluster file")
 	etcdFlags    = flag.String("etcd-flags", "", "more `flags` for etcd, separated by spaces")
 	jsonFile     = flag.String("json", "", "save the results of every round to this `file`")
@@ -61,6 +62,7 @@ var modes = []mode{
 	{[]string{"usage", "keys", "rounds", "seconds", "config"}, reportUsage},
 	{[]string{"ui", "keys"}, reportUI},
 	{[]string{"undelete", "rounds", "config"}, reportUndelete},
+	{[]string{"history", "keys", "rate", "rounds", "config"}, reportHistory},
 	{[]string{"replace", "rounds", "idle-wait", "config"}, reportReplacements},
 	{[]string{"writer-cost", "rounds", "seconds", "config"}, reportWriterCost},
 	{[]string{"fill", "keys"}, fillServer},

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -17,10 +18,17 @@ import (
 
 // A uiResponse has the fields of all routes that the benchmark checks.
 type uiResponse struct {
-	Phase, Error string
-	Keys, Create int
-	Rows         []struct{}
-	Columns      []struct{ Deletes int }
+	Phase, Error        string
+	Keys, Create, Total int
+	Rows                []uiRow
+	Columns             []struct{ Deletes int }
+}
+
+// A uiRow has the fields of a deletion.
+type uiRow struct {
+	ID, Range string
+	Keys      int
+	Before    struct{ Revision string }
 }
 
 func (r uiResponse) deletes() (total int) {
@@ -125,11 +133,17 @@ func startUI(c *cluster) (address string, process node, err error) {
 		return "", node{}, err
 	}
 	c.onClose(func() { command.Process.Kill(); command.Wait() })
+	address, err = awaitUI(output)
+	return address, node{PID: command.Process.Pid}, err
+}
+
+// awaitUI reads the address from the command's output, and waits until the command has read the history.
+func awaitUI(output io.Reader) (address string, err error) {
 	_, err = fmt.Fscanln(output, &address)
 	for status := (uiResponse{}); err == nil && status.Phase != "ready"; time.Sleep(20 * time.Millisecond) {
 		status, err = requestUI(address, "status")
 	}
-	return address, node{PID: command.Process.Pid}, err
+	return address, err
 }
 
 func requestUI(address, path string) (decoded uiResponse, err error) {
