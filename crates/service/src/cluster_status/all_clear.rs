@@ -10,6 +10,14 @@ use std::time::Duration;
 const FIRST_WITH_RESTART_CHECK: Release = Release(0, 5);
 
 impl ClusterStatus {
+    /// Whether the voters that are not connected suffice for an election, without the `stopped` node. They may still
+    /// run and reach the bucket, and could then take the next election from the connected voters.
+    pub(super) fn could_disconnected_voters_elect(&self, stopped: Option<&str>) -> bool {
+        let others = self.nodes.iter().filter(|node| Some(node.name.as_str()) != stopped);
+        let disconnected = others.filter(|node| node.voter && !node.connected).count();
+        self.cluster.needed_voters.flatten().is_some_and(|needed| disconnected >= needed)
+    }
+
     /// Fails unless the status has no problem, evidence that the bucket is restorable, and a restart check of each
     /// connected node that began at most `age_max` ago.
     pub fn check(&self, age_max: Duration) -> Result<(), String> {
@@ -54,10 +62,7 @@ impl ClusterStatus {
             return Err(format!("{why}: fix any problem above, or add a voter"));
         }
 
-        // A voter that is cut off may still run and reach the bucket. If such voters suffice for an election, they can win
-        // the next one, and no other node could then follow the Primary.
-        let cut_off = self.nodes.iter().filter(|node| node.name != id && node.voter && !node.connected).count();
-        if needed.is_some_and(|needed| cut_off >= needed) {
+        if self.could_disconnected_voters_elect(Some(id)) {
             let why = "the voters that are not connected could elect a Primary that the others cannot reach";
             return Err(format!("{why}: reconnect or remove those voters first"));
         }
@@ -234,6 +239,7 @@ mod tests {
         status.cluster.needed_voters = Some(Some(1));
         status.nodes[2] = Node { voter: true, connected: false, healthy: Some(Some(false)), ..healthy_voter("c") };
         assert_eq!(["a", "b", "c"].map(|id| status.can_stop(id, AGE_MAX).is_ok()), [false, false, true]);
+        assert!(status.could_disconnected_voters_elect(None));
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Facts<'_> {
         let now = sample(&self.service.write_sample());
         let nodes = overview.cluster.nodes.iter().zip(&overview.progress);
 
-        ClusterStatus {
+        let mut status = ClusterStatus {
             time_ms: netsy_runtime::unix_time().as_millis() as u64,
             up_ms: now.up_ms,
             seen_by: overview.cluster.seen_by.as_str().to_owned(),
@@ -68,7 +68,12 @@ impl Facts<'_> {
             elections: overview.elections.iter().map(election).collect(),
             bucket: self.bucket(),
             history: None,
+        };
+
+        if status.could_disconnected_voters_elect(None) {
+            status.cluster.spare_voters = 0;
         }
+        status
     }
 
     fn cluster(&self) -> Cluster {
