@@ -42,7 +42,13 @@ impl Node {
 fn of_bucket(node: &Components) -> Found {
     let mut found = node.bucket_checker.problems();
     if let Some(trouble) = node.health.trouble() {
-        found.push((Kind::BucketUnavailable, Finding::new("bucket", trouble)));
+        // A new process could not register, and its peers, which can read the bucket, would refuse it for that.
+        let mut finding = Finding::new("bucket", trouble);
+        if node.metrics.store.outage.responses.serves_only_reads() {
+            finding.blocks_restart_of.extend(node.peers.connected().into_iter().map(|peer| peer.node_id.clone()));
+            finding.blocks_restart_of.push(node.registry.me.node_id.clone());
+        }
+        found.push((Kind::BucketUnavailable, finding));
     }
 
     if !node.registry.is_registered() {
