@@ -51,6 +51,15 @@ fn the_all_clears_hold_while_the_store_refuses_only_writes() {
     }
 }
 
+/// The voters elect without the bucket, but a restarted node could not register.
+#[test]
+fn no_stop_is_agreed_that_a_read_only_store_would_make_final() {
+    let refused = vec![Fault::StoreRefuses { length: FOR_GOOD, reads: false }];
+    for seed in 1..=3 {
+        clean(Scenario { seed, lasting_faults: vec![refused.clone(); 3], ..scenario(3, Elections::Voters, 0, &[]) });
+    }
+}
+
 #[test]
 fn the_oracle_notices_a_hidden_condition() {
     let refused = vec![Fault::RefuseNewConnections { node: 0, length: FOR_GOOD }];

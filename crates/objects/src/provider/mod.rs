@@ -45,7 +45,8 @@ pub struct Buckets {
 
 impl Buckets {
     /// Wraps both buckets to count their calls.
-    fn counted(data: Arc<dyn Bucket>, control: Arc<dyn Bucket>, metrics: Arc<StoreMetrics>) -> Buckets {
+    #[doc(hidden)]
+    pub fn counted(data: Arc<dyn Bucket>, control: Arc<dyn Bucket>, metrics: Arc<StoreMetrics>) -> Buckets {
         let counted = |bucket| Arc::new(CountedBucket::new(bucket, Arc::clone(&metrics)));
         Buckets { data: counted(data), control: counted(control), metrics }
     }

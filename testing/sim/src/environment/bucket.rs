@@ -29,7 +29,7 @@ pub(crate) fn buckets(process: &Arc<Process>) -> Buckets {
     let client = |seconds| -> Arc<dyn Bucket> {
         Arc::new(Client { process: process.clone(), retry_age_max: Duration::from_secs(seconds) })
     };
-    Buckets { data: client(30), control: client(10), metrics: Arc::default() }
+    Buckets::counted(client(30), client(10), Arc::default())
 }
 
 #[derive(Clone)]
