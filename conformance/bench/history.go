@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -19,7 +20,7 @@ const (
 	historyRevisionsMin = 100_000
 	historyKeysDefault  = 50_000
 	historyStoreDelay   = 30 * time.Millisecond
-	// How many revisions follow a deletion. A short history gets a thirtieth of its own.
+	// How many revisions follow the latest deletion, unless that is more than a fiftieth of -history.
 	incidentAgeRevisions = 30_000
 	// The commands take a younger deletion to be in progress.
 	incidentAgeMin = 10 * time.Second
@@ -34,11 +35,12 @@ const (
 	historyTemporaryMiBMax = 1024
 )
 
-// A historyRun is a node with its bucket, and the incidents so far.
+// A historyRun is a node with its bucket, and the incidents in its history, oldest first.
 type historyRun struct {
 	*cluster
 	store     *distantStore
 	incidents []*incident
+	revisions int64
 }
 
 // A historyCommand runs netsy once, and fails if the answer is wrong.
@@ -65,7 +67,7 @@ type historyStage struct {
 	costs            []commandCost
 }
 
-// reportHistory measures the undo of a deleted namespace at a tenth of -history, and of another at its end.
+// reportHistory measures the undo of a deleted namespace on two nodes, whose histories have a tenth and all of -history.
 func reportHistory(netsy product) error {
 	total, keys := *historySize, historyKeysDefault
 	flag.Visit(func(f *flag.Flag) {
@@ -80,27 +82,35 @@ func reportHistory(netsy product) error {
 		return fmt.Errorf("-rate is %d: give at least 1", *writeRate)
 	}
 
-	c, err := startCluster(netsy, oneNode)
-	if err != nil {
-		return err
-	}
-	defer c.close()
-	r := &historyRun{cluster: c, store: serveDistantStore(c.Storage.Path, historyStoreDelay)}
-	c.onClose(r.store.Close)
-	incidents := []*incident{newIncident("shop"), newIncident("billing")}
-	load, err := startHistoryLoad(c, keys, incidents)
-	if err != nil {
-		return err
+	var runs []*historyRun
+	for _, revisions := range []int64{total / 10, total} {
+		c, err := startCluster(netsy, oneNode)
+		if err != nil {
+			return err
+		}
+		defer c.close()
+		store := serveDistantStore(c.Storage.Path, historyStoreDelay)
+		c.onClose(store.Close)
+		runs = append(runs, &historyRun{c, store, []*incident{newIncident("shop"), newIncident("billing")}, revisions})
 	}
 
-	var stages []historyStage
-	for index, end := range []int64{total / 10, total} {
-		if err := r.grow(load, incidents[index], end, min(incidentAgeRevisions, total/30)); err != nil {
-			return errors.Join(fmt.Errorf("writing %d revisions: %w", end, err), c.check())
+	err := parallel(context.Background(), len(runs), func(_ context.Context, index int) error {
+		r := runs[index]
+		if err := r.write(keys, min(incidentAgeRevisions, total/50)); err != nil {
+			return errors.Join(fmt.Errorf("writing %d revisions: %w", r.revisions, err), r.check())
 		}
-		stage, err := r.measure(load.revision)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	settle([]*cluster{runs[0].cluster, runs[1].cluster})
+
+	var stages []historyStage
+	for _, r := range runs {
+		stage, err := r.measure()
 		if err != nil {
-			return fmt.Errorf("at %d revisions: %w", end, err)
+			return fmt.Errorf("at %d revisions: %w", r.revisions, err)
 		}
 		stages = append(stages, stage)
 	}
@@ -108,38 +118,43 @@ func reportHistory(netsy product) error {
 	return nil
 }
 
-// grow extends the history to `end`, with the incident `age` revisions before that.
-func (r *historyRun) grow(load *historyLoad, i *incident, end, age int64) error {
-	start, nodeBefore, ownBefore := time.Now(), cpuSeconds(r.pids), cpuSeconds([]int{os.Getpid()})
-	before := end - age - incidentObjects - 2
+// write makes the history. The first incident is at its start, and the latest is `age` revisions before its end.
+func (r *historyRun) write(keys int, age int64) error {
+	start, nodeBefore := time.Now(), cpuSeconds(r.pids)
+	load, err := startHistoryLoad(r.cluster, keys, r.incidents)
+	if err != nil {
+		return err
+	}
+	if err := load.deleteNamespace(r.incidents[0]); err != nil {
+		return err
+	}
+	before := r.revisions - age - incidentObjects - 2
 	if err := load.advance(before-age, 0); err != nil {
 		return err
 	}
-	log.Printf("history: reached revision %d in %.0f s, with %.0f s of CPU in the node and %.0f s here", load.revision,
-		time.Since(start).Seconds(), cpuSeconds(r.pids)-nodeBefore, cpuSeconds([]int{os.Getpid()})-ownBefore)
+	log.Printf("history: reached revision %d in %.0f s, with %.0f s of CPU in the node", load.revision,
+		time.Since(start).Seconds(), cpuSeconds(r.pids)-nodeBefore)
 
 	// At full speed, snapshots are further apart than in a real cluster, and the seconds before the deletion have far
 	// more revisions. Both would lengthen what the commands read.
 	if err := load.advance(before, *writeRate); err != nil {
 		return err
 	}
-	if err := load.deleteNamespace(i); err != nil {
+	if err := load.deleteNamespace(r.latest()); err != nil {
 		return err
 	}
-	r.incidents = append(r.incidents, i)
 	calm := time.After(incidentAgeMin)
-	if err := load.advance(end, *writeRate); err != nil {
+	if err := load.advance(r.revisions, *writeRate); err != nil {
 		return err
 	}
 
 	<-calm
-	settle([]*cluster{r.cluster})
 	return nil
 }
 
 // measure takes the median time of the rounds, and the worst of everything else.
-func (r *historyRun) measure(revisions int64) (stage historyStage, err error) {
-	stage.revisions = revisions
+func (r *historyRun) measure() (stage historyStage, err error) {
+	stage.revisions = r.revisions
 	for _, command := range historyCommands {
 		var times []float64
 		var worst commandCost
