@@ -143,7 +143,7 @@ impl ObjectLog {
     }
 
     pub(crate) fn read_objects(&self, sources: Vec<Source>) -> BoxStream<'static, Result<ReadObject, ReadError>> {
-        let stored = ReadBudget::new(READ_BYTES_MAX);
+        let stored = ReadBudget::new(READ_BYTES_MAX.min(self.decoded_bytes_max / 2));
         let decoded_budget = ReadBudget::new(self.decoded_bytes_max);
         let fetcher = self.clone();
         let decoder = self.clone();

@@ -209,7 +209,7 @@ impl ObjectLog {
         Self { bucket, cluster_id: cluster_id.into(), unsettled: Arc::default(), decoded_bytes_max: DECODED_BYTES_MAX }
     }
 
-    /// Replaces [`DECODED_BYTES_MAX`] in later reads.
+    /// Replaces [`DECODED_BYTES_MAX`] in later reads. Objects that are not decoded yet may take half as much again.
     #[doc(hidden)]
     pub fn limit_read_ahead(&mut self, decoded_bytes_max: u64) {
         self.decoded_bytes_max = decoded_bytes_max;

@@ -34,7 +34,7 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-const QUERY_READ_AHEAD_BYTES: u64 = 64 << 20;
+const QUERY_READ_AHEAD_BYTES: u64 = 40 << 20;
 
 /// Only reads its bucket.
 pub struct Timeline {

@@ -10,7 +10,6 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Revision};
 use netsy_api::log::Entry;
 use netsy_objects::object_log::{LogPoint, Source};
 use netsy_objects::read::ReadError;
-use netsy_objects::snapshot::load_snapshot;
 
 /// Where a replay ends.
 #[derive(Clone, Copy)]
@@ -173,7 +172,7 @@ impl Timeline {
         let mut copy = EtcdCopy::default();
         if let Some(snapshot) = base {
             first = Moment::of_snapshot(snapshot);
-            let mut parts = load_snapshot(self.log.bucket().clone(), snapshot);
+            let mut parts = self.log.load_snapshot(snapshot);
             while let Some(rows) = parts.next().await {
                 match rows {
                     Ok(rows) => {

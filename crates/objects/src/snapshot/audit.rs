@@ -6,7 +6,7 @@
 
 use super::check::check_part_sizes;
 use super::history::{History, HistoryStart, manifest_index};
-use super::load::{Check, read_parts, read_snapshot_manifest};
+use super::load::{Check, LOAD_BYTES_MAX, read_parts, read_snapshot_manifest};
 use crate::keys;
 use crate::manifest::SnapshotManifest;
 use crate::object_log::{LogListing, LogPoint, ObjectLog};
@@ -157,7 +157,7 @@ impl Auditor {
         let first = all.partition_point(|part| Some(part.last_position) <= self.part_cursor);
         let numbers: Vec<_> = (first..all.len()).chain(0..first).take_while(|&n| budget.spend(all[n].bytes)).collect();
         let fully_read = numbers.len() == all.len();
-        let mut parts = read_parts(log.bucket().clone(), manifest, numbers, Check::Sha256);
+        let mut parts = read_parts(log.bucket().clone(), manifest, numbers, Check::Sha256, LOAD_BYTES_MAX);
         while let Some(part) = parts.next().await {
             self.part_cursor = Some(part?.summary.last_position);
         }

@@ -8,6 +8,7 @@ use crate::format::{FormatError, PartFile};
 use crate::keys::{self, SnapshotKey};
 use crate::log_reader::{self, ReadBudget};
 use crate::manifest::{SnapshotManifest, SnapshotPart};
+use crate::object_log::ObjectLog;
 use crate::read::{ReadError, decode_twice, get, list_all, twice};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -22,7 +23,7 @@ pub(super) const PARTS_PARALLEL: usize = 8;
 const DECODED_AHEAD: usize = 2;
 /// Limit on the stored plus uncompressed bytes of parts that are fetched but not yet consumed. A larger part is
 /// admitted alone.
-const LOAD_BYTES_MAX: u64 = 128 << 20;
+pub(super) const LOAD_BYTES_MAX: u64 = 128 << 20;
 
 /// The indexes of all snapshots that have a manifest, ascending. Some may not be loadable.
 pub async fn list_snapshots(bucket: &dyn Bucket) -> Result<Vec<LogIndex>, ReadError> {
@@ -92,10 +93,26 @@ pub fn load_snapshot(
     bucket: Arc<dyn Bucket>,
     manifest: &SnapshotManifest,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
+    load_within(bucket, manifest, LOAD_BYTES_MAX)
+}
+
+impl ObjectLog {
+    /// Like [`load_snapshot`], within this log's [limit](Self::limit_read_ahead) on reading ahead.
+    #[doc(hidden)]
+    pub fn load_snapshot(&self, manifest: &SnapshotManifest) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
+        load_within(self.bucket().clone(), manifest, self.decoded_bytes_max.min(LOAD_BYTES_MAX))
+    }
+}
+
+fn load_within(
+    bucket: Arc<dyn Bucket>,
+    manifest: &SnapshotManifest,
+    bytes_max: u64,
+) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
     let manifest = Arc::new(manifest.clone());
     let parts = (0..manifest.parts.len()).collect();
     // The manifest's CRC and size of the rows detect corruption. SHA-256 would take an eighth of a restore's CPU time.
-    read_parts(bucket, manifest, parts, Check::Rows).map(|part| part.map(|part| part.rows)).boxed()
+    read_parts(bucket, manifest, parts, Check::Rows, bytes_max).map(|part| part.map(|part| part.rows)).boxed()
 }
 
 /// Like [`load_snapshot`], but from the last part to the first. The rows within a part stay in order.
@@ -105,7 +122,7 @@ pub fn load_snapshot_backwards(
     manifest: Arc<SnapshotManifest>,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
     let parts = (0..manifest.parts.len()).rev().collect();
-    read_parts(bucket, manifest, parts, Check::Rows).map(|part| part.map(|part| part.rows)).boxed()
+    read_parts(bucket, manifest, parts, Check::Rows, LOAD_BYTES_MAX).map(|part| part.map(|part| part.rows)).boxed()
 }
 
 /// How much of a part is verified against the manifest.
@@ -125,8 +142,9 @@ pub(super) fn read_parts(
     manifest: Arc<SnapshotManifest>,
     numbers: Vec<usize>,
     check: Check,
+    bytes_max: u64,
 ) -> BoxStream<'static, Result<PartFile, ReadError>> {
-    let budget = ReadBudget::new(LOAD_BYTES_MAX);
+    let budget = ReadBudget::new(bytes_max);
     let pool = Arc::new(BufferPool::default());
     let read = PartReader { bucket, manifest, check, pool };
     let fetcher = read.clone();
