@@ -74,7 +74,11 @@ pub fn run(args: &RevertArgs) -> anyhow::Result<()> {
     for (step, reason) in &left {
         logs::on_stderr(&format!("not reverted: {}: {reason}", text(&step.key)));
     }
-    ensure!(left.is_empty(), "{} not reverted: run the command again for a new plan", count(left.len(), "key"));
+
+    // A new plan helps only with the keys that have changed.
+    let has_changed = written.iter().any(|written| matches!(written, Written::Changed));
+    let remedy = if has_changed { "run the command again for those that changed" } else { "see above" };
+    ensure!(left.is_empty(), "{} not reverted: {remedy}", count(left.len(), "key"));
     Ok(())
 }
 

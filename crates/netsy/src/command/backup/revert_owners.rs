@@ -51,7 +51,7 @@ async fn attach(
     }
     for _ in 0..ATTEMPTS_MAX {
         let Some(kv) = current(node, &step.key).await?.filter(|kv| kv.create_revision <= created.0) else {
-            return Ok(Written::Failed("it was deleted again".to_owned()));
+            return Ok(Written::Changed);
         };
         if Object::of(&kv.value).is_some_and(|object| !object.owners.is_empty()) {
             return Ok(Written::At(*created));

@@ -241,14 +241,15 @@ impl Undelete<'_> {
             logs::on_stderr(&format!("{verdict}: {}: {}", text(problem.key), problem.reason));
         }
 
-        let failed = problems.iter().filter(|problem| !problem.is_derived).count();
+        problems.retain(|problem| !problem.is_derived);
+        let failed = count(problems.len(), "key");
         ensure!(
-            failed == 0,
-            "{} not undeleted: stop whatever writes or deletes them, remove any replacements, and run the command again \
-             with --to {}",
-            count(failed, "key"),
+            !problems.iter().any(|problem| problem.is_contested),
+            "{failed} not undeleted: stop whatever writes or deletes them, remove any replacements, and run the command \
+             again with --to {}",
             plan.at.revision
         );
+        ensure!(problems.is_empty(), "{failed} not undeleted: see above");
         Ok(())
     }
 

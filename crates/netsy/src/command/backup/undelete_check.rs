@@ -22,6 +22,8 @@ pub struct Problem<'a> {
     pub reason: String,
     /// A controller derives the object from others, so nothing is lost.
     pub is_derived: bool,
+    /// Another writer is the cause. Otherwise the cluster has refused the write, and would refuse it again.
+    pub is_contested: bool,
 }
 
 /// Returns the keys that were not written, and the objects that did not stay.
@@ -46,9 +48,12 @@ pub async fn problems<'a>(
             }
             Written::At(_) => {}
             Written::Changed => {
-                problems.push(Problem { key, reason: "it was written after the plan was made".to_owned(), is_derived });
+                let reason = "it was written after the plan was made".to_owned();
+                problems.push(Problem { key, reason, is_derived, is_contested: true });
             }
-            Written::Failed(reason) => problems.push(Problem { key, reason: reason.clone(), is_derived: false }),
+            Written::Failed(reason) => {
+                problems.push(Problem { key, reason: reason.clone(), is_derived: false, is_contested: false });
+            }
         }
     }
     if watched.is_empty() {
@@ -67,7 +72,7 @@ pub async fn problems<'a>(
             }
             Some(_) => return anyhow::Ok(None),
         };
-        Ok(Some(Problem { key, reason: reason.to_owned(), is_derived }))
+        Ok(Some(Problem { key, reason: reason.to_owned(), is_derived, is_contested: true }))
     };
     let found: Vec<Option<Problem<'a>>> =
         stream::iter(watched).map(check).buffered(READS_PARALLEL).try_collect().await?;
