@@ -54,30 +54,38 @@ impl Planning<'_> {
         loop {
             let is_current = reader.await_upload(*target).await?;
 
-            // A wrong point must be refused before the history is read from there.
-            let at_point = match *target {
-                Target::Point(point) => Some((point, self.state_at(point).await?)),
-                _ => None,
-            };
-            let history = self.read(*target, is_current).await?;
-            if let (Target::Latest { until, .. }, Some(history)) = (&mut *target, &history) {
-                *until = history.losses.range.last.revision.min(*until);
-            }
+            let (drafted, remaining) = match *target {
+                Target::Point(point) => {
+                    // A wrong point must be refused before the history is read from there.
+                    let earlier = self.state_at(point).await?;
 
-            let remaining = history.as_ref().map(|history| calm.remaining(history)).transpose()?.flatten();
-            let drafted = match (at_point, &history) {
-                (Some((point, earlier)), _) => Some(self.draft_point(point, earlier, history.as_ref()).await?),
-                (None, Some(history)) => self.draft_deletions(*target, history).await?,
-                (None, None) => bail!("the history cannot be read"),
+                    // Damage after the point need not keep the keys from coming back.
+                    let history = optional(reader.read(*target, is_current).await, "the changes after the point");
+                    let remaining = history.as_ref().map_or(Ok(None), |history| calm.remaining(history))?;
+                    (self.draft_point(point, earlier, history.as_ref()).await?, remaining)
+                }
+                Target::Latest { .. } | Target::Range(_) => {
+                    let history = reader.read(*target, is_current).await?;
+                    if let Target::Latest { until, .. } = target {
+                        *until = history.losses.range.last.revision.min(*until);
+                    }
+
+                    let remaining = calm.remaining(&history)?;
+                    let Some(drafted) = self.draft_deletions(*target, &history).await? else {
+                        // While Kubernetes deletes, a deletion may yet appear.
+                        let Some(remaining) = remaining else { return Err(self.no_deletion(*target, &history).await?) };
+                        calm.wait(remaining).await;
+                        continue;
+                    };
+                    (drafted, remaining)
+                }
             };
 
-            // While Kubernetes deletes, a deletion may yet appear and a refusal may lapse. But no disk can wait for that.
-            let is_urgent = drafted.as_ref().is_some_and(|(planned, _)| needs_rescue(&planned.review, self.protection));
-            match (remaining, drafted, &history) {
-                (Some(remaining), ..) if !is_urgent => calm.wait(remaining).await,
-                (_, Some((planned, notes)), _) => return self.proposal(planned, notes).await,
-                (_, None, Some(history)) => return Err(self.no_deletion(*target, history).await?),
-                (_, None, None) => bail!("the history cannot be read"),
+            // While Kubernetes deletes, a refusal may lapse. But no disk can wait for that.
+            let (planned, notes) = drafted;
+            match remaining {
+                Some(remaining) if !needs_rescue(&planned.review, self.protection) => calm.wait(remaining).await,
+                _ => return self.proposal(planned, notes).await,
             }
         }
     }
@@ -91,15 +99,6 @@ impl Planning<'_> {
         let (past, earlier) = Past::at(self.timeline, point, &self.subject.state_prefix()).await?;
         self.check_scopes(&earlier, self.subject.named_scopes()).await?;
         Ok((past, earlier))
-    }
-
-    /// `None` if the history after a point is damaged, which need not keep the keys from coming back.
-    async fn read(&self, target: Target, is_current: bool) -> anyhow::Result<Option<History>> {
-        let read = self.reader().read(target, is_current).await;
-        match target {
-            Target::Point(_) => Ok(optional(read, "the changes after the point")),
-            _ => Ok(Some(read?)),
-        }
     }
 
     async fn draft_point(
