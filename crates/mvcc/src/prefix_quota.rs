@@ -13,8 +13,6 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// What a version costs in addition to its key and value.
-const ROW_BYTES: usize = 64;
 /// The most prefixes of one pattern that have a counter of their own. Clients choose them.
 const COUNTERS_MAX: usize = if cfg!(test) { 4 } else { 4096 };
 /// Prefixes that differ only after this many bytes share a counter.
@@ -32,6 +30,17 @@ pub struct PrefixQuota {
 }
 
 impl PrefixQuota {
+    /// What a version costs in addition to its key and value.
+    pub const ROW_BYTES: usize = 64;
+
+    /// The index of the quota that a key counts against, and the key's prefix. That is the longest matching prefix, and
+    /// among equals the most literal pattern.
+    pub fn find<'q, 'k>(quotas: impl Iterator<Item = &'q Self>, key: &'k [u8]) -> Option<(usize, &'k [u8])> {
+        let matches = quotas.enumerate().filter_map(|(at, quota)| Some((quota.matches(key)?, at)));
+        let ((length, _), at) = matches.max()?;
+        Some((at, &key[..length.min(PREFIX_BYTES_MAX)]))
+    }
+
     /// The length of the matching prefix of `key`, and how many of its bytes the pattern spells out.
     fn matches(&self, key: &[u8]) -> Option<(usize, usize)> {
         let mut rest = key;
@@ -104,23 +113,21 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// Charges a version to the longest matching prefix, and among equals to the most literal pattern.
+    /// Charges a version to [its quota](PrefixQuota::find).
     pub(crate) fn add(&mut self, position: Position, key: &[u8], value_bytes: usize) {
-        let matches = self.accounts.iter().enumerate();
-        let best = matches.filter_map(|(at, account)| account.quota.matches(key).map(|rank| (rank, at))).max();
-        let Some(((length, _), at)) = best else { return };
+        let quotas = self.accounts.iter().map(|account| &account.quota);
+        let Some((at, name)) = PrefixQuota::find(quotas, key) else { return };
         let Account { quota, counters, .. } = &mut self.accounts[at];
         if quota.bytes_max == 0 {
             return;
         }
-        let name = &key[..length.min(PREFIX_BYTES_MAX)];
         // While the overflow counter has rows, any prefix without a counter may be among them, and must stay there.
         let prefix: Arc<[u8]> = match counters.get_key_value(name).or_else(|| counters.get_key_value(OVERFLOW)) {
             Some((known, _)) => Arc::clone(known),
             None if counters.len() >= COUNTERS_MAX => Arc::from(OVERFLOW),
             None => Arc::from(name),
         };
-        let bytes = u32::try_from(ROW_BYTES + key.len() + value_bytes).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(PrefixQuota::ROW_BYTES + key.len() + value_bytes).unwrap_or(u32::MAX);
         *counters.entry(Arc::clone(&prefix)).or_default() += u64::from(bytes);
         self.charges.insert(position, Charge { prefix, account: at as u32, bytes });
     }

@@ -21,7 +21,7 @@ fn empty(quotas: &[(&str, u64)]) -> Store {
 
 /// A put that costs `bytes`.
 fn sized(key: &str, bytes: usize) -> PutRequest {
-    let value = vec![0_u8; bytes - ROW_BYTES - key.len()].into();
+    let value = vec![0_u8; bytes - PrefixQuota::ROW_BYTES - key.len()].into();
     PutRequest { key: key.to_owned().into(), value, ..PutRequest::default() }
 }
 
@@ -121,7 +121,8 @@ fn key_and_size(mutation: &Mutation) -> Option<(&[u8], usize)> {
 fn assert_equals_recount(store: &Store, log: &Log) {
     let mut recount = BTreeMap::<Arc<[u8]>, u64>::new();
     for (key, bytes) in log.values().filter_map(|entry| key_and_size(&entry.mutations[0])) {
-        *recount.entry(Arc::from(&key[.."/r/0/".len()])).or_default() += (ROW_BYTES + key.len() + bytes) as u64;
+        *recount.entry(Arc::from(&key[.."/r/0/".len()])).or_default() +=
+            (PrefixQuota::ROW_BYTES + key.len() + bytes) as u64;
     }
     assert_eq!(store.ledger.accounts[0].counters, recount);
 }

@@ -45,6 +45,13 @@ impl Node {
         if self.0.has_prefix_quotas { self.0.state.store.read().quota_usage() } else { Vec::new() }
     }
 
+    /// The patterns whose keys count against no quota by prefix.
+    #[doc(hidden)]
+    pub fn exempt_prefixes(&self) -> Vec<String> {
+        let quotas = if self.0.has_prefix_quotas { self.0.state.store.read().prefix_quotas() } else { Vec::new() };
+        quotas.into_iter().filter(|quota| quota.bytes_max == 0).map(|quota| quota.pattern).collect()
+    }
+
     /// Frees the local database's unused space, in steps so that requests can proceed.
     pub async fn defragment(&self) -> Result<(), NodeError> {
         free_pages::reclaim(&self.0.local, &self.0.log_thread, free_pages::Pace::DEFRAGMENT).await

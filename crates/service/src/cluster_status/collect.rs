@@ -150,6 +150,7 @@ impl Facts<'_> {
             in_use_bytes: self.status.db_size_in_use,
             quota_bytes: self.status.db_quota,
             prefix_quotas: self.prefix_quotas(),
+            exempt_prefixes: Some(node.exempt_prefixes()),
             compact_revision: node.compact_revision().0.max(0),
             keys: self.overview.keys,
             leases: self.status.leases,

@@ -126,6 +126,7 @@ pub struct Database {
     pub in_use_bytes: u64,
     pub quota_bytes: u64,
     pub prefix_quotas: Option<Vec<PrefixQuota>>,
+    pub exempt_prefixes: Option<Vec<String>>,
     pub compact_revision: i64,
     pub keys: u64,
     pub leases: u64,

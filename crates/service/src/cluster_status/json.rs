@@ -31,6 +31,7 @@ const ADDED: &[(&str, Release)] = &[
     ("nodes[].healthy", Release(0, 4)),
     ("slow", Release(0, 4)),
     ("conditions", Release(0, 5)),
+    ("database.exempt_prefixes", Release(0, 5)),
     ("nodes[].restart_checked_seconds_ago", Release(0, 5)),
 ];
 

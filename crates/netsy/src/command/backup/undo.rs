@@ -158,8 +158,7 @@ impl UndoArgs {
             return Ok(None);
         }
 
-        let has_space =
-            progress::run(async |_| undo_space::require(&self.connect().await?, prepared.commits.quota_bytes).await);
+        let has_space = progress::run(async |_| undo_space::require(self, prepared).await);
         if self.dry_run {
             // A dry run succeeds with any plan, so that scripts can list it.
             if let Err(error) = has_space {

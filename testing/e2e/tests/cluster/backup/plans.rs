@@ -75,9 +75,25 @@ async fn a_plan_over_a_quota_writes_nothing_and_raises_no_alarm() {
     let (nodes, client) = started(1, r#""limits": { "prefix_bytes_max": { "/app/": "150 KB" } },"#).await;
     put_and_delete(&client, 10, 10_000).await;
     let refusal = nodes.command(1, &["undelete", "--prefix=/app/", "--yes"]).unwrap_err();
-    assert!(refusal.contains("space exceeded") && refusal.contains("etcdctl compact"), "{refusal}");
+    assert!(refusal.contains("the plan needs") && refusal.contains("etcdctl compact"), "{refusal}");
     assert!(keys_at(&client, 0).await.is_empty());
     client.put("/app/small", "fits").await;
+}
+
+#[tokio::test]
+async fn a_plan_is_checked_against_the_quota_of_each_of_its_own_prefixes() {
+    let (nodes, client) = started(1, r#""limits": { "prefix_bytes_max": { "/*/": "150 KB", "/free/": 0 } },"#).await;
+    for (prefix, bytes) in [("/full/", 100_000), ("/half/", 60_000), ("/free/", 200_000)] {
+        client.put(format!("{prefix}key"), vec![b'v'; bytes]).await;
+        client.delete(format!("{prefix}key")).await;
+    }
+    let undelete = |prefix: &str| on(&nodes, &["undelete", "--prefix", prefix, "--yes"]);
+
+    let refusal = undelete("/").unwrap_err();
+    assert!(refusal.contains("nothing was written") && refusal.contains("below \"/full/\""), "{refusal}");
+    undelete("/half/").unwrap();
+    undelete("/free/").unwrap();
+    assert_eq!(keys_at(&client, 0).await.len(), 2);
 }
 
 #[tokio::test]
