@@ -137,7 +137,7 @@ delete() {
 }
 
 recipe() {
-  sed -n "/^\`\`\`sh,kubernetes\$/,/^\`\`\`\$/{/^\`\`\`/!{s/shop/$shop/;p}}" "$root/docs/backup.md" >"$dir/recipe" && [[ -s "$dir/recipe" ]] &&
+  sed -n "/^\`\`\`sh,kubernetes\$/,/^\`\`\`\$/{/^\`\`\`/!{s/shop/$shop/;p}}" "$root/docs/undo.md" >"$dir/recipe" && [[ -s "$dir/recipe" ]] &&
     bash -e "$dir/recipe" 2>&1 | tee "$dir/$shop.log"
 }
 

@@ -24,7 +24,7 @@ class Offline:
     def __init__(self, here):
         self.here = here
         docs = here.parent.parent / "docs"
-        self.documented = Documented(docs / "reference/metrics.md", docs / "backup.md")
+        self.documented = Documented(docs / "reference/metrics.md", docs / "reference/backups.md")
         self.dashboard = Dashboard(here / "netsy-dashboard.json")
         self.folder = Path(tempfile.mkdtemp(prefix="netsy-grafana-"))
         self.prometheus, self.alerts = None, []

@@ -1,4 +1,4 @@
-//! The metrics of `netsy backup --follow`, which docs/backup.md describes.
+//! The metrics of `netsy backup --follow`, which docs/reference/backups.md describes.
 
 use super::accept::serve_each;
 use bytes::Bytes;
