@@ -70,7 +70,7 @@ pub enum Refusal {
         "the local database in {data_dir} has data, but is not registered in the bucket {store}, which was emptied, holds \
          another cluster named {name:?}, or has removed or replaced this node: correct NETSY_STORAGE_URL, or \
          storage.bucket_name, storage.key_prefix and the endpoint; if the bucket was emptied, follow \"When the bucket is \
-         gone\" in docs/troubleshooting.md; if it has lost only this node's registration, start the node again once the \
+         gone\" in docs/disasters.md; if it has lost only this node's registration, start the node again once the \
          Primary has rewritten that; to join the cluster that is there now, move the data directory away"
     )]
     UnknownDatabase { data_dir: PathBuf, store: String, name: String },
@@ -146,13 +146,13 @@ pub enum Refusal {
          {data_dir}: this database has committed entry {committed}, but the log in {store} has another entry {differs}. To keep \
          the bucket's history, move the data directory away and start this node again. To keep this database's, stop all nodes \
          and run `netsy restore --from {data_dir} --config FILE` with an empty prefix in FILE (\"Two histories\" in \
-         docs/troubleshooting.md)"
+         docs/disasters.md)"
     )]
     OtherHistory { data_dir: PathBuf, store: String, committed: LogIndex, differs: LogIndex },
     #[error(
         "another process has taken this node's place, and {data_dir} may hold the only copy of some writes: this database has \
          committed entry {committed}, but the log in {store} ends before it. If other nodes have that entry, start them, and \
-         then this node again. Otherwise follow \"Two histories\" in docs/troubleshooting.md"
+         then this node again. Otherwise follow \"Two histories\" in docs/disasters.md"
     )]
     OnlyCopy { data_dir: PathBuf, store: String, committed: LogIndex },
 
@@ -206,7 +206,7 @@ pub enum Refusal {
     #[error(
         "--initial-cluster-state is existing, and the bucket has no cluster: set NETSY_STORAGE_URL to the bucket that the \
          other members use. A member that was started without one cannot be joined (docs/replace-etcd.md). If the bucket \
-         was emptied, follow \"When the bucket is gone\" in docs/troubleshooting.md. If the others run etcd, {MIGRATE}"
+         was emptied, follow \"When the bucket is gone\" in docs/disasters.md. If the others run etcd, {MIGRATE}"
     )]
     NoClusterToJoin,
     #[error("{0} is an etcd member, and netsy cannot join an etcd cluster: {MIGRATE}")]

@@ -106,7 +106,7 @@ fn check_unsupported(flags: &Flags, warnings: &mut Vec<String>) -> anyhow::Resul
     ensure!(
         !flags.is_true("force-new-cluster"),
         "--force-new-cluster is not supported: start the surviving members without it and run `netsy recover` \
-         (docs/troubleshooting.md)"
+         (docs/disasters.md)"
     );
     let discovery = ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints"];
     if let Some(name) = discovery.into_iter().find(|name| flags.is_set(name)) {

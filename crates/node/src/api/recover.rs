@@ -158,7 +158,7 @@ impl Components {
     async fn read_manifest(&self) -> Result<Manifest, String> {
         let found = self.registry.store.read().await.map_err(|e| format!("cluster.json cannot be read: {e}"))?;
         let found = found.ok_or(
-            "the bucket has no cluster.json: if it was deleted, put it back or restore the cluster (docs/troubleshooting.md)",
+            "the bucket has no cluster.json: if it was deleted, put it back or restore the cluster (docs/disasters.md)",
         )?;
         let manifest = from_stored(&found);
         self.registry.observe_manifest(&manifest);

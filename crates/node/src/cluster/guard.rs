@@ -124,7 +124,7 @@ impl Mismatch {
         let lost = |how| {
             format!(
                 "object {} in {store} {how}. The Primary refills the bucket; if no majority of the voters is left, see \
-                 \"When the bucket is gone\" in docs/troubleshooting.md",
+                 \"When the bucket is gone\" in docs/disasters.md",
                 keys::CLUSTER
             )
         };

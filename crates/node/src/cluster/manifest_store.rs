@@ -334,7 +334,7 @@ impl ManifestStore {
         {
             let why = format!(
                 "it belongs to the cluster with identity {stored_uid}, and this node to the one with identity {own_uid}: \
-                 put this cluster's objects back, or see \"When the bucket is gone\" in docs/troubleshooting.md"
+                 put this cluster's objects back, or see \"When the bucket is gone\" in docs/disasters.md"
             );
             return Err(with_key(keys::CLUSTER, ManifestError::Invalid(why)).into());
         }

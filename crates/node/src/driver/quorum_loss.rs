@@ -201,7 +201,7 @@ impl QuorumLoss {
         if let Some((node, Rejection { error, .. })) = self.rejections.iter().find(|(node, _)| silent.contains(node)) {
             causes.push(format!(
                 "{node} may be running, because its peer port is open, but connections to it fail ({error}): fix that \
-                 first, and see \"Recover from quorum loss\" in docs/troubleshooting.md"
+                 first, and see \"Recover from quorum loss\" in docs/disasters.md"
             ));
         }
         causes

@@ -100,7 +100,7 @@ async fn a_node_with_data_does_not_recreate_a_missing_manifest() {
     assert_eq!(server.client().await.put("a", "2").await, at + 1);
 }
 
-/// The procedure in docs/troubleshooting.md for a permanently lost manifest.
+/// The procedure in docs/disasters.md for a permanently lost manifest.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_data_recreates_the_manifest_from_the_log() {
     netsy_only!();
