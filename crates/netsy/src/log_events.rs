@@ -190,7 +190,7 @@ fn every_event_is_named_and_documented() {
     let page = std::fs::read_to_string(crates.join("../docs/reference/logs.md")).expect("the page");
 
     // A test of netsy-node keeps these headings equal to its table of conditions.
-    let runbooks = std::fs::read_to_string(crates.join("../docs/runbooks.md")).expect("the runbooks");
+    let runbooks = std::fs::read_to_string(crates.join("../docs/reference/conditions.md")).expect("the page");
     let conditions: Vec<&str> = runbooks.lines().filter_map(|line| line.strip_prefix("#### ")).collect();
 
     let wrong = faults(&sources, &page, &conditions);

@@ -8,7 +8,7 @@ pub(super) const WARNING: &str = "warning";
 /// Longer than a start, an election or a peer's restart normally takes.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(15);
 
-/// In the order in which a node reports them. Each kind has a heading in docs/runbooks.md.
+/// In the order in which a node reports them. Each kind has a heading in docs/reference/conditions.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     BucketDamaged,
@@ -428,7 +428,7 @@ mod tests {
 
     #[test]
     fn the_runbooks_have_each_condition_with_its_severity() {
-        let page = include_str!("../../../../docs/runbooks.md");
+        let page = include_str!("../../../../docs/reference/conditions.md");
         let documented: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("#### ")).collect();
         let mut names = Kind::ALL.map(|kind| kind.definition().name);
         names.sort_unstable();

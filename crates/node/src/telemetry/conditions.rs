@@ -74,7 +74,7 @@ impl Condition {
         self.severity != WARNING
     }
 
-    /// One line for an operator, with the name to look up in the runbooks.
+    /// One line for an operator, with the name to look up in docs/reference/conditions.md.
     pub fn sentence(&self) -> String {
         format!("{}; {} ({})", self.message, self.remedy, self.name)
     }
