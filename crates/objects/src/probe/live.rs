@@ -25,7 +25,7 @@ pub enum Permission {
 }
 
 impl Permission {
-    /// The provider's name for it, as in docs/security.md.
+    /// The provider's name for it, as in docs/reference/access.md.
     pub fn name(self, provider: Provider) -> &'static str {
         match (provider, self) {
             (Provider::S3, Self::List) => "s3:ListBucket",
