@@ -11,7 +11,7 @@ use netsy_objects::{Buckets, Provider, StorageConfig, keys};
 use std::time::{Duration, Instant};
 
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
-// The prices and request counts are those of docs/capacity.md.
+// The prices and request counts are those of docs/reference/cost.md.
 const PUT_DOLLARS: f64 = 5.0 / 1e6;
 const GET_DOLLARS: f64 = 0.4 / 1e6;
 const IDLE_DOLLARS: f64 = 2.80;
@@ -178,7 +178,7 @@ fn idle_dollars(calls_kms: bool) -> f64 {
 /// `write` is the typical latency of a write, which limits the rate of uploads.
 fn cost(config: &ClusterConfig, write: Duration, calls_kms: bool) -> String {
     let mut text = format!(
-        "Expected cost of requests a month, at S3's typical prices{} and without storage (docs/capacity.md):\n\
+        "Expected cost of requests a month, at S3's typical prices{} and without storage (docs/reference/cost.md):\n\
          \x20 ${:<7.2} three idle nodes\n",
         if calls_kms { ", with KMS requests" } else { "" },
         idle_dollars(calls_kms)
@@ -213,7 +213,7 @@ mod tests {
         assert!((17.0..=19.0).contains(&dollars(Duration::from_secs(1), false)));
         assert!((510.0..=530.0).contains(&dollars(Duration::from_millis(30), false)));
         assert!((17.0..=18.0).contains(&idle_dollars(true)));
-        let page = include_str!("../../../../docs/capacity.md");
+        let page = include_str!("../../../../docs/reference/cost.md");
         let idle = format!("| {IDLE_DOLLARS:.2} |");
         for figure in [idle.as_str(), "68 GET, 1 PUT, 7 LIST", "about $520"] {
             assert!(page.contains(figure), "{figure}");

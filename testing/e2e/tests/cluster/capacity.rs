@@ -1,11 +1,11 @@
-//! Compares the bucket request rates in docs/capacity.md, which determine the cost, with the nodes' metrics.
+//! Compares the bucket request rates in docs/reference/cost.md, which determine the cost, with the nodes' metrics.
 
 use super::metrics::scrape;
 use netsy_e2e::netsy_only;
 use netsy_e2e::nodes::Nodes;
 use std::time::{Duration, Instant};
 
-const PAGE: &str = include_str!("../../../../docs/capacity.md");
+const PAGE: &str = include_str!("../../../../docs/reference/cost.md");
 const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
 /// Covers several rounds of the requests that repeat every second or two.
 const WINDOW: Duration = Duration::from_secs(15);
