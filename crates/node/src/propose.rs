@@ -3,10 +3,10 @@
 use crate::admission::{Admission, Flow, Gate, Permit, Ticket};
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
+use crate::log::quota;
 use crate::read::Reader;
 use crate::read::budget::{Reservation, SHORT_BYTES_MAX};
 use crate::telemetry::metrics::Metrics;
-use crate::telemetry::quota;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Change, Proposal, Response, Written};

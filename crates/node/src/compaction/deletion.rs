@@ -83,7 +83,7 @@ impl RowDeleter {
             self.error.clear();
 
             // Not 0 if a snapshot has replaced the rows.
-            self.metrics.usage.deleted(released.footprint);
+            self.local.usage.deleted(released.footprint);
             if let (true, Cause::Compacted { revision, began, rows, versions }) = (is_deleted, released.cause) {
                 let took = began.elapsed();
                 let seconds = took.as_secs_f64();
@@ -165,7 +165,7 @@ impl RowDeleter {
                 let delete = rows.to_vec();
                 let store = self.state.store.clone();
                 let readers = self.local.readers.clone();
-                let metrics = self.metrics.clone();
+                let usage = self.local.usage.clone();
                 let footprint = released.footprint;
                 let deleted = self.log_thread.with(move |db| {
                     // Check on the thread that installs snapshots.
@@ -180,7 +180,7 @@ impl RowDeleter {
                     db.commit(&batch)?;
                     // At once, because the quota counts too little until then.
                     let freed = footprint.min(before.saturating_sub(readers.footprint()));
-                    metrics.usage.deleted(freed);
+                    usage.deleted(freed);
                     Ok::<_, localdb::Error>(Some((started.elapsed(), freed)))
                 });
                 match deleted.await {

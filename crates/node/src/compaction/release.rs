@@ -94,12 +94,12 @@ impl RowDeleter {
                 (store.generation(), store.compact_revision(), store.visible_index())
             };
             if finished != Some((state, revision)) {
-                self.metrics.usage.set_knows_released(finished.is_some_and(|(known, _)| known == state));
+                self.local.usage.set_knows_released(finished.is_some_and(|(known, _)| known == state));
                 if revision >= Revision(0) && !self.release_compacted(&queue, state, revision, logged).await? {
                     continue;
                 }
                 finished = Some((state, revision));
-                self.metrics.usage.set_knows_released(true);
+                self.local.usage.set_knows_released(true);
             }
             if self.registry.store.feature_level() >= EARLY_DELETION {
                 self.release_superseded(&queue).await?;
@@ -217,7 +217,7 @@ impl RowDeleter {
             tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");
             0
         });
-        self.metrics.usage.release(footprint);
+        self.local.usage.release(footprint);
         rows.shrink_to_fit();
         Ok(queue.send(Released { state, logged, rows, footprint, cause }).await.map_err(|_| Unavailable::Stopped)?)
     }

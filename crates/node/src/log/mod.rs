@@ -2,6 +2,7 @@
 
 pub(crate) mod entries;
 pub(crate) mod progress;
+pub(crate) mod quota;
 pub(crate) mod term_starts;
 
 use crate::error::NodeError;
@@ -12,6 +13,7 @@ use netsy_localdb as localdb;
 use netsy_objects::object_log::LogPoint;
 use netsy_runtime::simulation;
 use parking_lot::Mutex;
+use quota::Usage;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,6 +31,8 @@ pub(crate) struct LocalLog {
     uploaded: watch::Sender<LogPoint>,
     runs: Mutex<Vec<localdb::TermRun>>,
     pub(crate) term_starts: TermStarts,
+    /// The usage that is checked against the quota.
+    pub(crate) usage: Arc<Usage>,
     host: Arc<Host>,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -51,6 +55,7 @@ impl LocalLog {
             uploaded: watch::Sender::new(uploaded),
             runs: Mutex::new(db.term_runs().to_vec()),
             term_starts,
+            usage: Arc::default(),
             host,
             metrics,
         }
@@ -111,20 +116,20 @@ impl LocalLog {
 
     /// Updates the database's size in the metrics and the quota.
     pub(crate) async fn measure_size(&self) {
-        let measuring = self.metrics.usage.begin();
+        let measuring = self.usage.begin();
         let readers = self.readers.clone();
-        let metrics = self.metrics.clone();
+        let usage = self.usage.clone();
         let sizes = blocking(move || {
             // A shrink takes effect only at a checkpoint, on whose thread a simulation must not depend.
             let file_bytes = if simulation::is_active() { 0 } else { file_bytes_or_zero(&readers) };
-            Ok((readers.size_bytes()?.max(file_bytes), metrics.usage.in_use(&readers)?))
+            Ok((readers.size_bytes()?.max(file_bytes), usage.in_use(&readers)?))
         });
         match sizes.await.flatten() {
             Ok((size, in_use)) => {
                 self.metrics.db_bytes.store(size, Ordering::Relaxed);
                 self.metrics.db_bytes_in_use.store(in_use.counted, Ordering::Relaxed);
                 self.metrics.compaction_backlog_bytes.store(in_use.backlog, Ordering::Relaxed);
-                self.metrics.usage.measured(measuring, in_use.counted);
+                self.usage.measured(measuring, in_use.counted);
             }
             Err(error) => {
                 tracing::warn!(event = "database_size_unreadable", %error, "the size of the local database could not be read");

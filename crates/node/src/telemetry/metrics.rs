@@ -2,7 +2,6 @@
 
 use super::alarm_causes::AlarmCauses;
 use super::etcd::EtcdMetrics;
-use super::quota::Usage;
 use crate::error::{NodeError, Unavailable};
 use crate::host::disk::Disk;
 use netsy_api::ids::NodeId;
@@ -253,8 +252,6 @@ pub struct Metrics {
     pub etcd: EtcdMetrics,
     /// Round-trip times of pings, by peer.
     round_trips: Mutex<BTreeMap<NodeId, Arc<Histogram<Calls>>>>,
-    /// The database usage that is checked against the quota.
-    pub(crate) usage: Usage,
     pub(crate) alarm_causes: AlarmCauses,
     local_fault: Mutex<Option<String>>,
 }

@@ -10,7 +10,6 @@ pub mod metrics;
 pub(crate) mod operations;
 pub(crate) mod outage;
 pub(crate) mod probes;
-pub(crate) mod quota;
 pub mod trace;
 
 use crate::error::StartError;

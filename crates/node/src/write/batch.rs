@@ -10,8 +10,8 @@ use crate::host::clock::{boot_millis, unix_millis};
 use crate::host::cpu::CpuTimes;
 use crate::host::failpoint;
 use crate::log::entries::entry_cost;
+use crate::log::quota;
 use crate::telemetry::alarm_causes::Cause;
-use crate::telemetry::quota;
 use crate::telemetry::trace::Span;
 use crate::write::evaluator::Evaluator;
 use crate::write::primary::Primary;
@@ -74,8 +74,8 @@ impl Evaluator {
 
         // Rows that compaction has released do not count against the quota, so it is only enforced once they are known.
         // Read that flag before measuring, so that the measurement leaves out all of them.
-        let enforces_quota = self.metrics.usage.knows_released();
-        let accepted_before = self.metrics.usage.accepted();
+        let enforces_quota = self.local.usage.knows_released();
+        let accepted_before = self.local.usage.accepted();
         let mut batch = Batch { enforces_quota, accepted_before, ..Batch::default() };
 
         // The usage is an estimate, and no write may be rejected on an estimate alone.
@@ -358,10 +358,10 @@ impl Evaluator {
             return None;
         };
 
-        let to_store = OwnEntries { entries: entries.clone(), accepted: self.metrics.usage.accepted(), traced };
+        let to_store = OwnEntries { entries: entries.clone(), accepted: self.local.usage.accepted(), traced };
         let lost_leadership = self.driver.appended(primary.term, last, Op::StoreOwn(to_store)).is_err();
         if lost_leadership {
-            self.metrics.usage.roll_back(accepted_before);
+            self.local.usage.roll_back(accepted_before);
             self.drop_batch(&entries, waiting);
             return None;
         }
@@ -402,7 +402,7 @@ impl Evaluator {
             log_alarm(&entry);
             self.metrics.lease(&outcome);
             batch.bytes += entry_cost(&entry);
-            self.metrics.usage.accept(quota::entry_bytes(&entry));
+            self.local.usage.accept(quota::entry_bytes(&entry));
 
             if let [.., Mutation::Compact { revision }] = entry.mutations[..] {
                 self.state.compactions.push(entry.index, revision);
@@ -425,14 +425,14 @@ impl Evaluator {
 
     /// Whether `bytes` more would bring the database to its quota.
     fn would_reach_quota(&self, bytes: u64) -> bool {
-        self.metrics.usage.bytes().saturating_add(bytes) >= self.db_bytes_max
+        self.local.usage.bytes().saturating_add(bytes) >= self.db_bytes_max
     }
 
     /// Replaces the usage estimate with the database's measured size.
     pub(super) fn measure(&self) {
-        let measuring = self.metrics.usage.begin();
-        match self.metrics.usage.in_use(&self.local.readers) {
-            Ok(in_use) => self.metrics.usage.measured(measuring, in_use.counted),
+        let measuring = self.local.usage.begin();
+        match self.local.usage.in_use(&self.local.readers) {
+            Ok(in_use) => self.local.usage.measured(measuring, in_use.counted),
             // Keep the estimate, which errs on the safe side.
             Err(error) => tracing::warn!(
                 event = "database_size_unreadable",
@@ -455,7 +455,7 @@ impl Evaluator {
         match store.evaluate(primary.term, unix_millis(), &request, &self.values()) {
             Ok(evaluated) => {
                 self.add_evaluated(primary, batch, evaluated);
-                self.metrics.alarm_causes.record(store, member_id, Cause::Quota(self.metrics.usage.bytes()));
+                self.metrics.alarm_causes.record(store, member_id, Cause::Quota(self.local.usage.bytes()));
                 self.report_nospace();
             }
             Err(error) => tracing::error!(

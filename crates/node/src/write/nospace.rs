@@ -26,7 +26,7 @@ impl Evaluator {
         let overdraft = &self.handle.overdraft;
         let refused = store.take_refused_puts();
         let compacted = store.compact_revision();
-        let free_bytes = self.db_bytes_max.saturating_sub(self.metrics.usage.bytes());
+        let free_bytes = self.db_bytes_max.saturating_sub(self.local.usage.bytes());
 
         // Only the quotas of key prefixes list the puts that they refuse.
         if let Some(first_refused) = refused.first() {
@@ -53,7 +53,7 @@ impl Evaluator {
     /// Logs the NOSPACE alarm with the largest key prefixes. The scan for them runs in the background, because the
     /// deletes and compactions that free space must not wait.
     pub(super) fn report_nospace(&self) {
-        let used = self.metrics.usage.bytes();
+        let used = self.local.usage.bytes();
         let limit = self.db_bytes_max;
 
         // The scan starts a thread, which the simulator cannot schedule.

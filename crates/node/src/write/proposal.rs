@@ -3,7 +3,7 @@
 use crate::admission::Permit;
 use crate::apply::store::ReadEpoch;
 use crate::error::NodeError;
-use crate::telemetry::quota;
+use crate::log::quota;
 use crate::telemetry::trace::Span;
 use netsy_api::ids::{Revision, Term};
 use netsy_api::log::Mutation;

@@ -1,7 +1,7 @@
 //! The ordered queue of local operations from the engine to the log thread.
 
 use crate::log::entries::entry_cost;
-use crate::telemetry::quota::Accepted;
+use crate::log::quota::Accepted;
 use crate::telemetry::trace::Span;
 use crate::write::primary::Primary;
 use netsy_api::ids::{LogIndex, Position, Term};

@@ -339,7 +339,7 @@ impl LogWorker {
             return rules::after_failed_commit(failure);
         }
         drop(commit_spans);
-        self.metrics.usage.commit(accepted);
+        self.local.usage.commit(accepted);
         failpoint::hit("write.after-local-commit");
 
         // The local copy may complete the quorum, so the publisher must have the entries' responses and events before

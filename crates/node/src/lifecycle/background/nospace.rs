@@ -27,14 +27,14 @@ pub(crate) async fn clear_repeatedly(node: Node) {
 
 /// The IDs of the members whose NOSPACE alarm was raised by the quota, and for which enough space has been freed since.
 fn clearable(node: &Node) -> Vec<u64> {
-    let metrics = &node.0.metrics;
+    let usage = &node.0.local.usage;
     // The usage can be compared with the quota only once the space that compaction has released is known.
-    if !metrics.usage.knows_released() {
+    if !usage.knows_released() {
         return Vec::new();
     }
 
     let store = node.0.state.store.read();
-    metrics.alarm_causes.clearable(&store, metrics.usage.bytes(), node.0.config.db_bytes_max)
+    node.0.metrics.alarm_causes.clearable(&store, usage.bytes(), node.0.config.db_bytes_max)
 }
 
 #[cfg(test)]
@@ -61,7 +61,7 @@ mod tests {
         let opened = Opened::with_settings(&settings, buckets(directory).await).await.expect("opens");
         let node = Node::start_on(opened, None).expect("starts");
         node.serving().await.expect("serves");
-        eventually("the quota to apply", || node.0.metrics.usage.knows_released()).await;
+        eventually("the quota to apply", || node.0.local.usage.knows_released()).await;
         node
     }
 
