@@ -1,8 +1,10 @@
 //! Structured logs on standard error. docs/reference/logs.md lists the events, and decision 0015 explains the design.
 
+use crate::log_queue::Queue;
 use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use netsy_api::printable;
+use netsy_runtime::log_output;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::borrow::Cow;
 use std::fmt;
@@ -76,10 +78,18 @@ static JSON: AtomicBool = AtomicBool::new(false);
 
 /// Starts logging. Call it once, before anything is logged.
 pub fn start(args: &LogArgs) -> anyhow::Result<()> {
-    start_to(args, Style { colours: io::IsTerminal::is_terminal(&io::stderr()), modules: true }, io::stderr)
+    let style = Style { colours: io::IsTerminal::is_terminal(&io::stderr()), modules: true };
+    start_to(args, style, queue_to(io::stderr()))
 }
 
-/// Like [`start`], for another destination than standard error.
+/// Starts the queue of the process's log.
+pub fn queue_to(output: impl io::Write + Send + 'static) -> Queue {
+    let queue = Queue::start(output);
+    log_output::install(Box::new(queue.clone()));
+    queue
+}
+
+/// Like [`start`], for another destination than standard error. `writer` must lead to a [queue](queue_to).
 pub fn start_to<W>(args: &LogArgs, style: Style, writer: W) -> anyhow::Result<()>
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
@@ -139,13 +149,25 @@ pub fn check_filter(filter: &str) -> anyhow::Result<()> {
     parse_filter(&crate::log_filter::directives(filter, &mut vec![])).map(drop)
 }
 
-/// Reports the error with which the process exits.
+/// Reports the error with which the process exits, and flushes the log.
 pub fn fatal_error(error: &str) {
     if JSON.load(Ordering::Relaxed) && tracing::enabled!(Level::ERROR) {
         tracing::error!(event = "process_failed", error, "exiting after an error");
+        log_output::flush();
     } else {
-        on_stderr(&format!("netsy: {error}"));
+        after_log(&format!("netsy: {error}"));
     }
+}
+
+/// Writes a line to standard error after the queued ones. If the log hangs, so may standard error, and the wait is bounded.
+fn after_log(line: &str) {
+    if log_output::flush() {
+        return on_stderr(line);
+    }
+
+    let mut queue = Queue::start(io::stderr());
+    let _ = queue.write_all(format!("{}\n", one_message(line)).as_bytes());
+    log_output::LogQueue::flush(&queue);
 }
 
 /// Writes a line to standard error. Unlike `eprintln!`, it does not panic if the pipe is closed.
@@ -160,6 +182,7 @@ fn one_message(text: &str) -> String {
 
 /// Unlike clap's own `exit`, it escapes the arguments that the error repeats.
 pub fn exit_with_usage(usage: &clap::Error) -> ! {
+    log_output::flush();
     let _ = write!(io::stderr(), "{}", printable::lines(&usage.render().to_string()));
     std::process::exit(usage.exit_code())
 }
@@ -205,8 +228,9 @@ fn panicked(panic: &PanicHookInfo<'_>) {
     let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| tracing::field::display(backtrace));
     if tracing::enabled!(Level::ERROR) {
         tracing::error!(event = "panicked", thread, said, backtrace, "panicked at {place}: please report this");
+        log_output::flush();
     } else {
-        on_stderr(&format!("netsy: thread {thread:?} panicked at {place}: {said}"));
+        after_log(&format!("netsy: thread {thread:?} panicked at {place}: {said}"));
     }
 }
 

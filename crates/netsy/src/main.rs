@@ -6,6 +6,7 @@ mod help;
 #[cfg(test)]
 mod log_events;
 mod log_filter;
+mod log_queue;
 mod logs;
 mod memory;
 mod traces;
@@ -110,13 +111,14 @@ enum Command {
 #[allow(unsafe_code, reason = "modifies the environment")]
 fn main() -> ExitCode {
     // SAFETY: no other thread has been started.
-    match unsafe { parse_command() }.and_then(run) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            logs::fatal_error(&in_one_line(&error));
-            ExitCode::FAILURE
-        }
+    let result = unsafe { parse_command() }.and_then(run);
+    if let Err(error) = result {
+        logs::fatal_error(&in_one_line(&error));
+        return ExitCode::FAILURE;
     }
+
+    netsy_runtime::log_output::flush();
+    ExitCode::SUCCESS
 }
 
 /// Parses arguments and variables, starts the log if the command has one, and reports ineffective settings.

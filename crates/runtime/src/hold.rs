@@ -199,6 +199,8 @@ impl Waiting {
             Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
         let is_main_thread = std::thread::current().name() == Some("main");
         if has_workers && !is_main_thread {
+            // Another thread takes over as the worker, and this one joins the blocking pool.
+            crate::serving::set(false);
             tokio::task::block_in_place(block);
         } else {
             block();

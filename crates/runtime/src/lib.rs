@@ -16,7 +16,11 @@ pub mod hold;
 pub mod inline;
 #[doc(hidden)]
 pub mod last_error;
+#[doc(hidden)]
+pub mod log_output;
 pub mod low_priority;
+#[doc(hidden)]
+pub mod serving;
 pub mod simulation;
 mod tasks;
 mod threads;

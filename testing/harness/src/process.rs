@@ -176,18 +176,33 @@ impl Process {
 
     /// The file with the output of every start.
     pub fn log(&self) -> &Path {
+        self.await_queued_lines();
         &self.log
+    }
+
+    /// Waits until the log has what netsy has logged so far. Its thread that writes the lines is runnable until then.
+    fn await_queued_lines(&self) {
+        let Some(Ok(threads)) = self.pid().map(|pid| std::fs::read_dir(format!("/proc/{pid}/task"))) else { return };
+        for stat in threads.flatten().map(|thread| thread.path().join("stat")) {
+            let is_writing = || {
+                let stat = std::fs::read_to_string(&stat).unwrap_or_default();
+                stat.contains("(netsy-log-lines) R") || stat.contains("(netsy-log-lines) D")
+            };
+            while is_writing() {
+                std::thread::sleep(Duration::from_micros(200));
+            }
+        }
     }
 
     /// The output of the latest start.
     pub fn log_since_start(&self) -> String {
-        let text = std::fs::read(&self.log).unwrap_or_default();
+        let text = std::fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(text.get(self.log_start..).unwrap_or_default()).into_owned()
     }
 
     /// The last 8 KiB of the log, for messages. The type offers no search, because an assertion must read the whole log.
     pub fn log_tail(&self) -> impl Display + use<> {
-        let text = std::fs::read(&self.log).unwrap_or_default();
+        let text = std::fs::read(self.log()).unwrap_or_default();
         String::from_utf8_lossy(&text[text.len().saturating_sub(8 << 10)..]).into_owned()
     }
 }

@@ -1,8 +1,9 @@
 //! Holds back the log of `netsy dev`, so that its banner comes first.
 
+use crate::log_queue::Queue;
 use crate::logs::{self, LogArgs};
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
@@ -13,6 +14,7 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 
 /// `None` once the lines are released.
 static HELD: Mutex<Option<Vec<u8>>> = Mutex::new(None);
+static QUEUE: LazyLock<Queue> = LazyLock::new(|| logs::queue_to(io::stderr()));
 
 struct Held;
 
@@ -27,11 +29,11 @@ pub fn start(args: &LogArgs, names_modules: bool) -> anyhow::Result<()> {
     logs::start_to(args, style, Held)
 }
 
-/// Writes the lines so far to standard error, and all later ones at once.
+/// Queues the lines so far for standard error, and all later ones at once.
 pub fn release() {
     let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
-    // There is nowhere to report a failure.
-    let _ = io::stderr().write_all(&held.take().unwrap_or_default());
+    // A write to the queue cannot fail.
+    let _ = QUEUE.clone().write_all(&held.take().unwrap_or_default());
 }
 
 impl MakeWriter<'_> for Held {
@@ -55,7 +57,7 @@ impl Write for Held {
         let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
         match held.as_mut() {
             Some(lines) if lines.len() < HELD_BYTES_MAX => lines.extend_from_slice(bytes),
-            _ => [&held.take().unwrap_or_default(), bytes].iter().try_for_each(|part| io::stderr().write_all(part))?,
+            _ => [&held.take().unwrap_or_default(), bytes].iter().try_for_each(|part| QUEUE.clone().write_all(part))?,
         }
         Ok(bytes.len())
     }

@@ -9,7 +9,6 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::Arc;
 
 /// `NETSY_LOG` and `NETSY_LOG_FORMAT` take precedence over the flags.
 pub fn settings(flags: &Flags) -> anyhow::Result<LogArgs> {
@@ -47,7 +46,8 @@ pub fn start(flags: &Flags, args: &LogArgs) -> anyhow::Result<()> {
         return logs::start(args);
     }
     let files = outputs.iter().map(|output| open(output).with_context(|| format!("--log-outputs {output:?}")));
-    logs::start_to(args, logs::Style::PLAIN, Arc::new(Outputs(files.collect::<anyhow::Result<_>>()?)))
+    let outputs = Outputs(files.collect::<anyhow::Result<_>>()?);
+    logs::start_to(args, logs::Style::PLAIN, logs::queue_to(outputs))
 }
 
 /// systemd connects standard error to its journal.
@@ -65,7 +65,7 @@ fn open(output: &str) -> io::Result<File> {
 
 struct Outputs(Vec<File>);
 
-impl Write for &Outputs {
+impl Write for Outputs {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for mut file in &self.0 {
             // One full disk must not silence the other outputs.

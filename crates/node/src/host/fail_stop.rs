@@ -32,7 +32,10 @@ pub(crate) async fn guarded(host: Option<Arc<Host>>, part: &'static str, work: i
 
 fn fail(host: Option<&Host>, part: &'static str) {
     tracing::error!(event = "fail_stop", part, "internal error: exiting so that another node can take over");
-    let Some(host) = host.filter(|host| host.contains_panics) else { std::process::abort() };
+    let Some(host) = host.filter(|host| host.contains_panics) else {
+        netsy_runtime::log_output::flush();
+        std::process::abort()
+    };
     host.panicked.store(true, Ordering::Release);
     host.begin_stop();
     host.set_ended(Ended::Failed(format!("internal error: a panic in the node's {part}")));

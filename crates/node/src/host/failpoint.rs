@@ -96,6 +96,8 @@ pub(crate) fn hit(name: &'static str) {
 #[cold]
 fn hit_armed(armed: &Armed, name: &str) {
     if armed.name == name && armed.left.fetch_sub(1, Ordering::SeqCst) == 1 {
+        netsy_runtime::log_output::flush();
+
         // SIGKILL skips unwinding, destructors and buffer flushes.
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
         std::process::abort();

@@ -553,6 +553,9 @@ fn traces(page: &mut Page) {
 }
 
 fn process(page: &mut Page) {
+    let dropped = netsy_runtime::log_output::dropped_lines();
+    page.counter("netsy_log_lines_dropped_total", "Log lines for which the log's queue had no space.", dropped);
+
     let Some(process) = Process::read() else { return };
     page.counter("process_cpu_seconds_total", "CPU time used.", process.cpu_seconds);
     page.gauge("process_resident_memory_bytes", "Resident memory.", process.resident_bytes);
