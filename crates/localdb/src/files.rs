@@ -1,8 +1,11 @@
 //! File and directory operations outside SQLite. With the `crashfs` feature they go through the layer that simulates
 //! power loss.
 
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
+
+/// The kernel caches a file in folios as large as its writes, and each later write or sync walks a whole folio.
+const STEP: usize = 32 << 10;
 
 #[cfg(feature = "crashfs")]
 pub(crate) use crate::crash_vfs::files::{File, remove_file, rename, sync_dir};
@@ -48,8 +51,6 @@ mod plain {
 /// than appending. It syncs in steps, so that other syncs on the same disk wait for one step at most.
 pub(crate) fn extend_with_zeros(path: &Path, bytes_min: u64) -> io::Result<()> {
     const SYNC_BYTES: u64 = 2 << 20;
-    // The kernel caches the file in folios as large as these writes, and each later write or sync walks a whole folio.
-    const STEP: usize = 32 << 10;
     let file = File::open_rw(path)?;
     let mut at = file.len()?;
     if at >= bytes_min {
@@ -65,6 +66,29 @@ pub(crate) fn extend_with_zeros(path: &Path, bytes_min: u64) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Makes durable what a read of the file returns, if the file exists.
+///
+/// After a failed write to the disk, Linux keeps the pages in its cache and marks them as clean. They are read as if
+/// they were stored, and no later sync writes them.
+pub(crate) fn write_again(path: &Path) -> io::Result<()> {
+    let mut source = match std::fs::File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+
+    let file = File::open_rw(path)?;
+    let mut buffer = vec![0; STEP];
+    let mut at = 0;
+    loop {
+        let length = source.read(&mut buffer)?;
+        if length == 0 {
+            return file.sync();
+        }
+        file.write_at(&buffer[..length], at)?;
+        at += length as u64;
+    }
 }
 
 /// Removes the file if it exists, and returns whether it did.

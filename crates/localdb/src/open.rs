@@ -69,6 +69,14 @@ impl LocalDb {
                 other => other,
             }
         })?;
+
+        // SQLite has recovered a commit whose sync may have failed. A power loss would then end the WAL at that commit,
+        // and so take all later ones too.
+        if inventory.as_ref().is_some_and(|inventory| !watermark.covers(&inventory.state)) {
+            let wal = DataDir::companion(path, "-wal");
+            files::write_again(&wal).map_err(|e| Error::io(&wal, "syncing", e))?;
+        }
+
         connection::configure(&conn, path, Role::Writer)?;
         let inventory = match inventory {
             Some(inventory) => inventory,

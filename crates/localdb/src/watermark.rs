@@ -50,6 +50,11 @@ impl Watermark {
         }
     }
 
+    /// Whether the sync of `state`'s last commit is known to have succeeded.
+    pub(crate) fn covers(&self, state: &State) -> bool {
+        self.found == Some([owner(state), state.commits])
+    }
+
     /// Records that `state` is durable.
     pub(crate) fn advance(&self, state: &State) {
         let words = [owner(state), state.commits, of_words([owner(state), state.commits])];

@@ -255,7 +255,7 @@ impl Writer {
             return Ok(VacuumStep { freed_pages: 0, left_pages: 0 });
         }
         crate::connection::vacuum_at_commit(&self.conn, pages_max);
-        let committed = self.transaction("vacuuming", |_| Ok(()));
+        let committed = self.change("vacuuming", |_, _, _| Ok(()));
         crate::connection::vacuum_at_commit(&self.conn, 0);
         let left = committed.and_then(|()| self.free_pages())?;
         // The moved pages are scattered. Syncing thousands of them at once would delay the sync of a commit.
