@@ -367,7 +367,9 @@ impl Readers {
         &self.pool.shared
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    /// The database file.
+    #[doc(hidden)]
+    pub fn path(&self) -> &Path {
         self.pool.shared.dir.database()
     }
 

@@ -249,6 +249,7 @@ impl Writer {
     /// Returns at most `pages_max` free pages to the file system.
     ///
     /// Repeat it, between commits, until `left_pages` is 0. At worst, SQLite walks the free list once for each page.
+    /// A step that returns all free pages walks it only once.
     pub fn vacuum_step(&mut self, pages_max: u32) -> Result<VacuumStep, Error> {
         let before = self.free_pages()?;
         if before == 0 {

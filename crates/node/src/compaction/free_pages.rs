@@ -2,6 +2,7 @@
 
 use crate::error::NodeError;
 use crate::host::blocking;
+use crate::host::disk::Disk;
 use crate::log::LocalLog;
 use crate::write::LogThread;
 use netsy_runtime::simulation::{self, limit};
@@ -23,17 +24,24 @@ const TRUNCATION_POLL: Duration = Duration::from_millis(50);
 /// The shortest pause between steps, so that writes can proceed.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
+/// A defragmentation moves at most this much in one commit, which takes about two seconds.
+const AT_ONCE_BYTES_MAX: u64 = 256 << 20;
+/// How often a longer defragmentation checks whether it can move the rest at once.
+const AT_ONCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How much a shrink may delay writes.
 #[derive(Clone, Copy)]
 pub(crate) struct Pace {
     step_pages_max: u32,
     /// Each step is followed by a pause this many times as long.
     pause_factor: u32,
+    /// The last step may be long; see [`fits_one_commit`].
+    finishes_at_once: bool,
 }
 
 impl Pace {
-    const BACKGROUND: Self = Self { step_pages_max: 32, pause_factor: 4 };
-    pub(crate) const DEFRAGMENT: Self = Self { step_pages_max: 256, pause_factor: 0 };
+    const BACKGROUND: Self = Self { step_pages_max: 32, pause_factor: 4, finishes_at_once: false };
+    pub(crate) const DEFRAGMENT: Self = Self { step_pages_max: 256, pause_factor: 0, finishes_at_once: true };
 
     /// The size of the step after one of `pages` that `took` this much CPU time.
     fn next_step(self, pages: u32, took: Duration) -> u32 {
@@ -64,11 +72,20 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
     // A simulation must not depend on the real clock, or on the checkpoint thread.
     let is_real = simulation::current().is_none();
     let mut pages = 1;
+    let mut next_check = Instant::now();
     loop {
         let began = Instant::now();
+        let mut step_pages = pages;
+        if pace.finishes_at_once && began >= next_check {
+            next_check = began + AT_ONCE_CHECK_INTERVAL;
+            if fits_one_commit(local).await {
+                step_pages = u32::MAX;
+            }
+        }
+
         let step = log_thread.with(move |db| {
             let before = thread_cpu_time();
-            (db.vacuum_step(pages), thread_cpu_time() - before)
+            (db.vacuum_step(step_pages), thread_cpu_time() - before)
         });
         let (step, took) = step.await?;
         let step = step.map_err(failed)?;
@@ -84,6 +101,20 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
     }
     local.measure_size().await;
     Ok(())
+}
+
+/// Whether one commit can return all free pages. Its work is linear, whereas a smaller step searches the free list for each
+/// page. But it delays this node's other commits, and the WAL needs space for every page that it moves.
+async fn fits_one_commit(local: &LocalLog) -> bool {
+    let readers = local.readers.clone();
+    let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten();
+    let Ok((size, in_use)) = sizes else { return false };
+
+    let moved_max = in_use.min(size.saturating_sub(in_use));
+    if moved_max > AT_ONCE_BYTES_MAX {
+        return false;
+    }
+    Disk::of(local.readers.path()).await.is_ok_and(|disk| !disk.lacks(2 * moved_max))
 }
 
 /// New writes reuse free pages. Compactions at equal intervals free up to half of the file, and the next interval fills that
