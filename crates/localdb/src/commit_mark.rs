@@ -1,8 +1,8 @@
 //! The commit mark: the newest entry a node knows to be committed, in a small memory-mapped file.
 //!
 //! The database stores its commit index with the next batch, so after a crash it can lack the last acknowledged writes.
-//! The mark is updated before they are acknowledged, without a system call. It is never synced: it survives a process
-//! crash, and may be stale after power loss. A stale mark is still true, and an invalid one is ignored.
+//! A node updates the mark within about a millisecond of a commit. It is never synced: it survives a process crash, and
+//! may be stale after power loss. A stale mark is still true, and an invalid one is ignored.
 //!
 //! The file has two copies of this big-endian record, written in turn so that a crash tears at most one:
 //!
@@ -51,8 +51,9 @@ impl CommitMark {
         Ok(mark)
     }
 
-    /// Records that the entry at `index`, created in `term`, is committed.
+    /// Records that the entry at `index`, created in `term`, is committed. May wait for the file system.
     pub fn set(&mut self, index: LogIndex, term: Term) {
+        netsy_runtime::serving::assert_may_wait();
         let entry = u128::from(index.0) << 64 | u128::from(term.0);
         let record = [entry.to_be_bytes(), check_value(entry, self.incarnation).to_be_bytes()];
         for copy in self.map.chunks_exact_mut(RECORD_BYTES) {

@@ -15,10 +15,10 @@ use std::ops::RangeInclusive;
 pub(crate) const LOST_COMMIT_REPORTS: ReportFiles = ReportFiles("lost-commits-");
 
 impl Driver {
-    /// Records that `index` is committed. Call it before clients can observe the entry.
+    /// Records that `index` is committed.
     pub(super) fn mark_committed(&self, index: LogIndex) {
         if let Some(term) = self.term_at(index) {
-            self.commit_mark.lock().set(index, term);
+            self.commit_mark.set(index, term);
         }
     }
 

@@ -34,6 +34,7 @@ use crate::host::Host;
 use crate::host::clock::boot_millis;
 use crate::host::fail_stop::FailStop;
 use crate::log::LocalLog;
+use crate::log::commit_marker::CommitMarker;
 use crate::replication::Streams;
 use crate::telemetry::BucketHealth;
 use crate::telemetry::elections::Elections;
@@ -42,7 +43,6 @@ use crate::write::LogThread;
 use crate::write::primary::Primary;
 use crate::write::queue::{Op, Payload, QueueItem};
 use netsy_api::ids::{Revision, Term};
-use netsy_localdb::CommitMark;
 use netsy_protocol::command::Command;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, LocalSeq};
@@ -90,7 +90,7 @@ pub(crate) struct Driver {
     role: Role,
     timer: Timer,
     reads: WaitingReads,
-    commit_mark: Mutex<CommitMark>,
+    commit_mark: CommitMarker,
     /// Cancels bucket requests that the engine may abandon.
     cancellations: Mutex<BTreeMap<CallId, oneshot::Sender<()>>>,
     /// Counts the watch floors that have come into force.
@@ -151,7 +151,7 @@ impl Driver {
     pub(crate) fn new(
         engine: Engine,
         term: Term,
-        commit_mark: CommitMark,
+        commit_mark: CommitMarker,
         workers: Workers,
         context: Context,
     ) -> Arc<Self> {
@@ -162,7 +162,7 @@ impl Driver {
             role: Role::new(term),
             timer: Timer::default(),
             reads: WaitingReads::default(),
-            commit_mark: Mutex::new(commit_mark),
+            commit_mark,
             cancellations: Mutex::default(),
             watch_floors: AtomicU64::new(0),
             newest_listing: Mutex::default(),

@@ -1,5 +1,6 @@
 //! The local log as seen from outside the log thread: how far it is durable and uploaded, and its readers.
 
+pub(crate) mod commit_marker;
 pub(crate) mod entries;
 pub(crate) mod progress;
 pub(crate) mod quota;

@@ -41,6 +41,7 @@ use crate::lifecycle::background::{
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::lifecycle::settings::NodeSettings;
 use crate::log::LocalLog;
+use crate::log::commit_marker::CommitMarker;
 use crate::log::entries::engine_runs;
 use crate::propose::Proposer;
 use crate::read::Reader;
@@ -200,6 +201,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
     let context = wire!(Context { config, host, state, local, registry, health, metrics;
         configures_replication: settings.configures_replication });
+    let commit_mark = CommitMarker::start(commit_mark, &host)?;
     let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
 
     let budget = Arc::new(ResponseBudget::new(config.value_cache_bytes_max.max(POOL_BYTES_MIN)));
