@@ -289,6 +289,7 @@ impl Readers {
     }
 
     pub(crate) fn acquire(&self) -> Result<PooledConnection, Error> {
+        netsy_runtime::serving::assert_may_wait();
         let mut state = self.pool.state.lock();
         while !state.closed && (state.paused || (state.idle.is_empty() && state.in_use >= CONNECTIONS_MAX)) {
             self.pool.changed.wait(&mut state);
@@ -303,6 +304,7 @@ impl Readers {
     /// Borrows several connections atomically. Holding one while waiting for another would deadlock with a restore,
     /// which waits for all to be returned.
     pub(crate) fn acquire_many(&self, count: usize) -> Result<Vec<PooledConnection>, Error> {
+        netsy_runtime::serving::assert_may_wait();
         let count = count.min(CONNECTIONS_MAX);
         let mut state = self.pool.state.lock();
         while !state.closed && (state.paused || state.in_use + count > CONNECTIONS_MAX) {

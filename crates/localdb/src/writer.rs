@@ -327,6 +327,7 @@ impl Writer {
         doing: &'static str,
         change: impl FnOnce(&Connection) -> rusqlite::Result<T>,
     ) -> Result<T, Error> {
+        netsy_runtime::serving::assert_may_wait();
         self.check_stopped()?;
         if let Some(error) = netsy_runtime::simulation::disk_error() {
             return Err(Error::io(self.shared.dir.database(), doing, error));

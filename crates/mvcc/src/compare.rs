@@ -80,6 +80,7 @@ impl Compares<'_> {
                 return self.holds_for(compare, version);
             }
         } else {
+            let mut unreadable = None;
             let stopped = store.index.for_each(&range, None, |_, versions| {
                 if let Err(error) = self.budget.spend() {
                     return ControlFlow::Break(Err(error));
@@ -88,9 +89,17 @@ impl Compares<'_> {
                 none = false;
                 match self.holds_for(compare, version) {
                     Ok(true) => ControlFlow::Continue(()),
+                    // The scan goes on, so that a source that fetches values afterwards learns of all at once.
+                    Err(error @ Error::ValueUnreadable { .. }) => {
+                        unreadable.get_or_insert(error);
+                        ControlFlow::Continue(())
+                    }
                     other => ControlFlow::Break(other),
                 }
             });
+            if let Some(error) = unreadable {
+                return Err(error);
+            }
             if let Some(stopped) = stopped {
                 return stopped;
             }

@@ -94,12 +94,14 @@ fn read(
     for _ in 0..reader.discarded().unwrap_or(0) {
         budget.spend_value()?;
     }
+
+    // All values are requested, so that a source that fetches them afterwards learns of all at once.
     let mut found = Vec::new();
     for at in reader.wanted() {
         budget.spend_value()?;
-        found.push(values.value(at).map_err(|reason| Error::ValueUnreadable { at, reason })?);
+        found.push(values.value(at).map_err(|reason| Error::ValueUnreadable { at, reason }));
     }
-    reader.fill(found);
+    reader.fill(found.into_iter().collect::<Result<Vec<_>, _>>()?);
     Ok(reader.finish())
 }
 

@@ -1,15 +1,17 @@
 //! Admits a write, passes it to the log thread and waits for its commit.
 
 use crate::admission::{Admission, Flow, Gate, Permit, Ticket};
+use crate::apply::fetched::Fetched;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
 use crate::log::quota;
 use crate::read::Reader;
 use crate::read::budget::{Reservation, SHORT_BYTES_MAX};
+use crate::read::retry::ReadFailure;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Change, Proposal, Response, Written};
+use crate::write::proposal::{Change, Deferred, FromDisk, Need, Proposal, Reply, Response, Written};
 use crate::write::rules::confirmation_rule;
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
@@ -124,8 +126,13 @@ impl Proposer {
         permit: Option<Permit>,
         reservation: &mut Reservation,
     ) -> Result<Written, NodeError> {
-        let Response { mut written, epoch } =
-            self.log_thread.write(request, permit, || self.driver.term_ended(primary)).await?;
+        let reply = self.log_thread.write(request, permit, || self.driver.term_ended(primary)).await?;
+        let Response { mut written, epoch } = match reply {
+            Reply::Done(response) => response,
+            // Boxed to keep this rare path out of every write's future.
+            Reply::Deferred(deferred) => Box::pin(self.send_again(primary, deferred)).await?,
+        };
+
         // The write is committed, so the error must not say that it was refused.
         self.reader.budget.adopt(reservation, written.outcome.own_bytes()).await.map_err(|_| Unavailable::TimedOut)?;
         if let Some(epoch) = epoch {
@@ -133,6 +140,55 @@ impl Proposer {
             Box::pin(self.reader.fill_outcome(&mut written.outcome, epoch, reservation)).await?;
         }
         Ok(written)
+    }
+
+    /// Reads from the disk what a proposal needs, and proposes it again, until its evaluation lacks nothing.
+    async fn send_again(&self, primary: &Primary, mut deferred: Box<Deferred>) -> Result<Response, NodeError> {
+        let mut reservation = Reservation::default();
+        loop {
+            let Deferred { mut proposal, mut permit, term, need } = *deferred;
+            // Other writes must not wait for their turn behind the disk.
+            if let Some(permit) = &mut permit {
+                permit.leave_window();
+            }
+
+            let earlier = proposal.from_disk.take().filter(|earlier| earlier.term == term);
+            let nothing = || Box::new(FromDisk { term, values: Fetched::new(), is_measured: false });
+            let from_disk = proposal.from_disk.insert(earlier.unwrap_or_else(nothing));
+            tokio::select! {
+                biased;
+                // The write had no effect, so it can be forwarded.
+                why = self.driver.term_ended(primary) => return Err(why.into()),
+                read = self.read_from_disk(need, from_disk, &mut reservation) => read?,
+            }
+
+            match self.log_thread.write(proposal, permit, || self.driver.term_ended(primary)).await? {
+                Reply::Done(response) => return Ok(response),
+                Reply::Deferred(again) => deferred = again,
+            }
+        }
+    }
+
+    async fn read_from_disk(
+        &self,
+        need: Need,
+        from_disk: &mut FromDisk,
+        reservation: &mut Reservation,
+    ) -> Result<(), NodeError> {
+        match need {
+            Need::Measurement => {
+                // Only a measurement that begins after they are known leaves out all rows that compaction has released.
+                from_disk.is_measured = self.reader.local.usage.knows_released();
+                self.reader.local.measure_usage().await
+            }
+            Need::Values(missed, epoch) => {
+                let fetched = self.reader.fetch(missed, &epoch, &mut from_disk.values, reservation).await;
+                fetched.map_err(|failure| match failure {
+                    ReadFailure::Failed(error) | ReadFailure::RowMissing { error, .. } => error,
+                    ReadFailure::Replaced | ReadFailure::Outgrown => Unavailable::TooManyRequests.into(),
+                })
+            }
+        }
     }
 }
 

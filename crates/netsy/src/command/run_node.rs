@@ -98,6 +98,7 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
     failpoint::arm_from_environment().map_err(StartError::Config)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_keep_alive(crate::memory::IDLE_THREAD_LIFETIME)
+        .on_thread_park(declare_worker)
         .enable_all()
         .build()
         .context("starting the runtime")?;
@@ -115,6 +116,14 @@ pub fn run(launch: &Launch, command: &dyn NodeCommand, welcome: &(dyn Fn(&Starte
     // Threads that are blocked on a hung store must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
+}
+
+/// Of Tokio's threads, only the workers park. The name tells them from the blocking pool in `ps` and in profiles.
+fn declare_worker() {
+    if netsy_runtime::serving::set(true) {
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::set_name(c"netsy-serve");
+    }
 }
 
 async fn until_end(launch: &Launch, command: &dyn NodeCommand, process: &Process<'_>) -> anyhow::Result<()> {

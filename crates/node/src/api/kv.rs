@@ -63,7 +63,7 @@ impl Node {
         request: WriteRequest,
         reservation: &mut Reservation,
     ) -> impl Future<Output = Result<Result<Written, AuthError>, NodeError>> {
-        let proposal = Proposal { caller, writer, change: Change::Write(request) };
+        let proposal = Proposal::by(caller, writer, Change::Write(request));
         futures::TryFutureExt::map_ok(self.0.proposer.propose(proposal, reservation), Written::permitted)
     }
 
@@ -81,7 +81,7 @@ impl Node {
         writer: Writer,
         plan: Plan,
     ) -> Result<Result<WritePlanResponse, AuthError>, NodeError> {
-        let proposal = Proposal { caller, writer, change: Change::Plan(Box::new(plan)) };
+        let proposal = Proposal::by(caller, writer, Change::Plan(Box::new(plan)));
         let written = self.0.proposer.propose(proposal, &mut Reservation::default()).await?.permitted();
         Ok(written.map(|done| WritePlanResponse { revision: done.revision.0, conflicts: done.conflicts.into() }))
     }

@@ -1,12 +1,15 @@
 //! The source of watch replay: committed events from the local database, and previous versions from the index.
 
 use crate::apply::store::SharedStore;
+use crate::log::disk_reads::ThreadReads;
 use crate::watch::{CommittedEvents, History, HistoryBatch, HistoryError};
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::{Mutation, Row};
 use netsy_localdb::Readers;
 use netsy_mvcc::{Event, EventKind, KvRef, OpResult, Outcome, TxnResult, ValueRef, ValueSource};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Rows read at a time.
 const ROWS_MAX: usize = 4096;
@@ -14,17 +17,17 @@ const ROWS_MAX: usize = 4096;
 /// The watch hub's view of the node.
 pub(crate) struct StoreHistory {
     store: SharedStore,
-    readers: Readers,
+    /// For the replay thread.
+    events: ThreadReads,
+    /// For the thread that reads the values of waiting events.
+    values: ThreadReads,
+    disk_hangs: Arc<AtomicBool>,
 }
 
 impl StoreHistory {
-    pub(crate) fn new(store: SharedStore, readers: Readers) -> Self {
-        Self { store, readers }
+    pub(crate) fn new(store: SharedStore, readers: Readers, disk_hangs: Arc<AtomicBool>) -> Self {
+        Self { store, events: ThreadReads::new(readers.clone()), values: ThreadReads::new(readers), disk_hangs }
     }
-}
-
-fn failed(error: netsy_localdb::Error) -> HistoryError {
-    HistoryError(error.to_string())
 }
 
 impl History for StoreHistory {
@@ -41,41 +44,14 @@ impl History for StoreHistory {
     }
 
     fn read(&self, from: Revision, until: Revision, bytes_max: usize) -> Result<HistoryBatch, HistoryError> {
-        let nothing = HistoryBatch { revisions: vec![], through: Revision(from.0 - 1) };
-        let Some(first) = self.readers.position_of_revision(from).map_err(failed)? else {
-            return Ok(nothing);
-        };
-        let mut at = Position(first.0 - 1);
-        let mut revisions: Vec<CommittedEvents> = vec![];
-        let mut bytes = 0;
-        let mut open: Option<CommittedEvents> = None;
-        loop {
-            let rows = self.readers.rows_after(at, ROWS_MAX, bytes_max.max(1)).map_err(failed)?;
-            // An entry's rows are stored atomically, so the last revision in the database is complete.
-            let end_of_log = rows.is_empty();
-            for row in rows {
-                at = row.position;
-                if open.as_ref().is_some_and(|e| e.revision != row.revision) {
-                    revisions.extend(open.take());
-                }
-                let full = bytes >= bytes_max && !revisions.is_empty() && open.is_none();
-                if row.revision > until || full {
-                    return Ok(batch(revisions, from));
-                }
-                if row.revision < from {
-                    continue;
-                }
-                bytes += row.mutation.payload_bytes();
-                if let Some(event) = event(&row) {
-                    let open = open.get_or_insert_with(|| CommittedEvents { revision: row.revision, events: vec![] });
-                    open.events.push(event);
-                }
-            }
-            if end_of_log {
-                revisions.extend(open.take());
-                return Ok(batch(revisions, from));
-            }
+        let batch =
+            self.events.run(move |readers| read_events(readers, from, until, bytes_max)).map_err(HistoryError)?;
+        if batch.through < from && self.disk_hangs.load(Ordering::Relaxed) {
+            return Err(HistoryError(format!(
+                "the disk hangs, and has yet to store revision {from}: use another node"
+            )));
         }
+        Ok(batch)
     }
 
     fn previous(&self, wanted: &[(Bytes, Revision)]) -> Result<Vec<Option<KvRef>>, HistoryError> {
@@ -88,7 +64,8 @@ impl History for StoreHistory {
         };
         let stored: Vec<Position> = found.iter().flatten().filter_map(stored_at).collect();
         if !stored.is_empty() {
-            let mut values = self.readers.values(&stored, usize::MAX).map_err(failed)?.into_iter();
+            let values = self.events.run(move |readers| readers.values(&stored, usize::MAX));
+            let mut values = values.map_err(HistoryError)?.into_iter();
             for kv in &mut found {
                 if kv.as_ref().and_then(stored_at).is_some() {
                     let value = values.next().flatten();
@@ -100,7 +77,51 @@ impl History for StoreHistory {
     }
 
     fn values(&self, at: &[Position]) -> Result<Vec<Option<Bytes>>, HistoryError> {
-        self.readers.values(at, usize::MAX).map_err(failed)
+        let at = at.to_vec();
+        self.values.run(move |readers| readers.values(&at, usize::MAX)).map_err(HistoryError)
+    }
+}
+
+fn read_events(
+    readers: &Readers,
+    from: Revision,
+    until: Revision,
+    bytes_max: usize,
+) -> Result<HistoryBatch, netsy_localdb::Error> {
+    let nothing = HistoryBatch { revisions: vec![], through: Revision(from.0 - 1) };
+    let Some(first) = readers.position_of_revision(from)? else {
+        return Ok(nothing);
+    };
+    let mut at = Position(first.0 - 1);
+    let mut revisions: Vec<CommittedEvents> = vec![];
+    let mut bytes = 0;
+    let mut open: Option<CommittedEvents> = None;
+    loop {
+        let rows = readers.rows_after(at, ROWS_MAX, bytes_max.max(1))?;
+        // An entry's rows are stored atomically, so the last revision in the database is complete.
+        let end_of_log = rows.is_empty();
+        for row in rows {
+            at = row.position;
+            if open.as_ref().is_some_and(|e| e.revision != row.revision) {
+                revisions.extend(open.take());
+            }
+            let full = bytes >= bytes_max && !revisions.is_empty() && open.is_none();
+            if row.revision > until || full {
+                return Ok(batch(revisions, from));
+            }
+            if row.revision < from {
+                continue;
+            }
+            bytes += row.mutation.payload_bytes();
+            if let Some(event) = event(&row) {
+                let open = open.get_or_insert_with(|| CommittedEvents { revision: row.revision, events: vec![] });
+                open.events.push(event);
+            }
+        }
+        if end_of_log {
+            revisions.extend(open.take());
+            return Ok(batch(revisions, from));
+        }
     }
 }
 
@@ -147,7 +168,7 @@ fn event(row: &Row) -> Option<Event> {
     }
 }
 
-/// Reads evicted values from the local database, for transactions that compare them.
+/// Reads evicted values from the local database, for the simulator's recount of the quotas.
 pub(crate) struct StoredValues<'a>(pub(crate) &'a Readers);
 
 impl ValueSource for StoredValues<'_> {
@@ -191,7 +212,6 @@ mod tests {
     use netsy_localdb::{Batch, LocalDb, OpenOptions, RestoreEnd, TermRun, Uploaded};
     use netsy_mvcc::{Store, StoreConfig};
     use std::collections::VecDeque;
-    use std::sync::Arc;
     use std::task::{Context, Waker};
     use std::time::Instant;
 
@@ -254,7 +274,7 @@ mod tests {
         db.commit(&Batch { entries: &placed, ..Batch::default() }).expect("commits");
         let store = SharedStore::new(state(&old));
 
-        let history = StoreHistory::new(store.clone(), readers);
+        let history = StoreHistory::new(store.clone(), readers, Arc::default());
         let hub = WatchHub::without_threads(Arc::new(history), Revision(6), WatchOptions::default());
 
         // A snapshot of entries 1 to 9, compacted at revision 8. Of the first six puts, only the fourth remains.

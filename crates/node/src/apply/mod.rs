@@ -2,6 +2,7 @@
 
 pub(crate) mod applier;
 pub(crate) mod compactions;
+pub(crate) mod fetched;
 pub(crate) mod history;
 pub(crate) mod load;
 pub(crate) mod records;
@@ -58,12 +59,13 @@ impl AppliedState {
             replay_batch_bytes_max: limit(usual.replay_batch_bytes_max, 512),
             ..usual
         };
-        let history = Arc::new(StoreHistory::new(store.clone(), readers));
+        let stall = Stall::default();
+        let history = Arc::new(StoreHistory::new(store.clone(), readers, stall.disk_hangs.clone()));
         Ok(Self {
             hub: WatchHub::start_in(Some(host.clone()), history, revision, options)?,
             store,
             compactions: CompactionHistory::new(index, compacted),
-            stall: Stall::default(),
+            stall,
             applied: watch::Sender::new(index),
             compacted: watch::Sender::new(compacted),
             host,

@@ -1,5 +1,6 @@
 //! Whether this node cannot apply what its cluster commits, and so sends its clients away. `lifecycle::background::stall` decides.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
@@ -9,7 +10,7 @@ pub(crate) struct Stall {
     /// Whether there is a reason, for the request path.
     is_active: AtomicBool,
     /// The engine has reported a disk operation that has not finished for seconds.
-    pub(crate) disk_hangs: AtomicBool,
+    pub(crate) disk_hangs: Arc<AtomicBool>,
     /// The disk has been full or hung for longer than a leadership transfer takes.
     pub(crate) blocks_writes: AtomicBool,
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The state machine behind its lock. The lock is never held across an await or an unbounded disk access.
+/// The state machine behind its lock. The lock is never held across an await or a disk access.
 #[derive(Clone)]
 pub(crate) struct SharedStore {
     lock: Arc<RwLock<LockedStore>>,

@@ -1,6 +1,7 @@
 //! The local log as seen from outside the log thread: how far it is durable and uploaded, and its readers.
 
 pub(crate) mod commit_marker;
+pub(crate) mod disk_reads;
 pub(crate) mod entries;
 pub(crate) mod progress;
 pub(crate) mod quota;
@@ -9,6 +10,7 @@ pub(crate) mod term_starts;
 use crate::error::NodeError;
 use crate::host::{Host, blocking};
 use crate::telemetry::metrics::Metrics;
+use disk_reads::DiskReads;
 use netsy_api::ids::LogIndex;
 use netsy_localdb as localdb;
 use netsy_objects::object_log::LogPoint;
@@ -25,6 +27,7 @@ use tokio::sync::watch;
 /// The read side of the local database. Only the log thread writes.
 pub(crate) struct LocalLog {
     pub(crate) readers: localdb::Readers,
+    pub(crate) client_reads: DiskReads,
     /// Held to keep compaction from deleting rows during a read, or while a stable scan begins.
     pub(crate) deletions: AsyncMutex<()>,
     durable: watch::Sender<LogIndex>,
@@ -49,6 +52,7 @@ impl LocalLog {
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
+            client_reads: DiskReads::new(readers.clone()),
             readers,
             deletions: AsyncMutex::default(),
             durable: watch::Sender::new(db.end().index),
@@ -113,6 +117,15 @@ impl LocalLog {
     /// The term runs up to `covers`, a point of the object log that the local database reaches.
     pub(crate) fn runs_through(&self, covers: &LogPoint) -> Vec<netsy_objects::manifest::TermRun> {
         entries::runs_through(&self.runs.lock(), covers)
+    }
+
+    /// Replaces the estimate of the usage with a measurement, for a write that the estimate would refuse.
+    pub(crate) async fn measure_usage(&self) -> Result<(), NodeError> {
+        let measuring = self.usage.begin();
+        let usage = self.usage.clone();
+        let in_use = self.client_reads.run(move |readers| usage.in_use(readers)).await?;
+        self.usage.measured(measuring, in_use.counted);
+        Ok(())
     }
 
     /// Updates the database's size in the metrics and the quota.

@@ -2,8 +2,8 @@
 //!
 //! As in etcd, a request raises the NOSPACE alarm if the usage plus its cost reaches the quota.
 //!
-//! The database is measured periodically, and an estimate is added for entries accepted since. The writer measures
-//! again before it rejects a request because of the estimate.
+//! The database is measured periodically, and an estimate is added for entries accepted since. A write is rejected
+//! only after a measurement of its own.
 //!
 //! Rows that compaction has released do not count. They stay in the database until the bucket has the entries that released
 //! them, so an outage would otherwise fill the quota.

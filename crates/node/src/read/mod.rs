@@ -4,13 +4,14 @@
 pub(crate) mod budget;
 mod memory;
 pub(crate) mod pages;
-mod retry;
+pub(crate) mod retry;
 #[cfg(test)]
 mod tests;
 mod values;
 
 use crate::apply::AppliedState;
-use crate::apply::history::{StoredValues, stored_at};
+use crate::apply::fetched::{Fetched, Lookup};
+use crate::apply::history::stored_at;
 use crate::apply::rules::may_continue_read;
 use crate::apply::store::ReadEpoch;
 use crate::driver::Driver;
@@ -87,13 +88,7 @@ impl Reader {
         may_be_short: bool,
         reservation: &mut Reservation,
     ) -> Result<(TxnResult, Revision), ReadFailure> {
-        let (mut reader, mut done, epoch) = {
-            let store = self.state.store.read();
-            let mut reader = TxnReader::new(request, &store, &StoredValues(&self.local.readers))
-                .map_err(|error| ReadFailure::of(error, store.generation()))?;
-            let done = reader.step(&store, keys_per_step())?;
-            (reader, done, store.epoch())
-        };
+        let (mut reader, mut done, epoch) = self.txn_begin(request).await?;
         loop {
             self.reserve_keys(may_be_short, reservation, reader.needed_bytes()).await?;
             if done {
@@ -118,6 +113,29 @@ impl Reader {
             memory::check_short(kvs.iter().map(|kv| memory::response_bytes(kv)).sum())?;
         }
         Ok((result, revision))
+    }
+
+    /// Evaluates the compares and runs the first step. The flag tells whether that step has completed the scan.
+    async fn txn_begin(&self, request: &TxnRequest) -> Result<(TxnReader, bool, ReadEpoch), ReadFailure> {
+        let mut fetched = Fetched::new();
+        let mut reservation = Reservation::default();
+        loop {
+            let (missed, epoch) = {
+                let store = self.state.store.read();
+                let lookup = Lookup::new(Some(&fetched));
+                let begun = TxnReader::new(request, &store, &lookup);
+                let missed = lookup.into_missed();
+                if missed.is_empty() {
+                    let mut reader = begun?;
+                    let done = reader.step(&store, keys_per_step())?;
+                    return Ok((reader, done, store.epoch()));
+                }
+                (missed, store.epoch())
+            };
+
+            // Boxed to keep this rare path out of every transaction's future.
+            Box::pin(self.fetch(missed, &epoch, &mut fetched, &mut reservation)).await?;
+        }
     }
 
     pub(crate) async fn range(&self, request: &RangeRequest) -> Result<(RangeResult, Reservation), NodeError> {

@@ -20,16 +20,6 @@ pub(crate) enum ReadFailure {
     Failed(NodeError),
 }
 
-impl ReadFailure {
-    /// Classifies an error of the state machine, which also reads values.
-    pub(crate) fn of(error: netsy_mvcc::Error, state: Generation) -> Self {
-        match error {
-            netsy_mvcc::Error::ValueUnreadable { .. } => Self::RowMissing { state, error: error.into() },
-            other => Self::Failed(other.into()),
-        }
-    }
-}
-
 impl From<NodeError> for ReadFailure {
     fn from(error: NodeError) -> Self {
         Self::Failed(error)

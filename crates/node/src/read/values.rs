@@ -2,6 +2,7 @@
 
 use super::budget::{EXEMPT_BYTES_MAX, Pool, SHORT_BYTES_MAX};
 use super::memory::loaded_bytes;
+use crate::apply::fetched::Fetched;
 use crate::apply::history::stored_at;
 use crate::apply::store::ReadEpoch;
 use crate::error::{NodeError, Unavailable};
@@ -10,11 +11,13 @@ use crate::read::budget::Reservation;
 use crate::read::retry::ReadFailure;
 use bytes::Bytes;
 use netsy_api::ids::Position;
+use netsy_localdb::Readers;
 use netsy_mvcc::{KvRef, OpResult, Outcome, TxnResult, ValueRef};
 use netsy_runtime::simulation::limit;
 use std::sync::Arc;
-/// Up to this many values are read on the calling thread; more are read on a blocking thread.
-const INLINE_VALUES_MAX: usize = 4;
+
+/// Up to this many values are first read without a reservation, because most such responses need none.
+const FEW_VALUES_MAX: usize = 4;
 /// Threads that read the values of one response. Nothing is sent before the last value is read.
 const LANES_MAX: usize = 4;
 /// Fewer values are not worth another thread.
@@ -91,14 +94,17 @@ impl Reader {
         epoch: &ReadEpoch,
         reservation: &mut Reservation,
     ) -> Result<Vec<Bytes>, ReadFailure> {
-        let failed = |e: String| NodeError::Storage(e);
-        let inline = at.len() <= INLINE_VALUES_MAX;
-        let pool = if inline { Pool::Reserve } else { Pool::Shared };
+        let are_few = at.len() <= FEW_VALUES_MAX;
+        if are_few && let Some(values) = self.read_few(at.clone(), reservation).await? {
+            return Ok(values);
+        }
+
+        let pool = if are_few { Pool::Reserve } else { Pool::Shared };
         let before = reservation.bytes();
         let mut bytes = before;
         let mut length = Length::Unknown;
         // Each lane is the range of `at` that it has yet to read, and its values so far.
-        let lane_values = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, INLINE_VALUES_MAX));
+        let lane_values = at.len().div_ceil(LANES_MAX).max(limit(LANE_VALUES_MIN, FEW_VALUES_MAX));
         let lane = |start: usize| (start..at.len().min(start + lane_values), Vec::new());
         let mut lanes: Vec<_> = (0..at.len()).step_by(lane_values).map(lane).collect();
         loop {
@@ -119,22 +125,16 @@ impl Reader {
                 Length::Long => self.reserve(pool, reservation, wanted).await?,
             }
             let reads = open.iter().map(|(unread, _)| {
-                let readers = self.local.readers.clone();
                 let at = at.clone();
                 let unread = unread.clone();
-                move || readers.values(&at[unread], READ_BYTES)
+                self.local.client_reads.run(move |readers| readers.values(&at[unread], READ_BYTES))
             });
-            let reads: Vec<_> = if inline {
-                reads.map(|read| read()).collect()
-            } else {
-                let reads = reads.map(netsy_runtime::spawn_blocking).collect::<Vec<_>>();
-                futures::future::try_join_all(reads).await.map_err(|e| failed(e.to_string()))?
-            };
+            let reads = futures::future::try_join_all(reads.collect::<Vec<_>>()).await?;
             for ((unread, values), read) in open.into_iter().zip(reads) {
-                for value in read.map_err(|e| failed(e.to_string()))? {
+                for value in read {
                     let value = value.ok_or_else(|| ReadFailure::RowMissing {
                         state: epoch.state(),
-                        error: failed(format!("the row at position {} is missing", at[unread.start])),
+                        error: NodeError::Storage(format!("the row at position {} is missing", at[unread.start])),
                     })?;
                     unread.start += 1;
                     bytes += value.len() + VALUE_OVERHEAD_BYTES;
@@ -147,22 +147,55 @@ impl Reader {
         Ok(lanes.into_iter().flat_map(|(_, values)| values).collect())
     }
 
+    /// `None` if a row is missing, or if the values need memory that is not available at once.
+    async fn read_few(
+        &self,
+        at: Arc<[Position]>,
+        reservation: &mut Reservation,
+    ) -> Result<Option<Vec<Bytes>>, NodeError> {
+        if reservation.is_provisional() {
+            return Ok(None);
+        }
+
+        let count = at.len();
+        let read = self.local.client_reads.run(move |readers| readers.values(&at, READ_BYTES)).await?;
+        let values: Vec<Bytes> = read.into_iter().flatten().collect();
+        if values.len() < count {
+            return Ok(None);
+        }
+
+        let bytes: usize = values.iter().map(|value| value.len() + VALUE_OVERHEAD_BYTES).sum();
+        let total = reservation.bytes() + bytes;
+        Ok(self.budget.try_resize(Pool::Reserve, reservation, total).then_some(values))
+    }
+
+    /// Adds the values that an evaluation has missed to `fetched`.
+    pub(crate) async fn fetch(
+        &self,
+        missed: Vec<Position>,
+        epoch: &ReadEpoch,
+        fetched: &mut Fetched,
+        reservation: &mut Reservation,
+    ) -> Result<(), ReadFailure> {
+        let values = self.values(missed.clone(), SHORT_BYTES_MAX, epoch, reservation).await?;
+        fetched.extend(missed.into_iter().zip(values));
+        Ok(())
+    }
+
     /// Adds the sizes of the values to `before`, until the sum exceeds `short_max`. It keeps no values, so it needs no
     /// reservation.
     async fn measure(&self, at: Arc<[Position]>, before: usize, short_max: usize) -> Result<Length, NodeError> {
-        let readers = self.local.readers.clone();
-        let measure = move || -> Result<Length, NodeError> {
+        let measure = move |readers: &Readers| {
             let mut bytes = before;
             let mut next = 0;
             while next < at.len() && bytes <= short_max {
-                let values =
-                    readers.values(&at[next..], EXEMPT_BYTES_MAX).map_err(|e| NodeError::Storage(e.to_string()))?;
+                let values = readers.values(&at[next..], EXEMPT_BYTES_MAX)?;
                 next += values.len();
                 bytes += values.iter().flatten().map(|value| value.len() + VALUE_OVERHEAD_BYTES).sum::<usize>();
             }
             Ok(if bytes <= short_max { Length::Short(bytes) } else { Length::Long })
         };
-        netsy_runtime::spawn_blocking(measure).await.map_err(|e| NodeError::Storage(e.to_string()))?
+        self.local.client_reads.run(measure).await
     }
 
     /// Loads the stored values that a write's response returns, such as previous values.
@@ -176,7 +209,9 @@ impl Reader {
         outcome_refs(outcome, &mut stored);
         self.fill(stored, &epoch, reservation).await.map_err(|failure| match failure {
             // The write is committed, so the error must not say that it was refused.
-            ReadFailure::Failed(NodeError::Unavailable(Unavailable::TooManyRequests)) => Unavailable::TimedOut.into(),
+            ReadFailure::Failed(NodeError::Unavailable(Unavailable::TooManyRequests) | NodeError::Storage(_)) => {
+                Unavailable::TimedOut.into()
+            }
             // This node is no longer Primary, and the write's result cannot be read again.
             ReadFailure::RowMissing { state, .. } if self.state.store.is_replaced(state) => {
                 Unavailable::TimedOut.into()

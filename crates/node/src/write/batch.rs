@@ -3,6 +3,7 @@
 //! Waiting proposals form one batch. It is evaluated against the newest state, passed to the replicas and the uploader, and
 //! queued for the local database. Responses wait in the publisher until everything that they depend on is committed.
 
+use crate::apply::fetched::Lookup;
 use crate::apply::history::has_stored_values;
 use crate::apply::store::LockedStore;
 use crate::error::{NodeError, Unavailable};
@@ -15,7 +16,7 @@ use crate::telemetry::alarm_causes::Cause;
 use crate::telemetry::trace::Span;
 use crate::write::evaluator::Evaluator;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Change, Proposal, Responder, Response, Written};
+use crate::write::proposal::{Change, FromDisk, Need, Proposal, Responder, Response, Written};
 use crate::write::publisher::{PendingEvents, PendingResponse};
 use crate::write::queue::{Op, OwnEntries};
 use crate::write::worker::sending_if;
@@ -60,6 +61,19 @@ struct Batch {
     traced: Vec<Span>,
 }
 
+/// Why a proposal has no result.
+enum NoResult {
+    Failed(NodeError),
+    /// No thread reads the disk while it evaluates.
+    Needs(Need),
+}
+
+impl<E: Into<NodeError>> From<E> for NoResult {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
 impl Evaluator {
     /// Evaluates one batch of the waiting proposals, if this node may create entries. Returns the index of the last
     /// entry that the batch created, if any. The log thread must then store the entries.
@@ -73,16 +87,9 @@ impl Evaluator {
         let mut requests = std::mem::take(&mut self.taken);
 
         // Rows that compaction has released do not count against the quota, so it is only enforced once they are known.
-        // Read that flag before measuring, so that the measurement leaves out all of them.
         let enforces_quota = self.local.usage.knows_released();
         let accepted_before = self.local.usage.accepted();
         let mut batch = Batch { enforces_quota, accepted_before, ..Batch::default() };
-
-        // The usage is an estimate, and no write may be rejected on an estimate alone.
-        let requested_bytes = requests.iter().map(|(request, _)| request.change.bytes(quota::request_bytes)).sum();
-        if self.would_reach_quota(requested_bytes) {
-            self.measure();
-        }
 
         // After a recovery, the term's first entry skips the revisions that lost writes may have used.
         if let Some(to) = self.revision_bump.take() {
@@ -115,7 +122,7 @@ impl Evaluator {
         primary: &Primary,
         batch: &mut Batch,
         store: &mut LockedStore,
-        proposal: Proposal,
+        mut proposal: Proposal,
         reply: Responder,
     ) {
         let is_cancelled = !reply.begin();
@@ -123,11 +130,15 @@ impl Evaluator {
             return;
         }
 
-        let result = self.evaluate(primary, batch, store, proposal).map(|written| {
-            // If the response has yet to read values from the database, the epoch keeps their rows from deletion.
-            let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
-            Response { written, epoch }
-        });
+        let result = match self.evaluate(primary, batch, store, &mut proposal) {
+            Ok(written) => {
+                // If the response has yet to read values from the database, the epoch keeps their rows from deletion.
+                let epoch = has_stored_values(&written.outcome).then(|| store.epoch());
+                Ok(Response { written, epoch })
+            }
+            Err(NoResult::Failed(error)) => Err(error),
+            Err(NoResult::Needs(need)) => return reply.defer(proposal, primary.term, need),
+        };
 
         if let Some(span) = &reply.span
             && let Ok(Response { written, .. }) = &result
@@ -191,24 +202,27 @@ impl Evaluator {
         primary: &Primary,
         batch: &mut Batch,
         store: &mut LockedStore,
-        Proposal { caller, writer, change }: Proposal,
-    ) -> Result<Written, NodeError> {
+        Proposal { caller, writer, change, from_disk }: &mut Proposal,
+    ) -> Result<Written, NoResult> {
+        let from_disk = from_disk.as_deref().filter(|from_disk| from_disk.term == primary.term);
         let is_alarm = matches!(change, Change::Write(WriteRequest::Alarm { .. }));
         let evaluated = match change {
             Change::NoOp => append_records(store, primary.term, vec![Record::NO_OP.into()])?,
             Change::Members(expected, records) => {
-                let list_changed_since_proposal = *store.head_members() != *expected;
+                let list_changed_since_proposal = *store.head_members() != **expected;
                 if list_changed_since_proposal {
-                    return Err(NodeError::Storage("another change of the member list is in progress".to_owned()));
+                    return Err(
+                        NodeError::Storage("another change of the member list is in progress".to_owned()).into()
+                    );
                 }
-                append_records(store, primary.term, records)?
+                append_records(store, primary.term, std::mem::take(records))?
             }
             Change::Mirror(observed_in, steps) => {
                 // A migration copies these steps from etcd. They only continue the log of the term that observed them.
-                if observed_in != primary.term {
+                if *observed_in != primary.term {
                     return Err(Unavailable::NotPrimary.into());
                 }
-                return self.mirror(primary, batch, store, steps);
+                return Ok(self.mirror(primary, batch, store, std::mem::take(steps))?);
             }
 
             // During a migration from etcd, clients may change nothing here but alarms. This request raced with the
@@ -216,25 +230,25 @@ impl Evaluator {
             _ if store.is_migrating() && !is_alarm => return Err(Unavailable::NotPrimary.into()),
 
             Change::Plan(plan) => {
-                if let Err(refusal) = store.authorize_plan(&caller, &plan.request.writes) {
+                if let Err(refusal) = store.authorize_plan(caller, &plan.request.writes) {
                     return Ok(refused(store, primary.term, refusal));
                 }
-                return self.evaluate_plan(primary, batch, store, &writer, &plan);
+                return self.evaluate_plan(primary, batch, store, writer, plan, from_disk);
             }
             Change::Auth(change) => {
                 // The cluster's feature level limits the log to formats that every member can read.
                 let has_grant_records = self.registry.store.feature_level() >= GRANT_RECORDS;
                 let format = if has_grant_records { RecordFormat::PerGrant } else { RecordFormat::Inline };
-                match store.evaluate_auth_as(primary.term, unix_millis(), &caller, &change, format) {
+                match store.evaluate_auth_as(primary.term, unix_millis(), caller, change, format) {
                     Ok(evaluated) => evaluated,
                     Err(refusal) => return Ok(refused(store, primary.term, refusal)),
                 }
             }
             Change::Write(request) => {
-                if let Err(refusal) = store.authorize(&caller, &request) {
+                if let Err(refusal) = store.authorize(caller, request) {
                     return Ok(refused(store, primary.term, refusal));
                 }
-                self.evaluate_write(primary, batch, store, writer, request)?
+                self.evaluate_write(primary, batch, store, writer, request, from_disk)?
             }
         };
 
@@ -247,42 +261,54 @@ impl Evaluator {
         primary: &Primary,
         batch: &mut Batch,
         store: &mut LockedStore,
-        writer: Writer,
-        mut request: WriteRequest,
-    ) -> Result<Evaluated, NodeError> {
-        if self.exceeds_quota(batch, quota::request_bytes(&request)) {
+        writer: &Writer,
+        request: &mut WriteRequest,
+        from_disk: Option<&FromDisk>,
+    ) -> Result<Evaluated, NoResult> {
+        if self.exceeds_quota(batch, quota::request_bytes(request)) && !has_nospace(store) {
+            require_measured(from_disk)?;
             // The evaluation below then finds the alarm, which refuses writes that add data.
             self.raise_nospace(primary, batch, store);
         }
 
         // A lease's TTL starts now, however long the grant was queued.
-        if let WriteRequest::LeaseGrant { now_ms, .. } = &mut request {
+        if let WriteRequest::LeaseGrant { now_ms, .. } = request {
             *now_ms = boot_millis();
         }
 
-        let writer = self.writer_to_record(store, &request, writer);
-        let evaluated = self.with_overdraft(store, &request, |store| {
-            store.evaluate_by(&writer, primary.term, unix_millis(), &request, &self.values())
-        })?;
+        let substitute = self.substitute_writer(store, request);
+        let writer = substitute.as_ref().unwrap_or(writer);
+        let values = Lookup::new(from_disk.map(|from_disk| &from_disk.values));
+        let evaluated = self.with_overdraft(store, request, |store| {
+            store.evaluate_by(writer, primary.term, unix_millis(), request, &values)
+        });
 
-        self.metrics.etcd.operations.evaluated(&request, &evaluated);
-        if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = request {
+        // A missed value fails the evaluation, which then has changed nothing.
+        let missed = values.into_missed();
+        if !missed.is_empty() {
+            return Err(NoResult::Needs(Need::Values(missed, store.epoch())));
+        }
+        let evaluated = evaluated?;
+
+        self.metrics.etcd.operations.evaluated(request, &evaluated);
+        if let WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true } = *request {
             self.metrics.alarm_causes.record(store, member_id, Cause::Request);
         }
         Ok(evaluated)
     }
 
-    /// Whom the log names as the author of `request`. It names nobody until the cluster's feature level allows that.
-    fn writer_to_record(&self, store: &LockedStore, request: &WriteRequest, proposer: Writer) -> Writer {
+    /// Whom the log names as the author of `request`, if not its proposer. It names nobody until the cluster's feature
+    /// level allows that.
+    fn substitute_writer(&self, store: &LockedStore, request: &WriteRequest) -> Option<Writer> {
         // If the log already names a writer, an earlier Primary saw the level, even if this node has not yet.
         let log_names_writers = store.has_writer() || self.registry.store.feature_level() >= WRITERS;
         if !log_names_writers {
-            return Writer::Unknown;
+            return Some(Writer::Unknown);
         }
 
         match request {
-            WriteRequest::LeaseExpire { id, .. } => Writer::Expiry(*id),
-            _ => proposer,
+            WriteRequest::LeaseExpire { id, .. } => Some(Writer::Expiry(*id)),
+            _ => None,
         }
     }
 
@@ -295,9 +321,11 @@ impl Evaluator {
         store: &mut LockedStore,
         writer: &Writer,
         plan: &Plan,
-    ) -> Result<Written, NodeError> {
+        from_disk: Option<&FromDisk>,
+    ) -> Result<Written, NoResult> {
         let bytes = quota::plan_bytes(plan.request.writes.iter().filter(|write| !write.delete));
         if self.exceeds_quota(batch, bytes) {
+            require_measured(from_disk)?;
             return Err(netsy_mvcc::Error::NoSpace.into());
         }
 
@@ -420,39 +448,15 @@ impl Evaluator {
     /// always pass. A batch enforces no quota while the node is still finding out how much space is in use.
     fn exceeds_quota(&self, batch: &Batch, bytes: u64) -> bool {
         let adds_data = bytes > 0;
-        adds_data && batch.enforces_quota && self.would_reach_quota(bytes)
-    }
-
-    /// Whether `bytes` more would bring the database to its quota.
-    fn would_reach_quota(&self, bytes: u64) -> bool {
-        self.local.usage.bytes().saturating_add(bytes) >= self.db_bytes_max
-    }
-
-    /// Replaces the usage estimate with the database's measured size.
-    pub(super) fn measure(&self) {
-        let measuring = self.local.usage.begin();
-        match self.local.usage.in_use(&self.local.readers) {
-            Ok(in_use) => self.local.usage.measured(measuring, in_use.counted),
-            // Keep the estimate, which errs on the safe side.
-            Err(error) => tracing::warn!(
-                event = "database_size_unreadable",
-                %error,
-                "the size of the local database could not be read"
-            ),
-        }
+        adds_data && batch.enforces_quota && self.local.usage.bytes().saturating_add(bytes) >= self.db_bytes_max
     }
 
     /// As in etcd, a request that would reach the quota raises the NOSPACE alarm. The state machine then rejects it,
     /// and every request that adds data, until the alarm is cleared.
     fn raise_nospace(&self, primary: &Primary, batch: &mut Batch, store: &mut LockedStore) {
-        let is_already_raised = store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace);
-        if is_already_raised {
-            return;
-        }
-
         let member_id = self.registry.identity.member_id();
         let request = WriteRequest::Alarm { member_id, alarm: AlarmKind::NoSpace, active: true };
-        match store.evaluate(primary.term, unix_millis(), &request, &self.values()) {
+        match store.evaluate(primary.term, unix_millis(), &request, &Lookup::new(None)) {
             Ok(evaluated) => {
                 self.add_evaluated(primary, batch, evaluated);
                 self.metrics.alarm_causes.record(store, member_id, Cause::Quota(self.local.usage.bytes()));
@@ -464,6 +468,19 @@ impl Evaluator {
                 "the NOSPACE alarm could not be raised"
             ),
         }
+    }
+}
+
+fn has_nospace(store: &LockedStore) -> bool {
+    store.head_alarms().iter().any(|(_, kind)| *kind == AlarmKind::NoSpace)
+}
+
+/// The database's usage is an estimate, and no write may be rejected on an estimate alone.
+fn require_measured(from_disk: Option<&FromDisk>) -> Result<(), NoResult> {
+    if from_disk.is_some_and(|from_disk| from_disk.is_measured) {
+        Ok(())
+    } else {
+        Err(NoResult::Needs(Need::Measurement))
     }
 }
 

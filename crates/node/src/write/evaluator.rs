@@ -5,7 +5,6 @@
 //! log thread only stores them. A lock keeps the two from evaluating at once.
 
 use crate::apply::AppliedState;
-use crate::apply::history::StoredValues;
 use crate::cluster::Registry;
 use crate::log::LocalLog;
 use crate::telemetry::metrics::Metrics;
@@ -34,10 +33,6 @@ pub(crate) struct Evaluator {
 }
 
 impl Evaluator {
-    pub(super) fn values(&self) -> StoredValues<'_> {
-        StoredValues(&self.local.readers)
-    }
-
     /// Whether another batch would have proposals to evaluate or to reject.
     pub(super) fn has_more(&self) -> bool {
         if !self.proposals.is_empty() {

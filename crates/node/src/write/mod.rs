@@ -28,7 +28,7 @@ use crate::telemetry::trace;
 use crate::write::disk_pace::DiskPace;
 use crate::write::overdraft::Overdraft;
 use crate::write::primary::Primary;
-use crate::write::proposal::{Claim, Proposal, Responder, Response};
+use crate::write::proposal::{Claim, Proposal, Reply, Responder};
 use crate::write::queue::{Op, OpQueue};
 use crate::write::spacing::Spacing;
 use netsy_api::ids::{LogIndex, Term};
@@ -130,7 +130,7 @@ impl LogThread {
         request: Proposal,
         permit: Option<Permit>,
         cancelled: impl FnOnce() -> F,
-    ) -> Result<Response, NodeError> {
+    ) -> Result<Reply, NodeError> {
         let (to, mut response) = oneshot::channel();
         let claim = Claim::default();
         let reply = Responder { to, claim: claim.clone(), permit, span: trace::child_span("write") };

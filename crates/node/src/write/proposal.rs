@@ -1,11 +1,12 @@
 //! A write on its way to the log thread, and its response on the way back.
 
 use crate::admission::Permit;
+use crate::apply::fetched::Fetched;
 use crate::apply::store::ReadEpoch;
 use crate::error::NodeError;
 use crate::log::quota;
 use crate::telemetry::trace::Span;
-use netsy_api::ids::{Revision, Term};
+use netsy_api::ids::{Position, Revision, Term};
 use netsy_api::log::Mutation;
 use netsy_api::plan::PlanConflict;
 use netsy_api::writer::Writer;
@@ -74,12 +75,49 @@ pub(crate) struct Proposal {
     pub(crate) caller: Caller,
     pub(crate) writer: Writer,
     pub(crate) change: Change,
+    /// `Some` once an evaluation has [deferred](Deferred) it.
+    pub(crate) from_disk: Option<Box<FromDisk>>,
+}
+
+/// What a proposal's caller has read from the disk for it.
+pub(crate) struct FromDisk {
+    /// It holds only in this term, because a truncation reuses positions.
+    pub(crate) term: Term,
+    pub(crate) values: Fetched,
+    /// The database's usage was measured.
+    pub(crate) is_measured: bool,
+}
+
+/// What an evaluation needs from the disk.
+pub(crate) enum Need {
+    /// The epoch keeps these rows from deletion.
+    Values(Vec<Position>, ReadEpoch),
+    /// The estimate of the database's usage would refuse the write.
+    Measurement,
+}
+
+/// A proposal that had no effect. Its caller reads what it needs and proposes it again, so no other write waits for that.
+pub(crate) struct Deferred {
+    pub(crate) proposal: Proposal,
+    pub(crate) permit: Option<Permit>,
+    pub(crate) term: Term,
+    pub(crate) need: Need,
+}
+
+/// What becomes of a proposal.
+pub(crate) enum Reply {
+    Done(Response),
+    Deferred(Box<Deferred>),
 }
 
 impl Proposal {
     /// A change that has no writer to record.
     pub(crate) fn new(caller: Caller, change: Change) -> Self {
-        Self { caller, writer: Writer::Unknown, change }
+        Self::by(caller, Writer::Unknown, change)
+    }
+
+    pub(crate) fn by(caller: Caller, writer: Writer, change: Change) -> Self {
+        Self { caller, writer, change, from_disk: None }
     }
 }
 
@@ -104,7 +142,7 @@ impl Claim {
 
 /// Delivers a write's response.
 pub(crate) struct Responder {
-    pub(crate) to: oneshot::Sender<Result<Response, NodeError>>,
+    pub(crate) to: oneshot::Sender<Result<Reply, NodeError>>,
     pub(crate) claim: Claim,
     /// Released with the response, even if the client disconnected earlier. Internal writes have none.
     pub(crate) permit: Option<Permit>,
@@ -117,7 +155,14 @@ impl Responder {
         // Release the permit before the client can send its next write.
         drop(self.permit);
         // The client may have disconnected.
-        let _ = self.to.send(response);
+        let _ = self.to.send(response.map(Reply::Done));
+    }
+
+    /// Returns the proposal to its caller, which keeps its permit.
+    pub(crate) fn defer(self, proposal: Proposal, term: Term, need: Need) {
+        let deferred = Deferred { proposal, permit: self.permit, term, need };
+        // The client may have disconnected.
+        let _ = self.to.send(Ok(Reply::Deferred(Box::new(deferred))));
     }
 
     /// Claims the write for evaluation. Returns false if it was cancelled and must not be evaluated.

@@ -389,7 +389,6 @@ impl LogWorker {
         observe(|| Observation::Leads { term: primary.term, runs: self.db.term_runs().to_vec(), end });
         let bump = self.due_revision_bump();
         primary.begin(end, bump.is_some());
-        evaluator.measure();
         evaluator.leading = Some(primary.clone());
         evaluator.revision_bump = bump;
         drop(evaluator);

@@ -321,6 +321,8 @@ pub(crate) fn ended(end: StreamEnd) -> Status {
     match end {
         StreamEnd::NoLeader => no_leader(),
         StreamEnd::Stopped => server_stopped(),
-        StreamEnd::Failed(error) => Status::internal(format!("netsy: watch: history cannot be read: {error}")),
+        StreamEnd::Failed(error) => {
+            Status::new(Code::Unavailable, format!("netsy: watch: history cannot be read: {error}"))
+        }
     }
 }
