@@ -252,6 +252,12 @@ impl Store {
         self.cache.set_written_through(position);
     }
 
+    /// The last position whose value may be evicted.
+    #[doc(hidden)]
+    pub fn evictable_through(&self) -> Position {
+        self.cache.written_through()
+    }
+
     /// Protects everything readable at `revision` or later from physical compaction, until the pin is dropped.
     pub fn pin(&self, revision: Revision) -> Result<Pin, Error> {
         self.check_revision(revision)?;

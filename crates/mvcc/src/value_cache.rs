@@ -119,6 +119,10 @@ impl ValueCache {
         self.free.push(slot);
     }
 
+    pub(crate) fn written_through(&self) -> Position {
+        self.written_through
+    }
+
     /// Records that the local database has the rows up to `position`.
     pub(crate) fn set_written_through(&mut self, position: Position) {
         self.written_through = self.written_through.max(position);

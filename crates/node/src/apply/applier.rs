@@ -53,6 +53,9 @@ pub(crate) struct Applier {
     config: StoreConfig,
     queue: Mutex<Queue>,
     wake: Signal,
+    /// An entry that was applied before it was stored, with its last position. Positions add up, so a difference in any
+    /// earlier entry shows in this one.
+    unchecked: Mutex<Option<(LogIndex, Position)>>,
 }
 
 #[derive(Default)]
@@ -68,6 +71,8 @@ struct Queue {
     applying: bool,
     /// The node is Primary, and its publisher applies entries.
     leading: bool,
+    /// A truncation or a snapshot has replaced entries since the node began to lead.
+    has_replaced: bool,
     stopped: bool,
 }
 
@@ -95,15 +100,12 @@ enum StepError {
 impl Applier {
     pub(crate) fn new(state: Arc<AppliedState>, local: Arc<LocalLog>, config: StoreConfig) -> Self {
         let queue = Mutex::new(Queue { target: state.applied_index(), ..Queue::default() });
-        Self { state, local, config, queue, wake: Signal::default() }
+        Self { state, local, config, queue, wake: Signal::default(), unchecked: Mutex::default() }
     }
 
     /// Keeps entries in memory until they are applied. Call it and [`truncate`](Self::truncate) in the engine's order.
     pub(crate) fn keep(&self, entries: &[Arc<Entry>]) {
         let mut queue = self.queue.lock();
-        if queue.leading {
-            return;
-        }
         for entry in entries {
             if queue.pending.back().is_some_and(|last| entry.index != last.index.next()) {
                 queue.clear();
@@ -119,6 +121,7 @@ impl Applier {
     /// Drops the entries after `last`, which the log no longer has.
     pub(crate) fn truncate(&self, last: LogIndex) {
         let mut queue = self.queue.lock();
+        queue.has_replaced = true;
         while let Some(entry) = queue.pending.pop_back_if(|entry| entry.index > last) {
             queue.bytes -= entry_cost(&entry);
         }
@@ -129,6 +132,7 @@ impl Applier {
         let mut queue = self.queue.lock();
         self.state.store.set_installed(end.index);
         queue.snapshot = Some(end);
+        queue.has_replaced = true;
         queue.clear();
     }
 
@@ -136,12 +140,39 @@ impl Applier {
     pub(crate) fn suspend(&self) {
         let mut queue = self.queue.lock();
         queue.leading = true;
+        queue.has_replaced = false;
         queue.clear();
     }
 
-    pub(crate) fn resume(&self) {
-        self.queue.lock().leading = false;
+    /// Applies entries again. `own` are the last entries that the node has created as Primary, and not applied.
+    pub(crate) fn resume(&self, own: Vec<Arc<Entry>>) {
+        let mut queue = self.queue.lock();
+        queue.leading = false;
+
+        // The next Primary's entries may have arrived already.
+        let next = own.last().map(|last| last.index.next());
+        let is_consecutive = queue.pending.front().is_none_or(|first| Some(first.index) == next);
+        if is_consecutive && !queue.has_replaced {
+            for entry in own.into_iter().rev() {
+                queue.bytes += entry_cost(&entry);
+                queue.pending.push_front(entry);
+            }
+        }
+        drop(queue);
         self.wake.raise();
+    }
+
+    /// Checks that entries which were applied before they were stored have the same positions in the database.
+    pub(crate) fn check_stored(&self, entries: &[(Position, Arc<Entry>)]) -> Result<(), String> {
+        let Some((_, last)) = entries.last() else { return Ok(()) };
+        let Some((index, applied)) = self.unchecked.lock().take_if(|(index, _)| *index <= last.index) else {
+            return Ok(());
+        };
+
+        // An earlier batch may have stored the entry just as it was applied.
+        let Some((first, entry)) = entries.iter().find(|(_, entry)| entry.index == index) else { return Ok(()) };
+        let stored = Position(first.0 + entry.mutations.len() as u64 - 1);
+        if stored == applied { Ok(()) } else { Err(StepError::Misplaced { index, stored, applied }.to_string()) }
     }
 
     /// Stops the thread.
@@ -282,6 +313,9 @@ impl Applier {
                 // Values that are not stored yet stay in memory until a later step.
                 let end = Position(store.next_position().0 - 1);
                 store.written_through(rules::evictable_through(end, stored.position));
+                if index > stored.index {
+                    self.unchecked.lock().get_or_insert((index, end));
+                }
                 store.compact_revision()
             };
 
@@ -375,7 +409,7 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_nodes::{buckets, eventually, member};
+    use crate::test_nodes::{HungDisk, buckets, eventually, member};
     use futures::future::join_all;
     use netsy_api::etcdserverpb::PutRequest;
     use netsy_api::ids::{Revision, Term, UnixMillis};
@@ -454,6 +488,24 @@ mod tests {
             // A concurrent read left the entry to the thread. The next write applies both.
         }
         assert!(applied);
+        for node in [b, a] {
+            node.finish().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn positions_are_compared_when_the_disk_catches_up() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
+        let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
+        let disk = HungDisk::of(&b).await;
+        let revision = a.write(put("k".into(), 1)).await.expect("a write").revision;
+        b.wait_revision(revision).await.expect("applied from memory");
+
+        let applier = b.0.driver.applier();
+        applier.unchecked.lock().as_mut().expect("an entry that is not stored").1.0 += 1;
+        disk.resume().await;
+        eventually("the node to halt", || b.0.host.failure().is_some_and(|why| why.contains("ends at position"))).await;
         for node in [b, a] {
             node.finish().await;
         }

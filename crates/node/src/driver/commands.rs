@@ -7,7 +7,6 @@ use crate::host::failpoint;
 use crate::host::observation::Observation;
 use crate::telemetry::metrics::WritePath;
 use crate::write::primary::Primary;
-use crate::write::queue::QueueItem;
 use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision, Term};
 use netsy_peer::message_wire;
@@ -144,8 +143,8 @@ impl Driver {
         self.spawn("taking over", |driver| async move {
             let Workers { applier, log_thread, .. } = &driver.workers;
             let applied = driver.context.state.wait_applied(applier.target()).await;
-            if applied.is_ok() && !primary.is_retired() && log_thread.queue.push_item(QueueItem::Lead(primary)) {
-                log_thread.wake();
+            if applied.is_ok() && !primary.is_retired() {
+                log_thread.lead(primary);
             }
         });
     }
@@ -167,7 +166,7 @@ impl Driver {
         self.refresh_role();
     }
 
-    /// Fails the waiting writes with an unknown outcome. The log thread rolls the state back.
+    /// Fails the waiting writes with an unknown outcome. The evaluator rolls the state back.
     fn step_down(&self, term: Term) {
         let Some(primary) = self.role.set_acting(None) else { return };
         let stopping = self.context.host.is_stopping();

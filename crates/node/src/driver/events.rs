@@ -36,7 +36,7 @@ impl LogEvents for Driver {
 
     fn appended(&self, term: Term, last: LogIndex, store: Op) -> Result<(), NotPrimary> {
         let queue = &self.workers.log_thread.queue;
-        self.step(|engine, now| engine.appended(now, term, last).map(|seq| queue.push_quietly(seq, store)))
+        self.step(|engine, now| engine.appended(now, term, last).map(|seq| queue.push(seq, store)))
     }
 
     fn durable(&self, seq: LocalSeq) {

@@ -41,7 +41,7 @@ use crate::telemetry::elections::Elections;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
 use crate::write::primary::Primary;
-use crate::write::queue::{Op, Payload, QueueItem};
+use crate::write::queue::{Op, Payload, StepDown};
 use netsy_api::ids::{Revision, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::engine::Engine;
@@ -245,7 +245,7 @@ impl Driver {
 
     /// Moves the engine's outputs to the log thread's queue and the driver's own.
     fn queue_outputs(&self, engine: &mut Engine, payload: &mut Payload) -> Queued {
-        let local = &self.workers.log_thread.queue;
+        let log_thread = &self.workers.log_thread;
         let mut queued = Queued::default();
         let mut outputs = None;
         let mut push = |output| outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(output);
@@ -261,9 +261,10 @@ impl Driver {
                     (no_op.seq, Op::OpenTerm(no_op, primary))
                 }
                 output => {
-                    // The log thread rolls the state back, in order with its other operations.
+                    // The state is rolled back in order with the log thread's operations, or earlier.
                     if let step::Output::Command(Command::StepDown { term, shown }) = output {
-                        queued.wakes_log_thread |= local.push_item(QueueItem::StepDown { term, applied: shown });
+                        log_thread.queue_step_down(StepDown { term, applied: shown });
+                        queued.wakes_log_thread |= log_thread.turns.claim_wakeup();
                     }
                     push(Output::Engine(output));
                     continue;
@@ -275,7 +276,8 @@ impl Driver {
                 Op::Truncate(after) => self.workers.applier.truncate(*after),
                 _ => {}
             }
-            queued.wakes_log_thread |= local.push(seq, op);
+            log_thread.queue.push(seq, op);
+            queued.wakes_log_thread |= log_thread.turns.claim_wakeup();
             queued.last_local = Some(seq);
         }
         Queued { has_outputs: outputs.is_some(), ..queued }

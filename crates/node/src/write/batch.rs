@@ -31,7 +31,6 @@ use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::engine::Creating;
 use netsy_runtime::simulation::{self, Work};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 /// Requests evaluated into one local commit.
@@ -166,7 +165,7 @@ impl Evaluator {
     /// The Primary, if this node may create entries now. Otherwise the proposals are rejected or keep waiting.
     fn creating_primary(&mut self) -> Option<Arc<Primary>> {
         let creating = self.leading.as_ref().map_or(Creating::No, |primary| self.driver.may_create(primary.term));
-        self.handle.paused.store(creating == Creating::Paused, Ordering::Release);
+        self.handle.turns.set_paused(creating == Creating::Paused);
 
         let (kept_max, reason) = match creating {
             Creating::Yes => return self.leading.clone(),

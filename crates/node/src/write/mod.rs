@@ -3,6 +3,33 @@
 //! It executes the engine's operations in order, and stores consecutive entries with one sync. Promises, truncations,
 //! snapshots and maintenance run between those syncs. Because there is one queue, entries accepted before a promise are
 //! durable before it (R2). On the Primary it also evaluates proposals, unless its disk is slow (`evaluator`).
+//!
+//! # Points
+//!
+//! On a Primary, an entry passes these points. Each arrow leads to a point that is never further back. The three rows are
+//! not ordered among themselves, because a quorum or the bucket can commit what the local disk has yet to store.
+//!
+//! ```text
+//!   applied ──▶ committed ──┐
+//! evictable ──▶ durable ────┼──▶ evaluated
+//!               uploaded ───┘
+//! ```
+//!
+//! - *Evaluated*: the state's head has the entry. Only later writes see it.
+//! - *Committed*: a quorum or the bucket has it (R5).
+//! - *Applied*: reads and watches see it, and its response is sent (R8).
+//! - *Durable*: the local database has it.
+//! - *Evictable*: its values may leave memory.
+//! - *Uploaded*: the object log has it.
+//!
+//! [`points`] checks that order after each local commit. A replica evaluates nothing, and its applier checks that the state
+//! and the database give an entry the same position.
+//!
+//! # Locks
+//!
+//! A thread takes them in this order: the evaluator, the publisher, the state. The engine's lock may be taken under the
+//! evaluator's. Those of the queue, the window, the applier's queue and [`Turns`] are held only for a moment. While the node
+//! leads, no thread waits for the disk with any of them.
 
 mod batch;
 mod disk_pace;
@@ -10,6 +37,7 @@ pub(crate) mod evaluator;
 mod no_op;
 mod nospace;
 pub(crate) mod overdraft;
+mod points;
 pub(crate) mod primary;
 pub(crate) mod proposal;
 pub(crate) mod publisher;
@@ -17,6 +45,8 @@ pub(crate) mod queue;
 mod revision_bump;
 pub(crate) mod rules;
 mod spacing;
+mod step_down;
+mod turns;
 pub(crate) mod upload_buffer;
 pub(crate) mod window;
 pub(crate) mod worker;
@@ -29,19 +59,20 @@ use crate::write::disk_pace::DiskPace;
 use crate::write::overdraft::Overdraft;
 use crate::write::primary::Primary;
 use crate::write::proposal::{Claim, Proposal, Reply, Responder};
-use crate::write::queue::{Op, OpQueue};
+use crate::write::queue::{Op, OpQueue, QueueItem, StepDown};
 use crate::write::spacing::Spacing;
+use crate::write::turns::Turns;
 use netsy_api::ids::{LogIndex, Term};
 use netsy_localdb as localdb;
 use netsy_protocol::engine::Creating;
 use netsy_protocol::engine::NotPrimary;
 use netsy_protocol::event::LocalSeq;
-use netsy_runtime::{Signal, sleep_thread};
+use netsy_runtime::sleep_thread;
 use parking_lot::Mutex;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{oneshot, watch};
@@ -87,14 +118,9 @@ pub(crate) struct LogThread {
     spacing: Mutex<Spacing>,
     commands: mpsc::Sender<Command>,
     proposals: mpsc::Sender<(Proposal, Responder)>,
-    /// The second thread evaluates the proposals.
-    is_overtaken: AtomicBool,
-    /// Wakes the second thread.
-    evaluator_wakeup: Signal,
+    pub(crate) turns: Turns,
     /// Incremented when a task starts and when it ends, so it is odd while one runs.
     tasks: AtomicU64,
-    /// Proposals are waiting for a leadership transfer or a stop.
-    paused: AtomicBool,
     durable: watch::Sender<LocalSeq>,
     host: Arc<Host>,
 }
@@ -111,10 +137,8 @@ impl LogThread {
             spacing: Mutex::default(),
             commands,
             proposals,
-            is_overtaken: AtomicBool::new(false),
-            evaluator_wakeup: Signal::default(),
+            turns: Turns::default(),
             tasks: AtomicU64::new(0),
-            paused: AtomicBool::new(false),
             durable: watch::Sender::new(LocalSeq(0)),
             host,
         };
@@ -188,42 +212,51 @@ impl LogThread {
 
     /// Like [`wake`](Self::wake), unless the thread has been woken already.
     fn wake_for_queue(&self) {
-        let was_woken = self.queue.notified.swap(true, Ordering::AcqRel);
-        if !was_woken {
+        if self.turns.claim_wakeup() {
             self.wake();
         }
     }
 
-    /// Wakes the thread that evaluates proposals: the log thread, unless a second thread has overtaken its slow disk.
+    /// Makes the thread create entries for `primary`, once all earlier operations are done.
+    pub(crate) fn lead(&self, primary: Arc<Primary>) {
+        self.queue.push_item(QueueItem::Lead(primary));
+        self.wake_for_queue();
+    }
+
+    /// Queues a step-down without waking the log thread. The caller holds the engine's lock.
+    pub(crate) fn queue_step_down(&self, step_down: StepDown) {
+        self.turns.offer_step_down(step_down);
+        self.queue.push_item(QueueItem::StepDown(step_down));
+        self.hurry_step_down();
+    }
+
+    /// Keeps a step-down from waiting for a slow disk.
+    fn hurry_step_down(&self) {
+        if self.turns.has_step_down() && self.disk.is_slow() {
+            self.turns.wake_second_thread();
+        }
+    }
+
+    /// Wakes the thread whose turn it is to evaluate proposals.
     fn wake_evaluator(&self) {
-        if self.is_overtaken() { self.evaluator_wakeup.raise() } else { self.wake_for_queue() }
+        if self.turns.is_pipelined() { self.turns.wake_second_thread() } else { self.wake_for_queue() }
     }
 
     /// Lets proposals that wait for a leadership transfer or a stop check whether they can proceed.
     pub(crate) fn wake_if_paused(&self) {
-        if self.is_paused() {
+        if self.turns.is_paused() {
             self.wake_evaluator();
         }
     }
 
-    fn is_paused(&self) -> bool {
-        self.paused.load(Ordering::Acquire)
-    }
-
-    /// Whether a second thread evaluates the proposals, because the log thread's disk is slow.
-    fn is_overtaken(&self) -> bool {
-        self.is_overtaken.load(Ordering::SeqCst)
-    }
-
-    /// Lets a second thread overtake the log thread, and evaluate the proposals, while the disk is slow and
-    /// `others_commit`: this node is the Primary, and the other voters can commit without its disk. If they cannot,
-    /// writes wait unevaluated, so that they can still be cancelled or forwarded.
+    /// Lets the second thread evaluate the proposals while the disk is slow and `others_commit`: this node is the
+    /// Primary, and the other voters can commit without its disk. If they cannot, writes wait unevaluated, so that they
+    /// can still be cancelled or forwarded.
     pub(crate) fn choose_evaluator(&self, others_commit: bool) {
-        let is_overtaken = others_commit && self.disk.is_slow();
-        let was_overtaken = self.is_overtaken.swap(is_overtaken, Ordering::SeqCst);
-        if was_overtaken != is_overtaken {
+        if self.turns.set_pipelined(others_commit && self.disk.is_slow()) {
             self.wake_evaluator();
         }
+        self.hurry_step_down();
     }
 
     /// The number of waiting proposals or of waiting commands, whichever is greater.

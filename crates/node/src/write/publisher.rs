@@ -128,6 +128,10 @@ impl Publisher {
         waiting.filter_map(|pending| pending.reply.span.clone()).collect()
     }
 
+    pub(super) fn committed(&self) -> LogIndex {
+        self.state.lock().committed
+    }
+
     /// The number of responses that wait for a commit.
     pub(crate) fn waiting(&self) -> usize {
         self.state.lock().waiting.len()

@@ -14,7 +14,6 @@ use netsy_protocol::step::Note;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 /// Bytes of entries that may be queued before producers have to wait.
@@ -49,12 +48,21 @@ pub(crate) struct OwnEntries {
 /// A unit of work for the log thread.
 pub(crate) enum QueueItem {
     /// An operation on the database.
-    Op { seq: LocalSeq, op: Op },
+    Op {
+        seq: LocalSeq,
+        op: Op,
+    },
     /// This node becomes Primary.
     Lead(Arc<Primary>),
-    /// This node is no longer Primary in `term` or any earlier one. Entries through `applied` must be applied first;
-    /// the command to do so may still be queued elsewhere.
-    StepDown { term: Term, applied: LogIndex },
+    StepDown(StepDown),
+}
+
+/// This node is no longer Primary in `term` or any earlier one.
+#[derive(Clone, Copy)]
+pub(crate) struct StepDown {
+    pub(crate) term: Term,
+    /// Entries through this index must be applied first. The command to do so may still be queued elsewhere.
+    pub(crate) applied: LogIndex,
 }
 
 pub(crate) enum Op {
@@ -83,8 +91,6 @@ struct State {
 pub(crate) struct OpQueue {
     state: Mutex<State>,
     space: Notify,
-    /// The log thread has already been woken.
-    pub(super) notified: AtomicBool,
 }
 
 impl Op {
@@ -131,24 +137,17 @@ impl Payload {
 }
 
 impl OpQueue {
-    /// Queues an operation. The caller holds the engine's lock, to preserve the engine's order. Returns whether the
-    /// caller must wake the log thread, because nobody else has.
-    pub(crate) fn push(&self, seq: LocalSeq, op: Op) -> bool {
-        self.push_quietly(seq, op);
-        !self.notified.swap(true, Ordering::AcqRel)
-    }
-
-    /// Like [`push`](Self::push), for a caller that is the log thread or wakes it later.
-    pub(crate) fn push_quietly(&self, seq: LocalSeq, op: Op) {
+    /// Queues an operation without waking the log thread. The caller holds the engine's lock, to preserve the engine's
+    /// order.
+    pub(crate) fn push(&self, seq: LocalSeq, op: Op) {
         let mut state = self.state.lock();
         state.bytes += op.cost();
         state.items.push_back(QueueItem::Op { seq, op });
     }
 
-    /// Queues a change of role. Returns whether the caller must wake the log thread, because nobody else has.
-    pub(crate) fn push_item(&self, item: QueueItem) -> bool {
+    /// Queues a change of role.
+    pub(super) fn push_item(&self, item: QueueItem) {
         self.state.lock().items.push_back(item);
-        !self.notified.swap(true, Ordering::AcqRel)
     }
 
     pub(super) fn count(&self) -> usize {

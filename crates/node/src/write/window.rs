@@ -183,6 +183,13 @@ impl Window {
         self.end.send_replace(last.index);
     }
 
+    /// The entries after `index` that are still in memory.
+    pub(super) fn entries_after(&self, index: LogIndex) -> Vec<Arc<Entry>> {
+        let state = self.state.lock();
+        let entries = state.batches.range(state.after(index)..).flat_map(|batch| &batch.entries);
+        entries.filter(|entry| entry.index > index).cloned().collect()
+    }
+
     /// Registers a replication stream until its cursor is dropped, and forgets the streams that have closed.
     pub(crate) fn cursor(&self) -> Cursor {
         let next = Arc::default();

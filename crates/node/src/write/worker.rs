@@ -15,7 +15,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::Span;
 use crate::write::evaluator::Evaluator;
 use crate::write::primary::Primary;
-use crate::write::queue::{Op, OwnEntries, QueueItem, Snapshot};
+use crate::write::queue::{Op, OwnEntries, QueueItem, Snapshot, StepDown};
 use crate::write::{LogEvents, LogThread, rules};
 use netsy_api::ids::{LogIndex, Position, Term};
 use netsy_api::log::Entry;
@@ -66,8 +66,6 @@ pub(crate) struct LogWorker {
 /// What the thread remembers between commands.
 #[derive(Default)]
 pub(crate) struct WorkerProgress {
-    /// The newest term from which this process has stepped down.
-    retired_term: Term,
     /// The last incomplete entry, as reported to the engine.
     partial_through: LogIndex,
     /// Whether the engine was last told that the disk is full.
@@ -85,18 +83,18 @@ struct Unsynced {
 }
 
 /// Wakes the second evaluating thread once the evaluator is gone, even after a panic, so that both threads exit.
-struct EndsOvertaking(Arc<LogThread>);
+struct EndsPipeline(Arc<LogThread>);
 
-impl Drop for EndsOvertaking {
+impl Drop for EndsPipeline {
     fn drop(&mut self) {
-        self.0.evaluator_wakeup.raise();
+        self.0.turns.wake_second_thread();
     }
 }
 
 impl LogWorker {
     /// The log thread. Runs until it is stopped, all senders are dropped, or an operation cannot be stored.
     pub(crate) async fn run(self, mut commands: mpsc::Receiver<Command>) {
-        let _ends = EndsOvertaking(self.handle.clone());
+        let _ends = EndsPipeline(self.handle.clone());
         // A failure is logged where it occurs. The database closes before the queue does, because quarantining the
         // database waits for the queue to close.
         let _ = self.run_loop(&mut commands).await;
@@ -107,14 +105,13 @@ impl LogWorker {
     async fn run_loop(mut self, commands: &mut mpsc::Receiver<Command>) -> Result<(), NotStored> {
         self.publish_bounds();
         while let Some(command) = commands.recv().await {
-            // While this thread is overtaken, its disk is slow and a second thread evaluates the proposals.
-            if !self.handle.is_overtaken() {
+            // While the write path is pipelined, the disk is slow and a second thread evaluates the proposals.
+            if !self.handle.turns.is_pipelined() {
                 self.handle.wait_for_larger_batch().await;
             }
 
-            // Clear the flag before reading the queues, so that work that arrives later wakes this thread again.
-            self.handle.queue.notified.swap(false, Ordering::AcqRel);
-            if !self.handle.is_overtaken() {
+            self.handle.turns.clear_wakeup();
+            if !self.handle.turns.is_pipelined() {
                 let mut evaluator = self.evaluator.lock().await;
                 evaluator.next_batch().await;
                 if evaluator.has_more() {
@@ -175,7 +172,7 @@ impl LogWorker {
                     self.report_durable(seq);
                 }
                 QueueItem::Lead(primary) => self.lead(primary).await,
-                QueueItem::StepDown { term, applied } => self.retire(term, applied).await,
+                QueueItem::StepDown(step_down) => self.step_down(step_down).await,
             }
         }
 
@@ -322,6 +319,7 @@ impl LogWorker {
         }
         failpoint::hit("follow.after-local-commit");
 
+        self.applier.check_stored(&positioned).map_err(|broken| self.halt(&broken))?;
         self.publish_bounds();
         sending_if(self.handle.is_light(&positioned), || self.report_durable(seq));
         Ok(())
@@ -344,14 +342,14 @@ impl LogWorker {
 
         // The local copy may complete the quorum, so the publisher must have the entries' responses and events before
         // the report below. The second evaluating thread holds this lock until it has passed them to the publisher.
-        drop(self.evaluator.lock().await);
-        self.state.store.write().written_through(self.db.end().position);
+        let checked = self.evaluator.lock().await.stored(self.db.end());
+        checked.and_then(|()| self.applier.check_stored(&entries)).map_err(|broken| self.halt(&broken))?;
         self.publish_bounds();
         sending_if(self.handle.is_light(&entries), || self.report_durable(seq));
 
-        if self.handle.is_overtaken() {
+        if self.handle.turns.is_pipelined() {
             // The second thread evaluates the proposals, and may be waiting for space in the log thread's queue.
-            self.handle.evaluator_wakeup.raise();
+            self.handle.turns.wake_second_thread();
         }
         Ok(())
     }
@@ -359,7 +357,7 @@ impl LogWorker {
     /// Starts to create entries in `primary`'s term. The in-memory state must have applied exactly the stored log.
     async fn lead(&mut self, primary: Arc<Primary>) {
         let mut evaluator = self.evaluator.lock().await;
-        let term_has_ended = primary.is_retired() || primary.term <= self.progress.retired_term;
+        let term_has_ended = primary.is_retired() || primary.term <= evaluator.retired_term;
         if term_has_ended {
             return;
         }
@@ -396,46 +394,16 @@ impl LogWorker {
         self.driver.leading(primary);
     }
 
-    /// Steps down from `term`, and rolls the in-memory state back to the applied index, because a replica may only
-    /// expose committed entries (R8). The stored entries stay: the next Primary decides which belong to the log (R7).
-    async fn retire(&mut self, term: Term, applied: LogIndex) {
-        self.progress.retired_term = self.progress.retired_term.max(term);
-        let mut evaluator = self.evaluator.lock().await;
-        let Some(primary) = evaluator.leading.take() else {
-            // This node was not creating entries, so it has nothing to roll back.
-            return;
-        };
+    async fn step_down(&mut self, step_down: StepDown) {
+        self.handle.turns.withdraw_step_down(step_down);
+        self.evaluator.lock().await.step_down(step_down);
 
-        // Paused proposals now go to the new Primary.
-        self.handle.wake_if_paused();
-
-        // The engine's command to apply the entries through `applied` may still be queued. After the rollback, that
-        // command would acknowledge writes that readers cannot see. The rule returns `None` only in mutation tests.
-        if let Some(index) = rules::apply_before_rollback(applied) {
-            primary.apply_through(index);
-        }
-
-        let visible = {
-            let mut store = self.state.store.write();
-            let visible = store.visible_index();
-            if let Err(error) = store.rollback(visible) {
-                drop(store);
-                self.driver.halt(error.to_string());
-                return;
-            }
-            store.lease_forget_deadlines();
-            visible
-        };
-        self.state.compactions.roll_back(visible);
-
+        // The applied entries were queued before the step-down, so they should be stored by now.
+        let applied = step_down.applied;
         let end = self.db.end().index;
-        if end < visible {
-            // The applied entries were queued before the step-down, so they should be stored by now.
-            self.driver.halt(format!("entries up to {visible} were applied, but the local database ends at {end}"));
-            return;
+        if end < applied {
+            self.driver.halt(format!("entries up to {applied} were applied, but the local database ends at {end}"));
         }
-
-        self.applier.resume();
     }
 
     /// Publishes the log's bounds after a change to the database.
@@ -461,32 +429,21 @@ impl LogWorker {
         let last_term = self.db.end().term;
         let end = entries.last().map_or(self.db.end().index, |(_, entry)| entry.index);
 
-        loop {
-            let batch = localdb::Batch {
-                entries,
-                visible_index: Some(rules::stored_applied_index(self.state.applied_index(), end)),
-                uploaded: self.uploaded(),
-                ..localdb::Batch::default()
-            };
-            simulation::hold_at(Point::LocalCommit).await;
-            simulation::delay(Work::DiskWrite).await;
-            match self.db.commit(&batch) {
-                Ok(()) => break,
-                Err(error) if error.is_transient() => {
-                    self.back_off(&error).await;
-                    if self.handle.host.is_ended() {
-                        return Err(NotStored);
-                    }
-                }
-                Err(error) => {
-                    self.driver.halt(format!("local database: {error}"));
-                    return Err(NotStored);
-                }
-            }
+        let batch = localdb::Batch {
+            entries,
+            visible_index: Some(rules::stored_applied_index(self.state.applied_index(), end)),
+            uploaded: self.uploaded(),
+            ..localdb::Batch::default()
+        };
+        simulation::hold_at(Point::LocalCommit).await;
+        match self.write_with_retry(|db| db.commit(&batch)).await {
+            Ok(()) => {}
+            // The node has ended for another reason.
+            Err(error) if error.is_transient() => return Err(NotStored),
+            Err(error) => return Err(self.halt(&error)),
         }
 
         self.local.term_starts.appended(last_term, entries);
-        self.clear_disk_full();
         let bytes = entries.iter().map(|(_, entry)| entry.payload_bytes()).sum();
         self.metrics.local_commit(self.handle.disk.end_commit(), self.db.last_sync(), entries.len(), bytes);
         simulation::delay(Work::Preemption).await;

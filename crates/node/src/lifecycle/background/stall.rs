@@ -34,6 +34,8 @@ struct Sample {
     knows_primary: bool,
     disk_is_full: bool,
     disk_hangs: bool,
+    /// The node is Primary, and the other voters commit its writes.
+    is_pipelined: bool,
     is_backlogged: bool,
     applied: LogIndex,
     committed: LogIndex,
@@ -43,7 +45,10 @@ struct Sample {
 struct Detector {
     previous: Sample,
     full_samples: u32,
+    /// Samples in which the hung disk has kept a Primary from committing.
     hung_samples: u32,
+    /// Samples with a hung disk and no Primary. The disk may be the reason why this node follows none.
+    cut_off_samples: u32,
     /// The node has caught up since it found its Primary. Until then, a backlog is no fault of its disk.
     has_caught_up: bool,
     backlog_samples: u32,
@@ -71,18 +76,21 @@ impl Detector {
 
         let consecutive = |samples: u32, holds: bool| if holds { samples.saturating_add(1) } else { 0 };
         self.full_samples = consecutive(self.full_samples, now.disk_is_full);
-        self.hung_samples = consecutive(self.hung_samples, now.disk_hangs);
+        let commits_anyway = now.is_pipelined && !now.is_backlogged;
+        self.hung_samples = consecutive(self.hung_samples, now.disk_hangs && !commits_anyway);
+        self.cut_off_samples = consecutive(self.cut_off_samples, now.disk_hangs && !now.knows_primary);
         self.backlog_samples = consecutive(self.backlog_samples, now.is_backlogged && self.has_caught_up);
         self.stuck_samples = consecutive(self.stuck_samples, is_stuck);
 
-        // After a stall, clients return only once the node has caught up.
+        // A hung disk alone is no stall, because a replica applies from memory until its backlog is full. After a stall,
+        // clients return only once the node has caught up.
         let is_behind_after_stall = self.reason.is_some() && is_behind;
         self.reason = if now.is_last_resort {
             // No other node could serve the clients of a Primary or a lone node better.
             None
         } else if self.full_samples >= FULL_SAMPLES {
             Some(DISK_FULL)
-        } else if now.disk_hangs {
+        } else if self.cut_off_samples >= STUCK_SAMPLES {
             Some(DISK_HANGS)
         } else if self.backlog_samples >= BACKLOG_SAMPLES {
             Some(BACKLOG)
@@ -121,6 +129,7 @@ pub(crate) async fn run(
             knows_primary,
             disk_is_full: metrics.local_fault().is_some(),
             disk_hangs: state.stall.disk_hangs.load(Ordering::Relaxed),
+            is_pipelined: log_thread.turns.is_pipelined(),
             is_backlogged: log_thread.queue.is_backlogged(),
             applied: state.applied_index(),
             committed: driver.committed(),
@@ -162,7 +171,7 @@ mod tests {
     #[test]
     fn a_node_that_cannot_apply_is_stalled() {
         assert_eq!(stalls_after(|_| Sample { disk_is_full: true, ..replica(5, 5) }), Some(1));
-        assert_eq!(stalls_after(|_| Sample { disk_hangs: true, knows_primary: false, ..replica(5, 5) }), Some(0));
+        assert_eq!(stalls_after(|_| Sample { disk_hangs: true, knows_primary: false, ..replica(5, 5) }), Some(15));
         assert_eq!(stalls_after(|_| replica(5, 6)), Some(16));
         assert_eq!(stalls_after(|n| Sample { is_backlogged: n >= 2, ..replica(n, n) }), Some(9));
     }
@@ -170,6 +179,7 @@ mod tests {
     #[test]
     fn a_node_that_is_idle_catching_up_leaderless_or_the_last_resort_is_not_stalled() {
         assert_eq!(stalls_after(|_| replica(5, 5)), None);
+        assert_eq!(stalls_after(|n| Sample { disk_hangs: true, ..replica(n, n) }), None);
         assert_eq!(stalls_after(|n| Sample { is_backlogged: true, ..replica(n / 8, 1_000) }), None);
         assert_eq!(stalls_after(|_| Sample { knows_primary: false, ..replica(5, 6) }), None);
         assert_eq!(stalls_after(|_| Sample { is_last_resort: true, disk_is_full: true, ..replica(5, 6) }), None);
@@ -188,7 +198,11 @@ mod tests {
         let primary = Sample { is_last_resort: true, ..replica(5, 5) };
         let full = Sample { disk_is_full: true, ..primary };
         let hung = Sample { disk_hangs: true, ..primary };
-        for (sample, expected) in [(full, Some(11)), (hung, Some(2)), (primary, None)] {
+        let pipelined = Sample { is_pipelined: true, ..hung };
+        let backlogged = Sample { is_backlogged: true, ..pipelined };
+        for (sample, expected) in
+            [(full, Some(11)), (hung, Some(2)), (primary, None), (pipelined, None), (backlogged, Some(2))]
+        {
             let mut detector = Detector::default();
             let refuses_after = (0..240).find(|_| detector.observe(sample).is_none() && detector.blocks_writes());
             assert_eq!(refuses_after, expected);
@@ -234,13 +248,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_replica_whose_disk_hangs_fails_waiting_requests_and_returns_by_itself() {
+    async fn a_replica_whose_disk_hangs_serves_until_its_backlog_is_full_and_returns_by_itself() {
         let directory = tempfile::tempdir().expect("a directory");
         let a = member(directory.path(), "a", buckets(directory.path()).await, |_| ()).await;
         let b = member(directory.path(), "b", buckets(directory.path()).await, |_| ()).await;
         eventually("a second voter", || a.0.driver.status().manifest.is_some_and(|m| m.voters.len() == 2)).await;
         let disk = HungDisk::of(&b).await;
-        let next = b.revision().next();
+        let put_bytes = |bytes: usize| {
+            let put = PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() };
+            a.write(WriteRequest::Put(put))
+        };
+        eventually("the hang to be reported", || b.0.state.stall.disk_hangs.load(Ordering::Relaxed)).await;
+        let revision = put_bytes(1).await.expect("a write").revision;
+        let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+        assert_eq!(b.range(&key).await.expect("a read").revision, revision);
+
+        for _ in 0..26 {
+            put_bytes(1 << 20).await.expect("a write");
+        }
+        let next = a.revision().next();
         let waited = tokio::time::timeout(Duration::from_secs(60), b.wait_revision(next)).await;
         assert!(matches!(waited, Ok(Err(NodeError::Storage(_)))), "{waited:?}");
         assert!(b.stall().is_some() && b.status().ready.is_err());

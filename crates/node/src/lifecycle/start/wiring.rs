@@ -53,7 +53,7 @@ use crate::telemetry::BucketHealth;
 use crate::telemetry::conditions::Conditions;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
-use crate::write::evaluator::{Evaluator, overtake};
+use crate::write::evaluator::{Evaluator, pipeline};
 use crate::write::primary::Primary;
 use crate::write::window::WINDOW_BYTES_MAX;
 use crate::write::worker::{DELEGATION_NOTE, LED_NOTE, LogWorker, STAMPS_NOTE};
@@ -229,14 +229,14 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         config, state, local, object_log, driver, proposer, leases, snapshotter, metrics;
         audit: Default::default(), lost_commit_reports: LOST_COMMIT_REPORTS.watch(&host, config.data_dir.clone()) }));
 
-    let evaluator = Arc::new(tokio::sync::Mutex::new(wire!(Evaluator { state, local, registry, metrics;
+    let evaluator = Arc::new(tokio::sync::Mutex::new(wire!(Evaluator { state, applier, local, registry, metrics;
         handle: log_thread.clone(), driver: driver.clone(), db_bytes_max: config.db_bytes_max, proposals: proposals,
-        taken: Default::default(), leading: None, revision_bump: None })));
-    let overtaking = overtake(Arc::downgrade(&evaluator), log_thread.clone());
+        taken: Default::default(), leading: None, retired_term: Default::default(), revision_bump: None })));
+    let pipelined = pipeline(Arc::downgrade(&evaluator), log_thread.clone());
     let worker = wire!(LogWorker { state, applier, local, registry, metrics;
         db: db, handle: log_thread.clone(), driver: driver.clone(), evaluator: evaluator, progress: Default::default() });
     host.spawn_thread("netsy-log", "log", worker.run(commands))?;
-    host.spawn_thread("netsy-evaluate", "evaluation", overtaking)?;
+    host.spawn_thread("netsy-evaluate", "evaluation", pipelined)?;
     let events = driver.clone();
     host.spawn_thread("netsy-show", "showing", async move { applier.run(&*events).await })?;
 

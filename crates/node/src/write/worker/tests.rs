@@ -47,6 +47,31 @@ async fn writes_commit_and_are_applied_everywhere_while_any_one_disk_hangs() {
     }
 }
 
+#[tokio::test]
+async fn a_primary_whose_disk_hangs_keeps_applying_after_it_has_stepped_down() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut nodes = vec![];
+    for name in ["a", "b", "c"] {
+        nodes.push(member(directory.path(), name, buckets(directory.path()).await, |_| ()).await);
+    }
+    eventually("three voters", || nodes[0].0.driver.status().manifest.is_some_and(|m| m.voters.len() == 3)).await;
+    let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
+    let disk = HungDisk::of(&nodes[0]).await;
+    nodes[0].write(put()).await.expect("a write");
+
+    let successor = || nodes[1..].iter().find(|node| node.0.driver.role().primary().is_some());
+    eventually("another Primary", || successor().is_some()).await;
+    let revision = successor().expect("a Primary").write(put()).await.expect("a write").revision;
+    let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+    assert_eq!(nodes[0].range(&key).await.expect("a linearizable read").revision, revision);
+
+    disk.resume().await;
+    nodes[0].0.local.wait_durable(nodes[0].0.state.applied_index()).await.expect("stored afterwards");
+    for node in nodes {
+        node.finish().await;
+    }
+}
+
 /// The engine did not request the maintenance task, and does not see the writes queued behind it.
 #[tokio::test]
 async fn a_primary_whose_disk_hangs_in_maintenance_is_replaced() {
