@@ -188,7 +188,7 @@ async fn the_engine_knows_of_a_state_that_is_still_being_built() {
     inner.log_thread.with(|_| ()).await.expect("the log thread");
     assert!(building(), "it is durable, but not applied");
     // Act as a replica whose Primary reports all of it as committed.
-    inner.driver.applier().resume();
+    inner.driver.applier().resume(vec![]);
     inner.driver.applier().apply_through(index, &*inner.driver);
     eventually("the index", || !building()).await;
     assert_eq!(inner.state.applied_index(), index);

@@ -4,7 +4,7 @@ use super::encode::{Encoder, Recipient};
 use super::gate::Gate;
 use super::guard::Guard;
 use crate::errors::{cancelled, no_leader, server_stopped};
-use crate::status::{Status, code_name};
+use crate::status::{Code, Status, code_name};
 use crate::stream::{Requests, Responses};
 use bytes::{Bytes, BytesMut};
 use netsy_api::etcdserverpb::watch_create_request::FilterType;

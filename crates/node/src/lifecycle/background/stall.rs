@@ -261,7 +261,7 @@ mod tests {
         eventually("the hang to be reported", || b.0.state.stall.disk_hangs.load(Ordering::Relaxed)).await;
         let revision = put_bytes(1).await.expect("a write").revision;
         let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
-        assert_eq!(b.range(&key).await.expect("a read").revision, revision);
+        assert_eq!(b.range(&key).await.expect("a read").header_revision, revision);
 
         for _ in 0..26 {
             put_bytes(1 << 20).await.expect("a write");

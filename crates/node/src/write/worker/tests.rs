@@ -63,7 +63,7 @@ async fn a_primary_whose_disk_hangs_keeps_applying_after_it_has_stepped_down() {
     eventually("another Primary", || successor().is_some()).await;
     let revision = successor().expect("a Primary").write(put()).await.expect("a write").revision;
     let key = RangeRequest { key: "k".into(), ..RangeRequest::default() };
-    assert_eq!(nodes[0].range(&key).await.expect("a linearizable read").revision, revision);
+    assert_eq!(nodes[0].range(&key).await.expect("a linearizable read").header_revision, revision);
 
     disk.resume().await;
     nodes[0].0.local.wait_durable(nodes[0].0.state.applied_index()).await.expect("stored afterwards");
