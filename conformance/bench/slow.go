@@ -14,27 +14,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-var slowNames = flag.String("slow", "", "instead of the rows, slow members down in these `rows`: all, or any of "+slowRowNames())
+var slowNames = flag.String("slow", "", "instead of the rows, slow members down in these `rows`: all (those that need no root), devices (those that do), or any of "+slowRowNames())
 
 func slowRowNames() string {
 	var names []string
-	for _, r := range slowRows {
+	for _, r := range slices.Concat(slowRows, deviceRows) {
 		names = append(names, r.name)
 	}
 	return strings.Join(names, ",")
 }
 
 func selectedSlowRows() (selected []slowRow, err error) {
-	if *slowNames == "all" {
-		selected = slices.Clone(slowRows)
-	} else {
-		for name := range strings.SplitSeq(*slowNames, ",") {
-			index := slices.IndexFunc(slowRows, func(r slowRow) bool { return r.name == name })
-			if index < 0 {
-				return nil, fmt.Errorf("-slow has %q: give all, or choose from %s", name, slowRowNames())
-			}
-			selected = append(selected, slowRows[index])
+	byName := map[string][]slowRow{"all": slowRows, "devices": deviceRows}
+	for _, r := range slices.Concat(slowRows, deviceRows) {
+		byName[r.name] = []slowRow{r}
+	}
+	for name := range strings.SplitSeq(*slowNames, ",") {
+		if byName[name] == nil {
+			return nil, fmt.Errorf("-slow has %q: give all or devices, or choose from %s", name, slowRowNames())
 		}
+		selected = append(selected, byName[name]...)
 	}
 	flag.Visit(func(f *flag.Flag) {
 		for i := 0; f.Name == "seconds" && i < len(selected); i++ {
@@ -44,7 +43,14 @@ func selectedSlowRows() (selected []slowRow, err error) {
 	if *seconds < recoveryWindow.Seconds() {
 		return nil, fmt.Errorf("-seconds is %g: with -slow, give at least %g", *seconds, recoveryWindow.Seconds())
 	}
-	return selected, nil
+	for i, r := range selected {
+		if r.instruments.Device {
+			selected[i].title += fmt.Sprintf(" for %g s", r.seconds)
+			err = checkDeviceSupport()
+		}
+	}
+	// With -seconds, the rows that differ only in their length are the same.
+	return slices.CompactFunc(selected, func(a, b slowRow) bool { return a.title == b.title }), err
 }
 
 // reportSlowMembers prints each row as soon as it is measured. A row that fails does not stop the others.
@@ -56,13 +62,9 @@ func reportSlowMembers(product) (failures error) {
 	// The three disks and the pacer block in system calls, and Go can take milliseconds to reassign their processors.
 	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + 4)
 	products := selectedProducts()
-	header := "| condition | measure |"
-	for _, p := range products {
-		header += " " + p.name + " |"
-	}
-	fmt.Print(header, " target |\n", strings.Repeat("|---", len(products)+3), "|\n")
+	fmt.Print(slowHeader(products))
 	for _, r := range selected {
-		readings, err := runSlowRow(r, products)
+		readings, err := takeTurns(r.name, products, func(p product) ([]reading, error) { return runTrial(r, p) })
 		if err != nil {
 			failures = errors.Join(failures, fmt.Errorf("%s failed: %w", r.name, err))
 			fmt.Printf("| %s | **failed** |%s\n", r.title, strings.Repeat(" |", len(products)+1))
@@ -73,14 +75,14 @@ func reportSlowMembers(product) (failures error) {
 	return failures
 }
 
-// runSlowRow returns the readings by product and round.
-func runSlowRow(r slowRow, products []product) ([][][]reading, error) {
+// takeTurns returns the readings by product and round.
+func takeTurns(name string, products []product, measure func(product) ([]reading, error)) ([][][]reading, error) {
 	readings := make([][][]reading, len(products))
 	for round := range *rounds {
 		for turn := range products {
 			index := (round + turn) % len(products)
-			log.Printf("%s: round %d of %d, %s", r.name, round+1, *rounds, products[index].name)
-			taken, err := runTrial(r, products[index])
+			log.Printf("%s: round %d of %d, %s", name, round+1, *rounds, products[index].name)
+			taken, err := measure(products[index])
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", products[index].name, err)
 			}
@@ -90,18 +92,26 @@ func runSlowRow(r slowRow, products []product) ([][][]reading, error) {
 	return readings, nil
 }
 
-func runTrial(r slowRow, p product) ([]reading, error) {
+func runTrial(r slowRow, p product) (_ []reading, err error) {
 	c, err := startSlowCluster(p, r.instruments)
 	if err != nil {
 		return nil, err
 	}
-	defer c.close()
+	defer func() { err = errors.Join(err, c.closeWithMembers()) }()
 	t := &trial{slowCluster: c, instruments: r.instruments, length: time.Duration(r.seconds * float64(time.Second))}
 	if t.prober, err = newProber(c.cluster); err == nil {
 		unix.Sync()
 		err = r.measure(t)
 	}
-	return t.readings, errors.Join(err, c.check())
+	return t.readings, errors.Join(err, c.withLogs(c.check()))
+}
+
+func slowHeader(products []product) string {
+	header := "| condition | measure |"
+	for _, p := range products {
+		header += " " + p.name + " |"
+	}
+	return header + " target |\n" + strings.Repeat("|---", len(products)+3) + "|\n"
 }
 
 // slowLines formats the median of the rounds, with the highest in parentheses.

@@ -28,7 +28,7 @@ const (
 )
 
 // Instruments are what a row needs to slow its members down. Each costs some time even without a fault.
-type instruments struct{ Syncs, Links, OneCore bool }
+type instruments struct{ Syncs, Links, OneCore, Device, SmallCache bool }
 
 // memberSettings are the value of memberVariable.
 type memberSettings struct {
@@ -37,6 +37,7 @@ type memberSettings struct {
 }
 
 // A registration is a member's message to the benchmark. With Syncs, it carries the descriptor that reports them.
+// With Device, the response carries the mount.
 type registration struct {
 	PID        int
 	Peer, Data string
@@ -44,16 +45,20 @@ type registration struct {
 
 // A member is a server process whose disk and peer links can be slowed down.
 type member struct {
-	pid  int
-	disk disk
-	link link
+	pid     int
+	dataDir string
+	disk    disk
+	link    link
+	// Nil without that instrument.
+	device *device
 }
 
 // A slowCluster has three members that take etcd's flags.
 type slowCluster struct {
 	*cluster
 	// In the order of Nodes.
-	members []*member
+	members    []*member
+	hasDevices bool
 
 	lock       sync.Mutex
 	registered []*member
@@ -94,6 +99,11 @@ func becomeMember(text string) error {
 			return err
 		}
 	}
+	if settings.SmallCache {
+		if err := useSmallCache(); err != nil {
+			return err
+		}
+	}
 	connection, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: settings.Socket})
 	if err != nil {
 		return err
@@ -102,10 +112,30 @@ func becomeMember(text string) error {
 	if _, _, err := connection.WriteMsgUnix(message, rights, nil); err != nil {
 		return err
 	}
-	if _, err := connection.Read(make([]byte, 1)); err != nil {
+	_, mounts, err := receive(connection)
+	if err != nil {
 		return fmt.Errorf("the benchmark refused it: %w", err)
 	}
+	if settings.Device {
+		if err := moveOntoDevice(mounts[0], self.Data); err != nil {
+			return err
+		}
+	}
 	return errors.Join(os.Unsetenv(memberVariable), unix.Exec(settings.Program, args, os.Environ()))
+}
+
+// receive returns one message and the descriptor that it may carry, which closes on exec.
+func receive(connection *net.UnixConn) (message []byte, descriptors []int, err error) {
+	message, control := make([]byte, 2*unix.PathMax), make([]byte, unix.CmsgSpace(4))
+	messageBytes, controlBytes, _, _, err := connection.ReadMsgUnix(message, control)
+	if err != nil {
+		return nil, nil, err
+	}
+	rights, err := unix.ParseSocketControlMessage(control[:controlBytes])
+	if len(rights) > 0 {
+		descriptors, err = unix.ParseUnixRights(&rights[0])
+	}
+	return message[:messageBytes], descriptors, err
 }
 
 // useOneCore confines this thread, and those that it starts, to the first core that it may use.
@@ -135,26 +165,35 @@ func startSlowCluster(p product, with instruments) (*slowCluster, error) {
 		return nil, err
 	}
 	settings, _ := json.Marshal(memberSettings{with, program, socket.Addr().String()})
-	c, accepted := &slowCluster{}, make(chan error)
+	c, accepted := &slowCluster{hasDevices: with.Device}, make(chan error)
 	go func() { accepted <- c.acceptMembers(socket) }()
 	c.cluster, err = startCluster(product{p.name, p.server, self},
 		topology{nodes: 3, etcdCommandLine: true, environment: []string{memberVariable + "=" + string(settings)}})
 	socket.Close()
 	acceptErr := <-accepted
-	closeProxies := func() {
-		for _, m := range c.registered {
-			m.link.close()
-		}
-	}
 	if err != nil {
-		closeProxies()
-		return nil, errors.Join(err, acceptErr)
+		return nil, errors.Join(c.withLogs(err), acceptErr, c.closeWithMembers())
 	}
-	c.onClose(closeProxies)
 	c.members = slices.SortedFunc(slices.Values(c.registered), func(a, b *member) int {
 		return cmp.Compare(slices.Index(c.pids, a.pid), slices.Index(c.pids, b.pid))
 	})
 	return c, nil
+}
+
+// closeWithMembers closes the proxies, the cluster if it has started, and then the devices.
+func (c *slowCluster) closeWithMembers() (failures error) {
+	for _, m := range c.registered {
+		m.link.close()
+	}
+	if c.cluster != nil {
+		c.close()
+	}
+	for _, m := range c.registered {
+		if m.device != nil {
+			failures = errors.Join(failures, m.device.close())
+		}
+	}
+	return failures
 }
 
 // acceptMembers returns when the socket is closed. A member exits if its registration fails.
@@ -170,22 +209,16 @@ func (c *slowCluster) acceptMembers(socket *net.UnixListener) (failures error) {
 
 func (c *slowCluster) register(connection *net.UnixConn) error {
 	defer connection.Close()
-	message, control := make([]byte, 2*unix.PathMax), make([]byte, unix.CmsgSpace(4))
-	messageBytes, controlBytes, _, _, readErr := connection.ReadMsgUnix(message, control)
-	if readErr != nil {
-		return readErr
-	}
-	var r registration
-	rights, parseErr := unix.ParseSocketControlMessage(control[:controlBytes])
-	if err := errors.Join(parseErr, json.Unmarshal(message[:messageBytes], &r)); err != nil {
+	message, descriptors, err := receive(connection)
+	if err != nil {
 		return err
 	}
-	m := &member{pid: r.PID}
-	if len(rights) > 0 {
-		descriptors, err := unix.ParseUnixRights(&rights[0])
-		if err != nil {
-			return err
-		}
+	var r registration
+	if err := json.Unmarshal(message, &r); err != nil {
+		return err
+	}
+	m := &member{pid: r.PID, dataDir: r.Data}
+	if len(descriptors) > 0 {
 		go m.disk.serve(descriptors[0], r.Data)
 	}
 	if r.Peer != "" {
@@ -193,10 +226,17 @@ func (c *slowCluster) register(connection *net.UnixConn) error {
 			return err
 		}
 	}
+	var rights []byte
+	if c.hasDevices {
+		if m.device, err = newDevice(); err != nil {
+			return err
+		}
+		rights = unix.UnixRights(int(m.device.mount.Fd()))
+	}
 	c.lock.Lock()
 	c.registered = append(c.registered, m)
 	c.lock.Unlock()
-	_, err := connection.Write([]byte{1})
+	_, _, err = connection.WriteMsgUnix([]byte{1}, rights, nil)
 	return err
 }
 
