@@ -21,12 +21,13 @@ const (
 
 var shrinkGiB = flag.Float64("shrink", 0, "instead of the rows, measure puts while a file with this many `GiB` of values shrinks to a tenth")
 
+// These turn snapshots off, whose work would be measured too.
+var shrinkSettings = map[string]any{"snapshot.threshold_records": 1 << 40, "snapshot.threshold_size_mb": 1 << 20,
+	"snapshot.threshold_age_minutes": 0, "limits.history_bytes_max": "0 B"}
+
 // reportShrink deletes the older nine tenths of the keys, and compares puts before that with puts while the file shrinks.
 func reportShrink(netsy product) error {
-	// A snapshot would delay the puts too.
-	settings := map[string]any{"snapshot.threshold_records": 1 << 40, "snapshot.threshold_size_mb": 1 << 20,
-		"snapshot.threshold_age_minutes": 0, "limits.history_bytes_max": "0 B"}
-	c, err := startCluster(netsy, topology{nodes: 1, settings: settings})
+	c, err := startCluster(netsy, topology{nodes: 1, settings: shrinkSettings})
 	if err != nil {
 		return err
 	}
@@ -47,7 +48,7 @@ func reportShrink(netsy product) error {
 	settle([]*cluster{c})
 	before, putErr := load.run(time.Duration(*rounds) * sampleDuration())
 	full, sizeErr := node.metric("etcd_mvcc_db_total_size_in_bytes")
-	if err := errors.Join(putErr, sizeErr, deleteOldest(client, keys/10*9), compact(client)); err != nil {
+	if err := errors.Join(putErr, sizeErr, deleteKeys(client, 0, keys/10*9), compact(client)); err != nil {
 		return err
 	}
 	var during []time.Duration
@@ -76,10 +77,10 @@ func reportShrink(netsy product) error {
 	return nil
 }
 
-func deleteOldest(kv clientv3.KV, keys int) error {
-	for first := 0; first < keys; first += shrinkKeysPerDelete {
+func deleteKeys(kv clientv3.KV, first, end int) error {
+	for ; first < end; first += shrinkKeysPerDelete {
 		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
-		_, err := kv.Delete(ctx, key(first), clientv3.WithRange(key(min(keys, first+shrinkKeysPerDelete))))
+		_, err := kv.Delete(ctx, key(first), clientv3.WithRange(key(min(end, first+shrinkKeysPerDelete))))
 		if cancel(); err != nil {
 			return err
 		}
