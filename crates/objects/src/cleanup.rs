@@ -28,6 +28,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 pub const SNAPSHOTS_MIN: usize = 2;
 /// About this many snapshots are kept within the retention period, as starting points for a restore.
 pub const SNAPSHOTS_PER_RETENTION: i64 = 24;
+/// No snapshot is kept merely to split a shorter stretch of the log; see [`still_needed`].
+const STRETCH_ENTRIES_MIN: u64 = 20_000;
 /// Chunk headers read concurrently.
 const HEADERS_PARALLEL: usize = 16;
 /// Chunks examined before each batch of deletes, so that a run that times out still makes progress.
@@ -378,7 +380,8 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
 /// Selects the snapshots to delete. `older` ascends by index and excludes the newest, which is always kept.
 ///
 /// Keeps the last snapshot from before the retention period (the anchor), because restores to later times start from
-/// it. After the anchor it keeps one per time step, and always the newest [`SNAPSHOTS_MIN`].
+/// it. After the anchor it keeps one per time step, [more among the recent ones](still_needed), and always the newest
+/// [`SNAPSHOTS_MIN`].
 fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &GcPolicy) -> Vec<LogIndex> {
     let retention = policy.retention_ms.max(0);
     let horizon = policy.horizon().0;
@@ -405,7 +408,34 @@ fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &GcPoli
             expired.push(index);
         }
     }
+
+    let readable = older[anchor..].iter().filter(|(_, created_at)| created_at.0 > i64::MIN);
+    let needed = still_needed(&Vec::from_iter(readable.map(|(index, _)| *index)), &expired);
+    expired.retain(|index| !needed.contains(index));
     expired
+}
+
+/// The `expired` among the ascending `snapshots` that keep each stretch of the log between two snapshots as short as the log
+/// after it. A read of a recent point, as for an undelete, then costs in proportion to that point's age, however busy the
+/// cluster is. Their number grows with the logarithm of the entries in one time step.
+fn still_needed(snapshots: &[LogIndex], expired: &[LogIndex]) -> Vec<LogIndex> {
+    let Some(&newest) = snapshots.last() else { return vec![] };
+    let mut needed = vec![];
+    let mut next_kept = newest;
+    for pair in snapshots.windows(2).rev() {
+        let previous = pair[0];
+        let snapshot = pair[1];
+        if expired.contains(&snapshot) {
+            let stretch_without_it = next_kept.0 - previous.0;
+            let log_after = newest.0 - next_kept.0;
+            if stretch_without_it <= log_after.max(STRETCH_ENTRIES_MIN) {
+                continue;
+            }
+            needed.push(snapshot);
+        }
+        next_kept = snapshot;
+    }
+    needed
 }
 
 #[cfg(test)]
@@ -441,6 +471,25 @@ mod tests {
             assert!(kept.len() < 30, "{} snapshots at {now}", kept.len());
             let reach = kept.iter().rfind(|&&t| t <= now - retention).copied();
             assert!(now < retention || reach.is_some_and(|t| t >= now - 2 * retention), "at {now}: {kept:?}");
+        }
+    }
+
+    #[test]
+    fn a_busy_cluster_keeps_a_snapshot_shortly_before_each_recent_point() {
+        // Two days at 100 entries a second, with a snapshot every 125 s.
+        const INTERVAL: u64 = 12_500;
+        let mut kept: Vec<(LogIndex, UnixMillis)> = vec![];
+        for newest in (INTERVAL..17_280_000).step_by(INTERVAL as usize) {
+            let now = UnixMillis(newest as i64 * 10);
+            let gone = expired(&kept, now, &GcPolicy { retention_ms: 24 * 3_600_000, now });
+            kept.retain(|(index, _)| !gone.contains(index));
+            kept.push((LogIndex(newest), now));
+
+            assert!(kept.len() <= 36, "{} snapshots at {newest}", kept.len());
+            for pair in kept.windows(2) {
+                let stretch = pair[1].0.0 - pair[0].0.0;
+                assert!(stretch <= (newest - pair[1].0.0).max(STRETCH_ENTRIES_MIN), "at {newest}: {kept:?}");
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use netsy_api::ids::Revision;
 
 impl Timeline {
     /// The starts of ever longer windows of the history, each of which reaches to its end. The first begins at the
-    /// newest snapshot, and each further window has twice as many snapshots. The last begins before `since`, or with
+    /// newest snapshot, and each further window reaches about twice as far back from there. The last begins before `since`, or with
     /// the history.
     #[doc(hidden)]
     pub async fn windows(&self, since: Option<Point>) -> Result<Vec<Revision>> {
@@ -35,10 +35,20 @@ fn revision_of(base: &Base) -> Revision {
     base.as_ref().map_or(Revision(1), |snapshot| snapshot.revision)
 }
 
-/// The last item, the second last, the fourth last and so on, and finally the first.
+/// Selects from the ascending `items`, beginning with the last. Each next one is the earliest that is at most twice as far from
+/// the last, or else the very next.
 fn doubling(items: &[Revision]) -> Vec<Revision> {
-    let counts = std::iter::successors(Some(1), |count| Some(count * 2)).take_while(|count| *count < items.len());
-    counts.chain([items.len()]).map(|count| items[items.len() - count]).collect()
+    let Some((&last, mut earlier)) = items.split_last() else { return vec![] };
+    let mut selected = vec![last];
+    let mut distance = 0;
+    while !earlier.is_empty() {
+        let too_far = earlier.partition_point(|item| last.0 - item.0 > 2 * distance);
+        let at = too_far.min(earlier.len() - 1);
+        selected.push(earlier[at]);
+        distance = last.0 - earlier[at].0;
+        earlier = &earlier[..at];
+    }
+    selected
 }
 
 #[cfg(test)]
@@ -49,7 +59,10 @@ mod tests {
     fn windows_double_until_they_have_everything() {
         let starts = |count: i64| doubling(&Vec::from_iter((1..=count).map(Revision)));
         assert_eq!(starts(1), [Revision(1)]);
-        assert_eq!(starts(4), [4, 3, 1].map(Revision));
-        assert_eq!(starts(10), [10, 9, 7, 3, 1].map(Revision));
+        assert_eq!(starts(4), [4, 3, 2, 1].map(Revision));
+        assert_eq!(starts(10), [10, 9, 8, 6, 2, 1].map(Revision));
+
+        // Garbage collection leaves older snapshots further apart.
+        assert_eq!(doubling(&[1, 500, 900, 990, 1000].map(Revision)), [1000, 990, 900, 500, 1].map(Revision));
     }
 }

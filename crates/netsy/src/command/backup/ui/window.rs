@@ -7,7 +7,7 @@ use netsy_backup::{Point, Result, Timeline};
 /// A smaller window is doubled even if it has a deletion, since that costs next to nothing.
 const NEWEST_BYTES_MIN: u64 = 16 << 20;
 /// A larger window is not doubled in search of a deletion.
-const NEWEST_BYTES_MAX: u64 = 256 << 20;
+const NEWEST_BYTES_MAX: u64 = 512 << 20;
 
 #[derive(Clone, Copy)]
 pub enum Window {
