@@ -21,6 +21,11 @@ impl Stall {
         if self.is_active() { *self.reason.borrow() } else { None }
     }
 
+    /// Describes a hung disk. The node may still serve from memory, but it counts for no quorum.
+    pub(crate) fn hung_disk(&self) -> Option<String> {
+        self.disk_hangs.load(Ordering::Relaxed).then(|| "local database: a disk operation has stalled".to_owned())
+    }
+
     pub(super) fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Acquire)
     }

@@ -26,6 +26,7 @@ pub(crate) enum Kind {
     BucketUnavailable,
     DatabaseDamaged,
     DiskFull,
+    DiskHangs,
     EncryptionOff,
     NodeStalled,
     NodeUnregistered,
@@ -80,7 +81,7 @@ pub(super) struct Definition {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 43] = [
+    pub(crate) const ALL: [Self; 44] = [
         Self::BucketDamaged,
         Self::BucketMetadataDamaged,
         Self::BucketIgnoresConditions,
@@ -95,6 +96,7 @@ impl Kind {
         Self::BucketUnavailable,
         Self::DatabaseDamaged,
         Self::DiskFull,
+        Self::DiskHangs,
         Self::EncryptionOff,
         Self::NodeStalled,
         Self::NodeUnregistered,
@@ -241,6 +243,12 @@ impl Kind {
                 severity: PROBLEM,
                 origin: Origin::Derived,
                 remedy: "free some space on the data directory's disk",
+            },
+            Self::DiskHangs => Definition {
+                name: "disk_hangs",
+                severity: PROBLEM,
+                origin: Origin::Derived,
+                remedy: "check the disk and its other users",
             },
             Self::EncryptionOff => Definition {
                 name: "encryption_off",

@@ -122,6 +122,10 @@ fn of_database(node: &Node) -> Found {
         found.push((Kind::DiskFull, Finding::new("data directory", full)));
     }
 
+    if let Some(message) = components.state.stall.hung_disk() {
+        found.push((Kind::DiskHangs, Finding::new("data directory", message)));
+    }
+
     let refusal = node.refuses_writes().then_some("it stores no writes");
     if let Some(reason) = node.stall().or(refusal) {
         found.push((Kind::NodeStalled, Finding::new("database", format!("local database: {reason}"))));

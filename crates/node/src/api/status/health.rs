@@ -117,8 +117,9 @@ impl Node {
         let restart_check_age_ms = node.conditions.restart_check.age_ms();
         self.refresh_conditions();
 
+        let disk_fault = full_disk(node).or(node.state.stall.hung_disk());
         NodeHealth {
-            unfit: damage(self).or(self.status().ready.err()).or(full_disk(node)),
+            unfit: damage(self).or(self.status().ready.err()).or(disk_fault),
             problems: node.conditions.problems(),
             refusing_quotas: node.log_thread.overdraft.refusing(),
             slow: node.latency.slowness().map(|slowness| slowness.to_string()),
