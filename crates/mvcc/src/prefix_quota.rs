@@ -32,6 +32,8 @@ pub struct PrefixQuota {
 impl PrefixQuota {
     /// What a version costs in addition to its key and value.
     pub const ROW_BYTES: usize = 64;
+    /// An update may exceed the limit by the limit divided by this.
+    pub const UPDATE_MARGIN_DIVISOR: u64 = 4;
 
     /// The index of the quota that a key counts against, and the key's prefix. That is the longest matching prefix, and
     /// among equals the most literal pattern.
@@ -230,7 +232,7 @@ impl Store {
 
             // Updates get a margin, because Kubernetes deletes many objects by first updating them.
             let is_update = *version > 1;
-            let margin = if is_update { account.quota.bytes_max / 4 } else { 0 };
+            let margin = if is_update { account.quota.bytes_max / PrefixQuota::UPDATE_MARGIN_DIVISOR } else { 0 };
             let limit = account.quota.bytes_max.saturating_add(margin);
             let excess_bytes = account.counters.get(&charge.prefix).map_or(0, |bytes| bytes.saturating_sub(limit));
 

@@ -22,7 +22,7 @@ pub const REMEDY: &str = "deleted and overwritten values count against a quota u
 #[derive(Default)]
 struct Demand {
     bytes: u64,
-    /// The limit applies in full only to new keys.
+    /// Updates alone get a margin.
     creates_key: bool,
 }
 
@@ -65,8 +65,9 @@ async fn require_in_prefixes(args: &UndoArgs, node: &Connected, prepared: &Prepa
 
     for ((index, prefix), demand) in demands(prepared, &quotas)? {
         let Some(quota) = limited.get(index) else { continue };
-        let fits_beside = |used: u64| used + demand.bytes <= quota.limit_bytes;
-        if !demand.creates_key || fits_beside(quota.used_bytes) {
+        let margin = if demand.creates_key { 0 } else { quota.limit_bytes / PrefixQuota::UPDATE_MARGIN_DIVISOR };
+        let fits_beside = |used: u64| used + demand.bytes <= quota.limit_bytes + margin;
+        if fits_beside(quota.used_bytes) {
             continue;
         }
 
@@ -95,10 +96,12 @@ fn demands<'a>(prepared: &'a Prepared, quotas: &[PrefixQuota]) -> anyhow::Result
     let mut demands = Demands::new();
     for step in &prepared.plan.steps {
         let Some(account) = PrefixQuota::find(quotas.iter(), &step.key) else { continue };
-        let value_bytes = step.put(&prepared.values)?.map_or(0, |put| put.value.len());
+
+        // A delete is always allowed.
+        let Some(put) = step.put(&prepared.values)? else { continue };
 
         let demand = demands.entry(account).or_default();
-        demand.bytes += (PrefixQuota::ROW_BYTES + step.key.len() + value_bytes) as u64;
+        demand.bytes += (PrefixQuota::ROW_BYTES + put.key.len() + put.value.len()) as u64;
         demand.creates_key |= step.action() == Action::Create;
     }
     Ok(demands)

@@ -85,8 +85,8 @@ async fn a_plan_is_checked_against_the_quota_of_each_of_its_own_prefixes() {
     let (nodes, client) = started(1, r#""limits": { "prefix_bytes_max": { "/*/": "150 KB", "/free/": 0 } },"#).await;
     for (prefix, bytes) in [("/full/", 100_000), ("/half/", 60_000), ("/free/", 200_000)] {
         client.put(format!("{prefix}key"), vec![b'v'; bytes]).await;
-        client.delete(format!("{prefix}key")).await;
     }
+    client.delete_range(delete_range("/", "0")).await.unwrap();
     let undelete = |prefix: &str| on(&nodes, &["undelete", "--prefix", prefix, "--yes"]);
 
     let refusal = undelete("/").unwrap_err();
