@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 pub const SNAPSHOTS_MIN: usize = 2;
 /// About this many snapshots are kept within the retention period, as starting points for a restore.
 pub const SNAPSHOTS_PER_RETENTION: i64 = 24;
-/// No snapshot is kept merely to split a shorter stretch of the log; see [`still_needed`].
+/// No snapshot is kept merely to split a shorter stretch of the log; see [`sparing_recent`].
 const STRETCH_ENTRIES_MIN: u64 = 20_000;
 /// Chunk headers read concurrently.
 const HEADERS_PARALLEL: usize = 16;
@@ -178,14 +178,22 @@ impl GarbageCollector {
                 Err(_) => {}
             }
         }
-        let mut expired = expired(&older, newest.manifest().created_at, policy);
+        let by_age = expired(&older, newest.manifest().created_at, policy);
+        let mut expired = sparing_recent(&older, &by_age);
         let mut is_limited = false;
         if let Some(limit) = self.history_bytes_max {
             let log = self.log.list(ChunkSeq(0)).await?;
             let readable: Vec<_> =
                 older.iter().filter_map(|(index, _)| Some((*index, self.manifests.get(index)?))).collect();
-            is_limited =
-                size_limit::apply(limit, &log, &readable, &SnapshotInfo::of(newest.manifest()), policy, &mut expired);
+            let newest = SnapshotInfo::of(newest.manifest());
+            let apply_limit =
+                |expired: &mut Vec<LogIndex>| size_limit::apply(limit, &log, &readable, &newest, policy, expired);
+
+            // A longer history is worth more than a faster read of its end.
+            if apply_limit(&mut expired) {
+                expired = by_age;
+                is_limited = apply_limit(&mut expired);
+            }
         }
         let keys: Vec<String> = expired.iter().map(|&index| keys::snapshot_manifest(index)).collect();
         delete_all(&**self.log.bucket(), &keys).await?;
@@ -380,8 +388,7 @@ async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadErr
 /// Selects the snapshots to delete. `older` ascends by index and excludes the newest, which is always kept.
 ///
 /// Keeps the last snapshot from before the retention period (the anchor), because restores to later times start from
-/// it. After the anchor it keeps one per time step, [more among the recent ones](still_needed), and always the newest
-/// [`SNAPSHOTS_MIN`].
+/// it. After the anchor it keeps one per time step, and always the newest [`SNAPSHOTS_MIN`].
 fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &GcPolicy) -> Vec<LogIndex> {
     let retention = policy.retention_ms.max(0);
     let horizon = policy.horizon().0;
@@ -408,34 +415,32 @@ fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &GcPoli
             expired.push(index);
         }
     }
-
-    let readable = older[anchor..].iter().filter(|(_, created_at)| created_at.0 > i64::MIN);
-    let needed = still_needed(&Vec::from_iter(readable.map(|(index, _)| *index)), &expired);
-    expired.retain(|index| !needed.contains(index));
     expired
 }
 
-/// The `expired` among the ascending `snapshots` that keep each stretch of the log between two snapshots as short as the log
-/// after it. A read of a recent point, as for an undelete, then costs in proportion to that point's age, however busy the
-/// cluster is. Their number grows with the logarithm of the entries in one time step.
-fn still_needed(snapshots: &[LogIndex], expired: &[LogIndex]) -> Vec<LogIndex> {
-    let Some(&newest) = snapshots.last() else { return vec![] };
-    let mut needed = vec![];
+/// `expired`, except for the snapshots that keep each stretch of the log between two snapshots as short as the log after it.
+/// A read of a recent point, as for an undelete, then costs in proportion to that point's age, however busy the cluster is.
+/// Their number grows with the logarithm of the entries in one time step.
+fn sparing_recent(older: &[(LogIndex, UnixMillis)], expired: &[LogIndex]) -> Vec<LogIndex> {
+    let readable = older.iter().filter(|(_, created_at)| created_at.0 > i64::MIN).map(|(index, _)| *index);
+    let retained: Vec<LogIndex> = readable.skip_while(|index| expired.contains(index)).collect();
+
+    let mut expired = expired.to_vec();
+    let Some(&newest) = retained.last() else { return expired };
     let mut next_kept = newest;
-    for pair in snapshots.windows(2).rev() {
+    for pair in retained.windows(2).rev() {
         let previous = pair[0];
         let snapshot = pair[1];
-        if expired.contains(&snapshot) {
-            let stretch_without_it = next_kept.0 - previous.0;
-            let log_after = newest.0 - next_kept.0;
-            if stretch_without_it <= log_after.max(STRETCH_ENTRIES_MIN) {
-                continue;
-            }
-            needed.push(snapshot);
+        let stretch_without_it = next_kept.0 - previous.0;
+        let log_after = newest.0 - next_kept.0;
+        if stretch_without_it > log_after.max(STRETCH_ENTRIES_MIN) {
+            expired.retain(|other| *other != snapshot);
         }
-        next_kept = snapshot;
+        if !expired.contains(&snapshot) {
+            next_kept = snapshot;
+        }
     }
-    needed
+    expired
 }
 
 #[cfg(test)]
@@ -481,7 +486,8 @@ mod tests {
         let mut kept: Vec<(LogIndex, UnixMillis)> = vec![];
         for newest in (INTERVAL..17_280_000).step_by(INTERVAL as usize) {
             let now = UnixMillis(newest as i64 * 10);
-            let gone = expired(&kept, now, &GcPolicy { retention_ms: 24 * 3_600_000, now });
+            let by_age = expired(&kept, now, &GcPolicy { retention_ms: 24 * 3_600_000, now });
+            let gone = sparing_recent(&kept, &by_age);
             kept.retain(|(index, _)| !gone.contains(index));
             kept.push((LogIndex(newest), now));
 
