@@ -24,7 +24,7 @@ const TRUNCATION_POLL: Duration = Duration::from_millis(50);
 /// The shortest pause between steps, so that writes can proceed.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
-/// A defragmentation moves at most this much in one commit, which takes about two seconds.
+/// A defragmentation moves at most this much data in one commit.
 const AT_ONCE_BYTES_MAX: u64 = 256 << 20;
 /// How often a longer defragmentation checks whether it can move the rest at once.
 const AT_ONCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,17 +104,18 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
 }
 
 /// Whether one commit can return all free pages. Its work is linear, whereas a smaller step searches the free list for each
-/// page. But it delays this node's other commits, and the WAL needs space for every page that it moves.
+/// page. But it delays this node's other commits, and at worst it writes every free page to the WAL.
 async fn fits_one_commit(local: &LocalLog) -> bool {
     let readers = local.readers.clone();
     let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten();
     let Ok((size, in_use)) = sizes else { return false };
 
-    let moved_max = in_use.min(size.saturating_sub(in_use));
+    let free = size.saturating_sub(in_use);
+    let moved_max = in_use.min(free);
     if moved_max > AT_ONCE_BYTES_MAX {
         return false;
     }
-    Disk::of(local.readers.path()).await.is_ok_and(|disk| !disk.lacks(2 * moved_max))
+    Disk::of(local.readers.path()).await.is_ok_and(|disk| !disk.lacks(free + 2 * moved_max))
 }
 
 /// New writes reuse free pages. Compactions at equal intervals free up to half of the file, and the next interval fills that
