@@ -69,14 +69,6 @@ impl LocalDb {
                 other => other,
             }
         })?;
-
-        // SQLite has recovered a commit whose sync may have failed. A power loss would then end the WAL at that commit,
-        // and so take all later ones too.
-        if inventory.as_ref().is_some_and(|inventory| !watermark.covers(&inventory.state)) {
-            let wal = DataDir::companion(path, "-wal");
-            files::write_again(&wal).map_err(|e| Error::io(&wal, "syncing", e))?;
-        }
-
         connection::configure(&conn, path, Role::Writer)?;
         let inventory = match inventory {
             Some(inventory) => inventory,
@@ -177,7 +169,7 @@ fn create(conn: &mut Connection, path: &Path, cluster_id: &str) -> Result<State,
     Ok(state)
 }
 
-/// Verifies a database and its owner without writing to it. A new one has no inventory.
+/// Verifies a database and its owner without changing it. A new one has no inventory.
 fn verify(
     conn: &Connection,
     path: &Path,
@@ -200,6 +192,14 @@ fn verify(
         });
     }
     watermark.check(&state).map_err(|detail| Error::damaged(path, detail))?;
+
+    // SQLite has recovered a commit whose sync may have failed. A power loss would then end the WAL at that commit, and
+    // so take all later ones too. This precedes the scan of the rows, which could evict that commit's pages.
+    if !watermark.covers(&state) {
+        let wal = DataDir::companion(path, "-wal");
+        files::write_again(&wal).map_err(|e| Error::io(&wal, "syncing", e))?;
+    }
+
     let (inventory, keys) = match found {
         Found::Ours => load_inventory(conn, path, &state)?,
         // The migration builds the inventory.
