@@ -59,14 +59,17 @@ struct Unfinished(PathBuf);
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        if let Err(error) = files::remove_if_exists(&self.0) {
-            tracing::warn!(
-                event = "restore_not_removed",
-                path = %self.0.display(),
-                %error,
-                "could not remove an abandoned restore; the next start removes it"
-            );
-        }
+        let path = std::mem::take(&mut self.0);
+        netsy_runtime::serving::run_elsewhere(move || {
+            if let Err(error) = files::remove_if_exists(&path) {
+                tracing::warn!(
+                    event = "restore_not_removed",
+                    path = %path.display(),
+                    %error,
+                    "could not remove an abandoned restore; the next start removes it"
+                );
+            }
+        });
     }
 }
 

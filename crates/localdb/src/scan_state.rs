@@ -36,6 +36,7 @@ pub(crate) struct Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = files::remove_if_exists(&self.path);
+        let path = std::mem::take(&mut self.path);
+        netsy_runtime::serving::run_elsewhere(move || drop(files::remove_if_exists(&path)));
     }
 }

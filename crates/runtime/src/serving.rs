@@ -21,6 +21,16 @@ pub fn assert_may_wait() {
     debug_assert!(!IS_SERVING.get(), "a serving thread must not wait for a file: use a blocking thread");
 }
 
+/// Runs `work` at once, or on a new thread if this one serves. For destructors, which can run anywhere.
+pub fn run_elsewhere(work: impl FnOnce() + Send + 'static) {
+    if !IS_SERVING.get() {
+        return work();
+    }
+
+    // Without a thread the work is dropped, so it must be optional.
+    let _ = std::thread::Builder::new().name("netsy-remove".to_owned()).spawn(work);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -356,6 +356,8 @@ impl LogWorker {
 
     /// Starts to create entries in `primary`'s term. The in-memory state must have applied exactly the stored log.
     async fn lead(&mut self, primary: Arc<Primary>) {
+        // This may read the disk, so it precedes the lock.
+        let bump = self.due_revision_bump();
         let mut evaluator = self.evaluator.lock().await;
         let term_has_ended = primary.is_retired() || primary.term <= evaluator.retired_term;
         if term_has_ended {
@@ -385,7 +387,6 @@ impl LogWorker {
         }
 
         observe(|| Observation::Leads { term: primary.term, runs: self.db.term_runs().to_vec(), end });
-        let bump = self.due_revision_bump();
         primary.begin(end, bump.is_some());
         evaluator.leading = Some(primary.clone());
         evaluator.revision_bump = bump;

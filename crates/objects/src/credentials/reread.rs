@@ -93,12 +93,13 @@ impl Files {
     }
 
     /// The new stamps, if it is time to read the files again.
-    fn rewritten(&mut self) -> Option<Stamps> {
+    async fn rewritten(&mut self) -> Option<Stamps> {
         if self.checked.elapsed() < CHECK_INTERVAL {
             return None;
         }
         self.checked = Instant::now();
-        let found = stamps(&self.paths);
+        let paths = self.paths.clone();
+        let found = netsy_runtime::spawn_blocking(move || stamps(&paths)).await.ok()?;
         if found == self.loaded {
             // A symbolic link may lead to the loaded file again, which needs no reload.
             self.errors.files.clear();
@@ -167,7 +168,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Rereading<T> {
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
         if let Ok(mut files) = self.files.try_lock()
-            && let Some(found) = files.rewritten()
+            && let Some(found) = files.rewritten().await
         {
             match self.replacement().await {
                 Ok(provider) => {

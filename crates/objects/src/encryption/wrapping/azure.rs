@@ -68,11 +68,11 @@ impl KeyVault {
     /// Uses a workload identity, a client secret, the Azure CLI or a managed identity. `object_store` requests tokens only
     /// for storage.
     async fn request_token(&self, wire: &Wire) -> Result<Value, Failure> {
-        let read = |path: String| {
+        let mut assertion = None;
+        if let Some(path) = env("AZURE_FEDERATED_TOKEN_FILE") {
             let unreadable = |error| Failure::refused(format_args!("AZURE_FEDERATED_TOKEN_FILE {path:?}: {error}"));
-            std::fs::read_to_string(&path).map_err(unreadable)
-        };
-        let assertion = env("AZURE_FEDERATED_TOKEN_FILE").map(read).transpose()?;
+            assertion = Some(service::read_token(&path).await.map_err(unreadable)?);
+        }
         let secret = env("AZURE_CLIENT_SECRET");
         let proof = match (&assertion, &secret) {
             (Some(assertion), _) => vec![

@@ -148,6 +148,12 @@ impl From<object_store::Error> for Failure {
     }
 }
 
+/// Reads a token's file on a blocking thread, because its disk may hang.
+pub(super) async fn read_token(path: &str) -> std::io::Result<String> {
+    let path = path.to_owned();
+    netsy_runtime::spawn_blocking(move || std::fs::read_to_string(path)).await?
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

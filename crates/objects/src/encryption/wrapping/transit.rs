@@ -42,7 +42,7 @@ impl Transit {
         let own_ca = ["VAULT", "BAO"].map(|prefix| format!("{prefix}_CACERT{}", self.suffix));
         let wire = service::client(&[own_ca[0].as_str(), own_ca[1].as_str(), "VAULT_CACERT", "BAO_CACERT"])?;
         let login = Login::of(&self.suffix, &env);
-        let token = login.token()?;
+        let token = login.token().await?;
         // Without a token, an agent in between may add its own.
         let headers = [
             ("x-vault-token", token.as_deref().map(|token| token.trim())),
@@ -90,9 +90,9 @@ impl Login {
     }
 
     /// The file is read for each request, because an agent renews it. The agent may also not have written it yet.
-    fn token(&self) -> Result<Option<Zeroizing<String>>, Failure> {
+    async fn token(&self) -> Result<Option<Zeroizing<String>>, Failure> {
         let Some(path) = &self.token_file else { return Ok(self.token.clone()) };
-        match std::fs::read_to_string(path) {
+        match service::read_token(path).await {
             Ok(token) if token.trim().is_empty() => {
                 Err(Failure::unavailable(format_args!("token file {path:?} is empty")))
             }
@@ -133,7 +133,10 @@ mod tests {
             Login::of(&key.suffix, &lookup)
         };
         let own = login("vault-b.example:8200");
-        assert_eq!(own.token().expect("no file is read").expect("a token").as_str(), "own");
+        assert_eq!(
+            futures::executor::block_on(own.token()).expect("no file is read").expect("a token").as_str(),
+            "own"
+        );
         assert_eq!(own.namespace, None);
         let other = login("vault-b.example");
         assert_eq!((other.token_file.as_deref(), other.namespace.as_deref()), (Some("/shared"), Some("team")));
