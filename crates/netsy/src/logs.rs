@@ -75,6 +75,8 @@ impl Style {
 
 /// Whether the log format is JSON.
 static JSON: AtomicBool = AtomicBool::new(false);
+/// Whether the process has a log, as a node does.
+static HAS_QUEUE: AtomicBool = AtomicBool::new(false);
 
 /// Starts logging. Call it once, before anything is logged.
 pub fn start(args: &LogArgs) -> anyhow::Result<()> {
@@ -85,6 +87,7 @@ pub fn start(args: &LogArgs) -> anyhow::Result<()> {
 /// Starts the queue of the process's log.
 pub fn queue_to(output: impl io::Write + Send + 'static) -> Queue {
     let queue = Queue::start(output);
+    HAS_QUEUE.store(true, Ordering::Relaxed);
     log_output::install(Box::new(queue.clone()));
     queue
 }
@@ -159,12 +162,13 @@ pub fn fatal_error(error: &str) {
     }
 }
 
-/// Writes a line to standard error after the queued ones. If the log hangs, so may standard error, and the wait is bounded.
+/// Writes a line to standard error after the queued ones. A node waits a bounded time for that, so that it can exit.
 fn after_log(line: &str) {
-    if log_output::flush() {
+    if !HAS_QUEUE.load(Ordering::Relaxed) {
         return on_stderr(line);
     }
 
+    log_output::flush();
     let mut queue = Queue::start(io::stderr());
     let _ = queue.write_all(format!("{}\n", one_message(line)).as_bytes());
     log_output::LogQueue::flush(&queue);

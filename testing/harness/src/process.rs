@@ -47,6 +47,7 @@ impl Process {
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) -> Result<()> {
+        self.await_queued_lines();
         self.paused.store(false, Ordering::Relaxed);
         if let Some(mut child) = self.child.take() {
             // An error means that it has already exited.
@@ -188,7 +189,9 @@ impl Process {
                 let stat = std::fs::read_to_string(&stat).unwrap_or_default();
                 stat.contains("(netsy-log-lines) R") || stat.contains("(netsy-log-lines) D")
             };
-            while is_writing() {
+            // The log may be on a disk that hangs.
+            let deadline = Instant::now() + Duration::from_secs(2);
+            while is_writing() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_micros(200));
             }
         }
