@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(b.range(&key).await.expect("a read").header_revision, revision);
 
         b.refresh_conditions();
-        assert!(b.0.conditions.all().iter().any(|condition| condition.kind == "disk_hangs"));
+        assert!(b.0.conditions.all().iter().any(|condition| condition.name == "disk_hangs"));
 
         for _ in 0..26 {
             put_bytes(1 << 20).await.expect("a write");
