@@ -36,7 +36,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(debug_assertions)]
     fn only_a_serving_thread_may_not_wait() {
         let access = |is_serving| {
             let thread = std::thread::spawn(move || {
@@ -45,6 +44,6 @@ mod tests {
             });
             thread.join().is_ok()
         };
-        assert_eq!([access(false), access(true)], [true, false]);
+        assert_eq!([access(false), access(true)], [true, !cfg!(debug_assertions)]);
     }
 }
