@@ -302,13 +302,15 @@ async fn recovered(node: &Components, status: &Status) -> Option<RecoveredView> 
 
 /// Looks up an entry's revision and time in the local log.
 pub(crate) async fn end_at(node: &Components, index: LogIndex) -> LogEnd {
-    let readers = node.local.readers.clone();
+    /// An operator needs the status most while the disk hangs.
+    const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
     // Read only the first row: it has both, and an entry may have a million rows.
-    let read = netsy_runtime::spawn_blocking(move || match readers.first_of_index(index)? {
+    let read = node.local.client_reads.run(move |readers| match readers.first_of_index(index)? {
         Some(first) => readers.rows_after(Position(first.0.saturating_sub(1)), 1, 1),
         None => Ok(vec![]),
     });
-    let found = match read.await {
+    let found = match tokio::time::timeout(WAIT_MAX, read).await {
         Ok(Ok(rows)) => rows.into_iter().next(),
         // The entry is compacted or has not arrived yet, so only its index is known.
         Ok(Err(error)) => {
