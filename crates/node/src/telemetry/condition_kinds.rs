@@ -247,7 +247,7 @@ impl Kind {
             Self::DiskHangs => Definition {
                 name: "disk_hangs",
                 severity: PROBLEM,
-                origin: Origin::Derived,
+                origin: Origin::Standalone,
                 remedy: "check the disk and its other users",
             },
             Self::EncryptionOff => Definition {
