@@ -75,8 +75,6 @@ impl Style {
 
 /// Whether the log format is JSON.
 static JSON: AtomicBool = AtomicBool::new(false);
-/// Whether the process has a log, as a node does.
-static HAS_QUEUE: AtomicBool = AtomicBool::new(false);
 
 /// Starts logging. Call it once, before anything is logged.
 pub fn start(args: &LogArgs) -> anyhow::Result<()> {
@@ -87,7 +85,6 @@ pub fn start(args: &LogArgs) -> anyhow::Result<()> {
 /// Starts the queue of the process's log.
 pub fn queue_to(output: impl io::Write + Send + 'static) -> Queue {
     let queue = Queue::start(output);
-    HAS_QUEUE.store(true, Ordering::Relaxed);
     log_output::install(Box::new(queue.clone()));
     queue
 }
@@ -164,7 +161,7 @@ pub fn fatal_error(error: &str) {
 
 /// Writes a line to standard error after the queued ones. A node waits a bounded time for that, so that it can exit.
 fn after_log(line: &str) {
-    if !HAS_QUEUE.load(Ordering::Relaxed) {
+    if !log_output::is_installed() {
         return on_stderr(line);
     }
 

@@ -4,7 +4,6 @@ use crate::admission::{Admission, Flow, Gate, Permit, Ticket};
 use crate::apply::fetched::Fetched;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
-use crate::log::quota;
 use crate::read::Reader;
 use crate::read::budget::{Reservation, SHORT_BYTES_MAX};
 use crate::read::retry::ReadFailure;
@@ -84,7 +83,7 @@ impl Proposer {
 
     /// Only writes of keys take turns.
     fn enter(&self, client: &Writer, change: &Change) -> Result<Admission, Unavailable> {
-        let bytes = change.bytes(quota::waiting_bytes);
+        let bytes = change.waiting_bytes();
         match change {
             Change::Write(WriteRequest::Put(put)) => self.gate.enter(bytes, || Flow::of(client, &put.key)),
             Change::Write(WriteRequest::DeleteRange(delete)) => {

@@ -17,6 +17,11 @@ pub fn install(queue: Box<dyn LogQueue>) {
     QUEUE.get_or_init(|| queue);
 }
 
+/// Whether the process has a log, as a node does.
+pub fn is_installed() -> bool {
+    QUEUE.get().is_some()
+}
+
 /// Call it before the process ends. See [`LogQueue::flush`].
 pub fn flush() -> bool {
     QUEUE.get().is_none_or(|queue| queue.flush())

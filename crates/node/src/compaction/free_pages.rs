@@ -1,6 +1,6 @@
 //! Returns the local database's free pages to the file system.
 
-use crate::error::NodeError;
+use crate::error::{NodeError, StartError};
 use crate::host::blocking;
 use crate::host::disk::Disk;
 use crate::log::LocalLog;
@@ -55,8 +55,7 @@ pub(crate) async fn run(local: Arc<LocalLog>, log_thread: Arc<LogThread>, quota:
     let mut schedule = Schedule::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let readers = local.readers.clone();
-        let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten();
+        let sizes = size_and_in_use(&local).await;
         // `measure_size` logs a size that cannot be read.
         if sizes.is_ok_and(|(size, in_use)| schedule.is_due(size, in_use, quota, Instant::now()))
             && let Err(error) = reclaim(&local, &log_thread, Pace::BACKGROUND).await
@@ -64,6 +63,12 @@ pub(crate) async fn run(local: Arc<LocalLog>, log_thread: Arc<LogThread>, quota:
             tracing::debug!(%error, "free pages were not reclaimed; retrying");
         }
     }
+}
+
+/// The database's size, and how much of it is not free pages, in bytes.
+async fn size_and_in_use(local: &LocalLog) -> Result<(u64, u64), StartError> {
+    let readers = local.readers.clone();
+    blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten()
 }
 
 /// Reclaims all free pages, and truncates the file.
@@ -106,9 +111,7 @@ pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace
 /// Whether one commit can return all free pages. Its work is linear, whereas a smaller step searches the free list for each
 /// page. But it delays this node's other commits, and at worst it writes every free page to the WAL.
 async fn fits_one_commit(local: &LocalLog) -> bool {
-    let readers = local.readers.clone();
-    let sizes = blocking(move || Ok((readers.size_bytes()?, readers.in_use_bytes()?))).await.flatten();
-    let Ok((size, in_use)) = sizes else { return false };
+    let Ok((size, in_use)) = size_and_in_use(local).await else { return false };
 
     let free = size.saturating_sub(in_use);
     let moved_max = in_use.min(free);

@@ -60,10 +60,10 @@ pub(crate) enum Change {
 }
 
 impl Change {
-    /// Measures a write or a plan; other changes count as nothing.
-    pub(crate) fn bytes(&self, measure: fn(&WriteRequest) -> u64) -> u64 {
+    /// The size of a write or a plan while it waits; other changes count as nothing.
+    pub(crate) fn waiting_bytes(&self) -> u64 {
         match self {
-            Self::Write(request) => measure(request),
+            Self::Write(request) => quota::waiting_bytes(request),
             Self::Plan(plan) => quota::plan_bytes(plan.request.writes.iter()),
             Self::Auth(_) | Self::NoOp | Self::Mirror(..) | Self::Members(..) => 0,
         }

@@ -1,4 +1,5 @@
 use super::*;
+use crate::Node;
 use crate::error::Unavailable;
 use crate::test_nodes::{HungDisk, PATIENCE, alone, buckets, eventually, member};
 use crate::write::queue::Payload;
@@ -6,6 +7,17 @@ use netsy_api::etcdserverpb::{PutRequest, RangeRequest};
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_mvcc::WriteRequest;
 use netsy_protocol::command::LocalOp;
+use std::path::Path;
+
+/// The first node is the Primary.
+async fn three_voters(directory: &Path) -> Vec<Node> {
+    let mut nodes = vec![];
+    for name in ["a", "b", "c"] {
+        nodes.push(member(directory, name, buckets(directory).await, |_| ()).await);
+    }
+    eventually("three voters", || nodes[0].0.driver.status().manifest.is_some_and(|m| m.voters.len() == 3)).await;
+    nodes
+}
 
 #[tokio::test]
 async fn nothing_is_stored_after_a_failed_operation() {
@@ -28,11 +40,7 @@ async fn nothing_is_stored_after_a_failed_operation() {
 #[tokio::test]
 async fn writes_commit_and_are_applied_everywhere_while_any_one_disk_hangs() {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut nodes = vec![];
-    for name in ["a", "b", "c"] {
-        nodes.push(member(directory.path(), name, buckets(directory.path()).await, |_| ()).await);
-    }
-    eventually("three voters", || nodes[0].0.driver.status().manifest.is_some_and(|m| m.voters.len() == 3)).await;
+    let nodes = three_voters(directory.path()).await;
     for (number, slow) in nodes.iter().enumerate().rev() {
         let disk = HungDisk::of(slow).await;
         let put = PutRequest { key: "k".into(), value: number.to_string().into(), ..PutRequest::default() };
@@ -50,11 +58,7 @@ async fn writes_commit_and_are_applied_everywhere_while_any_one_disk_hangs() {
 #[tokio::test]
 async fn a_primary_whose_disk_hangs_keeps_applying_after_it_has_stepped_down() {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut nodes = vec![];
-    for name in ["a", "b", "c"] {
-        nodes.push(member(directory.path(), name, buckets(directory.path()).await, |_| ()).await);
-    }
-    eventually("three voters", || nodes[0].0.driver.status().manifest.is_some_and(|m| m.voters.len() == 3)).await;
+    let nodes = three_voters(directory.path()).await;
     let put = || WriteRequest::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() });
     let disk = HungDisk::of(&nodes[0]).await;
     nodes[0].write(put()).await.expect("a write");
