@@ -17,6 +17,8 @@ const defragKeysPerLiveKey = 18
 
 var defragGiB = flag.String("defrag", "", "instead of the rows, measure a defragmentation after storing these `GiB` of values, such as 0.5,1")
 
+var defragOldestFirst = flag.Bool("defrag-oldest-first", false, "with -defrag, delete the older keys in both rounds, so that the newest stay")
+
 // reportDefrag prints one group of lines for each size.
 func reportDefrag(product) error {
 	var sizes []float64
@@ -41,7 +43,7 @@ func reportDefrag(product) error {
 }
 
 // measureDefrag deletes and compacts the newer half of the keys, and then the oldest. So the pages at the end of the file
-// are deep in SQLite's free list, and the live pages have to move.
+// are deep in SQLite's free list, and the live pages have to move. With -defrag-oldest-first, they are the end of the file.
 func measureDefrag(p product, gib float64) ([]reading, error) {
 	c, err := startCluster(p, topology{nodes: 1, settings: shrinkSettings})
 	if err != nil {
@@ -51,6 +53,11 @@ func measureDefrag(p product, gib float64) ([]reading, error) {
 	keys := int(gib * (1 << 30) / objectBytes)
 	liveKeys := keys / defragKeysPerLiveKey
 	firstLive := keys/2 - liveKeys
+	rounds := [2][2]int{{keys / 2, keys}, {0, firstLive}}
+	if *defragOldestFirst {
+		firstLive = keys - liveKeys
+		rounds = [2][2]int{{0, keys / 2}, {keys / 2, firstLive}}
+	}
 	data, loadErr := populate(c, keys, sparseValue)
 	client, connectErr := c.connect()
 	if err := errors.Join(loadErr, connectErr); err != nil {
@@ -58,13 +65,13 @@ func measureDefrag(p product, gib float64) ([]reading, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), shrinkTimeout)
 	defer cancel()
-	if err := c.purge(ctx, client, keys/2, keys); err != nil {
+	if err := c.purge(ctx, client, rounds[0][0], rounds[0][1]); err != nil {
 		return nil, err
 	}
 	// Half of the file is not enough for netsy to shrink it by itself. That starts during the second compaction.
 	settle([]*cluster{c})
 	full, fullErr := c.takeUsage(ctx, client)
-	purgeErr := c.purge(ctx, client, 0, firstLive)
+	purgeErr := c.purge(ctx, client, rounds[1][0], rounds[1][1])
 	before, beforeErr := c.takeUsage(ctx, client)
 	if err := errors.Join(fullErr, purgeErr, beforeErr); err != nil {
 		return nil, errors.Join(err, c.check())

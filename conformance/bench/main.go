@@ -57,7 +57,7 @@ var modes = []mode{
 	{[]string{"slow", "rounds", "seconds", "only", "baseline"}, reportSlowMembers},
 	{[]string{"sizes", "seconds", "memory-mib", "page-cache-mib", "random-bytes", "idle-snapshot", "config"}, reportSizes},
 	{[]string{"shrink", "rounds", "seconds", "config"}, reportShrink},
-	{[]string{"defrag", "rounds", "only", "baseline", "config"}, reportDefrag},
+	{[]string{"defrag", "defrag-oldest-first", "rounds", "only", "baseline", "config"}, reportDefrag},
 	{[]string{"snapshot-cost", "config"}, reportSnapshotCost},
 	{[]string{"bucket-ms", "rounds", "seconds", "config"}, reportBucketCommits},
 	{[]string{"usage", "keys", "rounds", "seconds", "config"}, reportUsage},

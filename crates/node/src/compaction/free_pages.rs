@@ -24,9 +24,7 @@ const TRUNCATION_POLL: Duration = Duration::from_millis(50);
 /// The shortest pause between steps, so that writes can proceed.
 const STEP_PAUSE: Duration = Duration::from_millis(2);
 
-/// A defragmentation moves at most this much data in one commit.
-const AT_ONCE_BYTES_MAX: u64 = 256 << 20;
-/// How often a longer defragmentation checks whether it can move the rest at once.
+/// How often a defragmentation on a nearly full disk checks whether it can move the rest at once.
 const AT_ONCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How much a shrink may delay writes.
@@ -115,9 +113,6 @@ async fn fits_one_commit(local: &LocalLog) -> bool {
 
     let free = size.saturating_sub(in_use);
     let moved_max = in_use.min(free);
-    if moved_max > AT_ONCE_BYTES_MAX {
-        return false;
-    }
     Disk::of(local.readers.path()).await.is_ok_and(|disk| !disk.lacks(free + 2 * moved_max))
 }
 
