@@ -145,3 +145,36 @@ fn recorded_damage_outlasts_the_process_but_not_the_database() {
     fs::remove_file(dir.path().join(DATABASE)).unwrap();
     assert_eq!(open(dir.path()).unwrap().1.damage(), None);
 }
+
+/// The bytes that this thread has passed to `write` and similar calls.
+#[cfg(target_os = "linux")]
+fn bytes_written() -> u64 {
+    let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}
+
+/// After a failed sync, the page cache has a commit that the disk lacks, and the watermark is one commit behind.
+#[test]
+#[cfg(target_os = "linux")]
+fn the_wal_is_written_again_unless_its_last_sync_is_known_to_have_succeeded() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |dir: &Path, suffix: &str| dir.join(format!("{DATABASE}{suffix}"));
+    let (mut writer, _readers) = open(dir.path()).unwrap();
+    let watermarks = [1, 2].map(|n| {
+        writer.commit(&Batch { entries: &[entry(n)], ..Batch::default() }).unwrap();
+        fs::read(file(dir.path(), "-commits")).unwrap()
+    });
+
+    let is_written_again = watermarks.map(|watermark| {
+        let restarted = tempfile::tempdir().unwrap();
+        fs::copy(file(dir.path(), ""), file(restarted.path(), "")).unwrap();
+        let wal_bytes = fs::copy(file(dir.path(), "-wal"), file(restarted.path(), "-wal")).unwrap();
+        fs::write(file(restarted.path(), "-commits"), watermark).unwrap();
+
+        let before = bytes_written();
+        let (writer, _readers) = open(restarted.path()).unwrap();
+        assert_eq!(writer.end().index, LogIndex(2));
+        bytes_written() - before >= wal_bytes
+    });
+    assert_eq!(is_written_again, [true, false]);
+}

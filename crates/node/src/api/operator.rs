@@ -302,22 +302,18 @@ async fn recovered(node: &Components, status: &Status) -> Option<RecoveredView> 
 
 /// Looks up an entry's revision and time in the local log.
 pub(crate) async fn end_at(node: &Components, index: LogIndex) -> LogEnd {
-    /// An operator needs the status most while the disk hangs.
-    const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(1);
-
     // Read only the first row: it has both, and an entry may have a million rows.
-    let read = node.local.client_reads.run(move |readers| match readers.first_of_index(index)? {
+    let read = node.local.status_reads.run(move |readers| match readers.first_of_index(index)? {
         Some(first) => readers.rows_after(Position(first.0.saturating_sub(1)), 1, 1),
         None => Ok(vec![]),
     });
-    let found = match tokio::time::timeout(WAIT_MAX, read).await {
-        Ok(Ok(rows)) => rows.into_iter().next(),
-        // The entry is compacted or has not arrived yet, so only its index is known.
-        Ok(Err(error)) => {
+    let found = match read.await {
+        Ok(rows) => rows.into_iter().next(),
+        // The entry is compacted or has not arrived yet, or the disk hangs. So only its index is known.
+        Err(error) => {
             tracing::debug!(%error, index = index.0, "a requested entry is unavailable");
             None
         }
-        Err(_) => None,
     };
     let found = found.filter(|entry| entry.index == index);
     LogEnd { index, revision: found.as_ref().map(|e| e.revision), time: found.as_ref().map(|e| e.time) }

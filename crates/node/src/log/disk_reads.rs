@@ -12,19 +12,28 @@ use tokio::sync::Semaphore;
 /// Shorter than the request timeout, so that the client learns the cause.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Reads that run at once, and so the threads that a hung disk can take. Replication needs connections too.
-const RUNNING_MAX: usize = 24;
+pub(crate) const RUNNING_MAX: usize = 24;
 
-const STALLED: &str = "a read has waited 5 s for the disk: use another node";
+/// An operator needs the status most while the disk hangs.
+const STATUS_WAIT_MAX: Duration = Duration::from_secs(1);
+const STATUS_RUNNING_MAX: usize = 2;
 
 /// For tasks.
 pub(crate) struct DiskReads {
     readers: Readers,
     running: Arc<Semaphore>,
+    /// Includes the wait for a thread.
+    wait_max: Duration,
 }
 
 impl DiskReads {
-    pub(crate) fn new(readers: Readers) -> Self {
-        Self { readers, running: Arc::new(Semaphore::new(RUNNING_MAX)) }
+    pub(crate) fn for_clients(readers: Readers) -> Self {
+        Self { readers, running: Arc::new(Semaphore::new(RUNNING_MAX)), wait_max: WAIT_MAX }
+    }
+
+    /// Has threads of its own, so that monitoring and clients cannot use up each other's.
+    pub(crate) fn for_status(readers: Readers) -> Self {
+        Self { readers, running: Arc::new(Semaphore::new(STATUS_RUNNING_MAX)), wait_max: STATUS_WAIT_MAX }
     }
 
     pub(crate) async fn run<T: Send + 'static>(
@@ -41,8 +50,12 @@ impl DiskReads {
             });
             task.await.map_err(failed)?.map_err(failed)
         };
-        tokio::time::timeout(WAIT_MAX, finished).await.map_err(|_| failed(STALLED))?
+        tokio::time::timeout(self.wait_max, finished).await.map_err(|_| failed(stalled(self.wait_max)))?
     }
+}
+
+fn stalled(waited: Duration) -> String {
+    format!("a read has waited {} s for the disk: use another node", waited.as_secs())
 }
 
 fn failed(error: impl ToString) -> NodeError {
@@ -68,7 +81,7 @@ impl ThreadReads {
         read: impl FnOnce(&Readers) -> Result<T, localdb::Error> + Send + 'static,
     ) -> Result<T, String> {
         let Some(runtime) = &self.runtime else { return read(&self.readers).map_err(|error| error.to_string()) };
-        let permit = self.running.clone().try_acquire_owned().map_err(|_| STALLED)?;
+        let permit = self.running.clone().try_acquire_owned().map_err(|_| stalled(WAIT_MAX))?;
 
         let readers = self.readers.clone();
         let (done, result) = sync_channel(1);
@@ -79,7 +92,7 @@ impl ThreadReads {
             // The caller may have given up.
             let _ = done.send(read);
         });
-        result.recv_timeout(WAIT_MAX).map_err(|_| STALLED)?.map_err(|error| error.to_string())
+        result.recv_timeout(WAIT_MAX).map_err(|_| stalled(WAIT_MAX))?.map_err(|error| error.to_string())
     }
 }
 
@@ -103,15 +116,20 @@ mod tests {
             }
         };
 
-        let of_tasks = DiskReads::new(readers.clone());
+        let of_tasks = DiskReads::for_clients(readers.clone());
+        let of_status = DiskReads::for_status(readers.clone());
         let of_thread = Arc::new(ThreadReads::new(readers));
         let blocked = (of_thread.clone(), read());
         let blocked = netsy_runtime::spawn_blocking(move || blocked.0.run(blocked.1));
+        let polls = futures::future::join_all((0..RUNNING_MAX).map(|_| of_status.run(read()))).await;
+        assert!(polls.iter().all(|poll| *poll == Err(failed(stalled(STATUS_WAIT_MAX)))));
+        assert_eq!(of_tasks.run(|_| Ok(())).await, Ok(()), "polling the status takes no client's thread");
+
         let results = futures::future::join_all((0..2 * RUNNING_MAX).map(|_| of_tasks.run(read()))).await;
-        assert!(results.iter().all(|result| *result == Err(failed(STALLED))));
+        assert!(results.iter().all(|result| *result == Err(failed(stalled(WAIT_MAX)))));
         assert_eq!(of_tasks.running.available_permits(), 0);
-        assert_eq!(blocked.await.expect("no panic"), Err(STALLED.to_owned()));
-        assert_eq!(of_thread.run(|_| Ok(())), Err(STALLED.to_owned()));
+        assert_eq!(blocked.await.expect("no panic"), Err(stalled(WAIT_MAX)));
+        assert_eq!(of_thread.run(|_| Ok(())), Err(stalled(WAIT_MAX)));
 
         drop(hung);
         assert_eq!(of_tasks.run(read()).await, Ok(()));

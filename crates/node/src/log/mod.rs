@@ -28,6 +28,7 @@ use tokio::sync::watch;
 pub(crate) struct LocalLog {
     pub(crate) readers: localdb::Readers,
     pub(crate) client_reads: DiskReads,
+    pub(crate) status_reads: DiskReads,
     /// Held to keep compaction from deleting rows during a read, or while a stable scan begins.
     pub(crate) deletions: AsyncMutex<()>,
     durable: watch::Sender<LogIndex>,
@@ -52,7 +53,8 @@ impl LocalLog {
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
-            client_reads: DiskReads::new(readers.clone()),
+            client_reads: DiskReads::for_clients(readers.clone()),
+            status_reads: DiskReads::for_status(readers.clone()),
             readers,
             deletions: AsyncMutex::default(),
             durable: watch::Sender::new(db.end().index),

@@ -2,6 +2,7 @@ use super::budget::{Pool, Reservation, SHORT_BYTES_MAX};
 use crate::api::{Components, Node};
 use crate::apply::load::store_config;
 use crate::error::NodeError;
+use crate::log::disk_reads::RUNNING_MAX;
 use crate::test_nodes::eventually;
 use crate::watch::NewWatch;
 use crate::write::queue::{Payload, Snapshot};
@@ -323,5 +324,41 @@ async fn a_long_list_waits_outside_the_reserve() {
         drop(lists);
         assert_eq!(list.await.expect("read").kvs.len(), 3007);
     }
+    node.finish().await;
+}
+
+#[tokio::test]
+async fn a_write_passes_a_comparison_that_waits_for_the_disk() {
+    let (node, _directory) = started(0).await;
+    let disk = std::sync::Arc::new(tokio::sync::RwLock::new(()));
+    let hung = disk.write().await;
+    let read = |_| {
+        let disk = disk.clone();
+        node.0.local.client_reads.run(move |_| {
+            drop(disk.blocking_read());
+            Ok(())
+        })
+    };
+    let mut hung_reads = pin!(futures::future::join_all((0..RUNNING_MAX).map(read)));
+    assert!(poll!(&mut hung_reads).is_pending());
+
+    let compare = Compare {
+        result: CompareResult::Equal as i32,
+        target: CompareTarget::Value as i32,
+        key: "a".into(),
+        target_union: Some(TargetUnion::Value("old".into())),
+        ..Compare::default()
+    };
+    let success = vec![RequestOp { request: Some(Request::RequestPut(put("a", "new"))) }];
+    let txn = TxnRequest { compare: vec![compare], success, ..TxnRequest::default() };
+    let mut txn = pin!(node.write(WriteRequest::Txn(txn)));
+    assert!(poll!(&mut txn).is_pending());
+
+    let passed = node.write(WriteRequest::Put(put("other", "new"))).await.expect("a write");
+    assert!(poll!(&mut txn).is_pending());
+
+    drop(hung);
+    let (written, _) = tokio::join!(txn, hung_reads);
+    assert_eq!(written.expect("a write").revision, passed.revision.next());
     node.finish().await;
 }
