@@ -165,7 +165,7 @@ groups:
         # the bucket, and two running voters that lack a connection.
         expr: >-
           max by (namespace, job, condition) (netsy_condition{severity="problem",
-            condition!~"bucket_damaged|bucket_ignores_conditions|bucket_metadata_damaged|bucket_unavailable|bucket_unchecked",
+            condition!~"bucket_damaged|bucket_ignores_conditions|bucket_metadata_damaged|bucket_moved|bucket_unavailable|bucket_unchecked",
             condition!~"data_key_unusable|uploads_late|wrapping_key_failing",
             condition!~"alarm_active|database_damaged|database_quarantined|digest_mismatch|disk_full|node_stalled|quota_refusing",
             condition!~"commits_lost|primary_missing|quorum_late|quorum_lost|voter_disconnected"}) > 0

@@ -4,6 +4,8 @@
 //!
 //! Start reading at [`log::Entry`].
 
+#[doc(hidden)]
+pub mod destination;
 pub mod ids;
 pub mod log;
 pub mod log_wire;

@@ -96,6 +96,7 @@ pub use write::proposal::Written;
 
 #[doc(hidden)]
 pub use {
+    api::bucket_move::MoveView,
     api::recover::RECOVERY_WARNING,
     api::status::{health::NodeHealth, tolerance::Tolerance},
     cluster::token_keys::{TokenKey, TokenKeys},

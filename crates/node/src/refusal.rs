@@ -77,9 +77,11 @@ pub enum Refusal {
     /// The explanation is that of a running node.
     #[error("{0}")]
     ClusterRestored(String),
+    #[error("the cluster in {store} has moved to {url}: change this node's settings to the new bucket")]
+    BucketMoved { store: String, url: String },
     #[error(
-        "{store} is an old or incomplete copy of this cluster's bucket, {before}. Use that bucket; to move the cluster, stop \
-         all its nodes, then copy the bucket again"
+        "{store} is an old or incomplete copy of this cluster's bucket, {before}. Use that bucket. To move the cluster, \
+         see \"Move a cluster\" in docs/backup.md"
     )]
     MovedToOldCopy { store: String, before: String },
     #[error(

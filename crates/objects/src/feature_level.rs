@@ -7,6 +7,7 @@
 //! | 3 | every node checks the cluster's identity and the log's reach; elections by the voters; encryption |
 //! | 4 | the system record `writer` |
 //! | 5 | the member list, in the system records `member/…`; plans, whose entries span several revisions |
+//! | 6 | moves to another bucket |
 //!
 //! The manifest records the cluster's level, and each registration the highest level that its node accepts.
 
@@ -23,7 +24,7 @@ impl FeatureLevel {
     /// The level of the first release, which records none.
     pub const MIN: Self = Self(1);
     /// The highest level that this binary supports.
-    pub const MAX: Self = Self(5);
+    pub const MAX: Self = Self(6);
 
     /// The lowest level at which the log may hold system records.
     pub const RECORDS: Self = Self(2);

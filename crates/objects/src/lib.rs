@@ -15,6 +15,8 @@ pub mod bucket;
 #[doc(hidden)]
 pub mod bucket_traits;
 pub mod calls;
+#[doc(hidden)]
+pub mod claim;
 pub mod cleanup;
 mod compat;
 pub mod complete_until;

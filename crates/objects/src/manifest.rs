@@ -243,6 +243,10 @@ impl JsonObject for ClusterManifest {
     const WHAT: &'static str = "the manifest cluster.json";
 
     fn other_kind(bytes: &[u8]) -> Option<ManifestError> {
+        if let Ok(claim) = crate::claim::Claim::from_json(bytes) {
+            return Some(ManifestError::Unsupported(claim.refusal()));
+        }
+
         let placeholder = crate::placeholder::Placeholder::from_json(bytes).ok()?;
         Some(ManifestError::Unsupported(placeholder.refusal().to_owned()))
     }

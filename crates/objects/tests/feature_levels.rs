@@ -1,6 +1,8 @@
 //! JSON objects from feature level 2 on. `NETSY_WRITE_FIXTURES=1` writes missing fixtures from those of schema 2.
 
+use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterUid, LogIndex, Nonce, Revision, UnixMillis};
+use netsy_objects::claim::Claim;
 use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
@@ -87,6 +89,23 @@ fn the_origin_of_copies_min_is_stable_and_needs_no_new_level() {
 
     manifest.set_copies_min_automatic(false);
     assert_eq!(manifest, set_by_operator);
+}
+
+#[test]
+fn the_objects_of_a_move_are_stable_and_no_claim_is_a_manifest() {
+    let claim = Claim::new("prod", ClusterUid(0x1234), Nonce(9));
+    check_fixture("claim", &claim);
+    let refused = ClusterManifest::from_json(&claim.to_json().unwrap()).unwrap_err();
+    assert!(refused.to_string().contains("cluster prod is moving here"), "{refused}");
+
+    let destination =
+        |number| Destination { number, claim: Nonce(number.into()), url: format!("s3://bucket-{number}") };
+    let mut manifest: ClusterManifest = schema_2("cluster");
+    manifest.set_moved_here(&destination(1));
+    manifest.set_moved_to(&destination(2));
+    check_fixture("cluster-moved", &manifest);
+    assert_eq!((manifest.moves(), manifest.moved_to()), (1, Some(destination(2))));
+    assert_eq!(manifest.feature_level(), FeatureLevel(6));
 }
 
 #[test]

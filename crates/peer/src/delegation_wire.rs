@@ -5,7 +5,9 @@ use crate::engine_wire::{
     process_to_wire, run_from_wire, run_to_wire, session_from_wire, session_to_wire, term_from_wire,
 };
 use bytes::Bytes;
+use netsy_api::destination::Destination;
 use netsy_api::engine as wire;
+use netsy_api::ids::Nonce;
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, PrimaryState};
 use netsy_protocol::manifest::Recovered;
 use netsy_protocol::quorum::Voter;
@@ -43,6 +45,9 @@ pub fn encode(message: &DelegationMessage) -> Bytes {
         DelegationMessage::PromiseRequest { election, term, record } => {
             let record = Some(to_wire(record));
             Kind::PromiseRequest(wire::VoterPromiseRequest { election: *election, term: term.0, record })
+        }
+        &DelegationMessage::ElectorRequest { election, term, moves } => {
+            Kind::ElectorRequest(wire::ElectorPromiseRequest { election, term: term.0, moves })
         }
         DelegationMessage::Won { term, session, record } => {
             Kind::Won(wire::Won { term: term.0, session: session_to_wire(*session), record: Some(to_wire(record)) })
@@ -92,6 +97,9 @@ pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
             term: term_from_wire(m.term)?,
             record: required(m.record)?,
         },
+        Kind::ElectorRequest(m) => {
+            DelegationMessage::ElectorRequest { election: m.election, term: term_from_wire(m.term)?, moves: m.moves }
+        }
         Kind::Won(m) => DelegationMessage::Won {
             term: term_from_wire(m.term)?,
             session: session_from_wire(&m.session)?,
@@ -134,7 +142,12 @@ fn to_wire(record: &DelegationRecord) -> wire::DelegationRecord {
         recovered: delegation.recovered.map(|r| run_to_wire(Run { term: r.term, last_index: r.index })),
         config_version: delegation.config_version,
     });
-    wire::DelegationRecord { term: record.term.0, number: record.number, delegation }
+    let destination = record.destination.as_ref().map(|destination| wire::Destination {
+        number: destination.number,
+        claim: Bytes::copy_from_slice(&destination.claim.0.to_be_bytes()),
+        url: destination.url.clone(),
+    });
+    wire::DelegationRecord { term: record.term.0, number: record.number, delegation, destination }
 }
 
 fn from_wire(record: wire::DelegationRecord) -> Result<DelegationRecord, InvalidMessage> {
@@ -142,6 +155,16 @@ fn from_wire(record: wire::DelegationRecord) -> Result<DelegationRecord, Invalid
         term: term_from_wire(record.term)?,
         number: number_from_wire("a record's number", record.number)?,
         delegation: record.delegation.map(delegation_from_wire).transpose()?,
+        destination: record.destination.map(destination_from_wire).transpose()?,
+    })
+}
+
+fn destination_from_wire(destination: wire::Destination) -> Result<Destination, InvalidMessage> {
+    let claim = <[u8; 16]>::try_from(&destination.claim[..]).map_err(|_| bad("a claim is not 16 bytes"))?;
+    Ok(Destination {
+        number: number_from_wire("a move's number", destination.number)?,
+        claim: Nonce(u128::from_be_bytes(claim)),
+        url: destination.url,
     })
 }
 
@@ -173,7 +196,7 @@ mod tests {
         let recovered = Some(Recovered { term: Term(3), index: LogIndex(4) });
         let delegation =
             Delegation { voters: vec![process().voter()], quorum: -1, copies_min: 1, recovered, config_version: 9 };
-        DelegationRecord { term: Term(5), number: 2, delegation: Some(delegation) }
+        DelegationRecord { term: Term(5), number: 2, delegation: Some(delegation), destination: None }
     }
 
     #[test]
@@ -181,8 +204,14 @@ mod tests {
         let delegation = b"\x08\x05\x10\x02\x1a\x24\x0a\x16\x0a\x02n1\x12\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x07\
             \x10\x01\x18\x01\x22\x04\x08\x03\x10\x04\x28\x09";
         let revocation = DelegationRecord { delegation: None, ..record() };
-        let all: [(&[u8], _); 3] =
-            [(delegation, record()), (b"\x08\x05\x10\x02", revocation), (b"", DelegationRecord::default())];
+        let moved = b"\x08\x05\x10\x02\x22\x1c\x08\x01\x12\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09\x1a\x06s3://b";
+        let destination = Some(Destination { number: 1, claim: Nonce(9), url: "s3://b".to_owned() });
+        let all: [(&[u8], _); 4] = [
+            (delegation, record()),
+            (moved, DelegationRecord { destination, ..revocation.clone() }),
+            (b"\x08\x05\x10\x02", revocation),
+            (b"", DelegationRecord::default()),
+        ];
         for (stored, record) in all {
             assert_eq!(encode_record(&record), stored);
             assert_eq!(decode_record(stored), Ok(record));
@@ -203,6 +232,7 @@ mod tests {
             polled(PrimaryState::Electing),
             polled(PrimaryState::Lost),
             DelegationMessage::PromiseRequest { election: u64::MAX, term, record: record() },
+            DelegationMessage::ElectorRequest { election: 1, term, moves: 2 },
             DelegationMessage::Won { term, session, record: record() },
             DelegationMessage::Trusted { term, session },
         ] {

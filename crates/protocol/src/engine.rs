@@ -194,6 +194,8 @@ impl Engine {
             Input::TermReused { source, term, first } => self.on_term_reused(source, term, first),
             Input::BucketAhead(term) => self.on_bucket_ahead(term),
             Input::Resume { delegation, promised } => self.on_resume(delegation, promised),
+            Input::MoveBucket { claim, url } => self.on_move_bucket(claim, url),
+            Input::FoundClaim(claim) => self.delegations.claim = claim,
         }
         self.end_step();
     }
@@ -274,7 +276,7 @@ impl Engine {
         match message {
             Message::Beat(beat) => self.on_beat(from, beat),
             Message::Report(report) => self.on_report(from, report),
-            Message::PromiseAsk { election, term } => self.promise_handler().on_request(from, election, term),
+            Message::PromiseAsk { election, term } => self.on_elector_request(from, election, term, 0),
             promised @ Message::Promised { .. } => self.election_handler().on_promise_message(from, promised, vec![]),
             Message::PromiseRefused { election, promised } => self.on_promise_refused(from, election, promised),
             Message::HearsAsk { query, term } => self.on_hears_request(from, query, term),

@@ -9,6 +9,7 @@ use crate::manifest::{Manifest, ProcessId};
 use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
 use crate::step::ClusterState;
+use netsy_api::destination::Destination;
 use netsy_api::ids::Term;
 
 /// A manifest read without a response after this long may have stalled, so another may start alongside it.
@@ -34,7 +35,7 @@ impl From<StoreResult> for ManifestRead {
     fn from(result: StoreResult) -> Self {
         match result {
             StoreResult::Manifest(Some(manifest)) => {
-                Self::Found(ClusterState { manifest, elections: Elections::Bucket })
+                Self::Found(ClusterState { manifest, elections: Elections::Bucket, moved_here: None })
             }
             StoreResult::Manifest(None) => Self::Absent,
             _ => Self::Failed,
@@ -47,6 +48,8 @@ pub(crate) struct ManifestView {
     latest: Option<Manifest>,
     /// The setting of `latest`.
     elections: Elections,
+    /// The move that `latest` records.
+    moved_here: Option<Destination>,
     /// When `latest`, or the absence of a manifest, was last confirmed.
     confirmed_at: Millis,
     config_differs: bool,
@@ -76,6 +79,20 @@ impl ManifestView {
         self.elections
     }
 
+    pub(crate) fn moved_here(&self) -> Option<&Destination> {
+        self.moved_here.as_ref()
+    }
+
+    /// How often the cluster had moved when it began to use this process's bucket (R31). 0 until a manifest was read.
+    pub(crate) fn moves(&self) -> u64 {
+        Destination::moves(self.moved_here())
+    }
+
+    /// The bucket's state after this process has written `manifest`.
+    pub(crate) fn replaced_by(&self, manifest: Manifest, elections: Elections) -> ClusterState {
+        ClusterState { manifest, elections, moved_here: self.moved_here.clone() }
+    }
+
     pub(crate) fn is_behind(&self, term: Term) -> bool {
         self.latest.as_ref().is_none_or(|manifest| manifest.term < term)
     }
@@ -102,7 +119,7 @@ impl ManifestView {
         settings: &Settings,
         outbox: &mut Outbox,
     ) -> bool {
-        let ClusterState { manifest, elections } = state;
+        let ClusterState { manifest, elections, moved_here } = state;
         if self
             .latest
             .as_ref()
@@ -120,6 +137,7 @@ impl ManifestView {
         }
         self.latest = Some(manifest);
         self.elections = elections;
+        self.moved_here = moved_here;
         true
     }
 
@@ -190,7 +208,7 @@ impl Engine {
 
     /// Acts on a manifest of a new term, which keeps the setting of the one that it replaces.
     pub(crate) fn observe_manifest(&mut self, manifest: Manifest) {
-        self.observe_cluster(ClusterState { manifest, elections: self.manifest.elections });
+        self.observe_cluster(self.manifest.replaced_by(manifest, self.manifest.elections));
     }
 
     /// Acts on a manifest that this process read, or wrote with a certain outcome (R1).

@@ -206,6 +206,12 @@ mutants! {
     LostRegistrationStays "R27: nobody writes a lost registration again";
     ReturnedDatabaseStaysReplaced "R27: a registration outdates even later starts of a database that it has replaced";
     OnlyCopyQuarantined "R30: a superseded database is quarantined although the object log lacks entries that it has committed";
+    MovesWithOneLess "R31: a move is complete with one voter too few";
+    OldBucketElects "R31: a node promises a term to the Elector of a bucket that the cluster has left";
+    OldBucketBreaksTie "R31: a Primary revokes through a bucket that the cluster has left";
+    ElectionForgetsMove "R31: a voter promises a term to an election whose record lacks its move";
+    OldBucketRefilled "R31: a Primary refills a bucket that the cluster has left";
+    AnyClaimFilled "R31: a Primary fills a claimed bucket that is not the destination of a complete move";
     VotersGrowAroundDead "R10: a newcomer is added beside a silent voter, instead of in its place";
     RemovalKeepsVote "R26: a member's tombstone is committed although its vote could not be taken";
     CorruptManifestStops "R19: a corrupt manifest is an error, instead of counting as missing";

@@ -9,6 +9,7 @@ use crate::event::{CallId, Event, LocalSeq, StreamId};
 use crate::manifest::Manifest;
 use crate::message::Message;
 use crate::witness::{Stamp, WitnessMessage};
+use netsy_api::destination::Destination;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Nonce, Session, Term};
 
 /// Everything that an engine starts from.
@@ -95,6 +96,8 @@ pub struct ClusterState {
     pub manifest: Manifest,
     /// Who elects the Primary.
     pub elections: Elections,
+    /// The move that brought the cluster to this bucket (R31).
+    pub moved_here: Option<Destination>,
 }
 
 /// An input to [`Engine::step`](crate::engine::Engine::step).
@@ -152,6 +155,10 @@ pub enum Input {
     TermReused { source: LogSource, term: Term, first: LogIndex },
     /// The last Primary of a stopped cluster is to lead these voters, in a term after `promised` (R21).
     Resume { delegation: Delegation, promised: Term },
+    /// An operator moves the cluster to the bucket that holds `claim` (R31).
+    MoveBucket { claim: Nonce, url: String },
+    /// The claim that this process has last found in its bucket, or that the bucket was filled under.
+    FoundClaim(Option<Nonce>),
 }
 
 /// Where a node reads the cluster's log.

@@ -243,6 +243,7 @@ impl Service {
             Request::OperatorSetCluster(request) => operator::set_cluster(self, cx, request).await,
             Request::OperatorElections(_) => Ok(operator::elections(self)),
             Request::OperatorSetElections(request) => operator::set_elections(self, cx, request).await,
+            Request::OperatorMoveBucket(request) => operator::move_bucket(self, cx, request).await,
             Request::OperatorSetDataKey(request) => operator::set_data_key(self, cx, request).await,
             Request::OperatorMigration(_) => migration::operator::view(self, cx).await,
             Request::OperatorMigrate(request) => Box::pin(migration::operator::migrate(self, cx, request)).await,

@@ -6,6 +6,7 @@ use crate::deadline::until;
 use crate::errors::{server_stopped, timed_out};
 use crate::status::{Code, Status};
 use crate::{Service, cluster as members};
+use netsy_api::destination::Destination;
 use netsy_api::ids::NodeId;
 use netsy_api::operator as wire;
 use netsy_node::Elections;
@@ -89,6 +90,35 @@ pub(crate) async fn set_data_key(
     until(cx.deadline, change_is_late, service.node.set_data_key(key)).await?.map_err(declined)?;
     let plaintext_remains = service.node.encryption().is_none_or(|state| state.plaintext_remains);
     Ok(Body::of(&wire::SetDataKeyResponse { plaintext_remains }))
+}
+
+/// Moves the cluster to a claimed bucket (R31). Without a claim, only checks that it could move.
+pub(crate) async fn move_bucket(
+    service: &Service,
+    cx: &RequestContext,
+    request: wire::MoveBucketRequest,
+) -> Result<Body, Status> {
+    let invalid = |why: &dyn Display| Status::new(Code::InvalidArgument, format!("netsy: {why}"));
+    if !request.claim.is_empty() {
+        let claim = request.claim.parse().map_err(|why| invalid(&why))?;
+        if !(1..=Destination::URL_BYTES_MAX).contains(&request.url.len()) {
+            return Err(invalid(&format!("the bucket's URL must have 1 to {} bytes", Destination::URL_BYTES_MAX)));
+        }
+        until(cx.deadline, change_is_late, service.node.move_bucket(claim, request.url)).await?.map_err(declined)?;
+    } else {
+        service.node.check_move().map_err(declined)?;
+    }
+
+    let view = service.node.move_view();
+    Ok(Body::of(&wire::MoveBucketResponse {
+        cluster_id: view.cluster_id,
+        cluster_uid: view.cluster_uid.map(|uid| uid.to_string()).unwrap_or_default(),
+        store: view.store,
+        claim: view.claim.map(|claim| claim.to_string()).unwrap_or_default(),
+        voters: view.voters.iter().map(NodeId::to_string).collect(),
+        spare_voters: u32::try_from(view.spare_voters).unwrap_or(u32::MAX),
+        is_old_bucket_marked: view.is_old_bucket_marked,
+    }))
 }
 
 /// Removes a node that is not running.

@@ -107,6 +107,7 @@ requests! {
     OperatorUsage(operator::UsageRequest),
     OperatorTop(operator::TopRequest),
     WritePlan(plan::WritePlanRequest) by decode_plan,
+    OperatorMoveBucket(operator::MoveBucketRequest),
 }
 
 /// A request together with its encoding, so that forwarding and retries need no copy.
@@ -178,6 +179,7 @@ impl Request {
             | Self::OperatorSetCluster(_)
             | Self::OperatorSetElections(_)
             | Self::OperatorSetDataKey(_)
+            | Self::OperatorMoveBucket(_)
             | Self::OperatorMigration(_)
             | Self::OperatorMigrate(_)
             | Self::OperatorCheckCutover(_)

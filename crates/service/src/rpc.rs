@@ -132,6 +132,7 @@ rpcs! {
     OperatorUsage = "netsy.operator.Operator" / "Usage", Unary;
     OperatorTop = "netsy.operator.Operator" / "Top", Unary;
     WritePlan = "netsy.plan.Plans" / "WritePlan", Unary;
+    OperatorMoveBucket = "netsy.operator.Operator" / "MoveBucket", Unary;
 }
 
 impl Rpc {

@@ -318,6 +318,7 @@ impl World {
             Fault::EmptyDiskFirst { node, lead, moves } => {
                 return with_turn(&|turn| operator::start_empty_first(self, turn, node, lead, moves));
             }
+            Fault::MoveBucket(how) => return self.move_bucket(how),
             Fault::KeepVotes => *self.keeps_votes.lock() = true,
             Fault::Recover => return self.recover(),
             Fault::Move

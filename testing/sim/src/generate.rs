@@ -2,7 +2,7 @@
 
 use crate::rng::Rng;
 use crate::scenario::{
-    DiskFate, EXTENSION_MAX, Encryption, FAULTS_MIN, Fault, Loss, OPS_MIN, Scenario, Upkeep, Weather,
+    DiskFate, EXTENSION_MAX, Encryption, FAULTS_MIN, Fault, Loss, Move, OPS_MIN, Scenario, Upkeep, Weather,
 };
 use crate::verdicts::lasting_fault;
 use netsy_protocol::config::Settings;
@@ -50,13 +50,59 @@ impl Scenario {
         scenario
     }
 
+    /// The scenario of a seed in which one to five members move from bucket to bucket, amid crashes and partitions (R31).
+    pub fn of_moves(seed: u64) -> Self {
+        let mut rng = Rng::new(!seed);
+        let mut scenario = Self::mixed(seed);
+        let nodes = *rng.pick(&[1, 2, 2, 3, 3, 3, 4, 5]).unwrap_or(&3);
+        (scenario.nodes, scenario.started) = (nodes, nodes);
+        scenario.rest_on_disks(&mut rng);
+        scenario.keep_vote_on_stop = rng.chance(300);
+        scenario.encryption = if rng.chance(250) { Encryption::FromStart } else { Encryption::Off };
+
+        scenario.replace_faults(&mut rng, (800, 4_000), |rng| {
+            let (node, length, down) = (rng.below(nodes as u64) as usize, rng.range(500, 4_000), rng.range(20, 3_000));
+            let mut faults = match rng.below(12) {
+                0 | 1 => vec![Fault::CrashPrimary { down, disk: DiskFate::Kept }],
+                2 | 3 => vec![Fault::IsolatePrimary { length }],
+                4 => vec![Fault::PausePrimary { length }],
+                5 => vec![Fault::Isolate { node, length: length * 2 }],
+                6 => vec![Fault::Cut { from: node, to: (node + 1) % nodes, length }],
+                7 => (0..nodes).map(|node| Fault::PowerLoss { node, down: rng.range(20, 1_000) }).collect(),
+                8 => vec![Fault::Crash { node, down: down * 3, disk: DiskFate::Kept }],
+                9 => vec![Fault::Stop { node, down }],
+                10 => vec![Fault::CutStore { node, length: length * 2 }],
+                _ => vec![Fault::Move],
+            };
+            if rng.chance(400) {
+                let how = Move {
+                    is_old_store_dead: rng.chance(400),
+                    restarts_early: rng.chance(200),
+                    abandons_first_target: rng.chance(200),
+                    pause: rng.range(0, 3_000),
+                };
+                faults.insert(0, Fault::MoveBucket(how));
+            }
+            faults
+        });
+
+        // Half of the failures come a moment after the request, while the record is on its way.
+        for (at, fault) in &mut scenario.faults {
+            if !matches!(fault, Fault::MoveBucket(_)) && rng.chance(500) {
+                *at += rng.range(0, 300);
+            }
+        }
+        scenario
+    }
+
     fn focused(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
         let mut scenario = Self::mixed(seed);
         let voters_elect = seed % 32 >= 16;
         match seed % 16 {
             _ if matches!(seed % 32, 7 | 25 | 28) => scenario.focus_on_slow_members(&mut rng),
-            3 | 11 if voters_elect => return scenario.losing_objects_amid_failures(&mut rng),
+            11 if voters_elect => return Self::of_moves(seed),
+            3 if voters_elect => return scenario.losing_objects_amid_failures(&mut rng),
             7 if voters_elect => return scenario.losing_objects_amid_mistakes(&mut rng),
             14 if voters_elect => return scenario.changing_members(&mut rng),
             6 if voters_elect => return scenario.two_mistakes_at_once(&mut rng),

@@ -11,6 +11,7 @@ mod images;
 mod journal;
 mod losses;
 mod mistakes;
+mod moves;
 mod node;
 mod operator;
 pub mod rare;

@@ -5,7 +5,7 @@
 //! - `netsy-sim --seed 7 [--mutant NAME] [--trace]`
 //! - `netsy-sim --mutants --seeds 1..600`
 //!
-//! With `--verdicts`, the seeds are those of the oracle of the status.
+//! With `--verdicts`, the seeds are those of the oracle of the status. With `--moves`, each seed moves its cluster to other buckets.
 
 use netsy_protocol::mutant::Mutant;
 use netsy_sim::rare::{hardly_served, unreached};
@@ -21,18 +21,20 @@ const SLOW_MS: u64 = 15_000;
 /// A sweep stops after this many failed seeds.
 const FAILED_MAX: usize = 10;
 
+/// A flag that selects other scenarios than the usual ones, and the function that derives them.
+type Family = (&'static str, fn(u64) -> Scenario);
+
 struct Arguments {
     seeds: Range<u64>,
     mutant: Option<(Mutant, String)>,
     trace: bool,
     mutants: bool,
-    verdicts: bool,
+    family: Option<Family>,
     seconds: Option<u64>,
 }
 
 fn arguments() -> Result<Arguments, String> {
-    let mut out =
-        Arguments { seeds: 1..101, mutant: None, trace: false, mutants: false, verdicts: false, seconds: None };
+    let mut out = Arguments { seeds: 1..101, mutant: None, trace: false, mutants: false, family: None, seconds: None };
     let mut args = std::env::args().skip(1);
     while let Some(arg) = args.next() {
         let mut value = || args.next().ok_or(format!("{arg} requires a value"));
@@ -61,7 +63,8 @@ fn arguments() -> Result<Arguments, String> {
             }
             "--trace" => out.trace = true,
             "--mutants" => out.mutants = true,
-            "--verdicts" => out.verdicts = true,
+            "--verdicts" => out.family = Some(("--verdicts", Scenario::of_verdicts)),
+            "--moves" => out.family = Some(("--moves", Scenario::of_moves)),
             other => return Err(format!("unknown argument {other}")),
         }
     }
@@ -86,12 +89,12 @@ fn main() -> ExitCode {
     let one_after_another = || {
         while args.seconds.is_none_or(|s| began.elapsed().as_secs() < s) && sweep.lock().failed.len() < FAILED_MAX {
             let Some(seed) = seeds.lock().next() else { break };
-            let scenario = if args.verdicts { Scenario::of_verdicts(seed) } else { Scenario::of_seed(seed) };
+            let scenario = args.family.map_or_else(|| Scenario::of_seed(seed), |(_, of_seed)| of_seed(seed));
             let minimums = scenario.minimums;
             let finding = run(scenario, mutant, args.trace);
             let mut sweep = sweep.lock();
             if !finding.violations.is_empty() {
-                print_failure(seed, &finding, name, args.verdicts);
+                print_failure(seed, &finding, name, args.family);
             }
             sweep.add(seed, finding, minimums);
         }
@@ -102,18 +105,18 @@ fn main() -> ExitCode {
             scope.spawn(one_after_another);
         }
     });
-    sweep.into_inner().print_summary(began.elapsed().as_secs_f64(), args.mutant.is_none() && !args.verdicts)
+    sweep.into_inner().print_summary(began.elapsed().as_secs_f64(), args.mutant.is_none() && args.family.is_none())
 }
 
-fn print_failure(seed: u64, finding: &RunResult, mutant: Option<&str>, verdicts: bool) {
+fn print_failure(seed: u64, finding: &RunResult, mutant: Option<&str>, family: Option<Family>) {
     println!("seed {seed} FAILED after {} steps:", finding.steps);
     for violation in &finding.violations {
         let text: String = violation.chars().take(3_000).collect();
         println!("  {text}");
     }
     let mutant = mutant.map(|name| format!(" --mutant {name}")).unwrap_or_default();
-    let verdicts = if verdicts { " --verdicts" } else { "" };
-    println!("  replay: cargo run --release -p netsy-sim -- --seed {seed}{verdicts}{mutant} --trace");
+    let family = family.map(|(flag, _)| format!(" {flag}")).unwrap_or_default();
+    println!("  replay: cargo run --release -p netsy-sim -- --seed {seed}{family}{mutant} --trace");
 }
 
 /// The combined results of a sweep.

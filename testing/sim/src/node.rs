@@ -51,6 +51,7 @@ pub(crate) fn boot_after(world: &Arc<World>, machine: usize, delay: u64) {
         sleep(delay).await;
         if world.process(machine).is_none() {
             let process = Process::new(&world, machine);
+            process.state.lock().location = world.machine(machine).location;
             world.machine(machine).process = Some(process.clone());
             process.spawn(Box::pin(main(process.clone())));
         }

@@ -21,6 +21,8 @@ use tokio::sync::oneshot;
 
 /// Every node serves within this many milliseconds after the faults end.
 pub const SETTLE_MAX: u64 = 30_000;
+/// A move to another bucket, with its restarts, ends within this many milliseconds after the faults.
+const MOVE_MAX: u64 = 90_000;
 /// An operator waits this long before declaring voters lost.
 const RECOVER_AFTER: u64 = 3_000;
 /// Without requests, all nodes and the bucket agree after this long: leases expire and uploads fall due.
@@ -146,6 +148,9 @@ pub(crate) async fn heal_and_check(world: &Arc<World>) -> RunResult {
     // A mistake with whole machines ends by itself.
     if !wait_until(SETTLE_MAX, || world.mistakes.lock().is_empty()).await && world.scenario.changes_members() {
         world.journal.violation(format!("a change of the members has not finished: {}", describe(world)));
+    }
+    if !wait_until(MOVE_MAX, || !world.locations.lock().is_moving).await {
+        world.journal.violation(format!("a move to another bucket has not finished: {}", describe(world)));
     }
     let settled_ms = settle(world).await;
     let halted = settled_ms.is_none() && world.is_quorum_lost();

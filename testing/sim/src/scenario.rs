@@ -57,6 +57,18 @@ pub enum Loss {
     CorruptManifest,
 }
 
+/// How an operator moves the cluster to another bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub is_old_store_dead: bool,
+    /// One node gets the new settings when the bucket is claimed, but the move has not been requested.
+    pub restarts_early: bool,
+    /// The cluster first moves to a bucket that only one node ever gets.
+    pub abandons_first_target: bool,
+    /// The time before each restart.
+    pub pause: u64,
+}
+
 /// A fault or an operator's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -128,6 +140,8 @@ pub enum Fault {
     SetCopies { copies: usize },
     /// An operator changes `elections`.
     SetElections { elections: Elections },
+    /// An operator moves the cluster to another bucket, and restarts each node there.
+    MoveBucket(Move),
     /// An operator rotates the data key.
     RotateKey,
     /// The key service is unreachable.
@@ -339,7 +353,13 @@ impl Scenario {
     /// Whether the bucket may lose objects, so that its log is not contiguous.
     pub(crate) fn loses_objects(&self) -> bool {
         self.faults.iter().any(|(_, fault)| {
-            matches!(fault, Fault::LoseObjects(_) | Fault::UnrelatedCluster { .. } | Fault::EmptyDiskFirst { .. })
+            matches!(
+                fault,
+                Fault::LoseObjects(_)
+                    | Fault::UnrelatedCluster { .. }
+                    | Fault::EmptyDiskFirst { .. }
+                    | Fault::MoveBucket(_)
+            )
         })
     }
 

@@ -6,6 +6,7 @@ use crate::environment::process::Process;
 use crate::environment::scheduler::Scheduler;
 use crate::environment::store::Store;
 use crate::journal::Journal;
+use crate::moves::Locations;
 use crate::rng::Rng;
 use crate::scenario::{Scenario, Weather};
 use crate::workload::Clients;
@@ -24,6 +25,7 @@ pub(crate) struct World {
     pub(crate) rng: Mutex<Rng>,
     pub(crate) weather: Mutex<Weather>,
     pub(crate) store: Mutex<Store>,
+    pub(crate) locations: Mutex<Locations>,
     /// Where a mistyped URL leads.
     pub(crate) other_store: Mutex<Store>,
     pub(crate) bucket_copy: Mutex<Option<BTreeMap<String, Object>>>,
@@ -56,6 +58,7 @@ impl World {
             rng: Mutex::new(rng),
             weather: Mutex::new(scenario.weather),
             store: Mutex::new(Store::new(Some(journal.clone()))),
+            locations: Mutex::default(),
             other_store: Mutex::new(Store::new(None)),
             bucket_copy: Mutex::default(),
             copies: Mutex::default(),
@@ -92,8 +95,12 @@ impl World {
         self.rng.lock().pick(of).cloned()
     }
 
-    pub(crate) fn store_for(&self, is_other: bool) -> &Mutex<Store> {
-        if is_other { &self.other_store } else { &self.store }
+    /// Runs `act` on the bucket at `location`, or without one on the bucket that a mistyped URL leads to.
+    pub(crate) fn with_store<T>(&self, location: Option<usize>, act: impl FnOnce(&mut Store) -> T) -> T {
+        match location {
+            Some(location) => self.at_location(location, act),
+            None => act(&mut self.other_store.lock()),
+        }
     }
 
     pub(crate) fn weather(&self) -> Weather {

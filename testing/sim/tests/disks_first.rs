@@ -8,7 +8,7 @@ use netsy_protocol::mutant::Mutant;
 use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{DiskFate, Encryption, Fault, Loss, Scenario};
 
-const AT: u64 = 8_000;
+pub(crate) const AT: u64 = 8_000;
 const END: u64 = 25_000;
 /// Longer than any run.
 const FOR_GOOD: u64 = 100_000;
@@ -16,7 +16,7 @@ const FOR_GOOD: u64 = 100_000;
 const CRASH_PRIMARY: Fault = Fault::CrashPrimary { down: 5_000, disk: DiskFate::Kept };
 
 /// Members of one `--initial-cluster`.
-fn scenario(nodes: usize, faults: &[(u64, Fault)]) -> Scenario {
+pub(crate) fn scenario(nodes: usize, faults: &[(u64, Fault)]) -> Scenario {
     let mut scenario = Scenario::scripted(7, nodes, -1, END, faults);
     (scenario.elections, scenario.listed, scenario.settings.copies_min) = (Elections::Voters, true, nodes.min(2));
     // A client that waits for a failed node must not be the last one that could write.
@@ -24,7 +24,7 @@ fn scenario(nodes: usize, faults: &[(u64, Fault)]) -> Scenario {
     scenario
 }
 
-fn clean(scenario: Scenario) -> RunResult {
+pub(crate) fn clean(scenario: Scenario) -> RunResult {
     let faults = scenario.faults.clone();
     let result = run(scenario, None, false);
     assert!(result.violations.is_empty(), "{faults:?}: {:?}", result.violations);
@@ -32,7 +32,7 @@ fn clean(scenario: Scenario) -> RunResult {
 }
 
 /// Runs the scenario, which must pass, and must fail with the mutant for the reason `text`.
-fn holds(mutant: Mutant, text: &str, scenario: Scenario) -> RunResult {
+pub(crate) fn holds(mutant: Mutant, text: &str, scenario: Scenario) -> RunResult {
     let broken = run(scenario.clone(), Some(mutant), false).violations;
     assert!(broken.iter().any(|violation| violation.contains(text)), "{mutant:?}: {broken:?}");
     clean(scenario)

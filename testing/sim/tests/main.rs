@@ -8,6 +8,7 @@ mod fairness;
 mod guarantees;
 mod health;
 mod mistakes;
+mod moves;
 mod mutants;
 mod outages;
 mod plans;

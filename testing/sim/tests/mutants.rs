@@ -114,6 +114,13 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::LackingPrimaryLeads,
     Mutant::LearnerPromiseIgnored,
     Mutant::LearnerPromiseUnreported,
+    Mutant::MovesWithOneLess,
+    Mutant::OldBucketElects,
+    Mutant::OldBucketBreaksTie,
+    Mutant::ElectionForgetsMove,
+    // In `moves.rs`.
+    Mutant::OldBucketRefilled,
+    Mutant::AnyClaimFilled,
     // In `races/`.
     Mutant::ApplyIgnoresInstall,
     Mutant::CompactionDeletesFromSnapshot,

@@ -151,6 +151,7 @@ impl Follower<'_> {
             return Err(self.unrestorable("its cluster.json was deleted"));
         }
         let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
+        source.require_not_moved()?;
         head.adopt_identity(&source)?;
         let Some(saved) = head.state.clone() else { return Ok(false) };
         let mut copier = Copier::new(&source, head.target().clone());

@@ -28,6 +28,8 @@ pub(super) struct Head {
 impl Head {
     /// Reads the backup of `source` in `target`, or starts one with `retention` if that is empty.
     pub(super) async fn claim(source: &Timeline, target: Arc<dyn Bucket>, retention: Retention) -> Result<Self> {
+        source.require_not_moved()?;
+
         // The backup is read back with its own copies of the data keys.
         let target = match source.log.bucket().keyring() {
             Some(keyring) => keyring.settings().attach(target),

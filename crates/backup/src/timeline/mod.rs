@@ -42,6 +42,8 @@ pub struct Timeline {
     pub(crate) backup: Option<BackupState>,
     pub(crate) progress: Progress,
     pub(crate) claims: Claims,
+    /// The URL of the bucket for which the cluster has left this one (R31).
+    moved_to: Option<String>,
     opened_at: UnixMillis,
     allows_stale: bool,
     allows_incomplete: bool,
@@ -105,7 +107,18 @@ impl Timeline {
         };
         let claims = Claims::read(&*bucket, found.as_ref(), opened_at).await?;
         let timeline = Self::of(ObjectLog::new(bucket, &cluster_id), backup, progress);
-        Ok(Self { claims, damage: Mutex::new(damage), ..timeline })
+        let moved_to = match found {
+            Some(ClusterObject::Manifest(manifest)) => manifest.moved_to().map(|destination| destination.url),
+            _ => None,
+        };
+        Ok(Self { claims, moved_to, damage: Mutex::new(damage), ..timeline })
+    }
+
+    /// A backup of a bucket that its cluster has left would never get another write.
+    pub(crate) fn require_not_moved(&self) -> Result<()> {
+        let Some(url) = &self.moved_to else { return Ok(()) };
+        let reason = format!("its cluster has moved to {url}: back up that bucket instead");
+        Err(Error::unusable(self.log.bucket().describe(), reason))
     }
 
     pub(crate) fn of(log: ObjectLog, backup: Option<BackupState>, progress: &Progress) -> Self {
@@ -114,6 +127,7 @@ impl Timeline {
             backup,
             progress: progress.clone(),
             claims: Claims::default(),
+            moved_to: None,
             opened_at: now(),
             allows_stale: false,
             allows_incomplete: false,

@@ -1,5 +1,6 @@
-//! `netsy cluster`: displays or changes the replication settings of a running cluster.
+//! `netsy cluster`: displays or changes the replication settings and the bucket of a running cluster.
 
+use super::cluster_move::{self, MoveArgs};
 use super::node_client::{NodeArgs, describe_cluster};
 use super::terminal::say;
 use anyhow::ensure;
@@ -16,6 +17,8 @@ pub enum ClusterCommand {
     /// Change quorum, copies_min and elections online. Update the cluster file to match: it sets them only when the
     /// cluster is created.
     Set(SetArgs),
+    /// Move the cluster to another bucket without stopping it. Then restart each node with the new settings.
+    Move(MoveArgs),
 }
 
 #[derive(Args)]
@@ -41,6 +44,7 @@ pub struct SetArgs {
 
 pub fn run(command: ClusterCommand) -> anyhow::Result<()> {
     let (view, elections): (ClusterView, Option<ElectionsView>) = match command {
+        ClusterCommand::Move(args) => return cluster_move::run(args),
         ClusterCommand::Show(ShowArgs { node }) => (node.call("Cluster", &ClusterRequest {})?, read_elections(&node)),
         ClusterCommand::Set(SetArgs { quorum, copies_min, elections, node }) => {
             let sets_numbers = quorum.is_some() || copies_min.is_some();

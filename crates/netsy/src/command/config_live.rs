@@ -5,6 +5,7 @@ use super::terminal::say;
 use crate::config::ClusterConfig;
 use anyhow::{Context, bail, ensure};
 use netsy_api::printable;
+use netsy_objects::claim::Claim;
 use netsy_objects::placeholder::ClusterObject;
 use netsy_objects::probe::live::{self, Step};
 use netsy_objects::{Buckets, Provider, StorageConfig, keys};
@@ -124,7 +125,19 @@ async fn check_cluster(config: &ClusterConfig, buckets: &Buckets) -> anyhow::Res
         Provider::File => netsy_objects::open_read_only(storage).await?,
         _ => buckets.data.clone(),
     };
+    if let Some((claim, _)) = Claim::read(&*bucket).await? {
+        let name = claim.cluster_id;
+        ensure!(
+            name == config.cluster_id,
+            "cluster {name:?} is moving to this bucket: correct cluster_id, or use another"
+        );
+        return Ok(());
+    }
+
     match ClusterObject::read(&*bucket).await? {
+        Some((ClusterObject::Manifest(manifest), _)) if let Some(destination) = manifest.moved_to() => {
+            bail!("the cluster has moved from this bucket to {}: name that one", destination.url)
+        }
         Some((ClusterObject::Manifest(manifest), _)) if manifest.cluster_id != config.cluster_id => bail!(
             "the bucket holds cluster {:?}, but cluster_id is {:?}: correct cluster_id, or use another bucket or prefix",
             manifest.cluster_id,

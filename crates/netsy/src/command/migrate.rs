@@ -2,7 +2,7 @@
 
 use super::backup::output::{count, size};
 use super::node_client::NodeArgs;
-use super::terminal::say;
+use super::terminal::{confirms, say};
 use crate::{input, logs};
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
@@ -12,7 +12,6 @@ use netsy_api::printable;
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_net::Url;
-use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -114,7 +113,7 @@ fn cutover(args: &CutoverArgs) -> anyhow::Result<()> {
     } else if migration.is_pending() {
         say(&plan(&view, migration, &options))?;
         warn(&args.node);
-        ensure!(args.yes || confirms()?, "the cutover was not confirmed. Nothing was done");
+        ensure!(args.yes || confirms("Take over from etcd?")?, "the cutover was not confirmed. Nothing was done");
         start(&args.node, Action::Cutover(options))?;
     }
     let view =
@@ -167,14 +166,6 @@ fn plan(view: &MigrationView, migration: &Migration, options: &Cutover) -> Strin
         sides(view, migration),
         options.pause_ms_max
     )
-}
-
-fn confirms() -> anyhow::Result<bool> {
-    ensure!(std::io::stdin().is_terminal(), "there is no terminal to confirm on: pass --yes. Nothing was done");
-    write!(std::io::stderr(), "Take over from etcd? [y/N] ")?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
 fn start(node: &NodeArgs, action: Action) -> anyhow::Result<MigrationView> {

@@ -5,6 +5,7 @@ pub mod backup;
 pub mod certs;
 pub mod cluster;
 pub mod cluster_args;
+mod cluster_move;
 pub mod config;
 mod config_live;
 #[cfg(feature = "crashfs")]

@@ -1,7 +1,7 @@
 //! Reads a running node's settings again for its restart check: the part that `netsy server` and `netsy etcd` share.
 
-use crate::traces;
-use anyhow::{Context, ensure};
+use crate::{config, traces};
+use anyhow::Context;
 use netsy_node::{NextStart, SettingsReader};
 use netsy_objects::StorageConfig;
 use std::path::{Path, PathBuf};
@@ -24,15 +24,12 @@ pub fn settings_reader(
     Some(Arc::new(move || read_all().map_err(|error| format!("{error:#}"))))
 }
 
-/// Fails unless the `next` start could open the store, and would find the node's data there. Each of the `own` settings
-/// leads to that data.
-pub fn check_storage(own: &[StorageConfig], next: &StorageConfig) -> anyhow::Result<()> {
-    ensure!(
-        own.iter().any(|own| is_same_location(own, next)),
-        "the settings now name another bucket, prefix or directory than the one that holds the cluster: change them back, \
-         or see \"Move a cluster\" in docs/backup.md"
-    );
-    netsy_objects::check_ca_bundle(next).context("object storage")
+/// Fails unless the `next` start could open the store. Returns its URL, unless it is one of the `own` settings, each of which
+/// leads to the node's present bucket.
+pub fn changed_bucket(own: &[StorageConfig], next: &StorageConfig) -> anyhow::Result<Option<String>> {
+    netsy_objects::check_ca_bundle(next).context("object storage")?;
+    let is_unchanged = own.iter().any(|own| is_same_location(own, next));
+    Ok((!is_unchanged).then(|| config::location::url(next)))
 }
 
 /// The endpoint does not count, because only a request could show whether another one leads to the same bucket.

@@ -204,8 +204,13 @@ fn settings_reader(
     reread::settings_reader(files, move || {
         let config = cluster.load()?.config;
         auth.options()?;
-        reread::check_storage(&own_storage, &config.storage)?;
-        Ok(NextStart { cluster_id: Some(config.cluster_id), keys: config.encryption, ..NextStart::default() })
+        let changed_bucket = reread::changed_bucket(&own_storage, &config.storage)?;
+        Ok(NextStart {
+            cluster_id: Some(config.cluster_id),
+            keys: config.encryption,
+            changed_bucket,
+            ..NextStart::default()
+        })
     })
 }
 

@@ -1,7 +1,7 @@
 //! Text for a terminal: output, shell words and times.
 
-use anyhow::Context;
-use std::io::Write;
+use anyhow::{Context, ensure};
+use std::io::{IsTerminal, Write};
 
 /// Prints text or JSON to standard output, with control and bidirectional characters other than newline escaped.
 pub fn say(text: &str) -> anyhow::Result<()> {
@@ -15,6 +15,15 @@ pub fn say_verbatim(text: &str) -> anyhow::Result<()> {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error).context("writing the output"),
         _ => Ok(()),
     }
+}
+
+/// Asks a question on the terminal, and returns whether the reply is yes.
+pub fn confirms(question: &str) -> anyhow::Result<bool> {
+    ensure!(std::io::stdin().is_terminal(), "there is no terminal to confirm on: pass --yes. Nothing was done");
+    write!(std::io::stderr(), "{question} [y/N] ")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
 /// Quotes a word for the shell, for commands that users copy.

@@ -5,9 +5,11 @@
 
 use super::{Loaded, storage};
 use anyhow::bail;
+use netsy_objects::claim::Claim;
 use netsy_objects::manifest::{ClusterManifest, JsonObject};
 use netsy_objects::{Provider, StorageConfig, keys};
 use serde_json::Value;
+use std::path::PathBuf;
 
 const REMEDY: &str = "write the location that holds the data as nested keys inside \"storage\": { … } \
                           (rename a directory whose name starts or ends with whitespace)";
@@ -56,6 +58,18 @@ pub fn warning(previous: &StorageConfig, configured: &StorageConfig) -> String {
     )
 }
 
+/// The URL of a location, in one spelling. It has no endpoint.
+pub fn url(storage: &StorageConfig) -> String {
+    if storage.provider == Provider::File {
+        let root = storage.path.join(&storage.key_prefix);
+        let root: PathBuf = std::path::absolute(&root).unwrap_or(root).components().collect();
+        return format!("file://{}", root.display());
+    }
+
+    let url = format!("{}://{}/{}", storage::scheme(storage.provider), storage.bucket, storage.key_prefix);
+    url.trim_end_matches('/').to_owned()
+}
+
 fn describe(storage: &StorageConfig) -> String {
     let root = match storage.provider {
         Provider::File => storage.path.display().to_string(),
@@ -97,5 +111,8 @@ async fn find_manifest(storage: &StorageConfig, cluster_id: &str) -> anyhow::Res
     }
     let buckets = netsy_objects::open(storage).await?;
     let Some(object) = buckets.data.get(keys::CLUSTER).await? else { return Ok(None) };
+    if Claim::from_json(&object.bytes).is_ok() {
+        return Ok(None);
+    }
     Ok(Some(ClusterManifest::from_json(&object.bytes)?).filter(|manifest| manifest.cluster_id == cluster_id))
 }

@@ -49,11 +49,11 @@ impl Started {
             member.data_dir.display(),
             self.member.data_dir.display()
         );
-        reread::check_storage(std::slice::from_ref(&self.storage), &cluster.config.storage)?;
 
         let mut next_start = NextStart {
             cluster_id: cluster.has_explicit_id.then(|| cluster.config.cluster_id.clone()),
             keys: cluster.config.encryption.clone(),
+            changed_bucket: reread::changed_bucket(std::slice::from_ref(&self.storage), &cluster.config.storage)?,
             ..NextStart::default()
         };
 

@@ -1,6 +1,7 @@
 //! [`Node`], the handle through which a program uses a running node. Its methods are grouped into files by subject.
 
 mod auth;
+pub(crate) mod bucket_move;
 mod encryption;
 pub mod export;
 pub(crate) mod forward;

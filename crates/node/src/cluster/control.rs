@@ -233,9 +233,10 @@ impl ControlCalls {
         let Some((manifest, version)) = stored else { return Ok(None) };
         let converted = from_stored(&manifest);
         let elections = elections_of(&manifest);
+        let moved_here = manifest.moved_here();
         self.registry.observe_manifest(&converted);
         self.manifests.put(manifest.nonce, manifest, version);
-        Ok(Some(ClusterState { manifest: converted, elections }))
+        Ok(Some(ClusterState { manifest: converted, elections, moved_here }))
     }
 
     /// Replaces the manifest whose nonce is `expected` with `wanted`, or creates the cluster if `expected` is `None`.

@@ -1,6 +1,7 @@
 //! Reads and decodes a control object.
 
 use crate::error::ManifestStoreError;
+use netsy_objects::claim::Claim;
 use netsy_objects::manifest::{JsonObject, ManifestError, is_corrupt};
 use netsy_objects::{Bucket, Version};
 
@@ -13,6 +14,8 @@ pub(crate) enum Fetched<T> {
         version: Version,
     },
     Intact(T, Version),
+    /// A cluster is to move here, and has not written its manifest yet (R31).
+    Claimed(Claim, Version),
 }
 
 impl<T: JsonObject> Fetched<T> {
@@ -23,6 +26,10 @@ impl<T: JsonObject> Fetched<T> {
             Ok(object) => return Ok(Self::Intact(object, first.version)),
             Err(error) => with_key(key, error),
         };
+
+        if let Ok(claim) = Claim::from_json(&first.bytes) {
+            return Ok(Self::Claimed(claim, first.version));
+        }
 
         // The object may have been damaged in transit, so only a second failure counts.
         let Some(second) = bucket.get(key).await? else { return Ok(Self::Missing) };
@@ -36,11 +43,12 @@ impl<T: JsonObject> Fetched<T> {
         }
     }
 
-    /// The object with its version, or `None` if it is missing. A corrupt object is an error.
+    /// The object with its version, or `None` if it is missing. A corrupt object and a claim are errors.
     pub(crate) fn decoded(self) -> Result<Option<(T, Version)>, ManifestStoreError> {
         match self {
             Self::Missing => Ok(None),
             Self::Corrupt { error, .. } => Err(error.into()),
+            Self::Claimed(claim, _) => Err(ManifestError::Unsupported(claim.refusal()).into()),
             Self::Intact(object, version) => Ok(Some((object, version))),
         }
     }
@@ -49,15 +57,15 @@ impl<T: JsonObject> Fetched<T> {
     pub(crate) fn version(&self) -> Option<&Version> {
         match self {
             Self::Missing => None,
-            Self::Corrupt { version, .. } | Self::Intact(_, version) => Some(version),
+            Self::Corrupt { version, .. } | Self::Intact(_, version) | Self::Claimed(_, version) => Some(version),
         }
     }
 
-    /// The object, unless it is missing or corrupt.
+    /// The object, if there is an intact one.
     pub(crate) fn intact(&self) -> Option<&T> {
         match self {
             Self::Intact(object, _) => Some(object),
-            Self::Missing | Self::Corrupt { .. } => None,
+            Self::Missing | Self::Corrupt { .. } | Self::Claimed(..) => None,
         }
     }
 }
@@ -98,7 +106,7 @@ mod tests {
                 Ok(Fetched::Missing) => "missing",
                 Ok(Fetched::Corrupt { .. }) => "corrupt",
                 Ok(Fetched::Intact(..)) => "intact",
-                Err(_) => "error",
+                Ok(Fetched::Claimed(..)) | Err(_) => "error",
             };
             assert_eq!(outcome, expected, "{text:?}");
         }

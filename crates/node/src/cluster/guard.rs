@@ -7,6 +7,7 @@ use super::authority::Authority;
 use super::fetched::Fetched;
 use super::founding::has_formed;
 use crate::telemetry::outage::Restriction;
+use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterUid, Nonce, Term};
 use netsy_objects::Bucket;
 use netsy_objects::gated::Gate;
@@ -34,7 +35,7 @@ pub(crate) struct KnownBucket {
 }
 
 /// How a bucket differs from what a node knows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Mismatch {
     /// The bucket has no manifest.
     Emptied,
@@ -46,6 +47,10 @@ pub(crate) enum Mismatch {
     Unrelated(ClusterUid),
     /// An operator has restored a cluster into the bucket.
     Replaced,
+    /// The cluster has left this bucket for the one at `url` (R31). `is_marked` if the bucket itself says so.
+    Moved { url: String, is_marked: bool },
+    /// The bucket is claimed for a move. `is_destination` if that is the move in this node's record.
+    Claimed { is_destination: bool },
 }
 
 impl KnownBucket {
@@ -64,11 +69,15 @@ impl KnownBucket {
 
     /// How the bucket's manifest contradicts what this node knows, if at all. `fetched` must come from a read that began
     /// after `self` was taken.
-    pub(crate) fn compare_fetched(&self, fetched: &Fetched<ClusterManifest>) -> Option<Mismatch> {
+    fn compare_fetched(&self, fetched: &Fetched<ClusterManifest>) -> Option<Mismatch> {
         match fetched {
             Fetched::Missing => self.compare(None),
             Fetched::Corrupt { .. } => replaces_corrupt_manifest().then_some(Mismatch::Corrupt),
             Fetched::Intact(manifest, _) => self.compare(Some(manifest)),
+            Fetched::Claimed(claim, _) => {
+                let is_foreign = self.uid.is_some_and(|own| own != claim.cluster_uid);
+                is_foreign.then_some(Mismatch::Unrelated(claim.cluster_uid))
+            }
         }
     }
 
@@ -115,12 +124,22 @@ fn compares(authority: Authority) -> bool {
 
 impl Mismatch {
     /// Whether the bucket is this cluster's but has lost objects, so that the Primary may refill it (R28).
-    pub(crate) fn is_loss(self) -> bool {
+    pub(crate) fn is_loss(&self) -> bool {
         matches!(self, Self::Emptied | Self::Corrupt | Self::RolledBack)
     }
 
+    /// Whether an operator's move is the cause.
+    pub(crate) fn is_move(&self) -> bool {
+        matches!(self, Self::Moved { .. } | Self::Claimed { .. })
+    }
+
+    /// For a bucket that does not say that the cluster has left it for `destination`.
+    pub(crate) fn left_for(destination: &Destination) -> Self {
+        Self::Moved { url: destination.url.clone(), is_marked: false }
+    }
+
     /// The problem and its remedy.
-    pub(crate) fn explain(self, store: &str) -> String {
+    pub(crate) fn explain(&self, store: &str) -> String {
         let lost = |how| {
             format!(
                 "object {} in {store} {how}. The Primary refills the bucket; if no majority of the voters is left, see \
@@ -140,6 +159,17 @@ impl Mismatch {
             Self::Replaced => format!(
                 "{store} now holds a restored cluster, which replaces this one: to join it, move the data directory away; to \
                  continue with this node's cluster instead, stop the restored one, empty the prefix and start the members again"
+            ),
+            Self::Moved { url, .. } => format!(
+                "the cluster has moved from {store} to {url}: change this node's settings to the new bucket, and restart it"
+            ),
+            Self::Claimed { is_destination: true } => format!(
+                "the cluster is moving to {store}, and has not filled it yet. A voter with these settings does that once a \
+                 majority of the voters is connected"
+            ),
+            Self::Claimed { is_destination: false } => format!(
+                "{store} is claimed for a move that this node has not learned of: wait for the members, run `netsy cluster \
+                 move` again, or start this node with its earlier bucket"
             ),
         }
     }
@@ -162,9 +192,57 @@ struct State {
     /// The mismatch and its explanation.
     mismatch: Option<(Mismatch, String)>,
     delegated: Option<(Term, u64)>,
+    /// That of this node's newest record (R31).
+    destination: Option<Destination>,
+    /// The cluster that the record is from.
+    cluster_uid: Option<ClusterUid>,
 }
 
 impl BucketGuard {
+    /// How the bucket's `cluster.json` contradicts what is `known` (R19), or the cluster's moves (R31). `fetched` must
+    /// come from a read that began after `known` was taken.
+    pub(crate) fn judge(&self, known: Option<KnownBucket>, fetched: &Fetched<ClusterManifest>) -> Option<Mismatch> {
+        let compared = known.and_then(|known| known.compare_fetched(fetched));
+        let holds_other_cluster = compared.as_ref().is_some_and(|mismatch| !mismatch.is_loss());
+        if holds_other_cluster {
+            return compared;
+        }
+
+        let destination = self.destination();
+        match fetched {
+            Fetched::Claimed(claim, _) => {
+                let is_destination = destination.is_some_and(|destination| destination.claim == claim.claim);
+                Some(Mismatch::Claimed { is_destination })
+            }
+            Fetched::Intact(manifest, _) => match (manifest.moved_to(), destination) {
+                (Some(marked), _) => Some(Mismatch::Moved { url: marked.url, is_marked: true }),
+                (None, Some(later)) if later.number > manifest.moves() && self.is_own(manifest) => {
+                    Some(Mismatch::left_for(&later))
+                }
+                _ => compared,
+            },
+            Fetched::Missing | Fetched::Corrupt { .. } => compared,
+        }
+    }
+
+    /// Whether `manifest` is of the cluster whose record this node holds. The start refuses any other.
+    fn is_own(&self, manifest: &ClusterManifest) -> bool {
+        manifest.cluster_uid() == self.state.lock().cluster_uid
+    }
+
+    pub(crate) fn destination(&self) -> Option<Destination> {
+        self.state.lock().destination.clone()
+    }
+
+    /// Records the `destination` in the newest record of the cluster with identity `uid`. Returns whether it is new.
+    pub(crate) fn set_destination(&self, uid: Option<ClusterUid>, destination: Option<Destination>) -> bool {
+        let mut state = self.state.lock();
+        state.cluster_uid = uid;
+        let is_new = state.destination != destination;
+        state.destination = destination;
+        is_new
+    }
+
     /// Returns a bucket whose requests fail before [`admit`](Self::admit), and during a mismatch.
     pub(crate) fn attach(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
         self.gate.guard(bucket)
@@ -181,11 +259,12 @@ impl BucketGuard {
 
     /// Records the outcome of a comparison with the bucket at `store`.
     pub(crate) fn set_mismatch(&self, mismatch: Option<Mismatch>, store: &str) {
-        self.change(|state| state.mismatch = mismatch.map(|mismatch| (mismatch, mismatch.explain(store))));
+        let problem = mismatch.as_ref().map(|mismatch| mismatch.explain(store));
+        self.change(|state| state.mismatch = mismatch.zip(problem));
     }
 
     pub(crate) fn mismatch(&self) -> Option<Mismatch> {
-        self.state.lock().mismatch.as_ref().map(|(mismatch, _)| *mismatch)
+        self.state.lock().mismatch.as_ref().map(|(mismatch, _)| mismatch.clone())
     }
 
     pub(crate) fn problem(&self) -> Option<String> {

@@ -305,7 +305,7 @@ impl ManifestStore {
     /// Reads the manifest with its version for a compare-and-swap. `None` if the bucket has no manifest.
     ///
     /// Fails if the manifest is another cluster's. Where the voters' disks are the authority, a bucket that was emptied,
-    /// rolled back or replaced counts as unavailable (R19).
+    /// rolled back or replaced counts as unavailable (R19). So does one that the cluster has left or not filled yet (R31).
     pub(crate) async fn read_versioned(&self) -> Result<Option<(ClusterManifest, Version)>, ManifestStoreError> {
         self.fetch().await?.decoded()
     }
@@ -316,18 +316,24 @@ impl ManifestStore {
         let known = self.known();
         let fetched = Fetched::read(&*self.bucket, keys::CLUSTER).await?;
 
-        if let Some(known) = known
-            && let Some(mismatch) = known.compare_fetched(&fetched)
-        {
+        if let Some(mismatch) = self.guard.judge(known, &fetched) {
+            let problem = mismatch.explain(&self.describe());
+
             // The first mismatch blocks further requests, and wakes the task that refills the bucket.
             if self.guard.mismatch().is_none() {
                 self.guard.set_mismatch(Some(mismatch), &self.describe());
                 self.guard.suspected.notify_one();
             }
-            return Err(StoreError::unavailable("get", keys::CLUSTER, mismatch.explain(&self.describe())).into());
+            return Err(StoreError::unavailable("get", keys::CLUSTER, problem).into());
         }
 
-        let Some(manifest) = fetched.intact() else { return Ok(fetched) };
+        self.accept(&fetched)?;
+        Ok(fetched)
+    }
+
+    /// Learns from a manifest that was read. Fails if it is another cluster's.
+    pub(crate) fn accept(&self, fetched: &Fetched<ClusterManifest>) -> Result<(), ManifestStoreError> {
+        let Some(manifest) = fetched.intact() else { return Ok(()) };
         if let Some(stored_uid) = manifest.cluster_uid()
             && let Some(own_uid) = self.cluster_uid()
             && stored_uid != own_uid
@@ -340,7 +346,7 @@ impl ManifestStore {
         }
 
         self.observe(manifest);
-        Ok(fetched)
+        Ok(())
     }
 
     /// Reads a node's registration. R24: a registration that cannot be decoded counts as missing, so that no damaged object

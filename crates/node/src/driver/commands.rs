@@ -190,6 +190,7 @@ impl Driver {
         self.notices.elections.lock().observe(&status);
         self.notices.quorum.lock().observe(&status);
         self.observe_delegation();
+        self.observe_destination();
         if let Some(manifest) = &status.manifest {
             registry.observe_manifest(manifest);
         }

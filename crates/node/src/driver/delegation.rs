@@ -1,10 +1,12 @@
-//! The driver's part in elections by the voters (R15 to R18).
+//! The driver's part in elections by the voters (R15 to R18), and in a move to another bucket (R31).
 
 use crate::cluster::description::DiskState;
+use crate::cluster::guard::Mismatch;
 use crate::driver::{Context, Driver};
 use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;
-use netsy_api::ids::{LogIndex, Term};
+use netsy_api::destination::Destination;
+use netsy_api::ids::{LogIndex, Nonce, Term};
 use netsy_protocol::delegation::{Delegation, Electorate, NoOp};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
@@ -99,6 +101,32 @@ impl Driver {
 
     pub(crate) fn resume(&self, delegation: Delegation, promised: Term) {
         self.handle(Input::Resume { delegation, promised });
+    }
+
+    /// This Primary's destination, once no election or revocation through an earlier bucket can succeed.
+    pub(crate) fn completed_move(&self) -> Option<Destination> {
+        self.query(|engine, _| engine.completed_move().cloned())
+    }
+
+    pub(crate) fn found_claim(&self, claim: Option<Nonce>) {
+        self.handle(Input::FoundClaim(claim));
+    }
+
+    /// Stops using the bucket as soon as a record names a later one. A read of the bucket then settles the matter.
+    pub(super) fn observe_destination(&self) {
+        let store = &self.context.registry.store;
+        let destination = self.query(|engine, _| engine.destination().cloned());
+        if !store.guard.set_destination(store.cluster_uid(), destination.clone()) {
+            return;
+        }
+
+        let moves = store.newest().map_or(0, |manifest| manifest.moves());
+        if let Some(later) = destination.filter(|destination| destination.number > moves)
+            && store.guard.is_admitted()
+        {
+            store.guard.set_mismatch(Some(Mismatch::left_for(&later)), &store.describe());
+            store.guard.suspected.notify_one();
+        }
     }
 
     /// Logs and publishes a change in whether elections are delegated. A delegation begins once it is durable.

@@ -4,7 +4,7 @@ use crate::driver::Driver;
 use crate::error::Stopping;
 use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
-use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
+use netsy_api::ids::{LogIndex, NodeId, Nonce, Revision, Term};
 use netsy_protocol::command::{NO_ELECTOR, NOT_CAUGHT_UP};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::Event;
@@ -24,6 +24,7 @@ pub(crate) enum OperatorRequest {
     MovePrimary(Option<NodeId>),
     SetCluster { quorum: Option<i32>, copies_min: Option<usize> },
     SetElections(Elections),
+    MoveBucket { claim: Nonce, url: String },
     RemoveNode(NodeId),
     Recover { lost: Vec<NodeId> },
 }
@@ -192,6 +193,7 @@ impl Driver {
             OperatorRequest::MovePrimary(to) => self.handle(Event::MovePrimary(to)),
             OperatorRequest::SetCluster { quorum, copies_min } => self.handle(Event::SetCluster { quorum, copies_min }),
             OperatorRequest::SetElections(elections) => self.handle(Input::SetElections(elections)),
+            OperatorRequest::MoveBucket { claim, url } => self.handle(Input::MoveBucket { claim, url }),
             OperatorRequest::RemoveNode(node_id) => self.handle(Event::RemoveNode(node_id)),
             OperatorRequest::Recover { lost } => self.handle(Event::Recover { lost }),
         }

@@ -27,6 +27,8 @@ pub struct NextStart {
     /// `None` if the start would adopt the name that its data directory has.
     pub cluster_id: Option<String>,
     pub keys: KeySettings,
+    /// The bucket's URL, if it is not the one that the node has opened.
+    pub changed_bucket: Option<String>,
     /// In etcd mode, the flags, if they have another name or other peer URLs than the running member started with.
     pub changed_member: Option<MemberFlags>,
     /// The certificates, if the settings name other files than those in use.

@@ -69,7 +69,8 @@ impl BucketChecker {
             let findings = self.audit.findings.lock();
             let node = self.config.node_id.as_str();
             let control = mismatch.as_deref();
-            return read(Evidence { node, control, keys: Some(&findings.keys), ..Evidence::default() });
+            let is_moving = self.is_moving();
+            return read(Evidence { node, control, is_moving, keys: Some(&findings.keys), ..Evidence::default() });
         };
 
         let backlog = primary.uploads.backlog(self.local.uploaded().last_index);
@@ -90,6 +91,10 @@ impl BucketChecker {
         self.snapshotter.registry.store.guard.problem()
     }
 
+    fn is_moving(&self) -> bool {
+        self.snapshotter.registry.store.guard.mismatch().is_some_and(|mismatch| mismatch.is_move())
+    }
+
     fn evidence<'a>(&'a self, findings: &'a Findings, mismatch: Option<&'a str>) -> Evidence<'a> {
         let encrypts = self.snapshotter.registry.store.keyring.current().is_some();
         // `None` is less than any time.
@@ -98,6 +103,7 @@ impl BucketChecker {
             node: self.config.node_id.as_str(),
             damage: findings.status.damage.as_deref(),
             control: mismatch.or(findings.control.as_deref()),
+            is_moving: self.is_moving(),
             conditions_ignored: findings.status.conditions_ignored.as_deref(),
             keys: Some(&findings.keys),
             age: oldest.map(|at| at.elapsed()),

@@ -83,6 +83,8 @@ pub(crate) struct Evidence<'a> {
     pub(crate) damage: Option<&'a str>,
     /// What is wrong with the manifest or a registration.
     pub(crate) control: Option<&'a str>,
+    /// `control` explains a move to another bucket (R31).
+    pub(crate) is_moving: bool,
     pub(crate) conditions_ignored: Option<&'a str>,
     pub(crate) keys: Option<&'a KeyFindings>,
     /// The age of the oldest result; `None` while one is lacking.
@@ -103,10 +105,17 @@ impl Evidence<'_> {
             let message = format!("the bucket is damaged and not repaired yet, so keep all data directories: {damage}");
             found.push((Kind::BucketDamaged, Finding::new("bucket", message)));
         }
-        if let Some(control) = self.control {
-            let message =
-                format!("a node may be unable to start from the bucket, so keep all data directories: {control}");
-            found.push((Kind::BucketMetadataDamaged, Finding::new("bucket", message)));
+        match self.control {
+            Some(control) if self.is_moving => {
+                let message = format!("node {} uses no bucket, so keep all data directories: {control}", self.node);
+                found.push((Kind::BucketMoved, Finding::new("bucket", message)));
+            }
+            Some(control) => {
+                let message =
+                    format!("a node may be unable to start from the bucket, so keep all data directories: {control}");
+                found.push((Kind::BucketMetadataDamaged, Finding::new("bucket", message)));
+            }
+            None => {}
         }
         if let Some(finding) = self.conditions_ignored {
             let message = format!(

@@ -13,6 +13,7 @@ pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(15);
 pub(crate) enum Kind {
     BucketDamaged,
     BucketMetadataDamaged,
+    BucketMoved,
     BucketIgnoresConditions,
     DataKeyUnusable,
     BucketUnchecked,
@@ -81,9 +82,10 @@ pub(super) struct Definition {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 44] = [
+    pub(crate) const ALL: [Self; 45] = [
         Self::BucketDamaged,
         Self::BucketMetadataDamaged,
+        Self::BucketMoved,
         Self::BucketIgnoresConditions,
         Self::DataKeyUnusable,
         Self::BucketUnchecked,
@@ -170,6 +172,12 @@ impl Kind {
                 severity: PROBLEM,
                 origin: Origin::Derived,
                 remedy: "keep the nodes running, and find what changed the bucket",
+            },
+            Self::BucketMoved => Definition {
+                name: "bucket_moved",
+                severity: PROBLEM,
+                origin: Origin::Derived,
+                remedy: "restart the nodes with the new bucket's settings, one at a time",
             },
             Self::BucketIgnoresConditions => Definition {
                 name: "bucket_ignores_conditions",

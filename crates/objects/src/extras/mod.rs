@@ -13,6 +13,7 @@ use crate::manifest::Extra;
 use crate::member::Membership;
 use crate::process::{Endpoint, Place, Process, WrappingKeys};
 use crate::reach::LogReach;
+use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterUid, Incarnation, Nonce, UnixMillis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,6 +28,8 @@ pub(crate) const ENCRYPTION: Field<EncryptionState> = Field::new("encryption");
 pub(crate) const ETCD_IMPORT: Field<ImportRecord> = Field::new("etcd_import");
 pub(crate) const RESTORED: Field<Nonce> = Field::new("restored");
 pub(crate) const COPIES_MIN_AUTOMATIC: Field<bool> = Field::new("copies_min_automatic");
+pub(crate) const MOVED_HERE: Field<Destination> = Field::new("moved_here");
+pub(crate) const MOVED_TO: Field<Destination> = Field::new("moved_to");
 
 // Of `elector.json`.
 pub(crate) const LOG_COMPLETE_UNTIL: Field<UnixMillis> = Field::new("log_complete_until");

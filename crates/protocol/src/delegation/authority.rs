@@ -12,6 +12,7 @@ use crate::quorum::Voter;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary, Seal};
 use crate::store_health::StoreHealth;
+use netsy_api::destination::Destination;
 use netsy_api::ids::{LogIndex, NodeId, Session, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +68,10 @@ pub(crate) struct Delegating {
     /// The setting in the Primary's manifest.
     pub(crate) elections: Elections,
     pub(crate) authority: Authority,
+    /// What each of its records names (R31).
+    pub(super) destination: Option<Destination>,
+    /// `Qv` voters have stored one of its records with that destination.
+    pub(super) is_move_complete: bool,
     /// A revocation is to start once the bucket has responded.
     pub(crate) wants_revocation: bool,
     /// Only an entry of this term is missing for a delegation.
@@ -85,9 +90,9 @@ pub(crate) struct Delegating {
 
 impl Delegating {
     /// For a new Primary. It must assume that a predecessor's delegation is still in force.
-    pub(crate) fn new(elections: Elections) -> Self {
+    pub(crate) fn new(elections: Elections, destination: Option<Destination>) -> Self {
         let authority = if elections == Elections::Voters { Authority::Delegated } else { Authority::Revoked };
-        Self { elections, authority, ..Self::default() }
+        Self { elections, authority, destination, ..Self::default() }
     }
 }
 
@@ -196,12 +201,15 @@ impl AuthorityHandler<'_> {
         delegating.authority = authority;
         delegating.wants_revocation = false;
         delegating.stored.clear();
-        self.delegations.issue(self.primary.term, delegation, self.log, self.config, self.outbox);
+        let destination = delegating.destination.clone();
+        self.delegations.issue(self.primary.term, delegation, destination, self.log, self.config, self.outbox);
         self.send_record();
     }
 
     /// Sends the record to the voters and replicas that have not stored it.
     fn send_record(&mut self) {
+        // The responses also show which voter could upload instead of this one.
+        let asks_all = self.is_cut_off();
         let Primary { term, delegating, manifest, streams, .. } = &mut *self.primary;
         let is_revoking = matches!(delegating.authority, Authority::Revoking { .. });
         delegating.next_request =
@@ -211,12 +219,26 @@ impl AuthorityHandler<'_> {
         }
         let replicas = streams.values().map(|replica| replica.process.voter());
         let all: BTreeSet<Voter> = manifest.voters.iter().cloned().chain(replicas).collect();
-        // The responses also show which voter could upload instead of this one.
-        let asks_all = delegating.authority == Authority::Delegated && self.store.is_unreachable(self.now);
         delegating.stored.retain(|voter| all.contains(voter) && !asks_all);
         for voter in all.difference(&delegating.stored) {
             self.outbox.send(&voter.node_id, DelegationMessage::Store(self.delegations.record.clone()));
         }
+    }
+
+    /// Whether this Primary has delegated, and should yield to a voter that can upload.
+    fn is_cut_off(&self) -> bool {
+        let delegating = &self.primary.delegating;
+        if delegating.authority != Authority::Delegated || self.delegations.can_fill_destination(self.manifest) {
+            return false;
+        }
+
+        let has_left_bucket = delegating.is_move_complete && !self.is_at_destination();
+        has_left_bucket || self.store.is_unreachable(self.now)
+    }
+
+    /// R31: whether this Primary's bucket is the one that its records name.
+    fn is_at_destination(&self) -> bool {
+        self.manifest.moves() >= Destination::moves(self.primary.delegating.destination.as_ref())
     }
 
     /// Whether the commit quorum is missing or late, and fewer voters suffice to revoke. The bucket then breaks the tie.
@@ -232,6 +254,7 @@ impl AuthorityHandler<'_> {
         self.primary.delegating.wants_revocation = false;
         let needed = revocations_needed(self.primary.manifest.rule(), None);
         if self.primary.delegating.authority != Authority::Delegated
+            || !rules::may_revoke_in(self.is_at_destination(), self.config.mutant)
             || self.primary.seal != Seal::Valid
             || self.primary.uploads_failing_since.is_some()
             || self.store.is_failing()
@@ -262,10 +285,22 @@ impl AuthorityHandler<'_> {
         }
     }
 
+    /// How many voters have stored this Primary's newest record.
+    fn stored_copies(&self) -> usize {
+        let Primary { delegating, manifest, .. } = &*self.primary;
+        manifest.voters.iter().filter(|voter| delegating.stored.contains(voter)).count()
+    }
+
+    /// R31: notes when a move becomes complete.
+    fn finish_move(&mut self) {
+        let needed = rules::move_copies_needed(self.primary.manifest.rule(), self.config.mutant);
+        self.primary.delegating.is_move_complete |= self.stored_copies() >= needed;
+    }
+
     /// R16: returns true if the revocation has just become complete.
     fn finish_revocation(&mut self) -> bool {
+        let stored = self.stored_copies();
         let Primary { delegating, manifest, .. } = &mut *self.primary;
-        let stored = manifest.voters.iter().filter(|voter| delegating.stored.contains(voter)).count();
         let is_complete = matches!(delegating.authority, Authority::Revoking { .. })
             && stored >= revocations_needed(manifest.rule(), self.config.mutant);
         if is_complete {
@@ -306,6 +341,14 @@ impl Engine {
         if handler.has_lost_quorum() {
             self.step_down();
         }
+    }
+
+    /// R31: issues a delegation that names a new `destination`.
+    pub(super) fn delegate_with(&mut self, destination: Destination) {
+        let Some(mut handler) = self.authority_handler() else { return };
+        handler.primary.delegating.destination = Some(destination);
+        handler.primary.delegating.is_move_complete = false;
+        handler.delegate();
     }
 
     /// Starts the revocation that a change or a tie-break is waiting for, if the bucket has responded.
@@ -353,8 +396,8 @@ impl Engine {
             return;
         };
         handler.primary.delegating.stored.insert(voter.clone());
-        let is_cut_off =
-            handler.primary.delegating.authority == Authority::Delegated && handler.store.is_unreachable(handler.now);
+        handler.finish_move();
+        let is_cut_off = handler.is_cut_off();
         if handler.finish_revocation() {
             self.on_revoked();
         } else if is_cut_off && reaches_bucket && !self.lifecycle.is_stepping_down() {
@@ -373,9 +416,9 @@ impl Engine {
     }
 
     /// The object log has entries that this Primary lacks, so a voter's disk has lost writes. Only an election through
-    /// the bucket adopts them (R4).
+    /// the bucket adopts them (R4). During a move there may be no bucket that can elect, so the delegation stays.
     pub(crate) fn abandon_delegation(&mut self) {
-        if let Some(mut handler) = self.authority_handler() {
+        if let Some(mut handler) = self.authority_handler().filter(AuthorityHandler::is_at_destination) {
             handler.revoke();
         }
         self.step_down();

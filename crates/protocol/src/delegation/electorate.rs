@@ -167,7 +167,7 @@ impl Engine {
     }
 
     fn reaches_bucket(&self) -> bool {
-        !self.witness.unregistered && !self.store.is_out(self.now)
+        !self.witness.unregistered && !self.store.is_out(self.now) && self.delegations.is_at_destination(&self.manifest)
     }
 
     /// The delegation in force.

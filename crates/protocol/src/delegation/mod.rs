@@ -3,11 +3,12 @@
 //! A Primary *delegates* elections to the voters, and *revokes* that before it relies on the bucket alone. Each node
 //! stores the newest [`DelegationRecord`] that it has seen. `authority` has the Primary's side, `poll` the voters'
 //! failure detection, and `term` the start of a term that the voters elected. `electorate` decides who may elect now,
-//! and `rest` whether a voter that stops keeps its vote.
+//! and `rest` whether a voter that stops keeps its vote. `moves` changes the bucket (R31).
 
 pub(crate) mod authority;
 mod driver;
 mod electorate;
+mod moves;
 pub(crate) mod poll;
 mod rest;
 pub(crate) mod rules;
@@ -19,12 +20,14 @@ use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::event::LocalSeq;
 use crate::manifest::{Manifest, ProcessId, Recovered};
+use crate::manifest_view::ManifestView;
 use crate::outbox::Outbox;
 use crate::quorum::{QuorumRule, Voter};
 use crate::replication::local_log::LocalLog;
 use crate::step::Note;
 use crate::store_health::StoreHealth;
-use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
+use netsy_api::destination::Destination;
+use netsy_api::ids::{Incarnation, LogIndex, NodeId, Nonce, Session, Term};
 use std::collections::BTreeMap;
 
 /// The manifest's setting of who elects the Primary.
@@ -99,7 +102,7 @@ impl Delegation {
             copies_min: self.copies_min,
             read_lease: None,
             config_version: self.config_version,
-            nonce: netsy_api::ids::Nonce(0),
+            nonce: Nonce(0),
             members: BTreeMap::new(),
             recovered: self.recovered,
             kept: None,
@@ -116,6 +119,8 @@ pub struct DelegationRecord {
     pub number: u64,
     /// `None` for a revocation (R16).
     pub delegation: Option<Delegation>,
+    /// `None` while the cluster has its first bucket (R31).
+    pub destination: Option<Destination>,
 }
 
 impl DelegationRecord {
@@ -148,7 +153,7 @@ pub enum DelegationMessage {
         number: u64,
         /// The sender's incarnation (R11).
         incarnation: Incarnation,
-        /// Whether the sender reaches object storage.
+        /// Whether the sender reaches the record's bucket.
         reaches_bucket: bool,
     },
     /// A node that has lost the Primary queries whether a voter has too. This is Raft's pre-vote.
@@ -172,6 +177,15 @@ pub enum DelegationMessage {
         term: Term,
         /// The delegation that allows the election.
         record: DelegationRecord,
+    },
+    /// The request of R6, from an Elector whose cluster has moved (R31).
+    ElectorRequest {
+        /// The election's ID.
+        election: u64,
+        /// The proposed term.
+        term: Term,
+        /// The number of the move that led to the Elector's bucket.
+        moves: u64,
     },
     /// The voters have elected the recipient.
     Won {
@@ -220,6 +234,8 @@ pub(crate) struct Delegations {
     log_end: LogIndex,
     /// The last election by the voters that got this process's promise: its node and ID.
     pub(crate) granted: Option<(NodeId, u64)>,
+    /// See [`Input::FoundClaim`](crate::step::Input::FoundClaim).
+    pub(crate) claim: Option<Nonce>,
 }
 
 impl Delegations {
@@ -255,12 +271,13 @@ impl Delegations {
         &mut self,
         term: Term,
         delegation: Option<Delegation>,
+        destination: Option<Destination>,
         log: &mut LocalLog,
         config: &Config,
         outbox: &mut Outbox,
     ) {
         let number = if self.record.term == term { self.record.number + 1 } else { 1 };
-        self.merge(DelegationRecord { term, number, delegation }, log, config, outbox);
+        self.merge(DelegationRecord { term, number, delegation, destination }, log, config, outbox);
     }
 
     /// Responds to the Primary once the record is durable.
@@ -269,6 +286,7 @@ impl Delegations {
         now: Millis,
         log: &LocalLog,
         store: &StoreHealth,
+        manifest: &ManifestView,
         config: &Config,
         outbox: &mut Outbox,
     ) {
@@ -281,7 +299,8 @@ impl Delegations {
         let DelegationRecord { term, number, .. } = self.record;
         if rules::may_acknowledge(term, log.promised(), config.mutant) {
             let incarnation = config.me.incarnation;
-            let reaches_bucket = store.responds(now);
+            let uses_bucket = store.responds(now) && self.is_at_destination(manifest);
+            let reaches_bucket = uses_bucket || self.can_fill_destination(manifest);
             outbox.send(&primary, DelegationMessage::Stored { term, number, incarnation, reaches_bucket });
         }
     }
@@ -292,16 +311,30 @@ impl Engine {
         self.delegations.merge(record, &mut self.log, &self.config, &mut self.outbox);
     }
 
+    /// Responds to the Primary if the record that it sent has become durable.
+    pub(crate) fn report_record_stored(&mut self) {
+        let Self { delegations, now, log, store, manifest, config, outbox, .. } = self;
+        delegations.report_stored(*now, log, store, manifest, config, outbox);
+    }
+
+    fn on_store_request(&mut self, from: NodeId, record: DelegationRecord) {
+        let place = record.place();
+        let moves = record.moves();
+        self.merge_record(record);
+
+        let own = &self.delegations.record;
+        if place == own.place() {
+            self.delegations.requester = Some(from);
+            self.report_record_stored();
+        } else if place < own.place() && moves > own.moves() {
+            // R31: the sender holds a move that was undone, and would refuse every Elector.
+            self.outbox.send(&from, DelegationMessage::Store(own.clone()));
+        }
+    }
+
     pub(crate) fn on_delegation_message(&mut self, from: NodeId, message: DelegationMessage) {
         match message {
-            DelegationMessage::Store(record) => {
-                let place = record.place();
-                self.merge_record(record);
-                if place == self.delegations.record.place() {
-                    self.delegations.requester = Some(from);
-                    self.delegations.report_stored(self.now, &self.log, &self.store, &self.config, &mut self.outbox);
-                }
-            }
+            DelegationMessage::Store(record) => self.on_store_request(from, record),
             DelegationMessage::Stored { term, number, incarnation, reaches_bucket } => {
                 if (term, number) == self.delegations.record.place() {
                     self.on_record_stored(Voter { node_id: from, incarnation }, reaches_bucket);
@@ -318,6 +351,9 @@ impl Engine {
             }
             DelegationMessage::PromiseRequest { election, term, record } => {
                 self.on_voter_promise_request(from, election, term, record);
+            }
+            DelegationMessage::ElectorRequest { election, term, moves } => {
+                self.on_elector_request(from, election, term, moves);
             }
             DelegationMessage::Won { term, session, record } if session == self.config.me.session => {
                 self.on_won(term, record);

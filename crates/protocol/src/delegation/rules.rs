@@ -1,4 +1,4 @@
-//! The decisions of R15 to R17: quorum sizes, and which terms an election may use.
+//! The decisions of R15 to R17 and R31: quorum sizes, and which terms an election may use.
 
 use super::{Delegation, DelegationRecord, Elections};
 use crate::mutant::{Mutant, is_mutant};
@@ -73,6 +73,29 @@ pub(super) fn others_suffice(running: usize, needed: usize, mutant: Option<Mutan
 pub(super) fn upholds(own: Option<&Delegation>, record: &DelegationRecord, mutant: Option<Mutant>) -> bool {
     own.zip(record.delegation.as_ref()).is_some_and(|(own, theirs)| own.matches(theirs))
         || is_mutant!(mutant, ElectionIgnoresRevoked)
+}
+
+/// R31: a voter takes part only in elections whose record names its own destination, which the winner then inherits.
+pub(super) fn has_same_destination(own: &DelegationRecord, record: &DelegationRecord, mutant: Option<Mutant>) -> bool {
+    own.destination == record.destination || is_mutant!(mutant, ElectionForgetsMove)
+}
+
+/// R31: the voters that must store a move. They intersect every set that can elect or revoke.
+pub(super) fn move_copies_needed(rule: QuorumRule, mutant: Option<Mutant>) -> usize {
+    if is_mutant!(mutant, MovesWithOneLess) {
+        return votes_needed(rule, None).saturating_sub(1);
+    }
+    votes_needed(rule, None)
+}
+
+/// R31: a node promises nothing to an Elector whose bucket precedes the destination of the node's record.
+pub(super) fn is_bucket_left(elector_moves: u64, own_moves: u64, mutant: Option<Mutant>) -> bool {
+    elector_moves < own_moves && !is_mutant!(mutant, OldBucketElects)
+}
+
+/// R31: a Primary revokes only while its own bucket is the one that its records name.
+pub(super) fn may_revoke_in(is_at_destination: bool, mutant: Option<Mutant>) -> bool {
+    is_at_destination || is_mutant!(mutant, OldBucketBreaksTie)
 }
 
 /// Section 4: whether an election by the voters can pass a promise that keeps a node from following `term`.

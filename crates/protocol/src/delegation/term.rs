@@ -3,7 +3,8 @@
 
 use super::authority::Delegating;
 use super::rules::{
-    follows_record, lacks_uploaded_entries, may_promise, same_epoch, upholds, voter_term, voters_can_pass,
+    follows_record, has_same_destination, lacks_uploaded_entries, may_promise, same_epoch, upholds, voter_term,
+    voters_can_pass,
 };
 use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::command::ElectionEnd;
@@ -49,7 +50,9 @@ impl Engine {
 
     /// Whether this node's newest record still allows what `record` allows.
     fn upholds(&self, record: &DelegationRecord) -> bool {
-        upholds(self.usable_delegation(), record, self.config.mutant)
+        let mutant = self.config.mutant;
+        upholds(self.usable_delegation(), record, mutant)
+            && has_same_destination(&self.delegations.record, record, mutant)
     }
 
     /// R17: promises only while this node's newest record is a delegation to the same voters.
@@ -115,7 +118,7 @@ impl Engine {
         self.follower.target = Some((term, self.config.me.clone()));
         let mut primary =
             Primary::new(delegation.manifest(term, &self.config), self.now, self.config.settings.read_lease);
-        primary.delegating = Delegating::new(Elections::Voters);
+        primary.delegating = Delegating::new(Elections::Voters, self.destination().cloned());
         primary.begin_with_no_op(inherited, self.log.applied(), &self.config);
         primary.announce_to_peers(&self.nodes, &self.config, &mut self.outbox);
         self.primary = Some(Box::new(primary));

@@ -4,7 +4,6 @@ use crate::engine::Engine;
 use crate::event::StoreResult;
 use crate::manifest::{Manifest, default_member_id};
 use crate::outbox::Purpose;
-use crate::step::ClusterState;
 use netsy_api::ids::Term;
 use std::collections::BTreeMap;
 
@@ -53,7 +52,7 @@ impl Engine {
     pub(crate) fn on_first_manifest(&mut self, manifest: Manifest, result: StoreResult) {
         self.manifest.creation_in_doubt |= result == StoreResult::Unknown;
         if result == StoreResult::Done {
-            self.observe_cluster(ClusterState { manifest, elections: self.config.initial_elections });
+            self.observe_cluster(self.manifest.replaced_by(manifest, self.config.initial_elections));
         } else {
             self.manifest.refresh(self.now, &mut self.outbox);
         }

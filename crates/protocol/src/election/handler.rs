@@ -212,7 +212,7 @@ impl ElectionHandler<'_> {
 
         if self.now >= election.retry_at {
             election.retry_at = self.now + REQUEST_RETRY;
-            election.request_promises(self.outbox);
+            election.request_promises(self.manifest.moves(), self.outbox);
         }
         self.elect();
     }

@@ -142,8 +142,8 @@ impl Election {
         self.promises.contains_key(node) || self.refused.contains(node)
     }
 
-    /// Sends a promise request to each node that has not promised yet.
-    fn request_promises(&self, outbox: &mut Outbox) {
+    /// Sends a promise request to each node that has not promised yet. `moves` is that of this process's bucket (R31).
+    fn request_promises(&self, moves: u64, outbox: &mut Outbox) {
         let election = self.id;
         let term = self.term;
         for node in &self.requested {
@@ -152,6 +152,7 @@ impl Election {
             }
             match self.delegated.clone() {
                 Some(record) => outbox.send(node, DelegationMessage::PromiseRequest { election, term, record }),
+                None if moves > 0 => outbox.send(node, DelegationMessage::ElectorRequest { election, term, moves }),
                 None => outbox.send(node, Message::PromiseAsk { election, term }),
             }
         }
@@ -220,7 +221,7 @@ mod tests {
     fn elected(promises: [(&str, u64, bool); 3]) -> String {
         let mut engine = Engine::new(1_000, start("n1"));
         let manifest = manifest(&promises.map(|(name, ..)| name), -1);
-        let state = ClusterState { manifest, elections: Elections::Bucket };
+        let state = ClusterState { manifest, elections: Elections::Bucket, moved_here: None };
         engine.manifest.update(engine.now, state, &engine.config.settings, &mut engine.outbox);
         engine.election_handler().start("a test", None, None);
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");

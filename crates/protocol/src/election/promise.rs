@@ -194,7 +194,7 @@ impl Engine {
 
         self.promise_handler().send_durable();
         self.witness.report_stored(&self.log, &self.config, &mut self.outbox);
-        self.delegations.report_stored(self.now, &self.log, &self.store, &self.config, &mut self.outbox);
+        self.report_record_stored();
 
         // Only a Primary has a commit handler, and only a replica sends receipts.
         if let Some(mut handler) = self.commit_handler() {

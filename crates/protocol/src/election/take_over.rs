@@ -198,7 +198,7 @@ impl Engine {
         self.lifecycle.last_led = term;
 
         let mut primary = Primary::new(manifest, self.now, self.config.settings.read_lease);
-        primary.delegating = Delegating::new(self.manifest.elections());
+        primary.delegating = Delegating::new(self.manifest.elections(), self.manifest.moved_here().cloned());
         // R9: the previous Primary may still serve reads under a lease, which must expire before this Primary serves.
         if must_wait_for_lease(&primary.manifest, &self.config.me, self.lifecycle.lease_waited_by, self.config.mutant) {
             let wait = lease_wait(&primary.manifest, self.config.settings.read_lease, self.config.mutant);

@@ -21,7 +21,6 @@ use crate::random::Random;
 use crate::read::rules::may_lease;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::Primary;
-use crate::step::ClusterState;
 use crate::store_health::StoreHealth;
 use crate::witness::Stamps;
 use netsy_api::ids::{LogIndex, Nonce};
@@ -285,7 +284,7 @@ impl Engine {
                 primary.voter_heard.entry(voter.clone()).or_insert(now);
             }
         }
-        self.observe_cluster(ClusterState { manifest: change.new.clone(), elections: change.elections });
+        self.observe_cluster(self.manifest.replaced_by(change.new.clone(), change.elections));
         self.end_joint(&change.new);
         if let Some(primary) = &mut self.primary {
             primary.confirm_leaves(&mut self.outbox);

@@ -63,6 +63,7 @@ pub(crate) fn permit(rpc: Rpc, certificate: Option<&Certificate>, plain_operates
             | Rpc::OperatorSetCluster
             | Rpc::OperatorSetElections
             | Rpc::OperatorSetDataKey
+            | Rpc::OperatorMoveBucket
             | Rpc::OperatorMigrate
             | Rpc::OperatorCheckCutover
             | Rpc::OperatorRemoveNode

@@ -169,6 +169,7 @@ fn is_operator_rpc(rpc: Rpc) -> bool {
             | Rpc::OperatorSetCluster
             | Rpc::OperatorSetElections
             | Rpc::OperatorSetDataKey
+            | Rpc::OperatorMoveBucket
             | Rpc::OperatorMigration
             | Rpc::OperatorMigrate
             | Rpc::OperatorCheckCutover

@@ -19,6 +19,7 @@ mod holds;
 mod incomplete;
 mod logs;
 mod metrics;
+mod moves;
 mod operator;
 mod quotas;
 mod recover;

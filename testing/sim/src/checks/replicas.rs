@@ -93,6 +93,7 @@ async fn try_restore(world: &Arc<World>) -> Result<(), String> {
         return Err(format!("the bucket lacks {object}"));
     }
     let (auditor, uploaded) = (Process::new(world, world.scenario.nodes), world.log.lock().uploaded.clone());
+    auditor.state.lock().location = world.locations.lock().current;
     let (log, end) = (
         ObjectLog::new(key_service::settings(world).attach(bucket::buckets(&auditor).data), CLUSTER_ID),
         uploaded.len() as u64,

@@ -32,6 +32,11 @@ pub(crate) fn buckets(process: &Arc<Process>) -> Buckets {
     Buckets::counted(client(30), client(10), Arc::default())
 }
 
+/// The URL of the bucket at `location`.
+pub(crate) fn url(location: usize) -> String {
+    if location == 0 { "sim://bucket".to_owned() } else { format!("sim://bucket-{location}") }
+}
+
 #[derive(Clone)]
 struct Client {
     process: Arc<Process>,
@@ -51,7 +56,7 @@ impl Client {
                 continue;
             }
             sleep(self.one_way()).await;
-            let found = read(&world.store_for(self.uses_other_store()).lock());
+            let found = world.with_store(self.location(), |store| read(store));
             self.respond(key).await;
             return Ok(found);
         }
@@ -79,7 +84,7 @@ impl Client {
         let is_lost = self.is_cut() || world.chance(weather.store_lost);
         if !is_lost {
             let delay = if is_late { timeout + world.between((1, LATE_MS_MAX)) } else { self.one_way() };
-            let (key, is_other) = (key.to_owned(), self.uses_other_store());
+            let (key, location) = (key.to_owned(), self.location());
             // Without a delegation, a chunk may hold uncommitted entries, and only a successor's seal keeps it out (R4).
             let needs_seal = is_late && self.process.node().is_some_and(|node| !node.elects_without_bucket());
             let losses = world.journal.counted("objects lost");
@@ -88,7 +93,7 @@ impl Client {
                 if needs_seal && world.journal.counted("objects lost") > losses {
                     return;
                 }
-                let result = apply(&mut world.store_for(is_other).lock(), &world, &key);
+                let result = world.with_store(location, |store| apply(store, &world, &key));
                 if sender.send(result).is_err() {
                     world.journal.count(if is_late { "late write" } else { "write without a response" });
                 }
@@ -118,8 +123,16 @@ impl Client {
         self.process.state.lock().mistake.is_some_and(Mistake::uses_other_store)
     }
 
+    /// `None` for a mistyped URL.
+    fn location(&self) -> Option<usize> {
+        let location = self.process.state.lock().location;
+        (!self.uses_other_store()).then_some(location)
+    }
+
     fn is_cut(&self) -> bool {
-        self.process.world.machine(self.process.machine).faults.store_cut > self.process.world.now()
+        let world = &self.process.world;
+        let is_dead = self.location().is_some_and(|location| world.locations.lock().dead.contains(&location));
+        is_dead || world.machine(self.process.machine).faults.store_cut > world.now()
     }
 
     fn one_way(&self) -> u64 {
@@ -219,7 +232,10 @@ impl Bucket for Client {
     }
 
     fn describe(&self) -> String {
-        if self.uses_other_store() && self.endpoint().is_empty() { "sim://other" } else { "sim://bucket" }.to_owned()
+        if self.uses_other_store() && self.endpoint().is_empty() {
+            return "sim://other".to_owned();
+        }
+        url(self.process.state.lock().location)
     }
 
     fn endpoint(&self) -> String {

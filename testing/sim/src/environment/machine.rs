@@ -23,6 +23,8 @@ pub(crate) struct Machine {
     index: usize,
     /// That of its member, which gets a generated one when it is added again.
     pub(crate) node_id: NodeId,
+    /// The bucket that its next process uses.
+    pub(crate) location: usize,
     /// Counts its changes of address.
     pub(crate) address: u64,
     /// An operator has called MemberUpdate for its member.
@@ -100,6 +102,7 @@ impl Machine {
             awaited: None,
             index,
             node_id: node_id(index),
+            location: 0,
             address: 0,
             is_url_updated: false,
             restored: None,

@@ -44,6 +44,8 @@ pub(crate) struct State {
     /// The last term in which this process began to lead.
     pub(crate) term: Term,
     pub(crate) mistake: Option<Mistake>,
+    /// The bucket that its settings name.
+    pub(crate) location: usize,
     /// It has sent a write to a bucket.
     pub(crate) has_written: bool,
     /// One of those writes was a registration.

@@ -236,7 +236,8 @@ impl Bench {
             _ if self.bucket_down => StoreResult::Unknown,
             StoreCall::ReadManifest if self.hold_reads => return self.held_reads.push(call),
             StoreCall::ReadManifest => {
-                let state = ClusterState { manifest: self.manifest.clone(), elections: self.elections };
+                let state =
+                    ClusterState { manifest: self.manifest.clone(), elections: self.elections, moved_here: None };
                 return self.engine.step(self.now, Input::ManifestRead(call, state));
             }
             StoreCall::SwapManifest { .. } | StoreCall::SwapLock { .. } if self.read_only => StoreResult::Unknown,

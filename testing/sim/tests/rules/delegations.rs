@@ -11,21 +11,21 @@ use netsy_protocol::message::{Message, NodeReport, PrimaryHeartbeat, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::step::{Input, Note};
 
-const LOG: &[(u64, u64)] = &[(1, 10)];
+pub(super) const LOG: &[(u64, u64)] = &[(1, 10)];
 
-fn delegation(number: u64, voters: &[u8]) -> DelegationRecord {
+pub(super) fn delegation(number: u64, voters: &[u8]) -> DelegationRecord {
     let voters = voters.iter().map(|n| process(*n).voter()).collect();
     let delegation = Delegation { voters, quorum: -1, copies_min: 2, recovered: None, config_version: 10 };
-    DelegationRecord { term: Term(4), number, delegation: Some(delegation) }
+    DelegationRecord { term: Term(4), number, delegation: Some(delegation), destination: None }
 }
 
-fn revocation(number: u64) -> DelegationRecord {
-    DelegationRecord { term: Term(4), number, delegation: None }
+pub(super) fn revocation(number: u64) -> DelegationRecord {
+    DelegationRecord { term: Term(4), number, delegation: None, destination: None }
 }
 
 impl Bench {
     /// Delivers a message, and returns those that the engine has sent since the last call.
-    fn delegate(&mut self, from: u8, message: DelegationMessage) -> Vec<DelegationMessage> {
+    pub(super) fn delegate(&mut self, from: u8, message: DelegationMessage) -> Vec<DelegationMessage> {
         self.engine.step(self.now, Input::Message(node(from), message.into()));
         self.pump();
         self.delegation_messages()
@@ -36,17 +36,17 @@ impl Bench {
     }
 
     /// Node `n` has stored this Primary's record with that number.
-    fn record_stored(&mut self, n: u8, number: u64) {
+    pub(super) fn record_stored(&mut self, n: u8, number: u64) {
         let (term, incarnation) = (self.manifest.term, process(n).incarnation);
         self.delegate(n, DelegationMessage::Stored { term, number, incarnation, reaches_bucket: true });
     }
 
-    fn is_delegated(&self) -> bool {
+    pub(super) fn is_delegated(&self) -> bool {
         self.engine.delegation_in_force().is_some()
     }
 
     /// Requests a promise of term 5 for an election by the voters, and returns whether it was given.
-    fn promises(&mut self, from: u8, election: u64) -> bool {
+    pub(super) fn promises(&mut self, from: u8, election: u64) -> bool {
         self.seen.clear();
         let record = delegation(1, &[0, 1, 2]);
         self.delegate(from, DelegationMessage::PromiseRequest { election, term: Term(5), record });
@@ -68,7 +68,7 @@ fn chosen(mutant: Option<Mutant>) -> Bench {
 }
 
 /// n0 has revoked, and serves with both replicas.
-fn revoked(mutant: Option<Mutant>) -> Bench {
+pub(super) fn revoked(mutant: Option<Mutant>) -> Bench {
     let mut bench = chosen(mutant);
     bench.record_stored(1, 1);
     bench.follow(1, 1, LOG, 10);
@@ -77,7 +77,7 @@ fn revoked(mutant: Option<Mutant>) -> Bench {
 }
 
 /// n0 has committed entry 11 and delegated, in its second record.
-fn delegated(mutant: Option<Mutant>) -> Bench {
+pub(super) fn delegated(mutant: Option<Mutant>) -> Bench {
     let mut bench = revoked(mutant);
     assert!(bench.append(11));
     bench.receipt(1, 1, 11);
@@ -87,7 +87,7 @@ fn delegated(mutant: Option<Mutant>) -> Bench {
 }
 
 /// n0 is a voter that holds the delegation of n1, the Primary of term 4.
-fn voter(mutant: Option<Mutant>, voters: &[u8]) -> Bench {
+pub(super) fn voter(mutant: Option<Mutant>, voters: &[u8]) -> Bench {
     Bench::with(manifest(4, 1, voters, -1), LOG, 8, mutant, |bench| {
         bench.elections = Elections::Voters;
         bench.boot_with(start(LOG, 8), delegation(1, voters), mutant);

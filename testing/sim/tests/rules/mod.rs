@@ -9,6 +9,7 @@ mod elections;
 mod floor;
 mod leases;
 mod logs;
+mod moves;
 mod promises;
 mod reads;
 mod recoveries;

@@ -5,6 +5,7 @@ pub(super) mod discovery;
 pub(super) mod feature_level;
 pub(super) mod hidden;
 pub(super) mod housekeeping;
+mod moves;
 mod next_start;
 pub(super) mod nospace;
 pub(super) mod refill;

@@ -1,5 +1,6 @@
 //! Judges the settings of a node's next start by what the running node knows about its cluster.
 
+use super::moves;
 use crate::api::Components;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
@@ -7,6 +8,9 @@ use crate::config::NodeConfig;
 use crate::lifecycle::settings::NextStart;
 use crate::telemetry::conditions::Finding;
 use netsy_objects::encryption::KeySettings;
+
+const UNUSABLE: &str =
+    "a restart would fail, because the settings no longer load, or name another bucket or data directory";
 
 /// Why this node could not come back with the settings that were `read`.
 pub(super) async fn obstacle(node: &Components, read: Result<NextStart, String>) -> Option<Finding> {
@@ -20,11 +24,13 @@ pub(super) async fn obstacle(node: &Components, read: Result<NextStart, String>)
     let next_start = match read {
         Ok(next_start) => next_start,
         Err(error) => {
-            let message = "a restart would fail, because the settings no longer load, or name another bucket or data \
-                           directory";
-            return Some(finding("settings", message, error));
+            return Some(finding("settings", UNUSABLE, error));
         }
     };
+
+    if let Err(error) = check_bucket(node, &next_start) {
+        return Some(finding("settings", UNUSABLE, error));
+    }
 
     if let Err(error) = check_identity(node, &next_start).await {
         let message = "a restart would fail, because the settings now name another cluster or member";
@@ -35,6 +41,21 @@ pub(super) async fn obstacle(node: &Components, read: Result<NextStart, String>)
     let message = "a restart would fail, because the wrapping keys or encryption settings do not fit the cluster (a node \
                    notices `netsy keys rewrap` within a minute)";
     Some(finding("wrapping keys", message, error))
+}
+
+/// The settings may name another bucket only if the cluster has moved there (R31).
+fn check_bucket(node: &Components, next_start: &NextStart) -> Result<(), String> {
+    let Some(url) = &next_start.changed_bucket else { return Ok(()) };
+    match moves::left_for(&node.registry.store) {
+        Some(destination) if destination.url == *url => Ok(()),
+        Some(destination) => {
+            Err(format!("the settings now name {url}, but the cluster has moved to {}: correct them", destination.url))
+        }
+        None => Err(format!(
+            "the settings now name another bucket, prefix or directory than the one that holds the cluster: change them \
+             back, or run `netsy cluster move --to {url}` first"
+        )),
+    }
 }
 
 async fn check_identity(node: &Components, next_start: &NextStart) -> Result<(), String> {

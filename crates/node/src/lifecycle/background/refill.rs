@@ -1,8 +1,9 @@
 //! Decides what a mismatch of the bucket means and, on the Primary, writes again what the bucket has lost (R19, R27, R28).
 //!
 //! The manifest comes last, because it lets every node use the bucket again. Its reach (R14) keeps a new cluster from starting
-//! before the Primary's check of the bucket has added a snapshot.
+//! before the Primary's check of the bucket has added a snapshot. The destination of a move is filled in the same way (R31).
 
+use super::moves;
 use crate::api::Node;
 use crate::archive::gap::Remains;
 use crate::cluster::convert::{from_stored, to_stored};
@@ -16,10 +17,11 @@ use crate::config::REQUEST_TIMEOUT;
 use crate::error::{StartError, TaskError};
 use crate::host::random::nonce;
 use crate::lifecycle::rules;
+use netsy_api::destination::Destination;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
-use netsy_objects::{Buckets, elections};
+use netsy_objects::{Buckets, elections, keys};
 use netsy_protocol::manifest::Manifest;
 use netsy_runtime::hold;
 use std::time::Duration;
@@ -76,8 +78,11 @@ impl Refiller {
 
         // Nothing is expected where the bucket is the authority, instead of the voters' disks.
         let expected = store.known();
-        let fetched = bucket.fetch().await?;
-        let mut mismatch = expected.and_then(|expected| expected.compare_fetched(&fetched));
+        let fetched = Fetched::read(&*bucket.bucket, keys::CLUSTER).await;
+        node.driver.found_claim(fetched.as_ref().ok().and_then(moves::claim_of));
+        let fetched = fetched?;
+        bucket.accept(&fetched)?;
+        let mut mismatch = store.guard.judge(expected, &fetched);
 
         // A bucket without a manifest may belong to a new cluster, which writes its identity first.
         if matches!(mismatch, Some(Mismatch::Emptied | Mismatch::Corrupt))
@@ -87,12 +92,17 @@ impl Refiller {
             mismatch = Some(Mismatch::Unrelated(bucket_uid));
         }
 
-        let previous_mismatch = std::mem::replace(reported, mismatch);
-        if let Some(mismatch) = mismatch {
-            self.stop_using_bucket(mismatch, previous_mismatch);
+        // A bucket that the cluster has left stays as it is, whatever it loses.
+        if mismatch.as_ref().is_some_and(Mismatch::is_loss)
+            && let Some(destination) = moves::left_for(store)
+        {
+            mismatch = Some(Mismatch::left_for(&destination));
+        }
 
-            let is_refilled = mismatch.is_loss() && self.refill(&bucket, &fetched).await?;
-            if !is_refilled {
+        let previous_mismatch = std::mem::replace(reported, mismatch.clone());
+        if let Some(mismatch) = &mismatch {
+            self.stop_using_bucket(mismatch, previous_mismatch.as_ref());
+            if !self.resolve(mismatch, &bucket, &fetched).await? {
                 return Ok(());
             }
         } else if let Some((manifest, _)) = fetched.decoded()?
@@ -123,20 +133,52 @@ impl Refiller {
         Ok(())
     }
 
+    /// Does what the Primary can about `mismatch`. Returns whether the bucket is usable again.
+    async fn resolve(
+        &self,
+        mismatch: &Mismatch,
+        bucket: &ManifestStore,
+        fetched: &Fetched<ClusterManifest>,
+    ) -> Result<bool, TaskError> {
+        let node = &*self.node.0;
+        match mismatch {
+            Mismatch::Claimed { .. } => match moves::destination_to_fill(node, fetched) {
+                Some(destination) => self.refill(bucket, fetched, Some(&destination)).await,
+                None => Ok(false),
+            },
+            Mismatch::Moved { is_marked: false, .. } => {
+                moves::mark_old_bucket(node, bucket, fetched).await?;
+                Ok(false)
+            }
+            _ if mismatch.is_loss() && self.has_registered_here() => self.refill(bucket, fetched, None).await,
+            _ => Ok(false),
+        }
+    }
+
+    /// R28: only the location in which a node last registered is refilled.
+    fn has_registered_here(&self) -> bool {
+        let node = &*self.node.0;
+        node.registry.is_registered()
+            || node.cache.current().is_some_and(|file| file.cache.is_from(&*self.buckets.control))
+    }
+
     /// Blocks the node's requests to the bucket, and logs `mismatch` once. Halts the node if an operator has replaced
     /// its cluster with a restored cluster (R19).
-    fn stop_using_bucket(&self, mismatch: Mismatch, already_logged: Option<Mismatch>) {
+    fn stop_using_bucket(&self, mismatch: &Mismatch, already_logged: Option<&Mismatch>) {
         let node = &*self.node.0;
         let store = &node.registry.store;
-        store.guard.set_mismatch(Some(mismatch), &store.describe());
+        store.guard.set_mismatch(Some(mismatch.clone()), &store.describe());
         node.bucket_checker.forget_checks();
 
         let problem = mismatch.explain(&store.describe());
-        if already_logged != Some(mismatch) {
-            tracing::error!(event = "bucket_mismatch", %problem, "the bucket is not as this node left it");
+        let is_logged = already_logged.is_some_and(|logged| logged.explain(&store.describe()) == problem);
+        match mismatch {
+            _ if is_logged => {}
+            _ if mismatch.is_move() => tracing::warn!(event = "bucket_moved", %problem, "this node uses no bucket"),
+            _ => tracing::error!(event = "bucket_mismatch", %problem, "the bucket is not as this node left it"),
         }
 
-        if mismatch == Mismatch::Replaced {
+        if *mismatch == Mismatch::Replaced {
             node.driver.halt(problem);
         }
     }
@@ -169,9 +211,14 @@ impl Refiller {
     /// Writes the identity, the data key, the registrations and then the manifest to a bucket that has lost them. Only
     /// a Primary whose term the voters confirm may do so, and only if the bucket has no entry that it lacks (R28).
     ///
-    /// `replaced` is what `bucket` has in place of the current manifest. Returns false if this node may not refill the
-    /// bucket, or lost a race.
-    async fn refill(&self, bucket: &ManifestStore, replaced: &Fetched<ClusterManifest>) -> Result<bool, TaskError> {
+    /// `replaced` is what `bucket` has in place of the current manifest, and `moved_here` the move that has claimed it.
+    /// Returns false if this node may not refill the bucket, or lost a race.
+    async fn refill(
+        &self,
+        bucket: &ManifestStore,
+        replaced: &Fetched<ClusterManifest>,
+        moved_here: Option<&Destination>,
+    ) -> Result<bool, TaskError> {
         let node = &*self.node.0;
         let store = &node.registry.store;
         let driver = &node.driver;
@@ -214,6 +261,9 @@ impl Refiller {
         bucket.bind(uid);
         let Some(newest) = bucket.newest() else { return Ok(false) };
         let Some(mut manifest) = successor(newest, leading)? else { return Ok(false) };
+        if let Some(destination) = moved_here {
+            manifest.set_moved_here(destination);
+        }
 
         // R14: the manifest's record of how far the object log has reached never falls.
         let uploaded = node.local.uploaded();
@@ -229,6 +279,11 @@ impl Refiller {
         registrations::repair(&node.registry, bucket, |_| Some(Claim::Record)).await?;
         if matches!(bucket.swap(replaced.version(), &manifest).await?, Swapped::Lost) {
             return Ok(false);
+        }
+
+        if moved_here.is_some() {
+            tracing::info!(event = "new_bucket_begun", "wrote the manifest to the new bucket; a snapshot follows");
+            return Ok(true);
         }
 
         tracing::warn!(

@@ -7,7 +7,7 @@ use crate::api::membership::{name_of, share_a_url};
 use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::description::{Description, describe_all};
 use crate::cluster::founding::has_formed;
-use crate::cluster::guard::position;
+use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
@@ -202,7 +202,11 @@ impl Newcomer<'_> {
     /// The responding nodes whose cluster has formed, which means that it has elected a Primary at least once.
     async fn ask_formed_members(&self, store: &ManifestStore) -> Result<Vec<Description>, StartFailure> {
         // The founders of a new cluster are all still starting, and would not respond at their registered URLs.
-        let is_formed = has_formed(store.fetch().await?.intact());
+        let fetched = store.fetch().await;
+        if let Some(Mismatch::Moved { url, .. }) = store.guard.mismatch() {
+            return Err(Refusal::BucketMoved { store: store.location(), url }.into());
+        }
+        let is_formed = has_formed(fetched?.intact());
         let mut registrations = if is_formed { store.registrations().await? } else { vec![] };
 
         // Nor would stopped nodes that resume a cluster together. Their first election asks them

@@ -210,6 +210,10 @@ impl Attempt {
     /// bucket turns out to lack what is `known` (R19).
     fn access(&self, known: Option<KnownBucket>) -> Result<Access, StartError> {
         let guard = Arc::new(BucketGuard::default());
+        if let Some(database) = &self.database {
+            guard.set_destination(database.binding.uid, database.destination()?);
+        }
+
         let Buckets { control, data, .. } = &self.buckets;
         let keyring = Keyring::new(self.settings.keys.clone(), control.clone());
         let data = keyring.attach(guard.attach(data.clone()));

@@ -10,6 +10,7 @@ use crate::log::progress::known_point;
 use crate::log::term_starts::TermStarts;
 use crate::telemetry::metrics::QUARANTINED;
 use crate::write::worker::DELEGATION_NOTE;
+use netsy_api::destination::Destination;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Term};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
@@ -83,6 +84,12 @@ pub(super) struct Local {
 }
 
 impl Database {
+    /// Where the cluster has moved, according to the newest record from a Primary (R31).
+    pub(super) fn destination(&self) -> Result<Option<Destination>, StartError> {
+        let record = decode_record(&self.db.note(DELEGATION_NOTE)?.unwrap_or_default());
+        Ok(record.ok().and_then(|record| record.destination))
+    }
+
     /// Opens the database, or creates it if there is none.
     pub(super) async fn open(config: &NodeConfig) -> Result<Self, StartError> {
         let data_dir = config.data_dir.clone();

@@ -94,6 +94,8 @@ impl Findings {
                         let refusal = Refusal::ClusterRestored(restored.explain(&store.describe()));
                         return self.record(refusal.into(), store);
                     }
+                    // R31: a member with its disk starts on either bucket, as in an outage.
+                    Some(moving) if moving.is_move() => Bucket::Silent,
                     Some(_) => Bucket::Changed,
                     None if failure.storage_is_out() => Bucket::Silent,
                     None => Bucket::Refusing,
@@ -308,6 +310,13 @@ impl Inquiry<'_> {
 
         // Without a record of the earlier location, nothing shows that the location has changed.
         let Some(cache) = self.cache else { return Ok(()) };
+
+        // R31: the destination of a move begins without chunks.
+        let has_moved_here = view.manifest.as_ref().is_some_and(|stored| stored.moves() > cache.manifest.moves());
+        if has_moved_here {
+            return Ok(());
+        }
+
         let Some(before) = cache.own().and_then(Registration::probed_location) else { return Ok(()) };
 
         let has_current_manifest =

@@ -1,0 +1,234 @@
+//! `netsy cluster move`: a running cluster changes its bucket (R31).
+
+use super::etcd_mode::members::{Members, assert_refused, member};
+use netsy_e2e::nodes::Nodes;
+use netsy_e2e::ops::{prefix, put};
+use netsy_e2e::ports::free_address;
+use netsy_e2e::{Server, eventually, retry};
+use netsy_fakestore::real::{KEY_ID, SECRET};
+use netsy_harness::proxy::Mode;
+use netsy_harness::{Store, StoreKind};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// Writes new keys through all members in turn, as a client with several endpoints does.
+struct Load {
+    is_done: Arc<AtomicBool>,
+    /// The acknowledged keys, and the longest time without one.
+    writer: JoinHandle<(Vec<String>, Duration)>,
+}
+
+impl Load {
+    async fn start(servers: &[Server]) -> Self {
+        let clients = futures::future::join_all(servers.iter().map(Server::client)).await;
+        let is_done = Arc::new(AtomicBool::new(false));
+        let stops = is_done.clone();
+        let writer = tokio::spawn(async move {
+            let (mut acknowledged, mut longest, mut last) = (vec![], Duration::ZERO, Instant::now());
+            for (number, client) in clients.iter().cycle().enumerate() {
+                if stops.load(Ordering::Relaxed) {
+                    break;
+                }
+                let key = format!("load/{number}");
+                if client.try_put(put(key.clone(), "value")).await.is_ok() {
+                    acknowledged.push(key);
+                    longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            (acknowledged, longest)
+        });
+        Self { is_done, writer }
+    }
+
+    async fn stop(self) -> Vec<String> {
+        self.is_done.store(true, Ordering::Relaxed);
+        let (acknowledged, longest) = self.writer.await.unwrap();
+        println!("{} writes, at most {longest:?} apart", acknowledged.len());
+        assert!(!acknowledged.is_empty());
+        acknowledged
+    }
+}
+
+fn operate(server: &Server, args: &[&str]) -> Result<String, String> {
+    server.command(&[args, &["--endpoints", server.address()]].concat())
+}
+
+async fn await_success(server: &Server, args: &[&str]) -> String {
+    retry(120, async || operate(server, args)).await
+}
+
+/// How many nodes report the condition `bucket_moved`.
+fn nodes_without_bucket(server: &Server) -> usize {
+    let status: Value = serde_json::from_str(&operate(server, &["status", "--json"]).unwrap()).unwrap();
+    status["conditions"].as_array().unwrap().iter().filter(|condition| condition["name"] == "bucket_moved").count()
+}
+
+fn url(directory: &Path) -> String {
+    format!("file://{}", directory.display())
+}
+
+fn set_variable(server: &mut Server, name: &str, value: &str) {
+    let env = &mut server.options_mut().env;
+    env.retain(|(known, _)| known != name);
+    env.push((name.to_owned(), value.to_owned()));
+}
+
+/// Starts the stopped nodes with empty disks, and checks that the bucket alone has these keys.
+async fn assert_bucket_has(servers: &mut [Server], acknowledged: &[String]) {
+    for server in servers.iter_mut() {
+        server.stop().await;
+        std::fs::remove_dir_all(server.data_dir()).unwrap();
+    }
+    servers.iter_mut().for_each(Server::spawn);
+    for server in servers.iter_mut() {
+        server.await_ready().await;
+    }
+
+    let client = servers[0].client().await;
+    let live = retry(60, async || client.range(prefix("load/")).await.map_err(|status| status.to_string())).await.kvs;
+    for key in acknowledged {
+        assert!(live.iter().any(|found| found.key == key.as_bytes()), "{key} is lost");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
+    let directory = tempfile::tempdir().unwrap();
+    let [new, backup, key] = ["new", "backup", "key"].map(|name| directory.path().join(name));
+    let [new, backup] = [url(&new), url(&backup)];
+    let mut members = Members::new(3, "http", &[]);
+    let (_, old) = members.storage();
+    members.servers[0].command(&["keys", "generate", key.to_str().unwrap()]).unwrap();
+    for server in &mut members.servers {
+        set_variable(server, "NETSY_ENCRYPTION_KEYS", &format!("file:{}", key.display()));
+    }
+    members.start().await;
+    members.await_voters(3).await;
+    let servers = &mut members.servers;
+    await_success(&servers[0], &["status", "--check"]).await;
+    let load = Load::start(servers).await;
+    servers[0].command(&["backup", "--to", &backup]).unwrap();
+
+    let output = operate(&servers[1], &["cluster", "move", "--to", &new, "--yes"]).unwrap();
+    assert!(output.contains("Every node must keep its data directory"), "{output}");
+    eventually("every node is listed", || nodes_without_bucket(&servers[0]) == 3).await;
+    let fails_on_old_bucket =
+        || servers[0].command(&["backup", "--to", &backup]).is_err_and(|error| error.contains(&new));
+    eventually("a backup names the new bucket", fails_on_old_bucket).await;
+    operate(&servers[1], &["cluster", "move", "--to", &new, "--yes"]).expect("the command is idempotent");
+
+    // A member with its disk starts on either bucket.
+    servers[2].stop().await;
+    servers[2].start_again().await;
+
+    for (at, server) in servers.iter_mut().enumerate() {
+        await_success(server, &["status", "--can-stop", &format!("Member-{at}")]).await;
+        server.stop().await;
+        set_variable(server, "NETSY_STORAGE_URL", &new);
+        server.command(&["config", "check", "--live"]).unwrap();
+        server.start_again().await;
+        eventually("the others are listed", || nodes_without_bucket(server) == 2 - at).await;
+    }
+    await_success(&servers[0], &["status", "--check"]).await;
+    let acknowledged = load.stop().await;
+
+    servers[0].command(&["backup", "--to", &backup]).unwrap();
+    servers[0].command(&["verify", &backup]).unwrap();
+    servers[0].command(&["verify", &old]).expect("the history stays readable");
+    assert_bucket_has(servers, &acknowledged).await;
+
+    let mut stranger = member("Member-0", "http", &[]);
+    set_variable(&mut stranger, "NETSY_STORAGE_URL", &old);
+    assert_refused(&mut stranger, &format!("has moved to {new}")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_move_from_a_dead_store_under_load() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
+    let config = directory.path().join("cluster.json");
+    std::fs::write(&config, json!({ "storage": store.config() }).to_string()).unwrap();
+    let mut members = Members::new(3, "http", &[]);
+    for server in &mut members.servers {
+        server.options_mut().env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
+        set_variable(server, "NETSY_CONFIG", config.to_str().unwrap());
+        set_variable(server, "AWS_ACCESS_KEY_ID", KEY_ID);
+        set_variable(server, "AWS_SECRET_ACCESS_KEY", SECRET);
+    }
+    members.start().await;
+    members.await_voters(3).await;
+    let servers = &mut members.servers;
+    await_success(&servers[0], &["status", "--check"]).await;
+    let load = Load::start(servers).await;
+
+    store.set(Mode::Refuse).unwrap();
+    let new = directory.path().join("new");
+    let output = operate(&servers[0], &["cluster", "move", "--to", &url(&new), "--yes"]).unwrap();
+    assert!(output.contains("could not be marked"), "{output}");
+
+    // The restart check accepts only the bucket that the cluster has moved to.
+    let configure =
+        |path: &Path| std::fs::write(&config, json!({ "storage": { "provider": "file", "path": path } }).to_string());
+    configure(&directory.path().join("mistyped")).unwrap();
+    let can_stop = |server: &Server| operate(server, &["status", "--can-stop", "Member-0"]);
+    eventually("a refusal", || can_stop(&servers[0]).is_err_and(|error| error.contains("another bucket"))).await;
+    configure(&new).unwrap();
+
+    for (at, server) in servers.iter_mut().enumerate() {
+        await_success(server, &["status", "--can-stop", &format!("Member-{at}")]).await;
+        server.stop().await;
+        server.start_again().await;
+    }
+    await_success(&servers[0], &["status", "--check"]).await;
+    let acknowledged = load.stop().await;
+    assert_bucket_has(servers, &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_refuses_bad_targets_before_anything_changes_and_then_moves() {
+    let mut nodes = Nodes::new(1, r#""replication": { "copies_min": 1 },"#);
+    nodes.start().await;
+    nodes.node(1).client().await.put("load/1", "value").await;
+    let [new, used, foreign] = ["new", "used", "foreign"].map(|name| nodes.directory().join(name));
+    let move_to = |nodes: &Nodes, target: &Path| nodes.command(1, &["cluster", "move", "--to", &url(target), "--yes"]);
+
+    let refusal = move_to(&nodes, &new).unwrap_err();
+    assert!(refusal.contains("cluster set --elections voters"), "{refusal}");
+    nodes.command(1, &["cluster", "set", "--elections", "voters"]).unwrap();
+    nodes.await_output(&["status", "--json"], |status| status.contains("\"elects_without_bucket\": true")).await;
+
+    std::fs::create_dir(&used).unwrap();
+    std::fs::write(used.join("notes.txt"), "mine").unwrap();
+    std::fs::create_dir(&foreign).unwrap();
+    let claim =
+        json!({ "schema_version": 2, "cluster_id": "other", "cluster_uid": "1".repeat(32), "claim": "2".repeat(32) });
+    std::fs::write(foreign.join("cluster.json"), claim.to_string()).unwrap();
+    for (target, expected) in [
+        (used.clone(), "is not empty (it holds notes.txt)"),
+        (nodes.store(), "is not empty"),
+        (foreign, "is claimed by another cluster, other"),
+        (used.join("notes.txt/below"), "notes.txt"),
+    ] {
+        let refusal = move_to(&nodes, &target).unwrap_err();
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+    let unconfirmed = nodes.command(1, &["cluster", "move", "--to", &url(&new)]).unwrap_err();
+    assert!(unconfirmed.contains("pass --yes") && !new.exists(), "{unconfirmed}");
+    await_success(nodes.node(1), &["status", "--check"]).await;
+
+    move_to(&nodes, &new).unwrap();
+    nodes.node(1).client().await.put("load/2", "value").await;
+    let old = nodes.store().display().to_string();
+    let server = nodes.node(1);
+    server.stop().await;
+    let (_, config) = server.options_mut().template.as_mut().unwrap();
+    *config = config.replace(&old, new.to_str().unwrap());
+    server.start_again().await;
+    await_success(server, &["status", "--check"]).await;
+    assert_bucket_has(std::slice::from_mut(server), &["load/1".into(), "load/2".into()]).await;
+}

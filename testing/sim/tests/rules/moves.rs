@@ -1,0 +1,98 @@
+//! R31: a move to another bucket.
+
+use crate::rules::bench::{Bench, holds, manifest, start};
+use crate::rules::delegations::{LOG, delegated, delegation, revocation, revoked, voter};
+use netsy_api::destination::Destination;
+use netsy_api::ids::{Nonce, Term};
+use netsy_protocol::delegation::{DelegationMessage, DelegationRecord, Elections};
+use netsy_protocol::event::Event;
+use netsy_protocol::message::Message;
+use netsy_protocol::mutant::Mutant;
+use netsy_protocol::step::Input;
+
+fn destination() -> Option<Destination> {
+    Some(Destination { number: 1, claim: Nonce(9), url: "s3://new".to_owned() })
+}
+
+fn request_move(bench: &mut Bench) {
+    bench.engine.step(bench.now, Input::MoveBucket { claim: Nonce(9), url: "s3://new".to_owned() });
+    bench.pump();
+}
+
+/// n0 is a voter that has stored n1's move.
+fn moved_voter(mutant: Option<Mutant>) -> Bench {
+    let mut bench = voter(mutant, &[0, 1, 2]);
+    bench.delegate(
+        1,
+        DelegationMessage::Store(DelegationRecord { destination: destination(), ..delegation(2, &[0, 1, 2]) }),
+    );
+    bench.seen.clear();
+    bench
+}
+
+#[test]
+fn a_move_is_complete_once_a_majority_has_stored_it() {
+    holds(Mutant::MovesWithOneLess, |mutant| {
+        let mut bench = delegated(mutant);
+        request_move(&mut bench);
+        // This response is to the delegation before the move.
+        bench.record_stored(1, 2);
+        let waited = bench.engine.completed_move().is_none();
+        bench.record_stored(1, 3);
+        waited && bench.engine.completed_move() == destination().as_ref()
+    });
+}
+
+#[test]
+fn a_primary_without_a_delegation_does_not_move() {
+    let mut bench = revoked(None);
+    request_move(&mut bench);
+    assert_eq!(bench.engine.destination(), None);
+}
+
+#[test]
+fn only_the_new_buckets_elector_gets_a_promise() {
+    holds(Mutant::OldBucketElects, |mutant| {
+        let mut bench = moved_voter(mutant);
+        bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
+        let refused = bench.promised().is_none();
+        bench.delegate(2, DelegationMessage::ElectorRequest { election: 2, term: Term(6), moves: 1 });
+        refused && bench.promised().is_some()
+    });
+}
+
+#[test]
+fn an_election_that_would_forget_the_move_gets_no_promise() {
+    holds(Mutant::ElectionForgetsMove, |mutant| !moved_voter(mutant).promises(2, 1));
+}
+
+#[test]
+fn a_primary_on_the_old_bucket_does_not_revoke() {
+    holds(Mutant::OldBucketBreaksTie, |mutant| {
+        let mut bench = delegated(mutant);
+        bench.receipt(2, 2, 11);
+        request_move(&mut bench);
+        bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
+        bench.advance(200);
+        bench.is_delegated()
+    });
+}
+
+#[test]
+fn a_later_primarys_record_undoes_a_move_that_was_not_complete() {
+    let later = DelegationRecord { term: Term(6), ..revocation(1) };
+
+    // A node with that record responds to the move with it.
+    let mut informed = Bench::with(manifest(6, 1, &[0, 1, 2], -1), LOG, 8, None, |bench| {
+        bench.elections = Elections::Voters;
+        bench.boot_with(start(LOG, 8), later.clone(), None);
+    });
+    let moved = DelegationRecord { destination: destination(), ..delegation(2, &[0, 1, 2]) };
+    let response = DelegationMessage::Store(later);
+    assert!(informed.delegate(2, DelegationMessage::Store(moved)).contains(&response));
+
+    let mut bench = moved_voter(None);
+    bench.delegate(2, response);
+    bench.message(2, Message::PromiseAsk { election: 1, term: Term(8) });
+    assert!(bench.promised().is_some());
+}
