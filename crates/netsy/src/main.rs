@@ -46,7 +46,7 @@ enum Command {
     /// List members, transfer leadership or remove a member.
     #[command(subcommand)]
     Member(command::member::MemberCommand),
-    /// Show or change the replication settings of a running cluster.
+    /// Show or change the replication settings of a running cluster, or move it to another bucket.
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
     /// Recover from permanent quorum loss (reports possible data loss, then asks to confirm).

@@ -9,6 +9,10 @@ use std::time::Duration;
 /// The nodes of earlier releases make no restart check.
 const FIRST_WITH_RESTART_CHECK: Release = Release(0, 5);
 
+/// The conditions other than a move that make a bucket unrestorable.
+const BUCKET_FAULTS: [&str; 4] =
+    ["bucket_damaged", "bucket_metadata_damaged", "bucket_ignores_conditions", "data_key_unusable"];
+
 impl ClusterStatus {
     /// Whether the voters that are not connected suffice for an election, without the `stopped` node. They may still
     /// run and reach the bucket, and could then take the next election from the connected voters.
@@ -43,7 +47,7 @@ impl ClusterStatus {
             let why = "the Primary has not confirmed that the responding node knows the current voters";
             return Err(format!("{why}: fix any problem above, or ask the Primary"));
         }
-        if self.bucket.is_unrestorable() {
+        if self.bucket.is_unrestorable() && !self.awaits_only_move() {
             let why = "the bucket is not restorable, so the disks may hold the only copy";
             return Err(format!("{why}: keep the nodes running, and fix the problem above"));
         }
@@ -71,6 +75,12 @@ impl ClusterStatus {
         let mut unchecked = self.without_recent_restart_check(age_max);
         unchecked.retain(|node| node.name == id || node.is_healthy());
         require_restart_checks(&unchecked)
+    }
+
+    /// Whether a move to another bucket is all that keeps the cluster from being restorable. Only restarts end that.
+    fn awaits_only_move(&self) -> bool {
+        let has = |name: &str| self.conditions.iter().any(|condition| condition.name == name);
+        has("bucket_moved") && !BUCKET_FAULTS.into_iter().any(has)
     }
 
     /// The connected nodes that report no restart check, or only one that began more than `age_max` ago.
@@ -205,6 +215,18 @@ mod tests {
             status.bucket.verdict = Some(verdict(state));
             assert_eq!(status.can_stop("a", AGE_MAX).is_ok(), state != "unrestorable");
         }
+    }
+
+    #[test]
+    fn nodes_can_stop_during_a_move_unless_the_bucket_has_another_fault() {
+        let condition = |name: &str| Condition { name: name.to_owned(), ..Condition::default() };
+        let mut status = healthy_cluster();
+        status.bucket.verdict = Some(verdict("unrestorable"));
+        status.conditions.push(condition("bucket_moved"));
+        assert_eq!(status.can_stop("a", AGE_MAX), Ok(()));
+
+        status.conditions.push(condition("bucket_damaged"));
+        assert!(status.can_stop("a", AGE_MAX).is_err());
     }
 
     #[test]

@@ -176,7 +176,7 @@ async fn three_members_move_from_a_dead_store_under_load() {
         |path: &Path| std::fs::write(&config, json!({ "storage": { "provider": "file", "path": path } }).to_string());
     configure(&directory.path().join("mistyped")).unwrap();
     let can_stop = |server: &Server| operate(server, &["status", "--can-stop", "Member-0"]);
-    eventually("a refusal", || can_stop(&servers[0]).is_err_and(|error| error.contains("another bucket"))).await;
+    eventually("a refusal", || can_stop(&servers[0]).is_err_and(|error| error.contains("settings_unusable"))).await;
     configure(&new).unwrap();
 
     for (at, server) in servers.iter_mut().enumerate() {
@@ -225,7 +225,7 @@ async fn a_server_refuses_bad_targets_before_anything_changes_and_then_moves() {
     nodes.node(1).client().await.put("load/2", "value").await;
     let old = nodes.store().display().to_string();
     let server = nodes.node(1);
-    server.stop().await;
+    server.try_stop().await.expect_err("only its disk has the last write");
     let (_, config) = server.options_mut().template.as_mut().unwrap();
     *config = config.replace(&old, new.to_str().unwrap());
     server.start_again().await;
