@@ -33,6 +33,13 @@ fn clusters_of_every_size_move_with_their_encryption() {
 }
 
 #[test]
+fn a_second_move_replaces_the_mark_of_a_target_that_was_abandoned() {
+    let result = clean(scenario(3, &[(AT, Fault::MoveBucket(Move { abandons_first_target: true, ..PLANNED }))]));
+    assert_eq!(result.count("bucket_move_complete"), 2);
+    assert_eq!(result.count("old_bucket_marked"), 2);
+}
+
+#[test]
 fn a_claim_alone_lets_no_primary_fill_the_bucket() {
     let early = Move { restarts_early: true, pause: 5_000, ..PLANNED };
     let faults = [(AT, Fault::MoveBucket(early)), (AT + 2_500, Fault::MoveTo { node: 0 })];

@@ -214,13 +214,16 @@ impl BucketGuard {
                 let is_destination = destination.is_some_and(|destination| destination.claim == claim.claim);
                 Some(Mismatch::Claimed { is_destination })
             }
-            Fetched::Intact(manifest, _) => match (manifest.moved_to(), destination) {
-                (Some(marked), _) => Some(Mismatch::Moved { url: marked.url, is_marked: true }),
-                (None, Some(later)) if later.number > manifest.moves() && self.is_own(manifest) => {
-                    Some(Mismatch::left_for(&later))
+            Fetched::Intact(manifest, _) => {
+                let marked = manifest.moved_to();
+                let last_known = manifest.moves().max(Destination::moves(marked.as_ref()));
+                let later = destination.filter(|destination| destination.number > last_known && self.is_own(manifest));
+                match (later, marked) {
+                    (Some(later), _) => Some(Mismatch::left_for(&later)),
+                    (None, Some(marked)) => Some(Mismatch::Moved { url: marked.url, is_marked: true }),
+                    (None, None) => compared,
                 }
-                _ => compared,
-            },
+            }
             Fetched::Missing | Fetched::Corrupt { .. } => compared,
         }
     }

@@ -40,7 +40,7 @@ impl Load {
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            (acknowledged, longest)
+            (acknowledged, longest.max(last.elapsed()))
         });
         Self { is_done, writer }
     }

@@ -78,6 +78,18 @@ fn a_primary_on_the_old_bucket_does_not_revoke() {
     });
 }
 
+/// Only the manifest shows a recovery that has declared this voter lost (R12).
+#[test]
+fn a_voter_of_a_cluster_that_has_moved_reads_the_manifest_before_it_promises() {
+    let record = DelegationRecord { destination: destination(), ..delegation(2, &[0, 1, 2]) };
+    let mut bench = Bench::with(manifest(4, 1, &[0, 1, 2], -1), LOG, 8, None, |bench| {
+        bench.hold_reads = true;
+        bench.boot_with(start(LOG, 8), record.clone(), None);
+    });
+    bench.delegate(2, DelegationMessage::PromiseRequest { election: 1, term: Term(5), record });
+    assert!(bench.promised().is_none());
+}
+
 #[test]
 fn a_later_primarys_record_undoes_a_move_that_was_not_complete() {
     let later = DelegationRecord { term: Term(6), ..revocation(1) };

@@ -48,6 +48,12 @@ pub(super) async fn mark_old_bucket(
     let Some(destination) = node.driver.completed_move() else { return Ok(()) };
     let Some(stored) = fetched.intact() else { return Ok(()) };
 
+    // A deposed Primary may hold its successor's move, while its own led to this very bucket.
+    let last_known = stored.moves().max(Destination::moves(stored.moved_to().as_ref()));
+    if destination.number <= last_known {
+        return Ok(());
+    }
+
     let mut marked = ClusterManifest { config_version: stored.config_version + 1, nonce: nonce()?, ..stored.clone() };
     marked.set_moved_to(&destination);
     if let Swapped::Won(_) = bucket.swap(fetched.version(), &marked).await? {
