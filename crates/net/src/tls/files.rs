@@ -1,5 +1,6 @@
 //! Reads certificate and key files.
 
+use super::private_key::private_key;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::fs::File;
@@ -101,8 +102,7 @@ pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
 
 /// Parses the private key in a file.
 pub(super) fn key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(pem)
-        .map_err(|e| TlsError::new(path, format!("holds no usable private key in PEM: {}", pem_problem(e))))
+    private_key(pem).map_err(|why| TlsError::new(path, format!("holds no usable private key in PEM: {why}")))
 }
 
 /// Some of the parser's errors quote a line, which is the whole key if the file has lost its line breaks.

@@ -14,6 +14,7 @@ mod not_before;
 mod operator;
 mod p521_key;
 mod presented;
+mod private_key;
 mod provider;
 mod reload;
 mod store;
@@ -27,6 +28,8 @@ pub use material::Expiry;
 pub use material::ExpiryWarning;
 pub use operator::OperatorTls;
 pub use presented::Presented;
+#[doc(hidden)]
+pub use private_key::private_key;
 #[doc(hidden)]
 pub use reload::CertificateFiles;
 pub use reload::{RELOAD_INTERVAL, Reload};

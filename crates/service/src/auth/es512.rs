@@ -1,13 +1,10 @@
 //! Tokens with the sign method ES512 (RFC 7518, section 3.4), which `jsonwebtoken` and ring lack.
 
-use super::jwt::Claims;
+use super::jwt_keys::elliptic_point;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use netsy_net::tls::private_key;
 use p521::ecdsa::signature::{Signer, Verifier};
 use p521::ecdsa::{Signature, SigningKey, VerifyingKey};
-use p521::pkcs8::DecodePublicKey;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer};
-use rustls::server::ParsedCertificate;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -15,19 +12,14 @@ pub(super) const METHOD: &str = "ES512";
 
 /// Takes PKCS #8 or SEC 1.
 pub(super) fn pair(pem: &[u8]) -> Option<(SigningKey, VerifyingKey)> {
-    let private: SigningKey =
-        p521::SecretKey::from_der(PrivateKeyDer::from_pem_slice(pem).ok()?.secret_der()).ok()?.into();
+    let private: SigningKey = p521::SecretKey::from_der(private_key(pem).ok()?.secret_der()).ok()?.into();
     let public = *private.verifying_key();
     Some((private, public))
 }
 
 /// Takes a public key or a certificate.
 pub(super) fn public_key(pem: &[u8]) -> Option<VerifyingKey> {
-    let der = SubjectPublicKeyInfoDer::from_pem_slice(pem).ok().or_else(|| {
-        let certificate = CertificateDer::from_pem_slice(pem).ok()?;
-        Some(ParsedCertificate::try_from(&certificate).ok()?.subject_public_key_info())
-    })?;
-    VerifyingKey::from_public_key_der(&der).ok()
+    VerifyingKey::from_sec1_bytes(&elliptic_point(pem)?).ok()
 }
 
 pub(super) fn sign(claims: &impl serde::Serialize, key: &SigningKey) -> Option<String> {
@@ -37,15 +29,12 @@ pub(super) fn sign(claims: &impl serde::Serialize, key: &SigningKey) -> Option<S
     Some(format!("{message}.{}", BASE64.encode(signature.to_bytes())))
 }
 
-/// Checks the algorithm, the signature and `nbf`.
-pub(super) fn verify(token: &str, key: &VerifyingKey) -> Option<Claims> {
+/// Checks the algorithm and the signature, and returns the claims.
+pub(super) fn verify<T: DeserializeOwned>(token: &str, key: &VerifyingKey) -> Option<T> {
     let (message, signature) = token.rsplit_once('.')?;
     let (header, claims) = message.split_once('.')?;
     (decode::<Value>(header)?["alg"] == METHOD).then_some(())?;
     key.verify(message.as_bytes(), &Signature::from_slice(&BASE64.decode(signature).ok()?).ok()?).ok()?;
-    if let Some(not_before) = decode::<Value>(claims)?.get("nbf") {
-        (not_before.as_f64()? as u64 <= netsy_runtime::unix_time().as_secs()).then_some(())?;
-    }
     decode(claims)
 }
 
@@ -56,6 +45,7 @@ fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::auth::jwt::Claims;
     use serde_json::json;
 
     /// An ECPrivateKey (RFC 5915) whose scalar is `byte` repeated.
@@ -79,14 +69,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_current_token_of_this_key_and_method_is_accepted() {
+    fn only_a_token_of_this_key_and_method_is_accepted() {
+        let verify = verify::<Claims>;
         let (private, public) = key(1);
         let token = |nbf: u64| sign(&json!({"username": "a", "revision": 2, "nbf": nbf}), &private).expect("signed");
         assert_eq!(
             verify(&token(0), &public),
             Some(Claims { username: "a".into(), revision: 2, exp: None, jti: None })
         );
-        assert_eq!(verify(&token(u32::MAX.into()), &public), None);
         assert_eq!(verify(&token(0), &key(2).1), None);
 
         let valid = token(0);

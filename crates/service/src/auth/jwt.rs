@@ -1,6 +1,6 @@
 //! The keys and options of `--auth-token jwt,…`.
 
-use super::{es512, jwt_keys};
+use super::{es512, jwt_crypto, jwt_keys};
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use p521::ecdsa::{SigningKey, VerifyingKey};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -20,6 +20,16 @@ pub(super) struct Claims {
     /// Makes a simple token unique, so that using one extends no other. It is never read.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub(super) jti: Option<String>,
+}
+
+/// The claims of a token that is verified.
+#[derive(Deserialize)]
+struct Received {
+    #[serde(flatten)]
+    claims: Claims,
+    /// Unix seconds. If it is present, it must be a number.
+    #[serde(default, deserialize_with = "whole_number")]
+    nbf: u64,
 }
 
 /// etcd reads every number of a token as a float.
@@ -45,11 +55,11 @@ enum Keys {
 }
 
 impl Jwt {
-    pub(super) fn with_secret(algorithm: Algorithm, secret: &[u8], ttl: Duration) -> Self {
-        Self {
-            keys: Keys::Usual(algorithm, Some(EncodingKey::from_secret(secret)), DecodingKey::from_secret(secret)),
-            ttl,
-        }
+    /// `None` if the secret is empty.
+    pub(super) fn with_secret(algorithm: Algorithm, secret: &[u8], ttl: Duration) -> Option<Self> {
+        let private = EncodingKey::from_secret(secret).ok()?;
+        let public = DecodingKey::from_secret(secret).ok()?;
+        Some(Self { keys: Keys::Usual(algorithm, Some(private), public), ttl })
     }
 
     /// Only verifies.
@@ -84,9 +94,8 @@ impl Jwt {
         let has_private = private.is_some();
         let keys = match method.parse() {
             Ok(algorithm @ (Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)) => {
-                let secret = private.filter(|secret| !secret.is_empty());
-                let secret = secret.ok_or("priv-key= must name a file that holds the secret")?;
-                return Ok(Self::with_secret(algorithm, &secret, ttl));
+                let jwt = private.and_then(|secret| Self::with_secret(algorithm, &secret, ttl));
+                return jwt.ok_or_else(|| "priv-key= must name a file that holds the secret".into());
             }
             Ok(algorithm) => {
                 let public = public.map(|pem| jwt_keys::public_key(algorithm, &pem));
@@ -112,9 +121,10 @@ impl Jwt {
     }
 
     /// `None` without a usable private key.
-    pub(super) fn sign(&self, claims: &Claims) -> Option<String> {
+    pub(super) fn sign(&self, claims: &impl Serialize) -> Option<String> {
         match &self.keys {
             Keys::Usual(algorithm, private, _) => {
+                jwt_crypto::install();
                 jsonwebtoken::encode(&Header::new(*algorithm), claims, private.as_ref()?).ok()
             }
             Keys::Es512(keys) => es512::sign(claims, keys.0.as_ref()?),
@@ -123,17 +133,18 @@ impl Jwt {
 
     /// Checks the algorithm, the signature and `nbf`. The caller checks the expiry.
     pub(super) fn verify(&self, token: &str) -> Option<Claims> {
-        let (algorithm, public) = match &self.keys {
-            Keys::Usual(algorithm, _, public) => (*algorithm, public),
-            Keys::Es512(keys) => return es512::verify(token, &keys.1),
+        let received: Received = match &self.keys {
+            Keys::Usual(algorithm, _, public) => {
+                let mut validation = Validation::new(*algorithm);
+                validation.required_spec_claims.clear();
+                validation.validate_exp = false;
+                validation.validate_aud = false;
+                jwt_crypto::install();
+                jsonwebtoken::decode(token, public, &validation).ok()?.claims
+            }
+            Keys::Es512(keys) => es512::verify(token, &keys.1)?,
         };
-        let mut validation = Validation::new(algorithm);
-        validation.required_spec_claims.clear();
-        validation.leeway = 0;
-        validation.validate_exp = false;
-        validation.validate_aud = false;
-        validation.validate_nbf = true;
-        jsonwebtoken::decode(token, public, &validation).ok().map(|data| data.claims)
+        (received.nbf <= netsy_runtime::unix_time().as_secs()).then_some(received.claims)
     }
 }
 
@@ -200,21 +211,77 @@ mod tests {
         }
     }
 
+    /// Keys and tokens that another implementation made.
+    fn fixture(name: &str) -> String {
+        format!("{}/tests/fixtures/jwt/{name}", env!("CARGO_MANIFEST_DIR"))
+    }
+
+    fn load(method: &str, option: &str, file: &str) -> Result<Jwt, String> {
+        Jwt::load(&format!("sign-method={method},{option}={file}"), &mut vec![])
+    }
+
     #[test]
-    fn times_may_have_fractions_and_get_no_leeway() {
-        #[derive(Serialize)]
-        struct Own {
-            username: &'static str,
-            revision: f64,
-            exp: f64,
-            nbf: u64,
+    fn every_method_verifies_tokens_of_openssl_and_its_own() {
+        let claims = || Claims { username: "alice".into(), revision: 7, exp: None, jti: None };
+        let tokens = std::fs::read_to_string(fixture("tokens")).expect("read");
+        assert_eq!(tokens.lines().count(), 13);
+        for line in tokens.lines() {
+            let [method, key, token] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            let signer = load(method, "priv-key", &fixture(&format!("{key}.key"))).expect(method);
+            let own = signer.sign(&claims()).expect(method);
+            let mut verifiers = vec![signer];
+            if key != "hmac" {
+                verifiers.push(load(method, "pub-key", &fixture(&format!("{key}.pub"))).expect(method));
+            }
+            let (_, signature) = token.rsplit_once('.').expect("a signature");
+            let (other_message, _) = own.rsplit_once('.').expect("a signature");
+            for verifier in verifiers {
+                assert_eq!(verifier.verify(token), Some(claims()), "{method}");
+                assert_eq!(verifier.verify(&own), Some(claims()), "{method}");
+                assert_eq!(verifier.verify(&format!("{other_message}.{signature}")), None, "{method}");
+            }
         }
-        let jwt = Jwt::with_secret(Algorithm::HS256, b"secret", Duration::ZERO);
-        let expiry = |nbf| {
-            let claims = Own { username: "root", revision: 1.0, exp: 9.5, nbf };
-            let token = jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(b"secret"));
-            jwt.verify(&token.expect("signed")).map(|claims| claims.exp)
-        };
-        assert_eq!([expiry(0), expiry(jsonwebtoken::get_current_timestamp() + 30)], [Some(Some(9)), None]);
+    }
+
+    #[test]
+    fn an_rsa_key_may_have_any_encoding_and_label() {
+        let claims = Claims { username: "alice".into(), revision: 7, exp: None, jti: None };
+        let token = load("RS256", "priv-key", &fixture("rsa.key")).expect("valid").sign(&claims).expect("signed");
+        let relabeled = tempfile::NamedTempFile::new().expect("a file");
+        let path = relabeled.path().to_str().expect("text");
+        for (option, file, labels) in [
+            ("priv-key", "rsa.key", ["PRIVATE KEY", "RSA PRIVATE KEY"]),
+            ("priv-key", "rsa-pkcs1.key", ["PRIVATE KEY", "RSA PRIVATE KEY"]),
+            ("pub-key", "rsa.pub", ["PUBLIC KEY", "RSA PUBLIC KEY"]),
+            ("pub-key", "rsa-pkcs1.pub", ["PUBLIC KEY", "RSA PUBLIC KEY"]),
+            ("pub-key", "rsa.crt", ["PUBLIC KEY", "CERTIFICATE"]),
+        ] {
+            let der = pem::parse(std::fs::read(fixture(file)).expect("read")).expect("PEM").into_contents();
+            for label in labels {
+                std::fs::write(path, pem::encode(&pem::Pem::new(label, &der[..]))).expect("written");
+                assert!(load("RS256", option, path).expect(file).verify(&token).is_some(), "{file} as {label}");
+            }
+        }
+        assert!(load("RS256", "pub-key", &fixture("rsa-pkcs1.key")).is_err());
+    }
+
+    #[test]
+    fn times_may_have_fractions_get_no_leeway_and_must_be_numbers() {
+        use serde_json::{Value, json};
+        let later = netsy_runtime::unix_time().as_secs() + 30;
+        for (method, key) in [("HS256", "hmac.key"), ("ES512", "p521.key")] {
+            let jwt = load(method, "priv-key", &fixture(key)).expect("valid");
+            let expiry = |nbf: &Value| {
+                let token = jwt.sign(&json!({"username": "root", "revision": 1.0, "exp": 9.5, "nbf": nbf}));
+                jwt.verify(&token.expect("signed")).map(|claims| claims.exp)
+            };
+            for nbf in [json!(0), json!(1.5), json!(-1)] {
+                assert_eq!(expiry(&nbf), Some(Some(9)), "{method}: {nbf}");
+            }
+            let malformed = [json!(later.to_string()), json!("0"), json!(true), json!(null), json!([0]), json!({})];
+            for nbf in [json!(later), json!(1e30)].iter().chain(&malformed) {
+                assert_eq!(expiry(nbf), None, "{method}: {nbf}");
+            }
+        }
     }
 }

@@ -6,6 +6,7 @@ mod bucket;
 pub(crate) mod certificate;
 mod es512;
 mod jwt;
+mod jwt_crypto;
 mod jwt_keys;
 mod password;
 mod signer;

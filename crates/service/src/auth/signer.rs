@@ -1,6 +1,7 @@
 //! The key with which this process signs simple tokens. It exists only in memory.
 
 use super::jwt::{Claims, Jwt};
+use super::jwt_crypto;
 use crate::status::Status;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -51,6 +52,7 @@ impl SigningKey {
     }
 
     pub(super) fn sign(&self, claims: &Claims) -> Result<String, Status> {
+        jwt_crypto::install();
         let header = Header { kid: Some(BASE64_URL_SAFE_NO_PAD.encode(self.public)), ..Header::new(Algorithm::EdDSA) };
         jsonwebtoken::encode(&header, claims, &self.private)
             .map_err(|error| Status::internal(format!("netsy: cannot sign a token: {error}")))

@@ -62,7 +62,7 @@ impl Tokens {
         let claims = self.claims(user, auth, ttl);
         let signed = match &self.jwt {
             Some(jwt) => jwt.sign(&claims),
-            None if node.uses_stored_key() => self.stored_key(auth).sign(&claims),
+            None if node.uses_stored_key() => self.stored_key(auth).and_then(|key| key.sign(&claims)),
             None => return self.signer.sign(&claims, ttl, node.token_keys()).await,
         };
         signed.ok_or_else(|| Status::new(Code::Unknown, "auth: token signing attempted with verify-only key"))
@@ -76,7 +76,7 @@ impl Tokens {
         Claims { username, revision: auth.revision(), exp: Some(time.as_secs().saturating_add(ttl.as_secs())), jti }
     }
 
-    fn stored_key(&self, auth: &AuthState) -> Jwt {
+    fn stored_key(&self, auth: &AuthState) -> Option<Jwt> {
         Jwt::with_secret(Algorithm::HS256, auth.token_key(), self.simple_ttl)
     }
 
@@ -117,7 +117,7 @@ impl Tokens {
         let (claims, by_stored_key) = match (&self.jwt, signer::named_key(text)) {
             (Some(jwt), _) => (jwt.verify(text)?, false),
             (None, Some(key)) if trust.is_published(&key) => (signer::verify(text, &key)?, false),
-            (None, None) if trust.uses_stored_key() => (self.stored_key(auth).verify(text)?, true),
+            (None, None) if trust.uses_stored_key() => (self.stored_key(auth)?.verify(text)?, true),
             (None, _) => return None,
         };
         let expires = claims.exp.unwrap_or(u64::MAX);
@@ -192,7 +192,7 @@ mod tests {
     fn use_extends_a_simple_token_but_not_a_jwt() {
         let auth = enabled("key");
         let key = SigningKey::generate(u64::MAX).expect("a key");
-        let jwt = Arc::new(Jwt::with_secret(Algorithm::HS512, b"secret", TTL));
+        let jwt = Arc::new(Jwt::with_secret(Algorithm::HS512, b"secret", TTL).expect("a secret"));
         let simple = key.sign(&root(&auth)).expect("signed");
         let signed = jwt.sign(&root(&auth)).expect("signed");
         for (keys, token, extended) in [(None, simple, true), (Some(jwt), signed, false)] {
@@ -224,7 +224,7 @@ mod tests {
     fn the_stored_key_counts_only_while_it_is_in_use() {
         let auth = enabled("key");
         let tokens = Tokens::new(None, TTL);
-        let token = tokens.stored_key(&auth).sign(&root(&auth)).expect("signed").into_bytes();
+        let token = tokens.stored_key(&auth).expect("a key").sign(&root(&auth)).expect("signed").into_bytes();
         assert!(tokens.verify(&token, &enabled("other key"), &(None, true)).is_err());
         // The last attempt finds the token remembered.
         let accepted = [false, true, false].map(|in_use| tokens.verify(&token, &auth, &(None, in_use)).is_ok());
@@ -247,7 +247,7 @@ mod tests {
         let auth = enabled("key");
         let tokens = Tokens::new(None, TTL);
         let key = SigningKey::generate(u64::MAX).expect("a key");
-        let stored = tokens.stored_key(&auth).sign(&root(&auth)).expect("signed");
+        let stored = tokens.stored_key(&auth).expect("a key").sign(&root(&auth)).expect("signed");
         let valid = [key.sign(&root(&auth)).expect("signed").into_bytes(), stored.into_bytes()];
         netsy_fuzz::run("tokens", &valid, 20_000, |input| {
             let accepted = tokens.verify(input, &auth, &(Some(key.public), true)).is_ok();
