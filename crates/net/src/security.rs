@@ -1,7 +1,7 @@
 //! How peer connections are secured: by netsy's identities, or by the scheme of each URL as in etcd.
 
 use crate::identity::Identity;
-use crate::net::{Connection, Listener, Listeners, Socket, Stream, Url};
+use crate::net::{Connection, Listener, Listeners, Socket, Stream, Target, Url};
 use crate::tls::{EtcdTls, Expiry, TlsStore};
 use std::io;
 use std::sync::Arc;
@@ -89,17 +89,25 @@ impl PeerTls {
         Ok((tls.connect(url.server_name(), stream).await?, None))
     }
 
-    /// Secures an incoming connection.
-    pub async fn accept(&self, connection: Connection) -> io::Result<(Socket, Option<Identity>)> {
+    /// Secures an incoming connection of a node that dials its peers at `addresses`.
+    pub async fn accept(&self, connection: Connection, addresses: &[String]) -> io::Result<(Socket, Option<Identity>)> {
         let Connection { listener, stream, .. } = connection;
         match &self.0 {
             Mode::Identities(store) => store.accept_peer(stream).await.map(|(tls, id)| (tls, Some(id))),
             Mode::Urls(urls) if urls.serves_tls[listener] => {
                 let tls = urls.tls.as_ref().ok_or_else(no_certificate)?;
-                Ok((tls.accept(stream).await?.0, None))
+                let hosts: Vec<_> = addresses.iter().filter_map(|address| host_of(address)).collect();
+                Ok((tls.accept_among(stream, &hosts).await?.0, None))
             }
             Mode::Urls(_) => Ok((Socket::Plain(stream), None)),
         }
+    }
+}
+
+fn host_of(address: &str) -> Option<String> {
+    match address.parse::<Url>().ok()?.target() {
+        Target::Tcp { host, .. } => Some(host.clone()),
+        Target::Unix(_) => None,
     }
 }
 

@@ -149,6 +149,10 @@ impl Hub {
         self.slots.read().values().cloned().collect()
     }
 
+    pub(crate) fn dialed_addresses(&self) -> Vec<String> {
+        self.slots().iter().flat_map(|slot| slot.addresses.borrow().clone()).collect()
+    }
+
     /// Whether [`slot_or_new`](Self::slot_or_new) refuses every new node.
     pub(crate) fn is_full(&self) -> bool {
         self.slots.read().len() >= SLOTS_MAX

@@ -157,7 +157,7 @@ async fn accept_handshake(hub: &Hub, connection: Connection) -> io::Result<Optio
     prepare(&connection.stream, hub.config.keepalive_after + hub.config.keepalive_timeout)?;
     let (mut socket, identity) = match &hub.tls {
         None => (Socket::Plain(connection.stream), None),
-        Some(tls) => tls.accept(connection).await?,
+        Some(tls) => tls.accept(connection, &hub.dialed_addresses()).await?,
     };
     let mut first = None;
     if hub.tls.as_ref().is_some_and(PeerTls::is_by_url) {

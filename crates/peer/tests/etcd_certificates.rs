@@ -32,6 +32,7 @@ const FORMS: &[(&str, Change, [bool; 3])] = &[
     ("for clients", |p| p.extended_key_usages = vec![Purpose::ClientAuth], [true; 3]),
     ("for any purpose", |p| p.extended_key_usages = vec![Purpose::Any], [true; 3]),
     ("for servers", |p| p.extended_key_usages = vec![Purpose::ServerAuth], [false; 3]),
+    ("an empty list of purposes", |p| extend(p, &[2, 5, 29, 37], false, &[0x30, 0]), [true; 3]),
     ("unknown extension", |p| extend(p, &[1, 2, 3, 4], false, &[5, 0]), [true; 3]),
     ("unknown critical extension", |p| extend(p, &[1, 2, 3, 5], true, &[5, 0]), [false; 3]),
     ("critical policy", |p| extend(p, &[2, 5, 29, 32], true, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, 3]), [true; 3]),
@@ -46,6 +47,8 @@ const FORMS: &[(&str, Change, [bool; 3])] = &[
     ("excludes another domain", |p| exclude(p, GeneralSubtree::DnsName("other".into())), [true; 3]),
     ("excludes the domain", |p| exclude(p, GeneralSubtree::DnsName(".etcd".into())), [true, false, false]),
     ("excludes a wildcard's host", |p| exclude(p, GeneralSubtree::DnsName("a.w.etcd".into())), [true, false, false]),
+    ("an empty list, excludes another domain", |p| exclude_after_empty_list(p, b"else"), [true; 3]),
+    ("an empty list, excludes the domain", |p| exclude_after_empty_list(p, b"etcd"), [true, false, false]),
     ("T61String", |p| name(p, DnValue::TeletexString("app_user".try_into().unwrap())), [true; 3]),
     ("BMPString", |p| name(p, DnValue::BmpString("app_user".try_into().unwrap())), [true; 3]),
 ];
@@ -66,6 +69,11 @@ fn permit(params: &mut CertificateParams, subtree: GeneralSubtree) {
 
 fn exclude(params: &mut CertificateParams, subtree: GeneralSubtree) {
     params.name_constraints = Some(NameConstraints { permitted_subtrees: vec![], excluded_subtrees: vec![subtree] });
+}
+
+/// rcgen omits an empty list of permitted names.
+fn exclude_after_empty_list(params: &mut CertificateParams, domain: &[u8; 4]) {
+    extend(params, &[2, 5, 29, 30], true, &[&[0x30, 12, 0xa0, 0, 0xa1, 8, 0x30, 6, 0x82, 4], &domain[..]].concat());
 }
 
 fn name(params: &mut CertificateParams, value: DnValue) {
@@ -208,6 +216,16 @@ async fn exactly_the_chains_that_etcd_admits_are_admitted() {
         extend(p, &[2, 5, 29, 36], true, &[0x30, 3, 0x80, 1, 0]);
     };
     clients.push(("a required policy".into(), pki.issue(&hosts, &[with_policy, requires_it, |_| {}]), true));
+    // Not among the forms, because etcd does not start with such a CA in its trusted file.
+    let malformed: [(&str, Change); 4] = [
+        ("a trailing dot", |p| exclude(p, GeneralSubtree::DnsName("other.".into()))),
+        ("a space", |p| exclude(p, GeneralSubtree::DnsName(" other".into()))),
+        ("no user", |p| exclude(p, GeneralSubtree::Rfc822Name("@other".into()))),
+        ("an inverted mask", |p| exclude(p, GeneralSubtree::IpAddress(CidrSubnet::V4([11, 0, 0, 0], [0, 0, 0, 255])))),
+    ];
+    for (form, change) in malformed {
+        clients.push((format!("a constraint with {form}"), pki.issue(&hosts, &[|_| {}, change, |_| {}]), false));
+    }
     let config = pki.server();
     // The CAs of a second PKI have the same names, and other keys.
     let mut other = Pki::new();

@@ -4,7 +4,7 @@ use crate::support;
 
 use netsy_peer::net::{Socket, Stream};
 use netsy_peer::tls::{
-    Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, OperatorTls, Presented, Protocols, Reload, Side, TlsStore,
+    Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, OperatorTls, PeerTls, Presented, Protocols, Reload, Side, TlsStore,
     TlsVersion,
 };
 use rcgen::{
@@ -13,6 +13,7 @@ use rcgen::{
 };
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
 struct Ca {
@@ -215,6 +216,27 @@ async fn a_peer_must_connect_from_an_address_in_its_certificate() {
     assert!(name_of(&server, &elsewhere).await.unwrap_err().contains("does not name 127.0.0.1"));
     config.checks_remote_address = false;
     assert!(name_of(&EtcdTls::load(config).unwrap(), &elsewhere).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_wildcard_admits_a_peer_by_the_host_at_which_it_is_dialed() {
+    let ca = Ca::new();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    let server = EtcdTls::load(ca.config(Side::Peers)).unwrap();
+    let (listeners, tls) = PeerTls::by_url(vec![(listener.into(), true)], Some(server)).unwrap();
+    let node = support::Setup::new("n1").start_on(listeners, Some(tls));
+
+    // The resolver reads 127.1 as 127.0.0.1, so that address has a second name without any DNS record.
+    let mut config = ca.config(Side::Peers);
+    config.outgoing = Some(ca.issue("peer", &["*.1"]));
+    let (_, peer) = PeerTls::by_url(vec![], Some(EtcdTls::load(config).unwrap())).unwrap();
+    let is_admitted = async || netsy_peer::probe(Some(&peer), &url, Duration::from_secs(60)).await.is_ok();
+    assert!(!is_admitted().await);
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let second_name = format!("https://127.1:{}", silent.local_addr().unwrap().port());
+    node.peers.set_addresses([(support::node_id("n2"), second_name)]);
+    assert!(is_admitted().await);
 }
 
 #[tokio::test]

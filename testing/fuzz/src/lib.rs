@@ -5,9 +5,9 @@
 //!
 //! All code that reads external bytes has a test named `fuzz_…` that calls [`run`]: the bucket's files and JSON objects
 //! (`crates/objects`), the local database (`crates/localdb`), entries and rows entering the state machine
-//! (`crates/mvcc`), requests and connections (`crates/server`), auth tokens (`crates/service`), imported files
-//! (`crates/backup`) and the configuration (`crates/netsy`). With the other tests they run a fixed number of inputs;
-//! `NETSY_FUZZ_SECONDS=60 cargo test --workspace fuzz_` runs them for longer.
+//! (`crates/mvcc`), requests and connections (`crates/server`), auth tokens (`crates/service`), certificates
+//! (`crates/net`), imported files (`crates/backup`) and the configuration (`crates/netsy`). With the other tests they
+//! run a fixed number of inputs; `NETSY_FUZZ_SECONDS=60 cargo test --workspace fuzz_` runs them for longer.
 //!
 //! - `NETSY_FUZZ_SECONDS`: runs each test for this long instead.
 //! - `NETSY_SEED`: repeats a run.

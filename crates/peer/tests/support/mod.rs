@@ -93,6 +93,12 @@ impl Setup {
     }
 
     pub async fn start(self) -> TestNode {
+        let listener = tokio::net::TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.expect("a free port");
+        let tls = self.tls.clone().map(|tls| tls.peers());
+        self.start_on(listener.into(), tls)
+    }
+
+    pub fn start_on(self, listeners: netsy_peer::net::Listeners, tls: Option<tls::PeerTls>) -> TestNode {
         let (engine_send, engine) = mpsc::unbounded_channel();
         let (events_send, events) = mpsc::unbounded_channel();
         let handler =
@@ -103,9 +109,7 @@ impl Setup {
             incarnation: Incarnation(7),
             session: Session(u128::from(getrandom::u64().expect("random"))),
         };
-        let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
-        let tls = self.tls.map(|tls| tls.peers());
-        let peers = Peers::start(self.config, local, loopback, tls, Arc::new(handler)).await.expect("a free port");
+        let peers = Peers::start_with(self.config, local, listeners, tls, Arc::new(handler)).expect("an address");
         TestNode { peers, id: node_id(self.id), engine: Mutex::new(engine), events: Mutex::new(events) }
     }
 }

@@ -9,10 +9,11 @@ use crate::tls::presented::parse;
 use crate::tls::provider::provider;
 use crate::tls::verify::refused;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
-use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
+use rustls::{CertificateError, DistinguishedName, Error};
 use std::collections::BTreeSet;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension as Extension, X509Extension};
+use x509_parser::oid_registry::OID_X509_EXT_EXTENDED_KEY_USAGE;
 use x509_parser::x509::X509Version;
 
 /// Bounds the search for a chain, and so its length.
@@ -27,9 +28,11 @@ pub(in crate::tls) struct Trust {
 
 impl Trust {
     pub(in crate::tls) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
-        let mut roots = RootCertStore::empty();
-        certificates.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-        Ok(Self { subjects: roots.subjects(), certificates })
+        let mut subjects = vec![];
+        for certificate in &certificates {
+            subjects.push(parse(certificate)?.subject().as_raw().to_vec().into());
+        }
+        Ok(Self { subjects, certificates })
     }
 
     pub(super) fn system() -> Self {
@@ -171,21 +174,17 @@ fn is_acceptable(extension: &X509Extension<'_>) -> bool {
             GeneralName::DNSName(_) | GeneralName::IPAddress(_) | GeneralName::RFC822Name(_) | GeneralName::URI(_)
         )
     };
-    let is_malformed = |name: &GeneralName<'_>| matches!(name, GeneralName::Invalid(..));
     match extension.parsed_extension() {
         Extension::KeyUsage(_)
         | Extension::BasicConstraints(_)
         | Extension::ExtendedKeyUsage(_)
         | Extension::CRLDistributionPoints(_)
         | Extension::CertificatePolicies(_)
+        | Extension::NameConstraints(_)
         | Extension::PolicyMappings(_)
         | Extension::PolicyConstraints(_)
         | Extension::InhibitAnyPolicy(_) => true,
         Extension::SubjectAlternativeName(names) => !extension.critical || names.general_names.iter().any(is_supported),
-        Extension::NameConstraints(constraints) => {
-            let mut subtrees = constraints.permitted_subtrees.iter().chain(&constraints.excluded_subtrees).flatten();
-            subtrees.all(|subtree| is_supported(&subtree.base) || !(extension.critical || is_malformed(&subtree.base)))
-        }
         _ => !extension.critical && !matches!(extension.oid.as_bytes(), [0x55, 0x1d, arc] if DECISIVE.contains(arc)),
     }
 }
@@ -214,10 +213,17 @@ fn check_chain(chain: &[&X509Certificate<'_>], usage: Use) -> Result<(), String>
             Use::Client => (purposes.value.client_auth, "clientAuth"),
             Use::Server => (purposes.value.server_auth, "serverAuth"),
         };
-        if !is_listed && !purposes.value.any {
+        if !is_listed && !purposes.value.any && !lists_no_purpose(certificate) {
             return Err(format!("{} has another purpose: add {name} to its extended key usage", describe(certificate)));
         }
     }
     name_constraints::check(chain)?;
     policies::check(chain)
+}
+
+/// An empty extended key usage restricts nothing.
+fn lists_no_purpose(certificate: &X509Certificate<'_>) -> bool {
+    const EMPTY_SEQUENCE: &[u8] = &[0x30, 0];
+    let extension = certificate.get_extension_unique(&OID_X509_EXT_EXTENDED_KEY_USAGE);
+    matches!(extension, Ok(Some(extension)) if extension.value == EMPTY_SEQUENCE)
 }

@@ -1,12 +1,15 @@
 //! TLS with etcd's rules: any certificate of a trusted CA is accepted, and servers are verified by host name.
 
 mod chain;
+#[cfg(test)]
+mod chain_tests;
 mod config;
 mod host_name;
 mod loaded;
 mod name_constraints;
 mod policies;
 mod remote_address;
+mod subtrees;
 mod suites;
 mod verify;
 
@@ -77,6 +80,15 @@ impl EtcdTls {
     /// Runs the server's handshake. Returns the client's certificate only if
     /// [`identifies`](EtcdTlsConfig::identifies) is set. The caller bounds the time.
     pub async fn accept(&self, stream: Stream) -> io::Result<(Socket, Option<Presented>)> {
+        self.accept_among(stream, &[]).await
+    }
+
+    /// Like [`accept`](Self::accept), for a member whose peers are at `peer_hosts`.
+    pub(crate) async fn accept_among(
+        &self,
+        stream: Stream,
+        peer_hosts: &[String],
+    ) -> io::Result<(Socket, Option<Presented>)> {
         let remote = match &stream {
             Stream::Tcp(tcp) if self.config.checks_remote_address => Some(tcp.peer_addr()?.ip()),
             _ => None,
@@ -85,7 +97,7 @@ impl EtcdTls {
         let stream = TlsAcceptor::from(self.loaded.get().server.clone()).accept(stream).await.map_err(explained)?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         if let (Some(certificate), Some(remote)) = (certificate, remote) {
-            remote_address::check(certificate, remote).await?;
+            remote_address::check(certificate, remote, peer_hosts).await?;
         }
 
         let presented = match certificate {

@@ -2,19 +2,22 @@
 
 use super::chain::describe;
 use super::host_name::alternative_names;
+use super::subtrees::{Subtrees, is_domain};
 use std::mem::discriminant;
 use std::net::IpAddr;
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::{GeneralName, GeneralSubtree};
+use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
 
 /// `chain` runs from the leaf to the trusted certificate.
 pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
     for (depth, ca) in chain.iter().enumerate() {
-        let Ok(Some(constraints)) = ca.name_constraints() else { continue };
-        let permitted = constraints.value.permitted_subtrees.as_deref().unwrap_or_default();
-        let excluded = constraints.value.excluded_subtrees.as_deref().unwrap_or_default();
+        let Some(extension) = ca.iter_extensions().find(|e| e.oid == OID_X509_EXT_NAME_CONSTRAINTS) else { continue };
+        let Subtrees { permitted, excluded } = Subtrees::read(extension).map_err(|why| {
+            format!("{} has name constraints that cannot be read, because {why}: issue it again", describe(ca))
+        })?;
         for holder in &chain[..depth] {
-            if let Some(name) = alternative_names(holder).iter().find(|name| !is_allowed(name, permitted, excluded)) {
+            if let Some(name) = alternative_names(holder).iter().find(|name| !is_allowed(name, &permitted, &excluded)) {
                 let holder = describe(holder);
                 let ca = describe(ca);
                 return Err(format!("{holder} names {name}, which {ca} does not allow: issue it without that name"));
@@ -24,25 +27,20 @@ pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
     Ok(())
 }
 
-fn is_allowed(name: &GeneralName<'_>, permitted: &[GeneralSubtree<'_>], excluded: &[GeneralSubtree<'_>]) -> bool {
+fn is_allowed(name: &GeneralName<'_>, permitted: &[GeneralName<'_>], excluded: &[GeneralName<'_>]) -> bool {
     match name {
         GeneralName::IPAddress(_) => {}
-        GeneralName::DNSName(domain) if is_well_formed(domain) => {}
-        GeneralName::URI(uri) if domain_of(uri).is_some_and(is_well_formed) => {}
-        GeneralName::RFC822Name(mailbox) if mailbox.rsplit_once('@').is_some_and(|(_, at)| is_well_formed(at)) => {}
+        GeneralName::DNSName(domain) if is_domain(domain) => {}
+        GeneralName::URI(uri) if domain_of(uri).is_some_and(is_domain) => {}
+        GeneralName::RFC822Name(mailbox) if mailbox.rsplit_once('@').is_some_and(|(_, at)| is_domain(at)) => {}
         GeneralName::DNSName(_) | GeneralName::URI(_) | GeneralName::RFC822Name(_) | GeneralName::Invalid(..) => {
             return false;
         }
         _ => return true,
     }
-    let mut of_kind = permitted.iter().filter(|subtree| discriminant(&subtree.base) == discriminant(name)).peekable();
-    (of_kind.peek().is_none() || of_kind.any(|subtree| is_within(name, &subtree.base)))
-        && !excluded.iter().any(|subtree| is_within(name, &subtree.base) || can_stand_for(name, &subtree.base))
-}
-
-/// A name with a trailing dot means the same host, but would match no excluded domain.
-fn is_well_formed(domain: &str) -> bool {
-    domain.split('.').all(|label| !label.is_empty())
+    let mut of_kind = permitted.iter().filter(|base| discriminant(*base) == discriminant(name)).peekable();
+    (of_kind.peek().is_none() || of_kind.any(|base| is_within(name, base)))
+        && !excluded.iter().any(|base| is_within(name, base) || can_stand_for(name, base))
 }
 
 fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
@@ -93,7 +91,7 @@ mod tests {
     #[test]
     fn no_spelling_escapes_an_excluded_domain() {
         let bases = [GeneralName::DNSName, GeneralName::URI, GeneralName::RFC822Name];
-        let excluded = bases.map(|kind| GeneralSubtree { base: kind("prod.test") });
+        let excluded = bases.map(|kind| kind("prod.test"));
         for (host, allowed) in
             [("a.other.test", true), ("a.prod.test", false), ("a.PROD.test.", false), ("a.prod..test", false)]
         {
