@@ -5,6 +5,7 @@
 
 mod azure;
 mod outages;
+mod proxies;
 mod rewritten;
 mod tls;
 
@@ -24,6 +25,8 @@ const CHILD_GCS: &str = "NETSY_TEST_GCS";
 const CHILD_READS: &str = "NETSY_TEST_READS";
 /// The child first reads the object `stop` until it exists, whatever the errors.
 const CHILD_POLLS: &str = "NETSY_TEST_POLLS";
+/// The child only reports the warning about its endpoint, and sends no request.
+const CHILD_WARNS: &str = "NETSY_TEST_WARNS";
 const EXPIRES: &str = "2999-01-01T00:00:00Z";
 
 /// Does nothing unless another test runs it as a child process.
@@ -44,6 +47,10 @@ async fn child_writes() {
         retry_max_age: std::time::Duration::from_secs(2),
         ..StorageConfig::new(provider)
     };
+    if is_set(CHILD_WARNS) {
+        println!("outcome: {}", config.endpoint_warning().unwrap_or("no warning".into()));
+        return;
+    }
     let write = async {
         let bucket = open(&config).await?.data;
         if is_set(CHILD_POLLS) {
@@ -316,6 +323,56 @@ mod profiles {
         assert!(who.contains("Credential=AKENV/") && who.contains("/eu-west-9/s3/"), "{who}");
         let who = case.env("AWS_REGION", "eu-north-9").run().await.unwrap();
         assert!(who.contains("/eu-north-9/s3/"), "{who}");
+    }
+
+    /// The endpoint that the profile gives a node that has no other.
+    async fn endpoint_of(case: Case) -> Option<String> {
+        let warning = case.env(CHILD_ENDPOINT, "").env(CHILD_WARNS, "1").run().await.unwrap_err();
+        Some(warning.strip_prefix("the store is at ")?.split_once(',')?.0.to_owned())
+    }
+
+    #[tokio::test]
+    async fn the_endpoint_is_that_of_the_selected_profile_and_of_s3() {
+        let config = "[default]\nendpoint_url = https://a.test # comment\n\
+                      [profile  b]\r\nservices=own\r\nendpoint_url=https://no.test\r\n\
+                      [services own]\nsts =\n  endpoint_url = https://no.test\ns3 =\n  endpoint_url = https://b.test ; x\n\
+                      [profile c]\nsts =\n  endpoint_url = https://no.test\n\
+                      [profile d]\nendpoint_url=https://no.test\nignore_configured_endpoint_urls=true\n";
+        for (variable, value, expected) in [
+            ("AWS_PROFILE", "", Some("https://a.test")),
+            ("AWS_PROFILE", "b", Some("https://b.test")),
+            ("AWS_DEFAULT_PROFILE", "b", Some("https://b.test")),
+            ("AWS_PROFILE", "c", None),
+            ("AWS_PROFILE", "d", None),
+            ("AWS_PROFILE", "e", Some("https://e.test")),
+            ("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "TRUE", None),
+        ] {
+            let case = Case::new().await.file("config", config).env("AWS_CONFIG_FILE", "~/config");
+            let case = case.file(".aws/credentials", "[e]\nENDPOINT_URL=https://e.test").env(variable, value);
+            assert_eq!(endpoint_of(case).await.as_deref(), expected, "{variable}={value}");
+        }
+    }
+
+    #[tokio::test]
+    async fn keys_and_region_follow_a_tilde_and_either_variable() {
+        for (profile, default_profile) in [("base", "other"), ("", "base")] {
+            let case = Case::new().await.file("keys", KEYS).env("AWS_SHARED_CREDENTIALS_FILE", "~/keys");
+            let case = case.file("config", "[profile base]\nregion = eu-west-9\n").env("AWS_CONFIG_FILE", "~/config");
+            let case = case.env("AWS_PROFILE", profile).env("AWS_DEFAULT_PROFILE", default_profile);
+            let who = case.run().await.unwrap();
+            assert!(who.contains("Credential=AKBASE/") && who.contains("/eu-west-9/s3/"), "{who}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_syntax_error_is_refused_with_its_line_and_is_not_quoted() {
+        for (text, line) in [("[a]\n\n  b = hunter2", 3), ("[a]\nb: hunter2", 2), ("b = hunter2", 1), ("[hunter2", 1)] {
+            let case = Case::new().await.file("keys", text).env("AWS_SHARED_CREDENTIALS_FILE", "~/keys");
+            let error = case.run().await.unwrap_err();
+            assert!(error.starts_with("Refused") && !error.contains("hunter2"), "{error}");
+            assert!(error.contains(&format!("{} on line {line}: ", case.path("keys"))), "{error}");
+            assert!(error.contains("NAME = VALUE"), "{error}");
+        }
     }
 
     const SHA1_OF_CORP: &str = "ee0bfd2552fbd840c02cc48b6e823320543c450f";

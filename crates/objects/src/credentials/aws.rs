@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 
-use super::{Errors, Files, TrialSlot, env, profile_file, rebuilt_after_suspend, retry};
+use super::{Errors, Files, TrialSlot, env, rebuilt_after_suspend, retry};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain, dns_suffix};
 
@@ -77,7 +77,6 @@ async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
     if env("AWS_ACCESS_KEY_ID").is_none()
         && let Some(why) = profile()
     {
-        check_profile_files()?;
         // Roles are assumed in the profile's region, which need not be the bucket's.
         let own = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION")).or(profile_region().await);
         return sdk_chain(&why, own.or(region), wire).await;
@@ -128,48 +127,39 @@ async fn profile_region() -> Option<String> {
     None
 }
 
-/// Why profiles apply, if they do: `AWS_PROFILE` is set, or a profile file exists.
+/// The variable that selects a profile, and its value. The SDK knows only the first.
+pub(super) fn named_profile() -> Option<(&'static str, String)> {
+    ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find_map(|variable| Some((variable, env(variable)?)))
+}
+
+/// Why profiles apply, if they do: a variable names one, or a profile file exists.
 fn profile() -> Option<String> {
-    if let Some(name) = env("AWS_PROFILE") {
-        return Some(format!("AWS_PROFILE names {name:?}"));
+    if let Some((variable, name)) = named_profile() {
+        return Some(format!("{variable} names {name:?}"));
     }
     profile_files().into_iter().find(|path| path.is_file()).map(|path| format!("there is {}", path.display()))
 }
 
+/// The files that the SDK reads.
 fn profile_files() -> Vec<PathBuf> {
-    config_and_credentials_file().into_iter().flatten().collect()
-}
-
-fn config_and_credentials_file() -> [Option<PathBuf>; 2] {
-    let home = env("HOME").map(PathBuf::from);
-    let files = [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")];
-    files.map(|(variable, usual)| env(variable).map(PathBuf::from).or_else(|| Some(home.as_ref()?.join(usual))))
-}
-
-/// The SDK reports a syntax error only when credentials are needed, and like an outage.
-fn check_profile_files() -> Result<()> {
-    for path in profile_files() {
-        if let Some((line, remedy)) = profile_file::unreadable_line(&std::fs::read_to_string(&path).unwrap_or_default())
-        {
-            return Err(StoreError::refused(
-                "open",
-                "",
-                format_args!("line {line} of {} cannot be read: {remedy}", path.display()),
-            ));
+    let files = [("AWS_CONFIG_FILE", "~/.aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")];
+    let expanded = |(variable, usual): (&str, &str)| {
+        let path = PathBuf::from(env(variable).unwrap_or(usual.into()));
+        match path.strip_prefix("~") {
+            Ok(in_home) => env("HOME").map(|home| PathBuf::from(home).join(in_home)),
+            Err(_) => Some(path),
         }
-    }
-    Ok(())
+    };
+    files.into_iter().filter_map(expanded).collect()
 }
 
-/// The S3 endpoint that the selected profile names.
-pub(crate) fn profile_endpoint() -> Option<String> {
-    if env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-        return None;
+/// The S3 endpoint that the selected profile names. Fails if a profile file has a syntax error.
+pub(crate) fn profile_endpoint() -> Result<Option<String>> {
+    #[cfg(feature = "aws-profile")]
+    if profile().is_some() {
+        return super::aws_profile::s3_endpoint();
     }
-    let read = |path: Option<PathBuf>| path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
-    let [config, credentials] = config_and_credentials_file().map(read);
-    profile_file::s3_endpoint(&config, &credentials, env("AWS_PROFILE").as_deref().unwrap_or("default"))
-        .map(str::to_owned)
+    Ok(None)
 }
 
 #[cfg(not(feature = "aws-profile"))]

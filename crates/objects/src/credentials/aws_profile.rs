@@ -5,9 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use aws_config::meta::region::ProvideRegion;
-use aws_config::profile::ProfileFileRegionProvider;
+use aws_config::profile::{ProfileFileRegionProvider, ProfileSet};
 use aws_config::{BehaviorVersion, Region};
 use aws_credential_types::provider::{ProvideCredentials, SharedCredentialsProvider};
+use aws_runtime::env_config::EnvConfigValue;
+use aws_runtime::env_config::file::EnvConfigFiles;
 use aws_smithy_runtime_api::client::http::{
     HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpConnector,
 };
@@ -20,8 +22,8 @@ use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 use tokio::sync::Mutex;
 
-use super::TIMEOUT;
-use super::aws::Found;
+use super::aws::{Found, named_profile};
+use super::{TIMEOUT, env};
 use crate::bucket::{Result, StoreError};
 use crate::provider::{Wire, chain};
 
@@ -32,14 +34,49 @@ const UNDATED_AGE_MAX: Duration = Duration::from_secs(900);
 /// Size limit for a token service's response.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
+fn selected() -> String {
+    named_profile().map_or("default".into(), |(_, name)| name)
+}
+
+/// Parses the profile files. Blocks.
+fn profiles() -> Result<ProfileSet> {
+    let real_files = Default::default();
+    let real_variables = Default::default();
+    let files = EnvConfigFiles::default();
+    let load = aws_config::profile::load(&real_files, &real_variables, &files, Some(selected().into()));
+    // The function is async, but reads its files synchronously.
+    futures::executor::block_on(load).map_err(|error| {
+        let error = chain(&error).replace("\n ", "");
+        StoreError::refused("open", "", format_args!("{error}: write [SECTION] or NAME = VALUE, without indentation"))
+    })
+}
+
+/// The selected profile's endpoint for S3, or else for all services.
+pub(super) fn s3_endpoint() -> Result<Option<String>> {
+    let profiles = profiles()?;
+    let variable = env("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
+    let switches = [variable.as_deref(), profiles.get("ignore_configured_endpoint_urls")];
+    if switches.into_iter().flatten().any(|value| value.eq_ignore_ascii_case("true")) {
+        return Ok(None);
+    }
+    let variables = Default::default();
+    let found = EnvConfigValue::new().profile("endpoint_url").service_id("S3").load(&variables, Some(&profiles));
+    // The SDK keeps a comment that follows a nested value.
+    Ok(found.and_then(|(value, _)| value.split_whitespace().next().map(str::to_owned)))
+}
+
 /// The selected profile's region. Reads files only.
 pub(crate) async fn region() -> Option<String> {
-    ProvideRegion::region(&ProfileFileRegionProvider::new()).await.map(|region| region.to_string())
+    let provider = ProfileFileRegionProvider::builder().profile_name(selected()).build();
+    ProvideRegion::region(&provider).await.map(|region| region.to_string())
 }
 
 /// `why` is what made us look. Without a `region`, the instance metadata service is queried for one.
 pub(crate) async fn provider(why: &str, region: Option<String>, wire: &Wire) -> Result<Found> {
-    let mut loader = aws_config::defaults(BehaviorVersion::latest()).http_client(Client(wire.clone()));
+    // The SDK would report a syntax error only when credentials are needed, and like an outage.
+    profiles()?;
+    let mut loader =
+        aws_config::defaults(BehaviorVersion::latest()).profile_name(selected()).http_client(Client(wire.clone()));
     if let Some(region) = region {
         loader = loader.region(Region::new(region));
     }
@@ -108,7 +145,7 @@ impl HttpClient for Client {
 
 impl HttpConnector for Client {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let client = self.0.client().clone();
+        let wire = self.0.clone();
         HttpConnectorFuture::new(async move {
             let request = request.try_into_http1x().map_err(|e| ConnectorError::user(Box::new(e)))?;
             let (parts, body) = request.into_parts();
@@ -116,9 +153,10 @@ impl HttpConnector for Client {
             let request = http::Request::from_parts(parts, body);
             let mut request = reqwest::Request::try_from(request).map_err(|e| ConnectorError::user(Box::new(e)))?;
             *request.timeout_mut() = Some(TIMEOUT);
-            let response = client.execute(request).await.map_err(|e| {
+            let proxy = wire.through(request.url());
+            let response = wire.client().execute(request).await.map_err(|e| {
                 let timed_out = e.is_timeout();
-                let e = Box::new(e.without_url());
+                let e = (chain(&e.without_url()) + &proxy).into();
                 if timed_out { ConnectorError::timeout(e) } else { ConnectorError::io(e) }
             })?;
             let response: http::Response<reqwest::Body> = response.into();

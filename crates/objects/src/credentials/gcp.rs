@@ -103,18 +103,45 @@ mod external {
 
     use async_trait::async_trait;
     use google_cloud_auth::credentials::{AccessTokenCredentials, Builder};
+    use http::uri::{Scheme, Uri};
+    use hyper_util::client::proxy::matcher::Matcher;
     use object_store::CredentialProvider;
     use object_store::gcp::{GcpCredential, GcpCredentialProvider};
     use parking_lot::Mutex;
+    use serde_json::Value;
 
     use crate::bucket::{Result, StoreError};
     use crate::provider::chain;
 
     pub(super) fn provider(path: &Path, kind: &str, scope: &'static str) -> Result<GcpCredentialProvider> {
         let name = format!("Google credentials {} of type {kind:?}", path.display());
+        check_proxies(path, &name)?;
         let bridge = Bridge { credentials: Mutex::new(None), name, scope };
         bridge.credentials()?;
         Ok(Arc::new(bridge))
+    }
+
+    /// The library has its own HTTP client, which would show tokens without TLS to a proxy, and cannot be told otherwise.
+    fn check_proxies(path: &Path, name: &str) -> Result<()> {
+        let file: Value = serde_json::from_slice(&std::fs::read(path).unwrap_or_default()).unwrap_or_default();
+        let proxies = Matcher::from_system();
+        let is_exposed = |url: &Uri| url.scheme() == Some(&Scheme::HTTP) && proxies.intercept(url).is_some();
+        let Some(url) = urls(&file).into_iter().find(is_exposed) else { return Ok(()) };
+        let host = url.host().unwrap_or_default();
+        let why = format!("{name}: tokens of {host} would pass the proxy without TLS: add {host} to NO_PROXY");
+        Err(StoreError::refused("open", "", why))
+    }
+
+    /// The services that a credentials file names, at any depth.
+    fn urls(file: &Value) -> Vec<Uri> {
+        let mut found = Vec::new();
+        for (field, value) in file.as_object().into_iter().flatten() {
+            match value.as_str() {
+                Some(url) if field.ends_with("url") || field.ends_with("uri") => found.extend(url.parse::<Uri>()),
+                _ => found.extend(urls(value)),
+            }
+        }
+        found
     }
 
     /// Caches no tokens, because the library caches and refreshes them.

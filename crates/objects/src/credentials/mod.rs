@@ -7,7 +7,6 @@ pub(crate) mod azure;
 mod failure;
 pub(crate) mod gcp;
 mod keep;
-mod profile_file;
 mod reread;
 mod sleep;
 

@@ -37,7 +37,7 @@ async fn managed_identity(failures: usize, failure: Failure) -> Case {
 }
 
 /// Google's credentials are used only over TLS.
-async fn google() -> Case {
+pub async fn google() -> Case {
     trusting(Dialect::Gcs, &self_signed(|_| {})).await
 }
 

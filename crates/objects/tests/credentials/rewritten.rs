@@ -50,6 +50,8 @@ async fn aws_profile_files() {
         let case = Case::new().await.env("AWS_REGION", "us-east-1").file(file, &keys("FIRST"));
         assert_reread(case, file, &keys("SECOND")).await;
     }
+    let case = Case::new().await.env("AWS_REGION", "us-east-1").env("AWS_SHARED_CREDENTIALS_FILE", "~/keys");
+    assert_reread(case.file("keys", &keys("FIRST")), "keys", &keys("SECOND")).await;
 }
 
 #[tokio::test]

@@ -57,7 +57,7 @@ pub(super) fn client(ca_variables: &[&str]) -> Result<Wire, Failure> {
         std::fs::read(&path).map_err(|error| Failure::refused(format_args!("{variable} names {path:?}: {error}")))
     };
     let roots = ca_variables.iter().find_map(|variable| Some((*variable, env(variable)?))).map(read).transpose()?;
-    Ok(Wire::new(credentials::TIMEOUT, roots.as_deref())?)
+    Ok(Wire::to_services(roots.as_deref())?)
 }
 
 pub(super) fn request(

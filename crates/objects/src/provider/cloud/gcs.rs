@@ -26,9 +26,9 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     }
     let endpoint = config.endpoint.clone().or_else(emulator);
     let prefix = prefix_of(config)?;
-    let wire = Wire::new(credentials::TIMEOUT, None)?;
+    let wire = Wire::to_services(None)?;
     let slot = credentials::TrialSlot::default();
-    let template = builder(config, endpoint.as_deref(), &wire);
+    let template = builder(config, endpoint.as_deref(), &Wire::to_store(credentials::TIMEOUT, None)?);
     let once = Limits::control(config).once();
     let build = move |provider| template.clone().with_retry(once.clone()).with_credentials(provider).build();
     slot.get_or_init(|| trial(&prefix, build));
@@ -39,7 +39,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     let headers = object_headers(config)?;
     let budget = Arc::new(RetryBudget::default());
     let bucket = |limits: Limits, class| {
-        let wire = Wire::new(limits.timeout, None)?
+        let wire = Wire::to_store(limits.timeout, None)?
             .for_store(metrics, &budget)
             .with_object_headers(headers.clone())
             .with_goog_hash();

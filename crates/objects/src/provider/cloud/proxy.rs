@@ -51,6 +51,12 @@ impl Proxies {
         Ok(Self { http: find(["HTTP_PROXY", "http_proxy"])?, https: find(["HTTPS_PROXY", "https_proxy"])?, exempt })
     }
 
+    /// For credential and key services. One without TLS belongs to this machine, like a metadata service: a proxy cannot
+    /// reach it, and would read the tokens.
+    pub(super) fn only_for_tls(self) -> Self {
+        Self { http: None, ..self }
+    }
+
     /// A request to this machine is always direct, so that keys without TLS never leave it.
     pub(super) fn for_url(&self, url: &Url) -> Option<&Proxy> {
         let proxy = if url.scheme() == "https" { &self.https } else { &self.http }.as_ref()?;

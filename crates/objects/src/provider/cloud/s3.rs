@@ -31,7 +31,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     if let Some(warning) = endpoint_note(config) {
         tracing::warn!(event = "config_warning", "{warning}");
     }
-    let wire = setup.wire_for(credentials::TIMEOUT)?;
+    let wire = Wire::to_services(setup.extra_roots.as_deref())?;
     let slot = credentials::TrialSlot::default();
     let errors = &metrics.credential_errors;
     let found = credentials::aws::provider(&setup.plain_builder(), &wire, slot.clone(), errors.clone()).await?;
@@ -48,6 +48,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
             setup = other;
         }
     }
+    let wire = setup.wire_for(credentials::TIMEOUT)?;
     let template = setup.plain_builder().with_retry(Limits::control(config).once()).with_http_connector(wire);
     slot.get_or_init(|| trial(&setup.prefix, move |provider| template.clone().with_credentials(provider).build()));
     let data = setup.bucket(Limits::data(config), &provider, setup.class.clone(), metrics)?;
@@ -76,7 +77,7 @@ pub(crate) fn endpoint_note(config: &StorageConfig) -> Option<String> {
         return None;
     }
     // One with a password is refused, and must not be quoted.
-    let endpoint = credentials::aws::profile_endpoint().filter(|endpoint| !endpoint.contains('@'))?;
+    let endpoint = credentials::aws::profile_endpoint().ok()?.filter(|endpoint| !endpoint.contains('@'))?;
     Some(if uses_profile() {
         format!(
             "the store is at {endpoint}, by the AWS profile's endpoint_url: set storage.endpoint, so that all nodes agree"
@@ -92,7 +93,7 @@ pub(crate) fn endpoint_note(config: &StorageConfig) -> Option<String> {
 /// Fails if [`open`] would fail because of the file that `AWS_CA_BUNDLE` names.
 pub(crate) fn check_ca_bundle() -> Result<()> {
     let Some(roots) = extra_roots()? else { return Ok(()) };
-    Wire::new(credentials::TIMEOUT, Some(&roots)).map(drop)
+    Wire::to_services(Some(&roots)).map(drop)
 }
 
 fn extra_roots() -> Result<Option<Vec<u8>>> {
@@ -124,8 +125,8 @@ impl<'a> Setup<'a> {
         let mut endpoint = configured_endpoint(config);
         if let Some(endpoint) = &endpoint {
             check_endpoint(endpoint, allow_http)?;
-        } else if let Some(of_profile) = credentials::aws::profile_endpoint()
-            && uses_profile()
+        } else if uses_profile()
+            && let Some(of_profile) = credentials::aws::profile_endpoint()?
         {
             check_endpoint_of("the AWS profile's endpoint_url", &of_profile, allow_http)?;
             endpoint = Some(of_profile);
@@ -217,7 +218,7 @@ impl<'a> Setup<'a> {
     }
 
     fn wire_for(&self, timeout: std::time::Duration) -> Result<Wire> {
-        Wire::new(timeout, self.extra_roots.as_deref())
+        Wire::to_store(timeout, self.extra_roots.as_deref())
     }
 
     /// A builder without retry limits or credentials.

@@ -25,7 +25,7 @@ use super::proxy::Proxies;
 use super::{checksum, trust, xml};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
-use crate::credentials::env;
+use crate::credentials::{self, env};
 use crate::probe::PROBE_PREFIX;
 
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
@@ -85,10 +85,19 @@ pub(crate) struct Wire {
 }
 
 impl Wire {
-    /// `extra_roots`: PEM certificates to trust besides the system's.
-    pub fn new(timeout: Duration, extra_roots: Option<&[u8]>) -> Result<Wire> {
+    /// A client for credential and key services. `extra_roots`: PEM certificates to trust besides the system's.
+    pub fn to_services(extra_roots: Option<&[u8]>) -> Result<Wire> {
+        Wire::new(credentials::TIMEOUT, extra_roots, Proxies::only_for_tls)
+    }
+
+    /// A client for the store, which may be behind a proxy even without TLS.
+    pub(super) fn to_store(timeout: Duration, extra_roots: Option<&[u8]>) -> Result<Wire> {
+        Wire::new(timeout, extra_roots, std::convert::identity)
+    }
+
+    fn new(timeout: Duration, extra_roots: Option<&[u8]>, restrict: fn(Proxies) -> Proxies) -> Result<Wire> {
         let fail = |why: String| StoreError::refused("open", "", format_args!("no HTTP client: {why}"));
-        let proxies = Arc::new(Proxies::of(env).map_err(|e| fail(e.to_string()))?);
+        let proxies = Arc::new(Proxies::of(env).map(restrict).map_err(|e| fail(e.to_string()))?);
         let chosen = proxies.clone();
         let builder = reqwest::Client::builder()
             // Replaces the library's own reading of the variables.
@@ -125,6 +134,11 @@ impl Wire {
     /// Adds Google's checksum header to each PUT.
     pub fn with_goog_hash(self) -> Wire {
         Wire { goog_hash: true, ..self }
+    }
+
+    /// What to append to an error of a request to `url`: its proxy, if it has one.
+    pub fn through(&self, url: &reqwest::Url) -> String {
+        self.proxies.for_url(url).map(|proxy| format!(", through {proxy}")).unwrap_or_default()
     }
 
     /// For other libraries that call the provider's services.
@@ -178,7 +192,7 @@ impl HttpService for Wire {
         let length = body.content_length() as u64;
         let url =
             parts.uri.to_string().parse::<reqwest::Url>().map_err(|e| HttpError::new(HttpErrorKind::Unknown, e))?;
-        let proxy = self.proxies.for_url(&url).map(|proxy| format!(", through {proxy}")).unwrap_or_default();
+        let proxy = self.through(&url);
         if let Some(metrics) = &self.metrics {
             note_route(metrics, &url, &proxy);
         }

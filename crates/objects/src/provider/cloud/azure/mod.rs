@@ -29,12 +29,12 @@ pub(crate) fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Resul
         )
     })?;
     let errors = &metrics.credential_errors;
-    let provider = credentials::azure::provider(&Wire::new(credentials::TIMEOUT, None)?, errors.clone())?;
+    let provider = credentials::azure::provider(&Wire::to_services(None)?, errors.clone())?;
     let credentials = credentials::with_fallback(provider, errors.clone());
     let budget = Arc::new(RetryBudget::default());
     let open = |limits: Limits| {
         let client = AzureClient {
-            wire: Wire::new(limits.timeout, None)?.for_store(metrics, &budget),
+            wire: Wire::to_store(limits.timeout, None)?.for_store(metrics, &budget),
             account: account.clone(),
             container: config.bucket.clone(),
             credentials: Arc::clone(&credentials),
