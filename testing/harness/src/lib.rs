@@ -32,6 +32,6 @@ pub use directory::Directory;
 pub use netsy_fakestore::ports;
 pub use process::Process;
 pub use server::{Kind, NodeView, Options, Server};
-pub use shim::ShimControl;
+pub use shim::{Shim, ShimControl};
 pub use store::{Store, StoreKind};
 pub use watch::WatchStream;

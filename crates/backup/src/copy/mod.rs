@@ -60,6 +60,9 @@ pub struct BackedUp {
     pub end: Moment,
     /// The backup holds every write that was acknowledged until then.
     pub complete_until: Option<UnixMillis>,
+    /// See [`Timeline::unused_since`].
+    #[doc(hidden)]
+    pub source_unused_since: Option<UnixMillis>,
     /// The retention that the backup records.
     pub retention: Retention,
     /// The points before this one were deleted.
@@ -139,6 +142,7 @@ async fn catch_up<'a>(
     let Run { copier, mut done, .. } = run;
     done.copied = Copied { objects: copier.objects, bytes: copier.bytes, revision: state.end.revision, ..done.copied };
     done.complete_until = Some(state.taken_at).filter(|time| time.0 > 0);
+    done.source_unused_since = source.unused_since(done.end);
     done.retention = retention.unwrap_or(head.retention);
     head.retention = done.retention;
     head.save(Some(state)).await?;
@@ -147,7 +151,7 @@ async fn catch_up<'a>(
 
 /// Advances the time until which the backup is complete, now that it has the source's log up to `end`.
 fn vouch(state: &mut BackupState, source: &Timeline, end: Moment) {
-    state.taken_at = state.taken_at.min(now()).max(source.complete_until(end).unwrap_or_default());
+    state.taken_at = state.taken_at.min(now()).max(source.vouches_until(end).unwrap_or_default());
 }
 
 struct Run<'a, 'b> {

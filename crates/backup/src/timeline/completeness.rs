@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// A time that is further ahead of this machine's clock comes from a wrong clock.
 pub(super) const CLOCK_SKEW_MAX_MS: i64 = 60_000;
+/// A running cluster renews the time in its lock every five minutes, so it has given up a bucket that is silent this long.
+const SILENCE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Listings in which the newest object may turn out to be deleted.
 const LISTINGS_MAX: usize = 3;
 
@@ -29,6 +31,34 @@ pub(crate) struct Claims {
     complete_until: Option<UnixMillis>,
     /// A healthy cluster keeps `complete_until` recent.
     is_renewed: bool,
+    usage: Usage,
+}
+
+/// What shows whether a cluster still uses a bucket that is complete by its manifest alone.
+#[derive(Clone, Copy, Default)]
+enum Usage {
+    /// Nothing does, or the bucket is not of that kind.
+    #[default]
+    Unknown,
+    /// The cluster has stopped gracefully, or was restored and has not started. It has the lock's time, if any.
+    Stopped(Option<UnixMillis>),
+    /// The Primary renews this time for as long as it runs.
+    Renewed(UnixMillis),
+}
+
+impl Usage {
+    fn of(manifest: &ClusterManifest, lock: Option<&ElectorLock>, recorded: Option<UnixMillis>) -> Self {
+        let primary = manifest.primary.session;
+        if manifest.voters.is_empty() {
+            return if manifest.released == Some(primary) { Self::Stopped(recorded) } else { Self::Unknown };
+        }
+
+        let primary_holds_lock = lock.is_some_and(|lock| lock.session == primary);
+        match recorded {
+            Some(time) if primary_holds_lock && commits_only_in_bucket(manifest) => Self::Renewed(time),
+            _ => Self::Unknown,
+        }
+    }
 }
 
 impl Claims {
@@ -46,6 +76,7 @@ impl Claims {
                     records_end: true,
                     complete_until: Some(state.taken_at),
                     is_renewed: false,
+                    usage: Usage::Unknown,
                 });
             }
             Some(ClusterObject::Manifest(manifest)) => Some(&**manifest),
@@ -53,9 +84,10 @@ impl Claims {
         };
         // A damaged lock records nothing, and a restore does not need it.
         let lock = retried(bucket, || bucket.get(keys::ELECTOR)).await?;
-        let lock = lock.and_then(|lock| ElectorLock::from_json(&lock.bytes).ok()).map(|lock| lock.extra);
-        let recorded = lock.as_ref().and_then(CompleteUntil::of).map(|recorded| recorded.time);
-        let reach = lock.iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
+        let lock = lock.and_then(|lock| ElectorLock::from_json(&lock.bytes).ok());
+        let fields = lock.as_ref().map(|lock| &lock.extra);
+        let recorded = fields.and_then(CompleteUntil::of).map(|recorded| recorded.time);
+        let reach = fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
             databases: manifest.map(databases).unwrap_or_default(),
@@ -63,6 +95,7 @@ impl Claims {
             records_end: manifest.is_some() || reach.is_some(),
             complete_until: if manifest.is_some_and(commits_only_in_bucket) { Some(read_at) } else { recorded },
             is_renewed: recorded.is_some(),
+            usage: manifest.map(|manifest| Usage::of(manifest, lock.as_ref(), recorded)).unwrap_or_default(),
         })
     }
 }
@@ -77,6 +110,13 @@ fn commits_only_in_bucket(manifest: &ClusterManifest) -> bool {
     QuorumRule::new(manifest.voters.len(), quorum, manifest.copies_min as usize).only_object_log()
 }
 
+/// The later of a `claimed` time and that of the last entry, unless it comes from a wrong clock.
+fn latest_plausible(claimed: Option<UnixMillis>, end: Moment) -> Option<UnixMillis> {
+    let horizon = now().0.saturating_add(CLOCK_SKEW_MAX_MS);
+    let is_plausible = |time: &UnixMillis| (1..=horizon).contains(&time.0);
+    claimed.into_iter().chain([end.time]).filter(is_plausible).max()
+}
+
 impl Timeline {
     /// The time until which the latest state, `end`, has every acknowledged write. `None` if only wrong clocks tell.
     pub fn complete_until(&self, end: Moment) -> Option<UnixMillis> {
@@ -84,11 +124,28 @@ impl Timeline {
             Some(time) if self.shortfall.lock().is_none() => Some(time),
             _ => None,
         };
+        latest_plausible(claimed, end)
+    }
 
-        let horizon = now().0.saturating_add(CLOCK_SKEW_MAX_MS);
-        let is_plausible = |time: &UnixMillis| (1..=horizon).contains(&time.0);
-        let times = claimed.into_iter().chain([end.time]);
-        times.filter(is_plausible).max()
+    /// When a cluster last used the bucket, if none does now; 0 if no time is recorded. Such a bucket has every write that
+    /// was acknowledged in it, but its cluster may have continued in another bucket.
+    #[doc(hidden)]
+    pub fn unused_since(&self, end: Moment) -> Option<UnixMillis> {
+        match self.claims.usage {
+            Usage::Unknown => None,
+            Usage::Stopped(recorded) => Some(latest_plausible(recorded, end).unwrap_or_default()),
+            Usage::Renewed(time) => latest_plausible(Some(time), end).filter(|time| self.age_of(*time) > SILENCE_MAX),
+        }
+    }
+
+    /// Like [`Self::complete_until`], for a copy. That time stops advancing soon after the bucket's last use.
+    pub(crate) fn vouches_until(&self, end: Moment) -> Option<UnixMillis> {
+        let complete_until = self.complete_until(end)?;
+        let Some(last_use) = self.unused_since(end) else { return Some(complete_until) };
+        if last_use.0 == 0 {
+            return None;
+        }
+        Some(complete_until.min(UnixMillis(last_use.0.saturating_add(SILENCE_MAX.as_millis() as i64))))
     }
 
     /// How long ago `time` was when this timeline was opened. Reading it can take long, and that makes no bucket stale.

@@ -111,7 +111,7 @@ impl Timeline {
             Some(ClusterObject::Manifest(manifest)) => manifest.moved_to().map(|destination| destination.url),
             _ => None,
         };
-        Ok(Self { claims, moved_to, damage: Mutex::new(damage), ..timeline })
+        Ok(Self { claims, opened_at, moved_to, damage: Mutex::new(damage), ..timeline })
     }
 
     /// A backup of a bucket that its cluster has left would never get another write.

@@ -1,5 +1,6 @@
 //! `netsy backup`.
 
+use super::freshness::Freshness;
 use super::location::{self, BucketArgs};
 use super::output::{count, size};
 use super::{follow, freshness, progress};
@@ -8,7 +9,7 @@ use crate::config::values::{self, ValueError};
 use crate::{input, logs};
 use anyhow::ensure;
 use clap::Args;
-use netsy_backup::{BackedUp, Copied, Retention, Scrutiny, utc};
+use netsy_backup::{BackedUp, Copied, Retention, Scrutiny, Timeline, utc};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ pub struct BackupArgs {
     /// Serve the follower's Prometheus metrics at /metrics on this address.
     #[arg(long, value_name = "IP:PORT", requires = "follow")]
     listen_metrics: Option<SocketAddr>,
-    /// Fail after copying if the bucket was last known to be complete longer ago than this. Defaults to 15m.
+    /// Fail after copying if the bucket was last known to be complete longer ago than this. Defaults to 15m. If it is
+    /// given, also fail if no cluster has used the bucket for this long.
     #[arg(long, value_name = "DURATION", value_parser = values::duration, conflicts_with_all = ["follow", "allow_stale"])]
     stale_after: Option<Duration>,
     /// Succeed even if the bucket is stale.
@@ -74,15 +76,38 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
         Ok((done, timeline, target.describe()))
     })?;
     report(&done, &target)?;
-    let limit = args.stale_after.unwrap_or(freshness::STALE_AFTER);
-    if let Some(time) = done.complete_until.filter(|time| timeline.age_of(*time) > limit && !timeline.is_backup()) {
-        let behind = freshness::behind(&timeline, time);
-        ensure!(
-            args.allow_stale || !timeline.is_renewed(),
-            "{behind}. Check its nodes and their credentials, or pass --allow-stale"
-        );
-        logs::on_stderr(&format!("warning: {behind}"));
-    }
+    check_freshness(args, &timeline, Freshness::of_backup(&done))
+}
+
+/// A cluster may be stopped on purpose, and a backup may be old on purpose. So only `--stale-after` makes those a failure.
+fn check_freshness(args: &BackupArgs, source: &Timeline, freshness: Freshness) -> anyhow::Result<()> {
+    let is_stale = |time| source.age_of(time) > args.stale_after.unwrap_or(freshness::STALE_AFTER);
+    let exceeds_flag = |time| args.stale_after.is_some() && is_stale(time);
+    let warning = match freshness {
+        Freshness::UnusedSince(time) => {
+            let unused = freshness::unused(&source.name(), time);
+            ensure!(
+                !exceeds_flag(time),
+                "{unused}. Back up the bucket that the cluster uses now, or leave out --stale-after while it is stopped"
+            );
+            unused
+        }
+        Freshness::CompleteUntil(time) if source.is_backup() => {
+            let behind = freshness::behind(source, time);
+            ensure!(!exceeds_flag(time), "{behind}. Check the job that writes it, or leave out --stale-after");
+            return Ok(());
+        }
+        Freshness::CompleteUntil(time) if is_stale(time) => {
+            let behind = freshness::behind(source, time);
+            ensure!(
+                args.allow_stale || !source.is_renewed(),
+                "{behind}. Check its nodes and their credentials, or pass --allow-stale"
+            );
+            behind
+        }
+        _ => return Ok(()),
+    };
+    logs::on_stderr(&format!("warning: {warning}"));
     Ok(())
 }
 
@@ -96,7 +121,7 @@ pub(super) fn report(done: &BackedUp, target: &str) -> anyhow::Result<()> {
     if done.end.time.0 > 0 {
         lines += &format!("That revision is from {}.\n", utc(done.end.time));
     }
-    lines += &freshness::sentence(done.complete_until);
+    lines += &Freshness::of_backup(done).sentence();
     lines += &match done.retention {
         Retention::Forever => "It keeps every point: pass --retention to limit that.\n".to_owned(),
         Retention::For(duration) => format!("It keeps points for {}.\n", values::format_duration(duration)),

@@ -2,9 +2,10 @@
 
 use super::follow_metrics::{self, Status};
 use super::location::Location;
-use super::{copy, progress};
+use super::{copy, freshness, progress};
 use crate::logs;
 use anyhow::Context;
+use netsy_api::ids::UnixMillis;
 use netsy_backup::{Followed, Progress, Retention, now, utc};
 use netsy_objects::probe::ProbeFailed;
 use netsy_objects::{Bucket, StoreError};
@@ -29,8 +30,8 @@ pub fn run(
     progress::run(async |progress| {
         let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
-        let reporter =
-            Reporter { status: watch::Sender::new(Status::new()), failure_reported_at: Cell::new(None), progress };
+        let status = watch::Sender::new(Status::new());
+        let reporter = Reporter { status, failure_reported_at: Cell::new(None), is_stale: Cell::new(false), progress };
         if let Some(address) = listen_metrics {
             let listener = TcpListener::bind(address).await.with_context(|| format!("--listen-metrics {address}"))?;
             note(&format!("serving metrics at http://{}/metrics", listener.local_addr()?));
@@ -82,6 +83,8 @@ struct Reporter<'a> {
     status: watch::Sender<Status>,
     /// When a failure was last printed, unless a pass has succeeded since.
     failure_reported_at: Cell<Option<Instant>>,
+    /// The backup was stale after the last pass.
+    is_stale: Cell<bool>,
     progress: &'a Progress,
 }
 
@@ -110,10 +113,19 @@ impl Reporter<'_> {
                 if self.failure_reported_at.take().is_some() {
                     note(&format!("the backup is up to date, at revision {revision}"));
                 }
+                self.warn_once_if_stale(complete_until);
             }
             Followed::Expired(first) => note(&format!("deleted the points before {first}")),
             Followed::Failed(error) => self.failed(&error),
             _ => {}
+        }
+    }
+
+    fn warn_once_if_stale(&self, complete_until: UnixMillis) {
+        let warning = freshness::follower_warning(complete_until);
+        let was_stale = self.is_stale.replace(warning.is_some());
+        if !was_stale && let Some(warning) = warning {
+            note(&format!("warning: {warning}"));
         }
     }
 

@@ -1,5 +1,6 @@
 //! `netsy restore`.
 
+use super::freshness::Freshness;
 use super::location::Location;
 use super::output::{count, size};
 use super::{freshness, location, point, progress};
@@ -112,7 +113,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
             Source::Bucket(timeline) => {
                 warn_of_source(timeline, &args, &restored);
                 if args.at == Point::Latest {
-                    when += &freshness::sentence(timeline.complete_until(restored.source));
+                    when += &Freshness::of(timeline, restored.source).sentence();
                 }
             }
             Source::Etcd(_) => when = "An etcd snapshot does not record its time.\n".to_owned(),

@@ -35,7 +35,7 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
         say(&format!("Restorable: {range}\n"))?;
     }
     if let (Some(range), Some(_)) = (verified.ranges.last(), verified.keys) {
-        say(&freshness::sentence(timeline.complete_until(range.last)))?;
+        say(&freshness::Freshness::of(&timeline, range.last).sentence())?;
     }
     // A data key that is stored intact, but not for these wrapping keys, is no damage.
     let is_unopened = |found: &&ReadError| matches!(found, ReadError::Store(error) if error.op == "unwrap");

@@ -20,9 +20,11 @@ pub(crate) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local
     loop {
         tokio::time::sleep(INTERVAL).await;
 
-        // Where only the bucket commits, the manifest has the same information, and a read index would cost a request.
-        let disks_commit = registry.manifest().is_some_and(|manifest| !manifest.rule().only_object_log());
-        if !disks_commit {
+        // Where only the bucket commits, it is always complete, and the time shows only that the cluster still runs. That is
+        // not worth the request that a read index would cost, so only a Primary records it, which needs no read index.
+        let Some(manifest) = registry.manifest().filter(|manifest| !manifest.voters.is_empty()) else { continue };
+        let disks_commit = !manifest.rule().only_object_log();
+        if !disks_commit && !driver.role().is_primary() {
             continue;
         }
 
@@ -32,8 +34,7 @@ pub(crate) async fn run(registry: Arc<Registry>, state: Arc<AppliedState>, local
         }
 
         let requested_at = unix_millis();
-        let has_applied_read_index = matches!(tokio::time::timeout(INTERVAL, driver.read_index()).await, Ok(Ok(())));
-        if !has_applied_read_index {
+        if disks_commit && !matches!(tokio::time::timeout(INTERVAL, driver.read_index()).await, Ok(Ok(()))) {
             continue;
         }
 

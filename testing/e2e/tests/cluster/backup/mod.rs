@@ -1,5 +1,6 @@
 //! `netsy restore`, `backup`, `verify`, `history`, `diff` and `revert`.
 
+mod abandoned;
 mod backups;
 mod copies;
 mod deletions;
@@ -60,9 +61,13 @@ fn netsy(args: &[&str]) -> Command {
     command
 }
 
-/// Standard output and error.
 fn run(args: &[&str]) -> Result<String, String> {
-    let output = netsy(args).output().unwrap();
+    output_of(netsy(args))
+}
+
+/// Standard output and error.
+fn output_of(mut command: Command) -> Result<String, String> {
+    let output = command.output().unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     if output.status.success() { Ok(printed) } else { Err(printed) }
 }
