@@ -31,6 +31,15 @@ impl PeerTls {
         Self(Mode::Identities(store))
     }
 
+    /// The cluster that every peer's certificate must name. `None` if certificates have no `netsy://` identity.
+    #[doc(hidden)]
+    pub fn cluster_id(&self) -> Option<&str> {
+        match &self.0 {
+            Mode::Identities(store) => Some(store.cluster_id()),
+            Mode::Urls(_) => None,
+        }
+    }
+
     /// Peer connections as etcd makes them: on any number of listeners, each paired with whether it serves TLS, and
     /// to each peer according to the scheme of its URL.
     ///

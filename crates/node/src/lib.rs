@@ -99,6 +99,7 @@ pub use {
     api::bucket_move::MoveView,
     api::recover::RECOVERY_WARNING,
     api::status::{health::NodeHealth, tolerance::Tolerance},
+    cluster::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name},
     cluster::token_keys::{TokenKey, TokenKeys},
     error::ChangeError,
     host::observation::Observation,

@@ -57,15 +57,26 @@ impl<E: Into<StartError>> From<E> for StartFailure {
 pub enum Refusal {
     // The bucket is the wrong one.
     #[error(
-        "the bucket holds cluster {found:?}, but the config has {own:?}: use another bucket or prefix, or correct cluster_id"
+        "the bucket holds cluster {found:?}, but the config has {own:?}: use another bucket or prefix, or correct cluster_id. \
+         If the bucket is a restore for this node, set cluster_id to {found:?}, or restore again into an unused prefix with \
+         `--cluster-id {own}`"
     )]
     OtherClusterName { found: String, own: String },
     #[error(
         "the local database in {data_dir} belongs to the cluster with identity {own}, but {store} holds another cluster \
          named {name:?}, with identity {found}: set NETSY_STORAGE_URL, or storage.bucket_name and storage.key_prefix, to \
-         this database's bucket; to join the cluster that is there now, move the data directory away"
+         this database's bucket; if that bucket is gone, `netsy restore --from {data_dir} --to NEW_URL` rebuilds its cluster \
+         in an unused prefix, for nodes with empty data directories; to join the cluster that is there now, move the data \
+         directory away"
     )]
     OtherCluster { data_dir: PathBuf, store: String, name: String, own: ClusterUid, found: ClusterUid },
+    #[error(
+        "{store} holds another cluster, restored from a snapshot, and the cluster of the local database in {data_dir} was \
+         moved to {earlier}. To go back to it, stop the restored cluster, start every member on its earlier data directory \
+         with `NETSY_STORAGE_URL={earlier}` or that storage.key_prefix, and restart the clients that watch; to join the \
+         restored cluster, move the data directory away"
+    )]
+    MovedAway { data_dir: PathBuf, store: String, earlier: String },
     #[error(
         "the local database in {data_dir} has data, but is not registered in the bucket {store}, which was emptied, holds \
          another cluster named {name:?}, or has removed or replaced this node: correct NETSY_STORAGE_URL, or \
@@ -167,9 +178,11 @@ pub enum Refusal {
     #[error(
         "the bucket holds cluster {name:?}, and none of its members has the peer URL {urls:?}: to join it, run `etcdctl \
          member add` first; to replace a member that is gone, use its name ({members:?}); for a new cluster, use another \
-         NETSY_STORAGE_URL"
+         NETSY_STORAGE_URL. If every member is lost, run `netsy restore --from {store} --to NEW_URL` with an unused prefix, \
+         and start the new members with NETSY_STORAGE_URL=NEW_URL; or start this one under a lost member's name, and its \
+         /health names the `netsy recover` command"
     )]
-    NotAdded { name: String, urls: String, members: Vec<String> },
+    NotAdded { store: String, name: String, urls: String, members: Vec<String> },
     #[error(
         "no cluster has formed in {store}, but another start has reserved the members {names:?} there, which this \
          --initial-cluster does not list: give all members the same --initial-cluster. If that start had wrong flags, stop all \
@@ -195,8 +208,9 @@ pub enum Refusal {
 
     // etcd's flags would start an empty cluster where their user expects data.
     #[error(
-        "the bucket holds the cluster {found:?}, and --initial-cluster-token names a new one, {own:?}: use another prefix in \
-         NETSY_STORAGE_URL, or join with `etcdctl member add` and --initial-cluster-state=existing"
+        "the bucket holds the cluster {found:?}, and --initial-cluster-token names a new one, {own:?}: if that cluster is \
+         this member's, as after a restore under another name, pass `--initial-cluster-token={found}`. Otherwise use another \
+         prefix in NETSY_STORAGE_URL, or join with `etcdctl member add` and --initial-cluster-state=existing"
     )]
     OtherToken { found: String, own: String },
     #[error(

@@ -52,6 +52,8 @@ mod provider;
 pub mod reach;
 pub mod read;
 #[doc(hidden)]
+pub mod replaced;
+#[doc(hidden)]
 pub mod responses;
 pub mod restore;
 mod rules;

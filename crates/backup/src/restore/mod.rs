@@ -105,6 +105,21 @@ impl Target {
         Ok(Self { bucket, settings, version, import: None })
     }
 
+    /// Names the new cluster as the `source` names its own, if it does.
+    #[doc(hidden)]
+    pub fn named_after(mut self, source: &Source) -> Self {
+        if let Some(name) = source.cluster_id() {
+            self.settings.cluster_id = name.to_owned();
+        }
+        self
+    }
+
+    /// The new cluster's name.
+    #[doc(hidden)]
+    pub fn cluster_id(&self) -> &str {
+        &self.settings.cluster_id
+    }
+
     /// Makes the new cluster's manifest record this import.
     pub(crate) fn recording(self, import: ImportRecord) -> Self {
         Self { import: Some(import), ..self }

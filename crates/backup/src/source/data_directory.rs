@@ -13,6 +13,7 @@ const STEP_BYTES: usize = 4 << 20;
 /// Yields the node's whole log: an entry that it did not know to be committed may have been acknowledged.
 pub struct DataDirectory {
     pub(super) name: String,
+    pub(super) cluster_id: String,
     readers: Readers,
     revision: Revision,
     /// Keeps the directory locked.
@@ -26,15 +27,16 @@ impl DataDirectory {
         if !LocalDb::is_in(path) {
             return Err(Error::unusable(name, "it holds no netsy database"));
         }
-        let opened = match LocalDb::open(path, &OpenOptions::new("")) {
-            Err(netsy_localdb::Error::OtherCluster { found, .. }) => LocalDb::open(path, &OpenOptions::new(found)),
-            opened => opened,
+        let open = |cluster_id: &str| LocalDb::open(path, &OpenOptions::new(cluster_id));
+        let (opened, cluster_id) = match open("") {
+            Err(netsy_localdb::Error::OtherCluster { found, .. }) => (open(&found), found),
+            opened => (opened, String::new()),
         };
         let (writer, readers, _) = opened.map_err(|error| Error::unusable(&name, error))?;
         if writer.end().index.0 == 0 {
             return Err(Error::unusable(name, "its database is empty: use the data directory of another node"));
         }
-        Ok(Self { name, readers, revision: writer.end().revision, _writer: Box::new(writer) })
+        Ok(Self { name, cluster_id, readers, revision: writer.end().revision, _writer: Box::new(writer) })
     }
 
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {

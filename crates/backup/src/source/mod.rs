@@ -63,6 +63,16 @@ impl Source {
         }
     }
 
+    /// The name of the cluster that wrote it. etcd's snapshots and Go Netsy's data files record none.
+    #[doc(hidden)]
+    pub fn cluster_id(&self) -> Option<&str> {
+        match self {
+            Self::Bucket(timeline) => Some(timeline.cluster_id()),
+            Self::DataDirectory(directory) => Some(&directory.cluster_id),
+            Self::Etcd(_) | Self::Legacy(_) => None,
+        }
+    }
+
     /// Fails if the source has no such kind of point.
     pub fn check_point(&self, point: Point) -> Result<()> {
         if point == Point::Latest || matches!(self, Self::Bucket(_)) {

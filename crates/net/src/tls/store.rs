@@ -62,6 +62,10 @@ impl TlsStore {
         Ok(Arc::new(store))
     }
 
+    pub(crate) fn cluster_id(&self) -> &str {
+        &self.owner.cluster_id
+    }
+
     /// Rereads the files and uses them if they changed and are valid. Blocks.
     pub fn reload(&self) -> Reload {
         let result = self.material.update(|current| {

@@ -1,5 +1,6 @@
 //! Names a cluster on the command line: by its file, or by just its bucket.
 
+use super::backup::location;
 use crate::config::sources::{CLUSTER_ID, Overlap, Sources};
 use crate::config::{self, Loaded};
 use crate::{etcd, input};
@@ -18,20 +19,16 @@ pub struct ClusterArgs {
     pub cluster_id: Option<String>,
 }
 
-impl ClusterArgs {
-    /// With `--to` in place of `--config`. It may also be a directory, which need not exist yet.
-    pub fn with_target(&self, to: &Path) -> anyhow::Result<Self> {
-        ensure!(self.config_flag().is_none(), "--to and --config both name the target: pass one");
-        let mut config = to.to_owned();
-        if to.is_dir() || (!to.exists() && as_url(to).is_none()) {
-            // Refuses a mistyped URL or cluster file.
-            super::backup::location::parse(&to.to_string_lossy())?;
-            let directory = std::path::absolute(to).with_context(|| format!("--to {}", to.display()))?;
-            config = format!("file://{}", directory.to_str().context("--to is not valid UTF-8: rename it")?).into();
-        }
-        Ok(Self { config: Some(config), cluster_id: self.cluster_id.clone() })
-    }
+/// The settings of a cluster that a restore creates.
+pub struct NewCluster {
+    pub loaded: Loaded,
+    /// A flag or the file has chosen the name. Otherwise `loaded` has the default name.
+    pub is_named: bool,
+    /// Otherwise only a URL or a directory was given.
+    pub has_file: bool,
+}
 
+impl ClusterArgs {
     /// The value of `--config`, unless it is that of the variable.
     fn config_flag(&self) -> Option<PathBuf> {
         self.config
@@ -45,10 +42,43 @@ impl ClusterArgs {
         self.load_from(&Sources { storage_url, cluster_file: self.config.clone() }, Overlap::FileWins)
     }
 
-    /// As a node in the same environment finds its cluster, whether that is `netsy server` or `netsy etcd`.
-    pub fn load_as_node(&self) -> anyhow::Result<Loaded> {
-        let (sources, overlap) = environment(self.config_flag())?;
-        self.load_from(&sources, overlap)
+    /// The cluster that a restore creates: in `to`, or else where a node in the same environment finds its cluster, whether
+    /// that is `netsy server` or `netsy etcd`.
+    pub fn load_target(&self, to: Option<&Path>) -> anyhow::Result<NewCluster> {
+        let (mut sources, overlap) = match to {
+            Some(to) => (self.sources_of_target(to)?, Overlap::FileWins),
+            None => environment(self.config_flag())?,
+        };
+        let file = sources.cluster_file.clone().filter(|file| as_url(file).is_none());
+        let merged = file.as_ref().map(|_| sources.merge(overlap, &mut vec![])).transpose()?;
+        let is_named_in_file = merged.as_ref().is_some_and(|merged| !merged.settings["cluster_id"].is_null());
+        let uses_url = merged.is_some_and(|merged| merged.uses_url);
+
+        // The variable may well name the bucket that was lost.
+        if to.is_some() && !uses_url {
+            sources.storage_url = None;
+        }
+
+        let loaded = match &file {
+            Some(file) if !is_named_in_file && !uses_url => {
+                location::load_with_default_id(file, self.cluster_id.as_deref().unwrap_or(CLUSTER_ID))?
+            }
+            _ => self.load_from(&sources, overlap)?,
+        };
+        Ok(NewCluster { loaded, is_named: is_named_in_file || self.cluster_id.is_some(), has_file: file.is_some() })
+    }
+
+    /// With `--to` in place of `--config`. It may also be a directory, which need not exist yet.
+    fn sources_of_target(&self, to: &Path) -> anyhow::Result<Sources> {
+        ensure!(self.config_flag().is_none(), "--to and --config both name the target: pass one");
+        let mut config = to.to_owned();
+        if to.is_dir() || (!to.exists() && as_url(to).is_none()) {
+            // Refuses a mistyped URL or cluster file.
+            location::parse(&to.to_string_lossy())?;
+            let directory = std::path::absolute(to).with_context(|| format!("--to {}", to.display()))?;
+            config = format!("file://{}", directory.to_str().context("--to is not valid UTF-8: rename it")?).into();
+        }
+        Ok(Sources { storage_url: std::env::var("NETSY_STORAGE_URL").ok(), cluster_file: Some(config) })
     }
 
     fn load_from(&self, sources: &Sources, overlap: Overlap) -> anyhow::Result<Loaded> {

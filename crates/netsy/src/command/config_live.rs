@@ -5,6 +5,7 @@ use super::terminal::say;
 use crate::config::ClusterConfig;
 use anyhow::{Context, bail, ensure};
 use netsy_api::printable;
+use netsy_node::accepts_name;
 use netsy_objects::claim::Claim;
 use netsy_objects::placeholder::ClusterObject;
 use netsy_objects::probe::live::{self, Step};
@@ -138,7 +139,7 @@ async fn check_cluster(config: &ClusterConfig, buckets: &Buckets) -> anyhow::Res
         Some((ClusterObject::Manifest(manifest), _)) if let Some(destination) = manifest.moved_to() => {
             bail!("the cluster has moved from this bucket to {}: name that one", destination.url)
         }
-        Some((ClusterObject::Manifest(manifest), _)) if manifest.cluster_id != config.cluster_id => bail!(
+        Some((ClusterObject::Manifest(manifest), _)) if !accepts_name(&manifest, &config.cluster_id) => bail!(
             "the bucket holds cluster {:?}, but cluster_id is {:?}: correct cluster_id, or use another bucket or prefix",
             manifest.cluster_id,
             config.cluster_id

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 /// That of `netsy etcd` without `--initial-cluster-token`.
-pub const CLUSTER_ID: &str = "etcd-cluster";
+pub const CLUSTER_ID: &str = netsy_node::DEFAULT_CLUSTER_NAME;
 
 /// The values of `NETSY_STORAGE_URL` and `NETSY_CONFIG`, or of the flags that replace them.
 #[derive(Default)]

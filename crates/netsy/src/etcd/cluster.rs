@@ -3,7 +3,7 @@
 use super::flags::Flags;
 use super::member::Member;
 pub use crate::config::sources::Sources;
-use crate::config::sources::{Overlap, fill};
+use crate::config::sources::{CLUSTER_ID, Overlap, fill};
 use crate::config::{self, ClusterConfig, values};
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::ids::{NAME_CHARS_MAX, check_name};
@@ -168,7 +168,7 @@ impl Cluster {
 
 fn defaults(flags: &Flags, member: &Member) -> Value {
     json!({
-        "cluster_id": cluster_id(flags.text("initial-cluster-token").unwrap_or("etcd-cluster")),
+        "cluster_id": cluster_id(flags.text("initial-cluster-token").unwrap_or(CLUSTER_ID)),
         "compaction_interval": "0s",
         // Supervisors expect etcd to exit within seconds. What is not uploaded by then stays in the data directory.
         "drain_timeout": "5s",

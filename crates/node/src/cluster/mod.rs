@@ -16,6 +16,7 @@ pub(crate) mod manifest_store;
 pub(crate) mod member_list;
 pub(crate) mod members;
 pub(crate) mod merge;
+pub(crate) mod name;
 pub(crate) mod peer_call;
 pub(crate) mod peers;
 pub(crate) mod registrations;

@@ -9,6 +9,7 @@ pub mod members;
 mod membership;
 mod mistakes;
 mod monitoring;
+mod new_machines;
 mod outages;
 pub mod pki;
 mod restart_check;

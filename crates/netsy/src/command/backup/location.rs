@@ -1,7 +1,7 @@
 //! Names a bucket on the command line: by URL, directory or cluster file.
 
 use crate::command::cluster_args::{as_url, environment};
-use crate::config::sources::{Overlap, Sources};
+use crate::config::sources::{CLUSTER_ID, Overlap, Sources};
 use crate::config::{self, ClusterConfig, document};
 use crate::{etcd, input, logs};
 use anyhow::{bail, ensure};
@@ -43,6 +43,18 @@ impl Location {
 
     pub fn new(storage: StorageConfig, keys: KeySettings) -> Self {
         Self { storage, keys }
+    }
+
+    /// All directories count as one bucket.
+    pub(super) fn is_in_bucket_of(&self, member: &ClusterConfig) -> bool {
+        self.storage.provider == member.storage.provider && self.storage.bucket == member.storage.bucket
+    }
+
+    /// Adds what a URL cannot carry: the endpoint and the wrapping keys of a `member` that uses the same bucket.
+    pub(super) fn add_settings_of(&mut self, member: &ClusterConfig) {
+        let StorageConfig { path, key_prefix, .. } = self.storage.clone();
+        self.storage = StorageConfig { path, key_prefix, ..member.storage.clone() };
+        self.keys.add(&member.encryption);
     }
 
     pub async fn open_read_only(&self) -> anyhow::Result<Arc<dyn Bucket>> {
@@ -131,15 +143,20 @@ pub(super) fn parse_as_member(location: &str) -> anyhow::Result<Location> {
         return Ok(named);
     }
 
-    match environment(None).and_then(|(sources, overlap)| member_config(&sources, overlap)) {
-        Ok(Some(member)) => Ok(with_member_settings(named, member)),
-        Ok(None) => Ok(named),
-        // The URL may name another bucket, which a broken cluster file must not make unreadable.
-        Err(error) => {
-            logs::on_stderr(&format!("warning: reading the bucket without the settings in NETSY_CONFIG: {error:#}"));
-            Ok(named)
-        }
-    }
+    Ok(match member() {
+        Some(member) => with_member_settings(named, member),
+        None => named,
+    })
+}
+
+/// The settings of the node in this environment, if it has a cluster file.
+pub(super) fn member() -> Option<ClusterConfig> {
+    // A URL may name another bucket, which a broken cluster file must not make unusable.
+    let member = environment(None).and_then(|(sources, overlap)| member_config(&sources, overlap));
+    member.unwrap_or_else(|error| {
+        logs::on_stderr(&format!("warning: using the bucket without the settings in NETSY_CONFIG: {error:#}"));
+        None
+    })
 }
 
 /// `None` without a cluster file, since only a file has settings that a URL lacks.
@@ -147,36 +164,34 @@ fn member_config(sources: &Sources, overlap: Overlap) -> anyhow::Result<Option<C
     let Some(file) = sources.cluster_file.as_deref().filter(|file| as_url(file).is_none()) else { return Ok(None) };
     let loaded = match sources.merged(overlap, None)? {
         Some(loaded) => loaded,
-        None => load_with_optional_id(file)?,
+        None => load_with_default_id(file, CLUSTER_ID)?,
     };
     Ok(Some(loaded.config))
 }
 
 /// Another bucket or prefix may be on another store, so it gets none of the member's settings.
 fn with_member_settings(named: Location, member: ClusterConfig) -> Location {
-    let own = member.storage;
-    let is_same_bucket = own.provider == named.storage.provider && own.bucket == named.storage.bucket;
-    if !is_same_bucket || own.key_prefix != named.storage.key_prefix {
+    if !named.is_in_bucket_of(&member) || member.storage.key_prefix != named.storage.key_prefix {
         return named;
     }
-    Location { storage: own, keys: member.encryption }
+    Location { storage: member.storage, keys: member.encryption }
 }
 
 /// Must not be called within a runtime.
 fn cluster_file(path: &Path) -> anyhow::Result<Location> {
-    let loaded = load_with_optional_id(path)?;
+    let loaded = load_with_default_id(path, CLUSTER_ID)?;
     Ok(Location { keys: loaded.config.encryption.clone(), storage: prepared(loaded)?.storage })
 }
 
-/// A file for `netsy etcd` may omit `cluster_id`, and a location does not need it.
-fn load_with_optional_id(path: &Path) -> Result<config::Loaded, config::InvalidFile> {
+/// A file for `netsy etcd` may omit `cluster_id`.
+pub fn load_with_default_id(path: &Path, cluster_id: &str) -> Result<config::Loaded, config::InvalidFile> {
     let mut root = document::load(path).map_err(|problem| config::in_file(path, &[problem]))?;
     if root["cluster_id"].is_null() {
         // `netsy etcd` has always read dotted keys, so there is no previous location to look in.
         let mut warnings = vec![];
         root = document::expand_dotted_keys(&root, &mut warnings);
         logs::config_warnings(&warnings);
-        root["cluster_id"] = "unnamed".into();
+        root["cluster_id"] = cluster_id.into();
     }
     config::from_json(&root).map_err(|problems| config::in_file(path, &problems))
 }
@@ -236,6 +251,20 @@ mod tests {
     use serde_json::json;
 
     const ENDPOINT: &str = "https://store.invalid";
+
+    #[test]
+    fn another_prefix_of_a_members_bucket_can_get_its_endpoint() {
+        let storage = json!({ "endpoint": ENDPOINT, "bucket_name": "data", "key_prefix": "prod" });
+        let member = config::from_json(&json!({ "cluster_id": "c", "storage": storage })).unwrap().config;
+        for other in ["s3://backup/prod", "gs://data/prod", "/data/prod"] {
+            assert!(!parse(other).unwrap().is_in_bucket_of(&member), "{other}");
+        }
+
+        let mut target = parse("s3://data/prod-2").unwrap();
+        assert!(target.is_in_bucket_of(&member));
+        target.add_settings_of(&member);
+        assert_eq!((target.storage.endpoint.as_deref(), &*target.storage.key_prefix), (Some(ENDPOINT), "prod-2"));
+    }
 
     #[test]
     fn only_a_members_own_url_gets_its_endpoint() {

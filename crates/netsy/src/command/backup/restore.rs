@@ -4,7 +4,7 @@ use super::freshness::Freshness;
 use super::location::Location;
 use super::output::{count, size};
 use super::{freshness, location, point, progress};
-use crate::command::cluster_args::ClusterArgs;
+use crate::command::cluster_args::{ClusterArgs, NewCluster};
 use crate::command::node_client::NodeArgs;
 use crate::command::terminal::say;
 use crate::logs;
@@ -15,16 +15,18 @@ use netsy_backup::{
     ClusterSettings, DataDirectory, EtcdFile, Point, Progress, RestoreOptions, Restored, Source, Target, Timeline, utc,
 };
 use netsy_localdb::LocalDb;
-use netsy_node::ClusterCache;
+use netsy_node::{ClusterCache, restore_accepts_name};
 use netsy_objects::encryption::{KeyObject, KeySettings};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 const ENDPOINT_SCHEMES: [&str; 4] = ["http", "https", "unix", "unixs"];
+const CLUSTER_ID_HELP: &str = "The new cluster's name, if no file sets cluster_id [default: the source's name]";
 
 #[derive(Args)]
 #[command(mut_arg("endpoints", |flag| flag.hide(true).env(None::<&str>)))]
+#[command(mut_arg("cluster_id", |flag| flag.help(CLUSTER_ID_HELP)))]
 pub struct RestoreArgs {
     /// An etcd snapshot file; the http(s):// URL of a running etcd; a netsy bucket, backup or Go Netsy bucket, by URL,
     /// directory or cluster file; or a stopped node's data directory.
@@ -69,17 +71,19 @@ enum Origin {
 }
 
 pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
-    let loaded = match &args.to {
-        Some(to) => args.cluster.with_target(to)?.load()?,
-        None => args.cluster.load_as_node()?,
-    };
-    let keys = loaded.config.encryption.clone();
+    let NewCluster { loaded, is_named, has_file } = args.cluster.load_target(args.to.as_deref())?;
     let config = location::prepared(loaded)?;
     let mut origin = origin(&args)?;
-    if let Origin::Bucket(source) = &mut origin {
-        source.keys.add(&keys);
+    let mut target = Location::new(config.storage.clone(), config.encryption.clone());
+    if args.to.is_some() && !has_file {
+        add_member_settings(&args.from, &mut origin, &mut target);
     }
-    let target = Location::new(config.storage.clone(), if args.decrypt { KeySettings::default() } else { keys });
+    if let Origin::Bucket(source) = &mut origin {
+        source.keys.add(&target.keys);
+    }
+    if args.decrypt {
+        target.keys = KeySettings::default();
+    }
     ensure!(
         !args.skip_hash_check || matches!(origin, Origin::EtcdFile(_)),
         "--skip-hash-check applies only to an etcd database file: leave it out"
@@ -96,7 +100,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         copies_min: config.copies_min as u32,
     };
     let options = RestoreOptions { point: args.at, bump_revision: args.bump_revision };
-    let (restored, target, when) = progress::run(async |progress| {
+    let (restored, target, when, cluster_id) = progress::run(async |progress| {
         ensure!(
             args.decrypt || !target.keys.is_empty() || !is_encrypted(&origin).await?,
             "the source is encrypted, and the target has no wrapping key: set storage.encryption_keys, or pass --decrypt"
@@ -107,7 +111,10 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         let target = Target::open(bucket, settings).await?;
         let source = open(origin, &args, progress).await?;
         source.check_point(args.at)?;
+        let target = if is_named { target } else { target.named_after(&source) };
+        let cluster_id = target.cluster_id().to_owned();
         let restored = target.restore(&source, options, progress).await?;
+        warn_if_renamed(&source, &cluster_id);
         let mut when = format!("That revision is from {}.\n", utc(restored.source.time));
         match &source {
             Source::Bucket(timeline) => {
@@ -123,7 +130,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         if !wrapping_keys.is_empty() {
             when += &format!("It is encrypted: the nodes need the wrapping key {}.\n", wrapping_keys.join(" or "));
         }
-        Ok((restored, name, when))
+        Ok((restored, name, when, cluster_id))
     })?;
     for warning in warnings(&restored, config.db_bytes_max) {
         logs::on_stderr(&format!("warning: {warning}"));
@@ -138,9 +145,33 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     };
     say(&format!(
         "Restored {keys} and {leases}, as of revision {}, into {target}.\n{when}{outcome}.\n\
-         Start the nodes of cluster {} with empty data directories.\n",
-        source.revision, config.cluster_id
+         Start the nodes of cluster {cluster_id} with empty data directories.\n",
+        source.revision
     ))
+}
+
+/// A restore into the bucket of the node in this environment reaches that bucket as the node does.
+fn add_member_settings(from: &str, origin: &mut Origin, target: &mut Location) {
+    let Some(member) = location::member().filter(|member| target.is_in_bucket_of(member)) else { return };
+    target.add_settings_of(&member);
+
+    let has_own_file = location::local_path(from).is_some_and(Path::is_file);
+    if let Origin::Bucket(source) = origin
+        && !has_own_file
+        && source.is_in_bucket_of(&member)
+    {
+        source.add_settings_of(&member);
+    }
+}
+
+fn warn_if_renamed(source: &Source, cluster_id: &str) {
+    if let Some(earlier) = source.cluster_id().filter(|earlier| !restore_accepts_name(cluster_id, earlier)) {
+        progress::clear();
+        logs::on_stderr(&format!(
+            "warning: the source's cluster is named {earlier}, and the restored one {cluster_id}: its nodes need that name \
+             as cluster_id or --initial-cluster-token"
+        ));
+    }
 }
 
 /// Whether the source belongs to a cluster that encrypts. Without a wrapping key, reading a bucket shows that.

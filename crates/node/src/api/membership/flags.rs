@@ -46,7 +46,7 @@ impl MemberFlags {
     ) -> Result<(), StartFailure> {
         match stored_cluster_id(manifest, registrations) {
             None => self.check_new_cluster(config, buckets).await?,
-            Some(found) if !self.sets_cluster_id && cache.is_none() => config.cluster_id = self.adopt_name(found)?,
+            Some(found) if !self.sets_cluster_id && cache.is_none() => self.adopt_name(config, found)?,
             Some(_) => {}
         }
         // The cluster that a restore or an import has created exists, but has no member that could add this one.
@@ -80,13 +80,15 @@ impl MemberFlags {
     }
 
     /// etcd reads the token only when it creates a cluster, so `kubeadm join` and restarts may omit it.
-    fn adopt_name(&self, found: &str) -> Result<String, StartFailure> {
-        let Join { cluster_id: own, existing, has_data, .. } = &self.join;
+    fn adopt_name(&self, config: &mut NodeConfig, found: &str) -> Result<(), StartFailure> {
+        let Join { existing, has_data, .. } = &self.join;
+        let own = &config.cluster_id;
         let is_founder = !(*existing || *has_data || self.is_imported);
         if found != own && is_founder && self.unused_local_store.is_some() {
             return Err(Refusal::OtherToken { found: found.to_owned(), own: own.clone() }.into());
         }
-        Ok(found.to_owned())
+        config.cluster_id = found.to_owned();
+        Ok(())
     }
 
     /// Keeps a member from starting empty where its user expects data.

@@ -155,13 +155,13 @@ impl Join {
         // The name may be reused from a member that is gone, as after the loss of every machine.
         let Some(found) = by_url.or_else(|| members.iter().find(|r| self.has_name(r))) else {
             let own = self.unless_removed(all)?;
-            let names: Vec<_> = members.iter().filter_map(Registration::membership).map(|member| member.name).collect();
-            let has_members = !names.is_empty() || members.iter().any(|r| !r.stopped);
+            let has_members = members.iter().any(|r| r.membership().is_some() || !r.stopped);
             let needs_member_add = self.existing || (!is_founder && has_members);
             if needs_member_add {
                 let name = self.cluster_id.clone();
                 let urls = self.peer_urls.join(",");
-                return Err(Refusal::NotAdded { name, urls, members: names }.into());
+                let members = members.iter().map(name_of).collect();
+                return Err(Refusal::NotAdded { store: store.describe(), name, urls, members }.into());
             }
 
             self.reserve_initial_cluster(buckets, &store, &members).await?;

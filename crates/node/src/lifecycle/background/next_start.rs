@@ -4,6 +4,7 @@ use super::moves;
 use crate::api::Components;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
+use crate::cluster::name::accepts_name;
 use crate::config::NodeConfig;
 use crate::lifecycle::settings::NextStart;
 use crate::telemetry::conditions::Finding;
@@ -60,13 +61,15 @@ fn check_bucket(node: &Components, next_start: &NextStart) -> Result<(), String>
 
 async fn check_identity(node: &Components, next_start: &NextStart) -> Result<(), String> {
     let own_cluster = &node.config.cluster_id;
-    if let Some(other) = next_start.cluster_id.as_ref().filter(|id| *id != own_cluster) {
+    let manifest = node.registry.store.newest();
+    let is_accepted = |id: &String| id == own_cluster || manifest.as_ref().is_some_and(|own| accepts_name(own, id));
+    if let Some(other) = next_start.cluster_id.as_ref().filter(|id| !is_accepted(id)) {
         return Err(format!("cluster_id is now {other:?}, but the data belongs to {own_cluster:?}: change it back"));
     }
 
     // A member may be renamed or move, but must not take the place of another member.
     let Some(flags) = &next_start.changed_member else { return Ok(()) };
-    let Some(manifest) = node.registry.store.newest() else { return Ok(()) };
+    let Some(manifest) = manifest else { return Ok(()) };
     let me = &node.config.node_id;
     let registrations = node.registry.known_registrations().to_vec();
     let cache = ClusterCache { node_id: me.clone(), manifest, registrations };

@@ -59,7 +59,10 @@ pub(crate) struct PeerHandler {
 /// Listens for other nodes, and connects to them.
 pub(crate) fn listen(Node(node): &Node, listen: PeerEndpoint) -> Result<(), StartError> {
     let ProcessId { node_id, incarnation, session } = node.registry.me.clone();
-    let local = LocalNode { cluster_id: node.config.cluster_id.clone(), node_id, incarnation, session };
+    // Peers know each other by the name in their certificates, which a restored cluster need not have.
+    let certified_name = listen.tls.as_ref().and_then(PeerTls::cluster_id);
+    let cluster_id = certified_name.unwrap_or(&node.config.cluster_id).to_owned();
+    let local = LocalNode { cluster_id, node_id, incarnation, session };
     let handler = Arc::new(PeerHandler { node: Arc::downgrade(node), admission: Arc::default() });
     let mut config = PeerConfig::default();
     config.connections_max = config.connections_max.min(ConnectionCaps::current().peers);

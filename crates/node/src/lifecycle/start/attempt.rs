@@ -11,6 +11,7 @@ use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::encryption;
 use crate::cluster::guard::{BucketGuard, KnownBucket};
 use crate::cluster::manifest_store::ManifestStore;
+use crate::cluster::name;
 use crate::cluster::registrations::add_lacking;
 use crate::error::StartError;
 use crate::host::random::random_128;
@@ -94,6 +95,10 @@ impl Attempt {
         // In etcd mode, the node ID comes from the cache until the member list is read.
         if let (Some(flags), Some(cache)) = (&settings.member, &attempt.cache) {
             flags.assume_owner_of(cache, &mut attempt.settings.config);
+        }
+
+        if let Some(cache) = &attempt.cache {
+            name::adopt(&mut attempt.settings.config, &cache.manifest);
         }
 
         // Without a cache, the cluster's name may have to come from the bucket before the database can be opened.
@@ -350,6 +355,11 @@ impl Attempt {
         view: &BucketView,
         findings: &mut Findings,
     ) -> Result<(), StartFailure> {
+        // A database keeps the name that it has.
+        if let (Some(manifest), None) = (&view.manifest, &self.cache) {
+            name::adopt(&mut self.settings.config, manifest);
+        }
+
         // In etcd mode, the node ID follows from the flags and the members. After a rebuild, the ID is already settled.
         if !self.is_rebuilt
             && let Some(flags) = self.settings.member.clone()

@@ -22,6 +22,7 @@ mod register;
 mod stopped_cluster;
 #[cfg(test)]
 mod tests;
+mod way_back;
 mod wiring;
 
 use super::settings::NodeSettings;
@@ -67,9 +68,12 @@ impl Opened {
         Box::pin(async move { Attempt::new(settings, buckets, may_run_unregistered).await?.run().await })
     }
 
-    /// Like [`attempt`](Self::attempt), with the released error type.
+    /// Like [`attempt`](Self::attempt), with the released error type, whose text is for the operator.
     pub fn with_settings(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartError>> {
-        Box::pin(Self::attempt(settings, buckets).map_err(StartFailure::into_error))
+        let bucket = buckets.control.clone();
+        Box::pin(Self::attempt(settings, buckets).or_else(move |failure| async move {
+            Err(way_back::explain(failure, &settings.config.data_dir, &*bucket).await.into_error())
+        }))
     }
 
     /// False if the node starts from its disk alone.

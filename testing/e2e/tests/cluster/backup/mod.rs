@@ -9,6 +9,7 @@ mod incomplete;
 mod kubernetes;
 mod naming;
 mod plans;
+mod restored_names;
 mod retention;
 mod revert;
 mod sources;

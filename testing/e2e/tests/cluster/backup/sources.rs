@@ -5,7 +5,7 @@ use netsy_api::etcdserverpb::{PutRequest, SnapshotRequest};
 use netsy_e2e::ops::put;
 use netsy_harness::Process;
 
-async fn save_snapshot(client: &Client, path: &Path) {
+pub(super) async fn save_snapshot(client: &Client, path: &Path) {
     let mut stream = client.maintenance().snapshot(SnapshotRequest::default()).await.unwrap().into_inner();
     let mut bytes = vec![];
     while let Some(response) = stream.message().await.unwrap() {

@@ -1,6 +1,7 @@
 //! etcd's disaster runbook: `etcdutl snapshot restore` on every member, then start them.
 
 use super::*;
+use crate::cluster::etcd_mode::members::{printed_after, printed_command, set_store};
 use netsy_api::etcdserverpb::alarm_request::AlarmAction;
 use netsy_api::etcdserverpb::{AlarmRequest, AlarmType};
 use netsy_e2e::Kind;
@@ -202,4 +203,77 @@ async fn a_corrupt_alarm_is_refused_and_its_remedy_works() {
     assert_eq!(value(&servers[0]), "saved");
     assert!(servers[0].log_since_start().contains("etcd_snapshot_suspect"));
     etcdctl(&servers[0], "put key later");
+}
+
+#[tokio::test]
+async fn earlier_data_directories_are_told_the_way_back_from_each_restore() {
+    for is_killed in [false, true] {
+        let mut members = Members::new(3, "http", &[]);
+        start(&mut members.servers, use_netsy).await;
+        members.await_voters(3).await;
+        let snapshot = snapshot_with(&members.servers[0], "saved");
+
+        let values = ["first", "second"];
+        for value in values {
+            etcdctl(&members.servers[0], &format!("put key {value}"));
+            if is_killed {
+                members.servers.iter_mut().for_each(Server::kill);
+            } else {
+                stop(&mut members.servers).await;
+            }
+            for server in &mut members.servers {
+                std::fs::rename(server.data_dir(), server.data_dir().with_extension(value)).unwrap();
+                restore(server, snapshot.path());
+            }
+            start(&mut members.servers, use_netsy).await;
+            members.await_voters(3).await;
+        }
+        stop(&mut members.servers).await;
+
+        let store = bucket(&members);
+        for expected in values {
+            for server in &mut members.servers {
+                std::fs::remove_dir_all(server.data_dir()).unwrap();
+                std::fs::rename(server.data_dir().with_extension(expected), server.data_dir()).unwrap();
+                set_store(server, &store);
+                assert_refused(server, "/replaced/").await;
+
+                let refusal = server.log_since_start();
+                set_store(server, printed_after(&refusal, "`NETSY_STORAGE_URL=file://").as_ref());
+            }
+            start(&mut members.servers, use_netsy).await;
+            assert_eq!(value(&members.servers[2]), expected, "killed: {is_killed}");
+            etcdctl(&members.servers[0], "put key later");
+            stop(&mut members.servers).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_data_directory_whose_bucket_was_overwritten_is_told_to_restore_itself() {
+    let mut members = Members::new(1, "http", &[]);
+    start(&mut members.servers, use_netsy).await;
+    let (store, url) = (bucket(&members), members.storage().1);
+    let server = &mut members.servers[0];
+    let snapshot = snapshot_with(server, "saved");
+    etcdctl(server, "put key current");
+    server.stop().await;
+
+    let earlier = server.data_dir().with_extension("earlier");
+    std::fs::rename(server.data_dir(), &earlier).unwrap();
+    std::fs::remove_dir_all(&store).unwrap();
+    server.command(&["restore", "--from", snapshot.path().to_str().unwrap(), "--to", &url]).unwrap();
+    server.start_again().await;
+    server.stop().await;
+    std::fs::remove_dir_all(server.data_dir()).unwrap();
+    std::fs::rename(&earlier, server.data_dir()).unwrap();
+    assert_refused(server, "if that bucket is gone").await;
+
+    let target = tempfile::tempdir().unwrap();
+    let refusal = server.log_since_start().replace("NEW_URL", &format!("file://{}", target.path().display()));
+    server.command(&printed_command(&refusal, "restore")).unwrap();
+    std::fs::remove_dir_all(server.data_dir()).unwrap();
+    set_store(server, target.path());
+    server.start_again().await;
+    assert_eq!(value(server), "current");
 }

@@ -4,6 +4,7 @@ use netsy_e2e::etcdctl::Etcdctl;
 use netsy_e2e::nodes::voters_in;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Options, Server, eventually};
+use std::path::Path;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -102,4 +103,23 @@ pub async fn assert_refused(server: &mut Server, text: &str) {
     server.spawn();
     let status = server.wait_for_exit(PATIENCE).await.expect("it exits");
     assert!(!status.success() && server.log_since_start().contains(text), "{status}, expected {text:?}");
+}
+
+/// Changes the bucket of the node's next start to this directory.
+pub fn set_store(server: &mut Server, directory: &Path) {
+    let env = &mut server.options_mut().env;
+    env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
+    env.push(("NETSY_STORAGE_URL".into(), format!("file://{}", directory.display())));
+}
+
+/// What `message` has between `start` and the next backtick.
+pub fn printed_after<'a>(message: &'a str, start: &str) -> &'a str {
+    let (_, rest) = message.split_once(start).unwrap_or_else(|| panic!("no {start:?} in {message}"));
+    rest.split('`').next().unwrap()
+}
+
+/// The arguments of the netsy `command` that `message` advises.
+pub fn printed_command<'a>(message: &'a str, command: &'a str) -> Vec<&'a str> {
+    let arguments = printed_after(message, &format!("`netsy {command} "));
+    [command].into_iter().chain(arguments.split(' ')).collect()
 }
