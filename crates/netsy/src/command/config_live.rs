@@ -129,7 +129,8 @@ async fn check_cluster(config: &ClusterConfig, buckets: &Buckets) -> anyhow::Res
     if let Some((claim, _)) = Claim::read(&*bucket).await? {
         let name = claim.cluster_id;
         ensure!(
-            name == config.cluster_id,
+            // A claim does not say whether a restore has named its cluster.
+            netsy_node::restore_accepts_name(&name, &config.cluster_id),
             "cluster {name:?} is moving to this bucket: correct cluster_id, or use another"
         );
         return Ok(());
