@@ -29,7 +29,7 @@ pub struct MoveArgs {
 }
 
 pub fn run(args: MoveArgs) -> anyhow::Result<()> {
-    let loaded = ClusterArgs { config: None, cluster_id: None }.with_target(&args.to)?.load()?;
+    let loaded = ClusterArgs { config: None, cluster_id: None }.load_target(Some(&args.to))?.loaded;
     let target = backup::location::prepared(loaded)?;
     let url = config::location::url(&target.storage);
     ensure!(url.len() <= Destination::URL_BYTES_MAX, "--to has over {} bytes: shorten it", Destination::URL_BYTES_MAX);
