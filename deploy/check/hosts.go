@@ -44,7 +44,7 @@ func (at places) threeMembers() error {
 		return []string{
 			p.block(configure, 1), p.block(configure, 2), copyToMachine, p.block("## Start a node with systemd", 1),
 			"(" + p.block(use, 2) + ") &", "(" + p.block(use, 3) + ") &", awaitUnit,
-			p.block(use, 4), p.block(use, 5), p.block(use, 6), "etcdctl endpoint health\n",
+			p.block(use, 4), p.block(use, 5), p.block(use, 6), p.block(use, 7), "etcdctl endpoint health\n",
 		}
 	})
 }
