@@ -8,7 +8,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
+	"syscall"
+	"time"
+
+	core "k8s.io/api/core/v1"
 )
 
 func (at places) backupIsOptional() error {
@@ -20,7 +25,7 @@ func (at places) backupIsOptional() error {
 	var made []*manifests
 	// The nulls stand for `helm upgrade --reuse-values` from a chart that lacked these values.
 	for _, setting := range []string{"replicas=3", "backup=null", enable,
-		enable + ",backup.schedule=null,backup.retention=null,backup.deadlineSeconds=null,backup.serviceAccount=null"} {
+		enable + ",backup.schedule=null,backup.retention=null,backup.staleAfter=null,backup.deadlineSeconds=null,backup.serviceAccount=null"} {
 		one, err := at.decoded(values, "--set", setting)
 		if err != nil {
 			return err
@@ -64,6 +69,82 @@ func (at places) backupLocation() error {
 		}
 	}
 	return nil
+}
+
+func (at places) backupVolumes() error {
+	values, err := readValues(at.set("default"))
+	if err != nil {
+		return err
+	}
+	const nodes = `backup.storage.bucket_name="b",extraVolumes=[{"name":"x-nodes"}],extraVolumeMounts=[{"name":"x-nodes"}]`
+	for setting, want := range map[string][]string{
+		`replicas=3`:             {"x-nodes", "x-nodes"},
+		`backup.extraVolumes=[]`: nil,
+		`backup.extraVolumes=[{"name":"x-job"}],backup.extraVolumeMounts=[{"name":"x-job"}]`: {"x-job", "x-job"},
+	} {
+		made, err := at.decoded(values, "--set-json", nodes+","+setting)
+		if err != nil {
+			return err
+		}
+		if got := extraVolumes(made.backup.Spec.JobTemplate.Spec.Template.Spec); !slices.Equal(got, want) {
+			return fmt.Errorf("%s: the job has the volumes and mounts %v, not %v", setting, got, want)
+		}
+		if got := extraVolumes(made.pods.Spec.Template.Spec); !slices.Equal(got, []string{"x-nodes", "x-nodes"}) {
+			return fmt.Errorf("%s: the nodes have the volumes and mounts %v", setting, got)
+		}
+	}
+	return nil
+}
+
+// The names that begin with "x-", of a pod's volumes and then of its mounts.
+func extraVolumes(pod core.PodSpec) []string {
+	var names []string
+	for _, volume := range pod.Volumes {
+		names = append(names, volume.Name)
+	}
+	for _, mount := range pod.Containers[0].VolumeMounts {
+		names = append(names, mount.Name)
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, "x-") })
+}
+
+// After a graceful stop, the job fails once backup.staleAfter has passed, unless that is empty.
+func (at places) backupOfAbandonedBucket() error {
+	file := at.set("encryption")
+	pods, err := at.newPods(file)
+	if err != nil {
+		return err
+	}
+	node := pods[0]
+	if err := node.start(); err != nil {
+		return err
+	}
+	if err := errors.Join(node.awaitReady(), node.responds(`"revision":"2"`, "put", `"key":"YQ=="`), node.stop(syscall.SIGTERM)); err != nil {
+		return err
+	}
+
+	values, err := readValues(file)
+	if err != nil {
+		return err
+	}
+	run := func(staleAfter string) error {
+		made, err := at.decoded(values, "--set", "backup.staleAfter="+staleAfter)
+		if err != nil {
+			return err
+		}
+		// The node has the job's files.
+		_, err = node.exec(made.backup.Spec.JobTemplate.Spec.Template.Spec.Containers[0].Args)
+		return err
+	}
+	for begun := time.Now(); err == nil; err = run("1s") {
+		if time.Since(begun) > time.Minute {
+			return errors.New("the job still succeeds a minute after the node stopped")
+		}
+	}
+	if !strings.Contains(err.Error(), "no cluster has used") {
+		return fmt.Errorf("the job fails for another reason: %w", err)
+	}
+	return errors.Join(run("15m"), run(""))
 }
 
 func (at places) backupUnits() error {

@@ -37,6 +37,9 @@ var refused = []struct{ set, why string }{
 	{"backup.storage.key_prefix=prod", "backup.storage.bucket_name is empty"},
 	{"backup.storage.bucket_name=my-netsy-bucket", "the cluster's own location"},
 	{"backup.retention=0d", "/backup/retention"},
+	{"backup.staleAfter=soon", "/backup/staleAfter"},
+	{"backup.storage.bucket_name=b,backup.extraVolumes[0].name=a,extraVolumeMounts[0].name=k,config.storage.encryption_keys={file:/k}",
+		"no volume of the backup job"},
 	{"backup.storage.bucket_name=b,backup.serviceAccount.name=a,backup.serviceAccount.annotations.a=b", "has no effect with"},
 	{"advertisePeer=name", "/advertisePeer"},
 	{"listPeers=off", "/listPeers"},
@@ -94,6 +97,8 @@ func chartChecks(at places) ([]check, error) {
 		check{"chart::only_a_new_release_gets_elections_by_the_voters", at.elections},
 		check{"chart::the_backup_job_is_optional_and_restarts_no_node", at.backupIsOptional},
 		check{"chart::the_backup_inherits_the_endpoint_only_in_the_same_store", at.backupLocation},
+		check{"chart::the_backup_job_has_its_own_volumes_or_else_the_nodes", at.backupVolumes},
+		check{"chart::the_backup_job_fails_on_an_abandoned_bucket", at.backupOfAbandonedBucket},
 	), nil
 }
 

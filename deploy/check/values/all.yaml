@@ -82,6 +82,7 @@ backup:
     retry_max_age: 2m
   schedule: "*/10 * * * *"
   retention: forever
+  staleAfter: 1h30m
   deadlineSeconds: 1200000
   serviceAccount:
     annotations:
@@ -92,6 +93,13 @@ backup:
   envFrom:
     - secretRef:
         name: netsy-backup
+  extraVolumes:
+    - name: backup-ca
+      configMap:
+        name: backup-ca
+  extraVolumeMounts:
+    - name: backup-ca
+      mountPath: /etc/store-ca
   resources:
     requests:
       memory: 256Mi

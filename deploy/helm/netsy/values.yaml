@@ -40,16 +40,19 @@ encryption:
   # config.storage.encryption_keys.
   keySecret: ""
 
-# A CronJob that runs `netsy backup` (docs/backup.md). It shares the nodes' image, wrapping keys, extraVolumes, security
-# context, nodeSelector and tolerations, but not their credentials.
+# A CronJob that runs `netsy backup` (docs/backup.md). It shares the nodes' image, wrapping keys, security context,
+# nodeSelector and tolerations, but not their credentials.
 backup:
   # Where the backup goes, with the keys of config.storage, such as { bucket_name: my-backups, key_prefix: prod }. In the
-  # cluster's own store, the endpoint and the region default to the cluster's. Empty: no job.
+  # cluster's own store, the endpoint and the region default to the cluster's. `encryption` and `kms_key_id` never do.
+  # Empty: no job.
   storage: {}
   # More often than config.snapshot.retention (24h), or the backup's history has gaps.
   schedule: "17 * * * *"
   # Each run deletes the points that are older than this. `forever` keeps them all.
   retention: 30d
+  # A run fails if the bucket has been unused or behind for longer than this. Set it to "" while the cluster is scaled to zero.
+  staleAfter: 15m
   # A run that takes longer fails, and the backup stays as the previous run left it.
   deadlineSeconds: 21600
   # The job's identity must read the cluster's bucket, read and write the backup, and use the wrapping keys.
@@ -60,6 +63,9 @@ backup:
   # As `env` and `envFrom` below, which the job does not get.
   env: []
   envFrom: []
+  # Files for the job alone, such as its credentials. If neither value is set, the job mounts the nodes' extraVolumes.
+  #   extraVolumes: []
+  #   extraVolumeMounts: []
   resources: {}
   podAnnotations: {}
   podLabels: {}
@@ -132,7 +138,7 @@ serviceAccount:
 env: []
 # The same from whole Secrets or ConfigMaps.
 envFrom: []
-# Files such variables name.
+# Files such variables name. Never the backup's credentials: those belong in backup.extraVolumes.
 extraVolumes: []
 extraVolumeMounts: []
 

@@ -7,6 +7,13 @@
 {{- fail "backup.serviceAccount.annotations has no effect with backup.serviceAccount.name: annotate that account, or remove the name" -}}
 {{- end -}}
 {{- $keySecret := include "netsy.keySecret" . -}}
+{{- /* Values that name no volumes for the job rely on it mounting the nodes'. */ -}}
+{{- $extra := ternary $backup .Values (or (hasKey $backup "extraVolumes") (hasKey $backup "extraVolumeMounts")) -}}
+{{- range .Values.config.storage.encryption_keys -}}
+{{- if and (hasPrefix "file:" .) (not $keySecret) (not $extra.extraVolumeMounts) -}}
+{{- fail (printf "no volume of the backup job holds the wrapping key %q: add it to backup.extraVolumes and backup.extraVolumeMounts" .) -}}
+{{- end -}}
+{{- end -}}
 {{- if not $account.name }}
 # Not the nodes' account: whoever takes over a node must not be able to delete the backup.
 apiVersion: v1
@@ -78,6 +85,10 @@ spec:
                 - /etc/netsy/config/backup.jsonc
                 - --retention
                 - {{ $backup.retention | default "30d" | quote }}
+                {{- with dig "staleAfter" "15m" $backup }}
+                - --stale-after
+                - {{ . | quote }}
+                {{- end }}
               env:
                 - name: NETSY_CONFIG
                   value: /etc/netsy/config/cluster.jsonc
@@ -110,7 +121,7 @@ spec:
                   mountPath: /etc/netsy/keys
                   readOnly: true
                 {{- end }}
-                {{- with .Values.extraVolumeMounts }}
+                {{- with $extra.extraVolumeMounts }}
                 {{- toYaml . | nindent 16 }}
                 {{- end }}
           volumes:
@@ -125,7 +136,7 @@ spec:
                 secretName: {{ . | quote }}
                 defaultMode: 0440
             {{- end }}
-            {{- with .Values.extraVolumes }}
+            {{- with $extra.extraVolumes }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
 {{- end }}
