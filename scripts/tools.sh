@@ -9,6 +9,7 @@
 #                                      tree-sitter: from PyPI, with Rust's grammar, for tree-sitter/bin/python
 #                                      etcd37: built by Go into etcd37/bin, beside the source of etcd's tests in etcd37/tests
 #                                      etcd36: the same for the version that kubeadm ships
+#                                      seaweedfs453: built by Go into seaweedfs453/bin; conda-forge's is too old to be safe
 #        scripts/tools.sh              moto, rclone, seaweedfs and s3s
 #        scripts/tools.sh --no-s3s     moto, rclone and seaweedfs
 #        scripts/tools.sh --no-builds  moto and rclone
@@ -125,6 +126,21 @@ etcd() {
   ln -sfn "etcd-$1" "$tools/$3"
 }
 
+# seaweedfs VERSION CHECKSUM LINK. Its tags are no Go versions, so VERSION names a commit.
+seaweedfs() {
+  local prefix="$tools/seaweedfs-$1" module="github.com/seaweedfs/seaweedfs@v$1" download
+  if [[ ! -x "$prefix/bin/weed" ]]; then
+    command -v go >/dev/null || fail "SeaweedFS $1 needs 'go' in PATH: install Go 1.26 or later"
+    echo "scripts/tools.sh: building SeaweedFS $1"
+    download="$(cd / && go mod download -json "$module")" || fail "cannot download $module: $download"
+    [[ "$download" == *"\"Sum\": \"$2\""* ]] || fail "$module does not have the checksum $2"
+    # Not optimized, which shortens the build.
+    CGO_ENABLED=0 go build -C "$(go env GOMODCACHE)/$module" -buildvcs=false '-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w' \
+      -o "$(realpath -m "$prefix")/bin/weed" ./weed
+  fi
+  ln -sfn "seaweedfs-$1" "$tools/$3"
+}
+
 case "$*" in
 "") set -- moto rclone seaweedfs s3s ;;
 --no-s3s) set -- moto rclone seaweedfs ;;
@@ -153,11 +169,12 @@ for tool; do
   ruff) conda_forge ruff 0.16.9 ruff ;;
   s3s) s3s 0.14.1 ;;
   seaweedfs) conda_forge seaweedfs 4.18 weed ;;
+  seaweedfs453) seaweedfs 0.0.0-20261109003541-7506e5f91cd6 h1:LOYZFToHq9F7pSR6lkPGfkM8RmHlVFrzndKdhmNZjrU= seaweedfs453 ;;
   shellcheck) conda_forge shellcheck 0.11.0 shellcheck ;;
   tree-sitter) tree_sitter tree-sitter==0.27.0 tree-sitter-rust==0.24.2 ;;
   vault) conda_forge vault 2.0.1 vault ;;
   *) fail "unknown tool '$tool': choose from actionlint, azurite, cargo-deny, cargo-machete, etcd36, etcd37, etcdctl, gcc-aarch64,\
- gcc-x86_64, helm, mdbook, moto, mypy, rclone, ruff, s3s, seaweedfs, shellcheck, tree-sitter, vault" ;;
+ gcc-x86_64, helm, mdbook, moto, mypy, rclone, ruff, s3s, seaweedfs, seaweedfs453, shellcheck, tree-sitter, vault" ;;
   esac >&2
 done
 echo "$tools"
