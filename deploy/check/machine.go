@@ -26,6 +26,7 @@ func machineChecks(at places) ([]check, error) {
 		{"systemd::backup_units", at.backupUnits},
 		{"systemd::service", at.service},
 		{"systemd::setup_of_three_members", at.threeMembers},
+		{"systemd::setup_of_two_members", at.twoMembers},
 		{"systemd::setup_of_one_node", at.oneNode},
 		{"systemd::user_data", at.userData},
 		{"systemd::debian_etcd", at.debianEtcd},
@@ -303,7 +304,7 @@ WorkingDirectory=/root
 ExecStart=/bin/bash -euv script
 StandardOutput=tty
 StandardError=inherit
-TimeoutStartSec=120
+TimeoutStartSec=240
 `
 
 // Said before each script. The first line tells that the machine has come up.

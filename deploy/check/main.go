@@ -23,9 +23,9 @@ type check struct {
 	run  func() error
 }
 
-// Where things are: the folder deploy, netsy, etcd's build, and a folder for what is made on the way.
+// Where things are: the folder deploy, netsy, etcd's build, SeaweedFS, and a folder for what is made on the way.
 type places struct {
-	deploy, netsy, etcd, work string
+	deploy, netsy, etcd, weed, work string
 }
 
 func main() {
@@ -35,7 +35,7 @@ func main() {
 	if len(os.Args) < 3 {
 		must(errors.New("usage: deploy/check/run [PART]"))
 	}
-	at := places{deploy: os.Args[1], netsy: os.Args[2], etcd: os.Getenv("ETCD37")}
+	at := places{deploy: os.Args[1], netsy: os.Args[2], etcd: os.Getenv("ETCD37"), weed: os.Getenv("WEED")}
 	part := strings.Join(os.Args[3:], " ")
 	var err error
 	at.work, err = os.MkdirTemp("", "netsy-deploy-")
@@ -86,8 +86,8 @@ func must(err error) {
 	}
 }
 
-// The longest that a program may take that ends by itself: a machine that boots, does its work within two minutes and stops.
-const programWithin = 3 * time.Minute
+// The longest that a program may take that ends by itself: a machine that boots, does its work within four minutes and stops.
+const programWithin = 5 * time.Minute
 
 // The output of a program; an error holds all it wrote.
 func output(name string, args ...string) (string, error) {

@@ -18,7 +18,7 @@ import (
 	core "k8s.io/api/core/v1"
 )
 
-// conformance/kubelet runs the chart on real kubelets. It has neither cert-manager nor IPv6, and its probes are too far apart
+// conformance/kubelet runs the chart on real kubelets. It has no IPv6, and its probes are too far apart
 // to catch a pod that is ready early, so this check runs the pods as processes.
 func podChecks(at places) ([]check, error) {
 	return []check{
