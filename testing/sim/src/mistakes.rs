@@ -8,7 +8,7 @@ use crate::scenario::Fault;
 use crate::world::{World, sleep, within};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_mvcc::WriteRequest;
-use netsy_node::{Exit, Node, NodeConfig, NodeSettings, Opened, Refusal, StartFailure};
+use netsy_node::{ClusterCache, Exit, Node, NodeConfig, NodeSettings, Opened, Refusal, StartFailure};
 use std::sync::Arc;
 
 /// The peer URL of a process that was given none. It reaches no simulated machine.
@@ -133,14 +133,19 @@ pub(crate) fn clone_disk(world: &Arc<World>, turn: Turn, machine: usize, renamed
         let (mut config, _turn) = (foreign_config(&world, machine), turn);
         let (original, source) = (world.process(machine), world.machine(machine).data_dir());
         copy_database(&source, &config.data_dir).expect("a writable directory");
+        // A node writes this file within half a second of its first manifest. Until then, only R23 refuses its clone.
+        let has_cache = ClusterCache::read(&config.data_dir).is_some();
         if renamed {
             config.node_id = node_id(world.scenario.nodes);
         }
         let process = Process::new(&world, world.scenario.nodes);
         world.machine(process.machine).faults.cut.fill(0);
         let opened = process.run(open(process.clone(), config, false)).await;
-        let is_refused =
-            matches!(refusal(&opened), Some(Refusal::OriginalRuns { .. })) && !process.state.lock().has_written;
+        let is_refused = match refusal(&opened) {
+            Some(Refusal::OriginalRuns { .. }) => !process.state.lock().has_written,
+            Some(Refusal::NameInUse { .. }) => !has_cache && !process.state.lock().has_registered,
+            _ => false,
+        };
         if is_refused {
             world.journal.count("clone refused");
         } else if original.is_some_and(|original| original.is_alive()) {
