@@ -190,6 +190,11 @@ impl Timeline {
         if plan.gap.is_none() {
             return !plan.objects.is_empty();
         }
+        // A backup of a cluster without writes has only seals, and lacks nothing.
+        let first_stretch = self.backup.as_ref().and_then(|backup| backup.stretches.first());
+        if first_stretch.is_some_and(|&(after, last)| after == ChunkSeq(0) && last <= plan.last) {
+            return !plan.objects.is_empty();
+        }
         for object in plan.objects {
             let Source::Chunk(listed) = object else { return true };
             if !matches!(self.log.read_chunk(listed.seq).await, Ok(Some(chunk)) if chunk.meta.is_seal()) {

@@ -64,6 +64,23 @@ async fn a_backup_continues_from_a_snapshot_once_the_log_is_gone() {
 }
 
 #[tokio::test]
+async fn a_backup_that_began_before_the_first_write_is_intact_after_a_gap() {
+    let (source, client) = started_with_snapshots_held(NO_RETENTION).await;
+    let to = source.directory().join("backup");
+    backup(&source, &to).unwrap();
+    let skipped = client.put("key", "first").await;
+    client.put("key", "second").await;
+    let next_chunk = source.store().join(chunk(3));
+    write_until(&source, &client, || !next_chunk.exists() && files(&source.store().join("segments")).is_empty()).await;
+    assert!(backup(&source, &to).unwrap().contains("no longer has the log after revision 1,"));
+
+    assert!(run(&["verify", &text(&to)]).unwrap().contains("is intact"));
+    assert_eq!(restored(&to, &[]).await.1.get("key").await.unwrap().value, "second");
+    let refused = restore_into(&Nodes::new(1, ""), &to, &["--at", &skipped.to_string()]).unwrap_err();
+    assert!(refused.contains("is not available"), "{refused}");
+}
+
+#[tokio::test]
 async fn a_damaged_snapshot_with_no_entry_after_it_is_named() {
     let (source, client) = started(1, "").await;
     client.put("key", "value").await;
