@@ -9,8 +9,10 @@ use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// The pause after an update. Commits meanwhile need not wake the thread, and a crash then loses their mark.
+/// The pause after an update that came sooner than this. Commits meanwhile need not wake the thread, and a crash then
+/// loses their mark. With fewer commits, a pause would only add a wakeup.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The thread exits when this is dropped.
@@ -66,6 +68,7 @@ impl Drop for CommitMarker {
 
 impl Shared {
     async fn run(self: Arc<Self>) {
+        let mut idle_since = Instant::now();
         loop {
             let (newest, is_closed) = {
                 let mut inbox = self.inbox.lock();
@@ -75,7 +78,10 @@ impl Shared {
 
             if let Some((index, term)) = newest {
                 self.mark.lock().set(index, term);
-                sleep_thread(PAUSE).await;
+                if idle_since.elapsed() < PAUSE {
+                    sleep_thread(PAUSE).await;
+                }
+                idle_since = Instant::now();
             } else if is_closed {
                 return;
             } else {
