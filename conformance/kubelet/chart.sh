@@ -58,14 +58,18 @@ install_chart() {
 }
 
 # The zeros keep kube-proxy from changing machine-wide settings. A hosts entry stands in for cluster DNS.
-reach_service() {
+route_service() {
   local address
-  on lan netsy certs client app && on lan cp netsy-certs/ca.crt trusted.crt &&
-    address="$(kube get service netsy -o 'jsonpath={.spec.clusterIP}')" && on cp1 sh -ec "
-      echo $address netsy.default.svc >>/etc/hosts
-      kube-proxy --kubeconfig admin.conf --proxy-mode nftables --oom-score-adj 0 --conntrack-max-per-core 0 \
-        --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0 >/var/log/kube-proxy.log 2>&1 &" &&
-    within 120 service put hello world
+  address="$(kube get service netsy -o 'jsonpath={.spec.clusterIP}')" && on cp1 sh -ec "
+    sed -i /netsy.default.svc/d /etc/hosts
+    echo $address netsy.default.svc >>/etc/hosts
+    ! pgrep -x kube-proxy || exit 0
+    kube-proxy --kubeconfig admin.conf --proxy-mode nftables --oom-score-adj 0 --conntrack-max-per-core 0 \
+      --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0 >/var/log/kube-proxy.log 2>&1 &"
+}
+
+reach_service() {
+  on lan netsy certs client app && on lan cp netsy-certs/ca.crt trusted.crt && route_service && within 120 service put hello world
 }
 
 stage_chart-install() {

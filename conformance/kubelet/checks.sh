@@ -5,11 +5,12 @@ pki=/etc/kubernetes/pki/etcd
 etcd_tls=(--cacert "$pki/ca.crt" --cert "$pki/healthcheck-client.crt" --key "$pki/healthcheck-client.key")
 
 # block PAGE HEADING NUMBER: prints the section's nth code block, with the S3 mock's bucket in place of the example's.
+# The setup has a store of its own.
 block() {
-  awk -v heading="$2" -v wanted="$3" '
+  awk -v page="$1" -v heading="$2" -v wanted="$3" '
     /^```/ { open = !open; number += open; next }
     !open && /^#+ / { sub(/^#+ /, ""); inside = $0 == heading; number = 0 }
-    open && inside && number == wanted { sub(/my-(netsy-)?bucket/, "test"); print; found = 1 }
+    open && inside && number == wanted { if (page != "docs/setups.md") sub(/my-(netsy-)?bucket/, "test"); print; found = 1 }
     END { exit !found }' "$root/$1" || die "$1 has no code block $3 under '$2'"
 }
 

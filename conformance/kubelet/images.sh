@@ -25,16 +25,17 @@ install_tools() {
   need go ip jq nsenter openssl pgrep strip unshare
   [[ -x "$netsy" ]] || die "$netsy does not exist: build netsy, or set NETSY_BIN"
   harness="$("$root/scripts/harness-path")"
-  "$root/scripts/tools.sh" etcd36 etcd37 helm >/dev/null
+  "$root/scripts/tools.sh" etcd36 etcd37 helm seaweedfs453 >/dev/null
   conda_forge kubernetes-server "$kubernetes"
   conda_forge kubernetes-client "$kubernetes"
   install_once "$debian" unpack_debian
   mkdir "$work/bin"
   strip -o "$work/bin/netsy" "$netsy"
   cp "$harness" "$work/bin/netsy-harness"
-  ln -s "$here/systemctl" "$(realpath "$tools/bin/helm")" "$tools"/etcd36/bin/etcd{ctl,utl} \
+  ln -s "$here/systemctl" "$(realpath "$tools/bin/helm")" "$tools"/etcd36/bin/etcd{ctl,utl} "$tools/seaweedfs453/bin/weed" \
     "$tools/kubernetes-client-$kubernetes/bin/kubectl" "$tools/kubernetes-server-$kubernetes"/bin/kube{adm,let,-proxy} "$work/bin"
   CGO_ENABLED=0 go build -C "$here/writer" -buildvcs=false -o "$work/bin/writer" .
+  build_cert_manager
 }
 
 # pack NAME CONFIG TAG...: packs $work/images/NAME as an image of one layer, in the format of `docker save`.
