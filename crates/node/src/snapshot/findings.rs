@@ -38,7 +38,7 @@ impl BucketChecker {
         status.failing_wrapping_keys = findings.keys.failing.len();
         drop(findings);
         status.lost_commit_reports = self.lost_commit_reports.lock().clone();
-        if !self.driver.role().is_primary() {
+        if !self.driver.role().is_primary() || self.is_moving() {
             status.damage = None;
             status.conditions_ignored = None;
             status.history_start = None;
@@ -99,12 +99,14 @@ impl BucketChecker {
         let encrypts = self.snapshotter.registry.store.keyring.current().is_some();
         // `None` is less than any time.
         let oldest = if encrypts { findings.objects_at.min(findings.keys_at) } else { findings.objects_at };
+        // The faults of a bucket that the cluster has left no longer matter.
+        let is_moving = self.is_moving();
         Evidence {
             node: self.config.node_id.as_str(),
-            damage: findings.status.damage.as_deref(),
+            damage: findings.status.damage.as_deref().filter(|_| !is_moving),
             control: mismatch.or(findings.control.as_deref()),
-            is_moving: self.is_moving(),
-            conditions_ignored: findings.status.conditions_ignored.as_deref(),
+            is_moving,
+            conditions_ignored: findings.status.conditions_ignored.as_deref().filter(|_| !is_moving),
             keys: Some(&findings.keys),
             age: oldest.map(|at| at.elapsed()),
             in_office: findings.elected_at.map_or(Duration::ZERO, |at| at.elapsed()),

@@ -6,6 +6,7 @@ use netsy_e2e::ops::{prefix, put};
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Server, eventually, retry};
 use netsy_fakestore::real::{KEY_ID, SECRET};
+use netsy_fakestore::{BUCKET, Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
 use netsy_harness::proxy::Mode;
 use netsy_harness::{Store, StoreKind};
 use serde_json::{Value, json};
@@ -62,10 +63,10 @@ async fn await_success(server: &Server, args: &[&str]) -> String {
     retry(120, async || operate(server, args)).await
 }
 
-/// How many nodes report the condition `bucket_moved`.
-fn nodes_without_bucket(server: &Server) -> usize {
+/// How many nodes report this condition.
+fn nodes_with(server: &Server, name: &str) -> usize {
     let status: Value = serde_json::from_str(&operate(server, &["status", "--json"]).unwrap()).unwrap();
-    status["conditions"].as_array().unwrap().iter().filter(|condition| condition["name"] == "bucket_moved").count()
+    status["conditions"].as_array().unwrap().iter().filter(|condition| condition["name"] == name).count()
 }
 
 fn url(directory: &Path) -> String {
@@ -116,7 +117,7 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
 
     let output = operate(&servers[1], &["cluster", "move", "--to", &new, "--yes"]).unwrap();
     assert!(output.contains("Every node must keep its data directory"), "{output}");
-    eventually("every node is listed", || nodes_without_bucket(&servers[0]) == 3).await;
+    eventually("every node is listed", || nodes_with(&servers[0], "bucket_moved") == 3).await;
     let fails_on_old_bucket =
         || servers[0].command(&["backup", "--to", &backup]).is_err_and(|error| error.contains(&new));
     eventually("a backup names the new bucket", fails_on_old_bucket).await;
@@ -132,7 +133,7 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
         set_variable(server, "NETSY_STORAGE_URL", &new);
         server.command(&["config", "check", "--live"]).unwrap();
         server.start_again().await;
-        eventually("the others are listed", || nodes_without_bucket(server) == 2 - at).await;
+        eventually("the others are listed", || nodes_with(server, "bucket_moved") == 2 - at).await;
     }
     await_success(&servers[0], &["status", "--check"]).await;
     let acknowledged = load.stop().await;
@@ -147,12 +148,8 @@ async fn three_encrypted_members_move_under_load_and_their_backup_continues() {
     assert_refused(&mut stranger, &format!("has moved to {new}")).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn three_members_move_from_a_dead_store_under_load() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
-    let config = directory.path().join("cluster.json");
-    std::fs::write(&config, json!({ "storage": store.config() }).to_string()).unwrap();
+/// Three members whose storage is the one in `config`, once that bucket is restorable.
+async fn members_with(config: &Path) -> Members {
     let mut members = Members::new(3, "http", &[]);
     for server in &mut members.servers {
         server.options_mut().env.retain(|(name, _)| name != "NETSY_STORAGE_URL");
@@ -162,23 +159,16 @@ async fn three_members_move_from_a_dead_store_under_load() {
     }
     members.start().await;
     members.await_voters(3).await;
-    let servers = &mut members.servers;
-    await_success(&servers[0], &["status", "--check"]).await;
-    let load = Load::start(servers).await;
+    await_success(&members.servers[0], &["status", "--check"]).await;
+    members
+}
 
-    store.set(Mode::Refuse).unwrap();
-    let new = directory.path().join("new");
-    let output = operate(&servers[0], &["cluster", "move", "--to", &url(&new), "--yes"]).unwrap();
-    assert!(output.contains("could not be marked"), "{output}");
+fn configure(config: &Path, storage: Value) {
+    std::fs::write(config, json!({ "storage": storage }).to_string()).unwrap();
+}
 
-    // The restart check accepts only the bucket that the cluster has moved to.
-    let configure =
-        |path: &Path| std::fs::write(&config, json!({ "storage": { "provider": "file", "path": path } }).to_string());
-    configure(&directory.path().join("mistyped")).unwrap();
-    let can_stop = |server: &Server| operate(server, &["status", "--can-stop", "Member-0"]);
-    eventually("a refusal", || can_stop(&servers[0]).is_err_and(|error| error.contains("settings_unusable"))).await;
-    configure(&new).unwrap();
-
+/// Restarts each member once `--can-stop` agrees, and checks that the new bucket has every write of the `load`.
+async fn finish_move(servers: &mut [Server], load: Load) {
     for (at, server) in servers.iter_mut().enumerate() {
         await_success(server, &["status", "--can-stop", &format!("Member-{at}")]).await;
         server.stop().await;
@@ -187,6 +177,71 @@ async fn three_members_move_from_a_dead_store_under_load() {
     await_success(&servers[0], &["status", "--check"]).await;
     let acknowledged = load.stop().await;
     assert_bucket_has(servers, &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_move_from_a_dead_store_under_load() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::start(StoreKind::Fake, free_address().parse().unwrap(), directory.path()).await.unwrap();
+    let config = directory.path().join("cluster.json");
+    configure(&config, store.config());
+    let servers = &mut members_with(&config).await.servers;
+    let load = Load::start(servers).await;
+
+    store.set(Mode::Refuse).unwrap();
+    let new = directory.path().join("new");
+    let output = operate(&servers[0], &["cluster", "move", "--to", &url(&new), "--yes"]).unwrap();
+    assert!(output.contains("could not be marked"), "{output}");
+
+    // The restart check accepts only the bucket that the cluster has moved to.
+    configure(&config, json!({ "provider": "file", "path": directory.path().join("mistyped") }));
+    let can_stop = |server: &Server| operate(server, &["status", "--can-stop", "Member-0"]);
+    eventually("a refusal", || can_stop(&servers[0]).is_err_and(|error| error.contains("settings_unusable"))).await;
+    configure(&config, json!({ "provider": "file", "path": new }));
+    finish_move(servers, load).await;
+}
+
+/// The faults of the bucket that a cluster has left must not hold up its restarts.
+async fn move_from_bucket_with(condition: &str, cause: impl Fn(&FakeStore)) {
+    let directory = tempfile::tempdir().unwrap();
+    let [config, new] = ["cluster.json", "new"].map(|name| directory.path().join(name));
+    let store = FakeStore::start(Dialect::S3).await.unwrap();
+    let storage = json!({
+        "provider": "s3",
+        "bucket_name": BUCKET,
+        "endpoint": store.endpoint(),
+        "allow_http": true,
+        "path_style": true,
+        "region": "us-east-1",
+        "encryption": "none",
+    });
+    configure(&config, storage);
+    let servers = &mut members_with(&config).await.servers;
+    let load = Load::start(servers).await;
+
+    cause(&store);
+    let is_raised = || (nodes_with(&servers[0], condition) > 0).then_some(()).ok_or(format!("no {condition}"));
+    retry(120, async || is_raised()).await;
+
+    operate(&servers[0], &["cluster", "move", "--to", &url(&new), "--yes"]).unwrap();
+    configure(&config, json!({ "provider": "file", "path": new }));
+    finish_move(servers, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_move_from_a_store_that_ignores_conditions() {
+    move_from_bucket_with("bucket_ignores_conditions", |store| store.set_conditions(Conditions::Ignored)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn three_members_move_from_a_bucket_that_they_cannot_repair() {
+    let damage = |store: &FakeStore| {
+        store.inject(Fault::new(Calls::new(Op::Put, "snapshots/*"), FaultKind::Rejected(403, "AccessDenied")));
+        for key in store.keys().iter().filter(|key| key.starts_with("log/")) {
+            store.put_object(key, "damaged");
+        }
+    };
+    move_from_bucket_with("bucket_damaged", damage).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
