@@ -123,7 +123,9 @@ impl Bucket {
     fn require_restorable(&self) -> Result<(), String> {
         if self.in_data_directory {
             let why = "the store is inside the data directory, so losing that directory loses every key";
-            return Err(format!("{why}: move the cluster to a bucket (docs/backup.md#move-a-cluster)"));
+            return Err(format!(
+                "{why}: move the cluster to a bucket (docs/replace-etcd.md#move-a-single-member-to-a-bucket)"
+            ));
         }
 
         let refusal = match &self.verdict {
