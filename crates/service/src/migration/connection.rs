@@ -104,7 +104,7 @@ impl Member {
     /// Connects and logs in.
     pub(super) async fn connect(url: &str, traffic: Arc<Traffic>) -> Result<Self, Failure> {
         let parsed: Url = url.parse().map_err(Failure::NotRun)?;
-        let login = credentials::login(&parsed)?;
+        let login = credentials::login(&parsed).await?;
         let (socket, origin) = dial(&parsed).await?;
         let requests = handshake(socket).await?;
         let retired = watch::Sender::new(false);
@@ -233,7 +233,7 @@ impl Member {
 
 /// Returns the socket, and the scheme and authority for its requests.
 pub(super) async fn dial(url: &Url) -> Result<(Socket, Uri), Failure> {
-    let tls = credentials::tls(url)?;
+    let tls = credentials::tls(url).await?;
     let connect = async {
         let stream = Stream::connect(url.target()).await?;
         if let Stream::Tcp(tcp) = &stream {

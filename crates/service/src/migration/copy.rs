@@ -32,7 +32,8 @@ impl Follower<'_> {
     /// Appends what etcd has beyond this cluster's revision, and starts to follow.
     pub(super) async fn copy(&self, record: &Arc<Migration>) -> Result<(), MigrationError> {
         self.commit(vec![]).await?;
-        let spool = Spool { file: ScratchFile::create(&self.node.config().data_dir)?, bytes_max: SPOOL_BYTES_MAX };
+        let file = ScratchFile::create(&self.node.config().data_dir).await?;
+        let spool = Spool { file, bytes_max: SPOOL_BYTES_MAX };
         let member = self.etcd.member().await?;
         let responses = member.watch_all(self.etcd.revision(&member, 0).await?).await?;
         let recording = async {
@@ -135,7 +136,7 @@ impl Follower<'_> {
         let failed = |error: io::Error| {
             io::Error::other(format!("cannot store etcd's snapshot in {}: {error}", directory.display()))
         };
-        let file = ScratchFile::create(directory)?;
+        let file = ScratchFile::create(directory).await?;
         let mut buffer = vec![];
         let mut blobs = member.within(BLOB_TIMEOUT, member.stream(Rpc::Snapshot, SnapshotRequest {})).await?;
         while let Some(SnapshotResponse { blob, .. }) = member.within(BLOB_TIMEOUT, member.next(&mut blobs)).await? {

@@ -4,6 +4,7 @@ use super::connection::Failure;
 use netsy_api::etcdserverpb::AuthenticateRequest;
 use netsy_net::Url;
 use netsy_net::tls::{KeyPairFiles, OperatorTls};
+use netsy_runtime::spawn_blocking;
 use std::path::Path;
 
 const CACERT: &str = "NETSY_MIGRATE_CACERT";
@@ -16,23 +17,26 @@ const PASSWORD_FILE: &str = "NETSY_MIGRATE_PASSWORD_FILE";
 pub const MIGRATION_VARIABLES: [&str; 5] = [CACERT, CERT, KEY, USER, PASSWORD_FILE];
 
 /// Reads the files again, because they may have been renewed.
-pub(super) fn tls(url: &Url) -> Result<Option<OperatorTls>, Failure> {
+pub(super) async fn tls(url: &Url) -> Result<Option<OperatorTls>, Failure> {
     if !url.is_tls() {
         return Ok(None);
     }
     let ca = variable(CACERT)
         .ok_or_else(|| Failure::NotRun(format!("TLS needs etcd's CA: set {CACERT} on every netsy node")))?;
     let own = pair(CERT, KEY)?.map(|(cert, key)| KeyPairFiles { cert: cert.into(), key: key.into() });
-    OperatorTls::load_by_host(Some(Path::new(&ca)), own.as_ref()).map(Some).map_err(Failure::not_run)
+    let loaded = spawn_blocking(move || OperatorTls::load_by_host(Some(Path::new(&ca)), own.as_ref()));
+    loaded.await.map_err(Failure::not_run)?.map(Some).map_err(Failure::not_run)
 }
 
-pub(super) fn login(url: &Url) -> Result<Option<AuthenticateRequest>, Failure> {
+pub(super) async fn login(url: &Url) -> Result<Option<AuthenticateRequest>, Failure> {
     // Otherwise whoever may name a URL could collect the password.
     if !url.is_tls() && variable(CACERT).is_some() {
         return Err(Failure::NotRun(format!("{CACERT} is set, but the URL has no TLS: use https://, or unset it")));
     }
     let Some((name, file)) = pair(USER, PASSWORD_FILE)? else { return Ok(None) };
-    let text = std::fs::read_to_string(&file)
+    let path = file.clone();
+    let text = super::blocking(move || std::fs::read_to_string(path))
+        .await
         .map_err(|error| Failure::NotRun(format!("{PASSWORD_FILE} {file:?}: {error}")))?;
     let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned();
     Ok(Some(AuthenticateRequest { name, password }))

@@ -21,8 +21,10 @@ pub(super) struct ScratchFile {
 }
 
 impl ScratchFile {
-    pub(super) fn create(directory: &Path) -> io::Result<Self> {
-        let file = tempfile::tempfile_in(directory)
+    pub(super) async fn create(directory: &Path) -> io::Result<Self> {
+        let parent = directory.to_owned();
+        let file = blocking(move || tempfile::tempfile_in(parent))
+            .await
             .map_err(|error| io::Error::other(format!("cannot create a file in {}: {error}", directory.display())))?;
         Ok(Self { file: Arc::new(file), len: AtomicU64::new(0) })
     }

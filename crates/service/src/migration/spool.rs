@@ -120,8 +120,8 @@ mod tests {
         Ok(WatchResponse { events: vec![Event { kv, ..Default::default() }], ..Default::default() })
     }
 
-    fn spool(bytes_max: u64) -> Spool {
-        Spool { file: ScratchFile::create(&std::env::temp_dir()).unwrap(), bytes_max }
+    async fn spool(bytes_max: u64) -> Spool {
+        Spool { file: ScratchFile::create(&std::env::temp_dir()).await.unwrap(), bytes_max }
     }
 
     /// The revisions, and the number of changes in each.
@@ -140,7 +140,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_broken_watch_leaves_its_whole_revisions() {
-        let spool = spool(SPOOL_BYTES_MAX);
+        let spool = spool(SPOOL_BYTES_MAX).await;
         let responses = stream::iter([5, 6, 7]).map(response);
         assert_eq!(spool.record(responses).await.unwrap_err().to_string(), "etcd ended the watch");
         assert_eq!(replayed(&spool, 6).await.unwrap(), [(5, 1), (6, 1), (7, 1)]);
@@ -149,7 +149,7 @@ mod tests {
 
     #[tokio::test]
     async fn small_responses_are_replayed_while_the_watch_stays_open() {
-        let spool = spool(SPOOL_BYTES_MAX);
+        let spool = spool(SPOOL_BYTES_MAX).await;
         let small = |mod_revision| {
             let kv = Some(KeyValue { mod_revision, ..Default::default() });
             Ok(WatchResponse { events: vec![Event { kv, ..Default::default() }], ..Default::default() })
@@ -168,7 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn recording_stops_at_the_limit() {
-        let spool = spool(5_000_000);
+        let spool = spool(5_000_000).await;
         let responses = stream::iter(2..20).map(response);
         assert_eq!(spool.record(responses).await.unwrap_err().to_string(), "the recorded changes exceed 5000000 bytes");
         assert_eq!(replayed(&spool, 1).await.unwrap(), [(2, 1), (3, 1), (4, 1)]);
