@@ -37,8 +37,9 @@ pub(super) struct BucketView {
 
 impl BucketView {
     pub(super) async fn read(store: &ManifestStore) -> Result<Self, StartError> {
-        let manifest_and_uid = async { Ok((store.read().await?, store.read_identity().await?)) };
-        let ((manifest, uid), registrations) = futures::try_join!(manifest_and_uid, store.registrations())?;
+        // A refill or a move writes the manifest last (R28), so what is read after it is no older.
+        let manifest = store.read().await?;
+        let (uid, registrations) = futures::try_join!(store.read_identity(), store.registrations())?;
         Ok(Self { manifest, uid, registrations })
     }
 

@@ -293,6 +293,32 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
     assert_eq!(opened.expect("opens").registrations.iter().map(|own| own.boot).collect::<Vec<_>>(), [2]);
 }
 
+/// Otherwise a member without a vote would be refused as unknown to its own cluster's new bucket.
+#[tokio::test]
+async fn a_start_that_sees_a_refilled_manifest_sees_the_registrations_too() {
+    let machine = Machine::new().await;
+    machine.run().await;
+    let objects = [keys::node(&machine.settings.config.node_id), keys::CLUSTER.to_owned()];
+    let objects = objects.map(|key| machine.path("store").join(key));
+    let contents = objects.each_ref().map(|path| std::fs::read(path).expect("an object"));
+    objects.iter().for_each(|path| std::fs::remove_file(path).expect("removed"));
+
+    tokio::time::pause();
+    let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
+    faulty.inject(BucketOp::Get, keys::CLUSTER, 0, 1, BucketFault::Delay(Duration::from_secs(2)));
+    let refill = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        for (path, content) in objects.iter().zip(contents) {
+            std::fs::write(path, content).expect("written");
+        }
+    };
+    let store = ManifestStore::new(faulty);
+    let (view, ()) = tokio::join!(facts::BucketView::read(&store), refill);
+
+    let view = view.expect("read");
+    assert_eq!((view.manifest.is_some(), view.registrations.len()), (true, 1));
+}
+
 #[tokio::test]
 async fn a_voter_that_cannot_read_the_manifest_does_not_wait_for_the_log() {
     let mut machine = Machine::new().await;
