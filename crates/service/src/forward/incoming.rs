@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use netsy_api::peer::{CallStatus, NotRun, not_run};
 use netsy_mvcc::auth::Caller;
 use netsy_node::trace::within;
-use netsy_node::{Forwarded, Node};
+use netsy_node::{Forwarded, Node, restore_accepts_name};
 use netsy_peer::{ForwardReply, ForwardRequest, Remote};
 use std::fmt::Write;
 use std::sync::Arc;
@@ -126,7 +126,8 @@ fn certificate_of(text: &str, required: bool, cluster: &str) -> Result<Option<Ce
         return if required { Err(refused("without its client's identity".to_owned())) } else { Ok(None) };
     }
     match text.parse().map_err(|error| refused(format!("for an unknown client: {error}")))? {
-        Certificate::Netsy(identity) if identity.cluster_id != cluster => {
+        // On a restored cluster, certificates keep the name in the nodes' settings.
+        Certificate::Netsy(identity) if !restore_accepts_name(cluster, &identity.cluster_id) => {
             Err(refused(format!("for {identity}, which does not belong to cluster {cluster}")))
         }
         certificate => Ok(Some(certificate)),
@@ -168,6 +169,8 @@ mod tests {
             assert_eq!(of(known, true), Ok(Some(known.to_owned())));
         }
         assert_eq!(of("", false), Ok(None));
+        assert!(of("netsy://etcd-cluster/client/app", true).is_ok());
+        assert!(certificate_of("netsy://prod/client/app", true, "etcd-cluster").is_ok());
         for (text, required) in [("", true), ("netsy://other/client/app", true), ("app", true), ("app", false)] {
             let status = of(text, required).expect_err("refused");
             assert_eq!(status.code, Code::PermissionDenied, "{text}: {status}");

@@ -215,6 +215,7 @@ mod suite_etcdctl {
             await_log(nodes.node(number), READY).await;
             let etcdctl = Etcdctl::with_tls(nodes.node(number).address(), &ca, &cert, &key);
             assert_eq!(etcdctl.run(&["get", "key", "--print-value-only"]).trim(), "value");
+            assert_eq!(etcdctl.run(&["put", "later", ""]).trim(), "OK");
         }
 
         // The check of the next start accepts the name too.
