@@ -145,7 +145,8 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     };
     say(&format!(
         "Restored {keys} and {leases}, as of revision {}, into {target}.\n{when}{outcome}.\n\
-         Start the nodes of cluster {cluster_id} with empty data directories.\n",
+         Start the nodes of cluster {cluster_id} with empty data directories.\n\
+         In etcd mode, each member's --initial-cluster must list all members.\n",
         source.revision
     ))
 }

@@ -154,6 +154,27 @@ async fn the_default_name_does_not_fit_a_cluster_that_was_not_restored() {
     }
 }
 
+/// kubeadm leaves every member but the first with the state `existing`.
+#[tokio::test]
+async fn members_that_once_joined_start_on_a_restore_after_the_first() {
+    let (source, client) = started(1, "").await;
+    client.put("key", "value").await;
+    let mut members = Members::new(3, "http", &[]);
+    run(&["restore", "--from", &text(source.store()), "--to", &members.storage().1]).unwrap();
+
+    for (number, server) in members.servers.iter_mut().enumerate() {
+        let state = if number == 0 { "new" } else { "existing" };
+        server.options_mut().extra_args.push(format!("--initial-cluster-state={state}"));
+        server.spawn();
+        await_log(server, "node starting").await;
+    }
+    members.await_voters(3).await;
+    for server in &mut members.servers {
+        await_log(server, READY).await;
+        assert_eq!(server.client().await.get("key").await.unwrap().value, "value");
+    }
+}
+
 #[tokio::test]
 async fn the_target_may_be_a_file_without_a_name() {
     let (source, _) = started(1, "").await;
