@@ -45,7 +45,7 @@ pub struct FakeStore {
 }
 
 impl FakeStore {
-    /// Listens on a free loopback port.
+    /// Listens on a loopback port that no other test takes, even after this store has stopped.
     pub async fn start(dialect: Dialect) -> std::io::Result<FakeStore> {
         Self::listen(dialect, None).await
     }
@@ -57,7 +57,7 @@ impl FakeStore {
 
     async fn listen(dialect: Dialect, tls: Option<TlsAcceptor>) -> std::io::Result<FakeStore> {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let listener = tokio::net::TcpListener::bind(ports::free_address()).await?;
         let address = listener.local_addr()?;
         let state = Arc::new(State::new(dialect));
         let accepting = tokio::spawn(server::accept(listener, tls, Arc::clone(&state)));
