@@ -213,6 +213,7 @@ fn scripts() -> String {
     all += &read(directory.join("tests/scenarios.rs"));
     all += &read(directory.join("tests/mistakes.rs"));
     all += &read(directory.join("tests/disks_first.rs"));
+    all += &read(directory.join("tests/moves.rs"));
     all += &read(directory.join("tests/health.rs"));
     all += &read(directory.join("tests/staged.rs"));
     all += &read(directory.join("tests/slow_members.rs"));
