@@ -101,12 +101,14 @@ impl BucketChecker {
         let oldest = if encrypts { findings.objects_at.min(findings.keys_at) } else { findings.objects_at };
         // The faults of a bucket that the cluster has left no longer matter.
         let is_moving = self.is_moving();
+        let damage = if is_moving { None } else { findings.status.damage.as_deref() };
+        let conditions_ignored = if is_moving { None } else { findings.status.conditions_ignored.as_deref() };
         Evidence {
             node: self.config.node_id.as_str(),
-            damage: findings.status.damage.as_deref().filter(|_| !is_moving),
+            damage,
             control: mismatch.or(findings.control.as_deref()),
             is_moving,
-            conditions_ignored: findings.status.conditions_ignored.as_deref().filter(|_| !is_moving),
+            conditions_ignored,
             keys: Some(&findings.keys),
             age: oldest.map(|at| at.elapsed()),
             in_office: findings.elected_at.map_or(Duration::ZERO, |at| at.elapsed()),

@@ -38,7 +38,7 @@ impl Engine {
     /// This Primary's destination, once no election or revocation through an earlier bucket can succeed any more.
     pub fn completed_move(&self) -> Option<&Destination> {
         let delegating = &self.primary.as_ref().filter(|primary| primary.serves())?.delegating;
-        delegating.destination.as_ref().filter(|_| delegating.is_move_complete)
+        if delegating.is_move_complete { delegating.destination.as_ref() } else { None }
     }
 }
 

@@ -301,7 +301,9 @@ async fn a_start_that_sees_a_refilled_manifest_sees_the_registrations_too() {
     let objects = [keys::node(&machine.settings.config.node_id), keys::CLUSTER.to_owned()];
     let objects = objects.map(|key| machine.path("store").join(key));
     let contents = objects.each_ref().map(|path| std::fs::read(path).expect("an object"));
-    objects.iter().for_each(|path| std::fs::remove_file(path).expect("removed"));
+    for path in &objects {
+        std::fs::remove_file(path).expect("removed");
+    }
 
     tokio::time::pause();
     let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
