@@ -27,6 +27,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "netsy/legacy.proto",
         "netsy/peer.proto",
         "netsy/engine.proto",
+        "netsy/moving.proto",
         "netsy/operator.proto",
         "netsy/plan.proto",
         "netsy/record.proto",

@@ -54,6 +54,9 @@ mod generated {
         pub mod engine {
             tonic::include_proto!("netsy.engine");
         }
+        pub mod moving {
+            tonic::include_proto!("netsy.moving");
+        }
         pub mod operator {
             tonic::include_proto!("netsy.operator");
         }

@@ -1,11 +1,11 @@
-//! Encodes the messages and records of R15 to R17 (`Delegating` in `netsy/engine.proto`).
+//! Encodes the messages and records of R15 to R17 (`Delegating` in `netsy/engine.proto`) and of R31 (`netsy/moving.proto`).
 
 use crate::engine_wire::{
     InvalidMessage, bad, incarnation_from_wire, incarnation_to_wire, node_id, number_from_wire, process_from_wire,
     process_to_wire, run_from_wire, run_to_wire, session_from_wire, session_to_wire, term_from_wire,
 };
 use bytes::Bytes;
-use netsy_api::destination::Destination;
+use netsy_api::destination::{Destination, wire as moving};
 use netsy_api::engine as wire;
 use netsy_api::ids::Nonce;
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, PrimaryState};
@@ -47,7 +47,8 @@ pub fn encode(message: &DelegationMessage) -> Bytes {
             Kind::PromiseRequest(wire::VoterPromiseRequest { election: *election, term: term.0, record })
         }
         &DelegationMessage::ElectorRequest { election, term, moves } => {
-            Kind::ElectorRequest(wire::ElectorPromiseRequest { election, term: term.0, moves })
+            let elector_request = Some(moving::ElectorPromiseRequest { election, term: term.0, moves });
+            return moving::Moving { elector_request, destination: None }.encode_to_vec().into();
         }
         DelegationMessage::Won { term, session, record } => {
             Kind::Won(wire::Won { term: term.0, session: session_to_wire(*session), record: Some(to_wire(record)) })
@@ -64,22 +65,47 @@ pub fn encode(message: &DelegationMessage) -> Bytes {
             return wire::Resting { leave: None, left, keeps_vote: true }.encode_to_vec().into();
         }
     };
-    wire::Delegating { kind: Some(kind) }.encode_to_vec().into()
+    let delegating = wire::Delegating { kind: Some(kind) }.encode_to_vec();
+    [delegating, record_in(message).map(encode_destination).unwrap_or_default()].concat().into()
+}
+
+fn record_in(message: &DelegationMessage) -> Option<&DelegationRecord> {
+    match message {
+        DelegationMessage::Store(record)
+        | DelegationMessage::Poll(record)
+        | DelegationMessage::Polled { record, .. }
+        | DelegationMessage::PromiseRequest { record, .. }
+        | DelegationMessage::Won { record, .. } => Some(record),
+        DelegationMessage::Stored { .. }
+        | DelegationMessage::ElectorRequest { .. }
+        | DelegationMessage::Trusted { .. }
+        | DelegationMessage::Rest(_)
+        | DelegationMessage::Rests(_) => None,
+    }
 }
 
 /// Fails if `bytes` are not a valid delegation message.
 pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
+    let moving = moving::Moving::decode(bytes.clone()).map_err(|error| bad(error.to_string()))?;
+    if let Some(m) = moving.elector_request {
+        let term = term_from_wire(m.term)?;
+        return Ok(DelegationMessage::ElectorRequest { election: m.election, term, moves: m.moves });
+    }
+
     let message = wire::Delegating::decode(bytes).map_err(|error| bad(error.to_string()))?;
-    let required = |record: Option<_>| from_wire(record.ok_or_else(|| bad("a delegation record is missing"))?);
+    let required = |record: Option<_>| {
+        let record = record.ok_or_else(|| bad("a delegation record is missing"))?;
+        from_wire(record, moving.destination)
+    };
     Ok(match message.kind.ok_or_else(|| bad("of unknown kind"))? {
-        Kind::Store(record) => DelegationMessage::Store(from_wire(record)?),
+        Kind::Store(record) => DelegationMessage::Store(required(Some(record))?),
         Kind::Stored(m) => DelegationMessage::Stored {
             term: term_from_wire(m.term)?,
             number: m.number,
             incarnation: incarnation_from_wire(&m.incarnation)?,
             reaches_bucket: m.reaches_bucket,
         },
-        Kind::Poll(record) => DelegationMessage::Poll(from_wire(record)?),
+        Kind::Poll(record) => DelegationMessage::Poll(required(Some(record))?),
         Kind::Polled(m) => DelegationMessage::Polled {
             record: required(m.record)?,
             incarnation: incarnation_from_wire(&m.incarnation)?,
@@ -97,9 +123,6 @@ pub fn decode(bytes: Bytes) -> Result<DelegationMessage, InvalidMessage> {
             term: term_from_wire(m.term)?,
             record: required(m.record)?,
         },
-        Kind::ElectorRequest(m) => {
-            DelegationMessage::ElectorRequest { election: m.election, term: term_from_wire(m.term)?, moves: m.moves }
-        }
         Kind::Won(m) => DelegationMessage::Won {
             term: term_from_wire(m.term)?,
             session: session_from_wire(&m.session)?,
@@ -122,12 +145,14 @@ pub(crate) fn decode_resting(bytes: Bytes) -> Option<DelegationMessage> {
 
 /// Encodes a record for the local database.
 pub fn encode_record(record: &DelegationRecord) -> Vec<u8> {
-    to_wire(record).encode_to_vec()
+    [to_wire(record).encode_to_vec(), encode_destination(record)].concat()
 }
 
 /// The inverse of [`encode_record`]. No bytes are the record of a node that has seen none.
 pub fn decode_record(bytes: &[u8]) -> Result<DelegationRecord, InvalidMessage> {
-    from_wire(wire::DelegationRecord::decode(bytes).map_err(|error| bad(error.to_string()))?)
+    let record = wire::DelegationRecord::decode(bytes).map_err(|error| bad(error.to_string()))?;
+    let moving = moving::Moving::decode(bytes).map_err(|error| bad(error.to_string()))?;
+    from_wire(record, moving.destination)
 }
 
 fn to_wire(record: &DelegationRecord) -> wire::DelegationRecord {
@@ -142,24 +167,32 @@ fn to_wire(record: &DelegationRecord) -> wire::DelegationRecord {
         recovered: delegation.recovered.map(|r| run_to_wire(Run { term: r.term, last_index: r.index })),
         config_version: delegation.config_version,
     });
-    let destination = record.destination.as_ref().map(|destination| wire::Destination {
+    wire::DelegationRecord { term: record.term.0, number: record.number, delegation }
+}
+
+/// Empty if the cluster has never moved.
+fn encode_destination(record: &DelegationRecord) -> Vec<u8> {
+    let destination = record.destination.as_ref().map(|destination| moving::Destination {
         number: destination.number,
         claim: Bytes::copy_from_slice(&destination.claim.0.to_be_bytes()),
         url: destination.url.clone(),
     });
-    wire::DelegationRecord { term: record.term.0, number: record.number, delegation, destination }
+    moving::Moving { elector_request: None, destination }.encode_to_vec()
 }
 
-fn from_wire(record: wire::DelegationRecord) -> Result<DelegationRecord, InvalidMessage> {
+fn from_wire(
+    record: wire::DelegationRecord,
+    destination: Option<moving::Destination>,
+) -> Result<DelegationRecord, InvalidMessage> {
     Ok(DelegationRecord {
         term: term_from_wire(record.term)?,
         number: number_from_wire("a record's number", record.number)?,
         delegation: record.delegation.map(delegation_from_wire).transpose()?,
-        destination: record.destination.map(destination_from_wire).transpose()?,
+        destination: destination.map(destination_from_wire).transpose()?,
     })
 }
 
-fn destination_from_wire(destination: wire::Destination) -> Result<Destination, InvalidMessage> {
+fn destination_from_wire(destination: moving::Destination) -> Result<Destination, InvalidMessage> {
     let claim = <[u8; 16]>::try_from(&destination.claim[..]).map_err(|_| bad("a claim is not 16 bytes"))?;
     Ok(Destination {
         number: number_from_wire("a move's number", destination.number)?,
@@ -199,16 +232,19 @@ mod tests {
         DelegationRecord { term: Term(5), number: 2, delegation: Some(delegation), destination: None }
     }
 
+    fn destination() -> Destination {
+        Destination { number: 1, claim: Nonce(9), url: "s3://b".to_owned() }
+    }
+
     #[test]
     fn stored_records_keep_their_format() {
         let delegation = b"\x08\x05\x10\x02\x1a\x24\x0a\x16\x0a\x02n1\x12\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x07\
             \x10\x01\x18\x01\x22\x04\x08\x03\x10\x04\x28\x09";
         let revocation = DelegationRecord { delegation: None, ..record() };
-        let moved = b"\x08\x05\x10\x02\x22\x1c\x08\x01\x12\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09\x1a\x06s3://b";
-        let destination = Some(Destination { number: 1, claim: Nonce(9), url: "s3://b".to_owned() });
+        let moved = b"\x08\x05\x10\x02\x92\x06\x1c\x08\x01\x12\x10\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x09\x1a\x06s3://b";
         let all: [(&[u8], _); 4] = [
             (delegation, record()),
-            (moved, DelegationRecord { destination, ..revocation.clone() }),
+            (moved, DelegationRecord { destination: Some(destination()), ..revocation.clone() }),
             (b"\x08\x05\x10\x02", revocation),
             (b"", DelegationRecord::default()),
         ];
@@ -218,16 +254,16 @@ mod tests {
         }
     }
 
-    #[test]
-    fn every_message_is_decoded_as_itself_and_as_nothing_else() {
+    fn every_message(record: &DelegationRecord) -> [DelegationMessage; 10] {
+        let record = || record.clone();
         let term = Term(7);
         let session = Session(8);
         let incarnation = Incarnation(7);
         let polled = |primary| DelegationMessage::Polled { record: record(), incarnation, promised: term, primary };
-        for message in [
+        [
             DelegationMessage::Store(record()),
             DelegationMessage::Stored { term, number: 2, incarnation, reaches_bucket: true },
-            DelegationMessage::Poll(DelegationRecord::default()),
+            DelegationMessage::Poll(record()),
             polled(PrimaryState::Heard(Term(5), process())),
             polled(PrimaryState::Electing),
             polled(PrimaryState::Lost),
@@ -235,7 +271,13 @@ mod tests {
             DelegationMessage::ElectorRequest { election: 1, term, moves: 2 },
             DelegationMessage::Won { term, session, record: record() },
             DelegationMessage::Trusted { term, session },
-        ] {
+        ]
+    }
+
+    #[test]
+    fn every_message_is_decoded_as_itself_and_as_nothing_else() {
+        let moved = DelegationRecord { destination: Some(destination()), ..record() };
+        for message in [DelegationRecord::default(), record(), moved].iter().flat_map(every_message) {
             let bytes = encode(&message);
             assert!(crate::engine_wire::decode(bytes.clone()).is_err(), "{message:?}");
             assert!(crate::witness_wire::decode(bytes.clone()).is_err(), "{message:?}");
