@@ -128,12 +128,16 @@ func (r *historyRun) write(keys int, age int64) error {
 	if err := load.deleteNamespace(r.incidents[0]); err != nil {
 		return err
 	}
+	firstIsOver := time.After(incidentAgeMin)
 	before := r.revisions - age - incidentObjects - 2
 	if err := load.advance(before-age, 0); err != nil {
 		return err
 	}
 	log.Printf("history: reached revision %d in %.0f s, with %.0f s of CPU in the node", load.revision,
 		time.Since(start).Seconds(), cpuSeconds(r.pids)-nodeBefore)
+
+	// In a short history, both deletions would otherwise be one burst.
+	<-firstIsOver
 
 	// At full speed, snapshots are further apart than in a real cluster, and the seconds before the deletion have far
 	// more revisions. Both would lengthen what the commands read.
