@@ -35,7 +35,9 @@ if [ "${1:-}" = etcd ]; then
     shift
     need_etcd
 else
-    scripts/tools.sh seaweedfs >/dev/null
+    tools=$(scripts/tools.sh seaweedfs)
+    # A scenario that needs etcd is skipped if it is not installed there.
+    export ETCD_BIN=${ETCD_BIN:-$tools/etcd37/bin/etcd}
 fi
 [ $# -gt 0 ] || set -- ci
 # With a test target, cargo resolves the same features as in scripts/test, and shares its build.
