@@ -102,6 +102,9 @@ pub enum Build {
     /// Version 0.4.0, at feature level 5.
     #[serde(rename = "48ab0181")]
     Commit48ab0181,
+    /// Version 0.5.0, at feature level 6.
+    #[serde(rename = "8a1db2e4")]
+    Commit8a1db2e4,
 }
 
 /// Clients and what they do.

@@ -26,6 +26,7 @@ impl Programs {
             Build::Commit1c7a8929 => "1c7a8929",
             Build::Commit9b1246b1 => "9b1246b1",
             Build::Commit48ab0181 => "48ab0181",
+            Build::Commit8a1db2e4 => "8a1db2e4",
         };
         let release = self.released.iter().find(|path| path.to_string_lossy().ends_with(commit));
         release.map(PathBuf::as_path).with_context(|| {
