@@ -65,7 +65,6 @@ func (g *group) start() error {
 	settings := map[string]any{
 		"cluster_id":                     "bench",
 		"storage":                        map[string]any{"provider": "file", "path": bucket},
-		"replication.elections":          "voters",
 		"elector.deregistration_timeout": deregistrationTimeout.String(),
 	}
 	if err := json.Unmarshal([]byte(*config), &settings); err != nil {

@@ -66,7 +66,6 @@ stage_join() {
     check "the nodes are ready" nodes_are_ready &&
     check "every API server has the existing objects" each keeps || return
   check "every member lists three voters by name" members_are "${nodes[@]}"
-  check "no member warns that its configuration differs" each never_logs config_differs
   return 0
 }
 

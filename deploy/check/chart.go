@@ -94,7 +94,6 @@ func chartChecks(at places) ([]check, error) {
 		check{"chart::peers_are_dialed_by_ip_unless_dns_is_chosen", at.peerURL},
 		check{"chart::the_peer_list_names_every_pod", at.peerList},
 		check{"chart::pods_find_each_other_before_they_are_ready", at.reachableBeforeReady},
-		check{"chart::only_a_new_release_gets_elections_by_the_voters", at.elections},
 		check{"chart::the_backup_job_is_optional_and_restarts_no_node", at.backupIsOptional},
 		check{"chart::the_backup_inherits_the_endpoint_only_in_the_same_store", at.backupLocation},
 		check{"chart::the_backup_job_has_its_own_volumes_or_else_the_nodes", at.backupVolumes},

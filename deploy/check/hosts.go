@@ -139,7 +139,7 @@ func (at places) oneNode() error {
 			name:      "one-node",
 			prefix:    "small",
 			configure: p.block("### Configure the node", 1),
-			start:     strings.Replace(p.block("## Start a node with systemd", 1), "netsy etcd", "netsy server --cluster-id small", 1) + awaitUnit,
+			start:     strings.Replace(p.block("## Start a node with systemd", 1), "netsy etcd", "netsy server --cluster-id small --quorum 0", 1) + awaitUnit,
 			use:       p.block(use, 2) + p.block(use, 3) + p.block(use, 4),
 			drill:     p.block("### Drill: restore the node", 2),
 			outcome:   stopsCleanly,

@@ -100,9 +100,6 @@ func (all *manifests) file(name string, into any) error {
 	return json.Unmarshal([]byte(text), into)
 }
 
-// A change of this restarts the pods.
-func (all *manifests) checksum() string { return all.pods.Spec.Template.Annotations["checksum/config"] }
-
 // What types do not tell: that names which refer to something do.
 func (all *manifests) check() error {
 	pod := all.pods.Spec.Template

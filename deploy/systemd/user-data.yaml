@@ -16,7 +16,6 @@ write_files:
       {
         "cluster_id": "prod-1",
         "storage": { "provider": "s3", "bucket_name": "my-netsy-bucket", "region": "eu-central-1" },
-        "replication": { "elections": "voters" },
       }
 
   - path: /usr/local/sbin/netsy-certificate

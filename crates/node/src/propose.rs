@@ -2,6 +2,7 @@
 
 use crate::admission::{Admission, Flow, Gate, Permit, Ticket};
 use crate::apply::fetched::Fetched;
+use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
 use crate::read::Reader;
@@ -26,6 +27,7 @@ pub const WAITING_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct Proposer {
     driver: Arc<Driver>,
+    registry: Arc<Registry>,
     log_thread: Arc<LogThread>,
     reader: Arc<Reader>,
     metrics: Arc<Metrics>,
@@ -36,12 +38,13 @@ pub(crate) struct Proposer {
 impl Proposer {
     pub(crate) fn new(
         driver: Arc<Driver>,
+        registry: Arc<Registry>,
         log_thread: Arc<LogThread>,
         reader: Arc<Reader>,
         metrics: Arc<Metrics>,
         txn_ops_max: usize,
     ) -> Self {
-        Self { driver, log_thread, reader, metrics, txn_ops_max, gate: Gate::new(WAITING_BYTES_MAX) }
+        Self { driver, registry, log_thread, reader, metrics, txn_ops_max, gate: Gate::new(WAITING_BYTES_MAX) }
     }
 
     /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
@@ -55,6 +58,11 @@ impl Proposer {
             Admission::Now(permit) => permit,
             Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
         };
+        let lacks_durability = self.registry.required_durability().borrow().is_some();
+        if lacks_durability && !matches!(request.change, Change::NoOp) {
+            permit.leave_window();
+            Box::pin(self.wait_for_durability(&primary)).await?;
+        }
         // The log thread builds the result and cannot wait for memory. Here the write can still be refused.
         if let Change::Write(write) = &request.change
             && let Some(estimate) = ResultEstimate::new(write, self.txn_ops_max)
@@ -100,6 +108,16 @@ impl Proposer {
             // The write was not evaluated, so it can be forwarded.
             why = self.driver.term_ended(primary) => Err(why),
             turn = ticket => turn,
+        }
+    }
+
+    /// Waits until the cluster is as durable as its members' settings state.
+    async fn wait_for_durability(&self, primary: &Primary) -> Result<(), Unavailable> {
+        let mut required = self.registry.required_durability().subscribe();
+        tokio::select! {
+            biased;
+            why = self.driver.term_ended(primary) => Err(why),
+            _ = required.wait_for(Option::is_none) => Ok(()),
         }
     }
 

@@ -23,6 +23,7 @@ pub mod complete_until;
 pub mod config;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod credentials;
+pub mod durability;
 #[doc(hidden)]
 pub mod elections;
 #[doc(hidden)]
@@ -56,6 +57,7 @@ pub mod replaced;
 #[doc(hidden)]
 pub mod responses;
 pub mod restore;
+mod resumption;
 mod rules;
 pub mod segment;
 pub mod settle;

@@ -172,13 +172,6 @@ pub enum Report {
     ChangeLost,
     /// A swap with an unknown outcome turned out to have succeeded.
     LateSwap,
-    /// The configuration differs from the manifest, which is authoritative.
-    ConfigDiffers {
-        /// The manifest's `quorum`.
-        quorum: i32,
-        /// The manifest's `copies_min`.
-        copies_min: usize,
-    },
     /// An operator recovered the cluster from quorum loss (R12).
     Recovered {
         /// The term that the recovery started.

@@ -74,8 +74,8 @@ pub struct Manifest {
     pub members: BTreeMap<NodeId, u64>,
     /// The most recent recovery (R12).
     pub recovered: Option<Recovered>,
-    /// The database whose log that recovery kept, until a Primary has uploaded that log and served. The entries may be
-    /// on that disk only, so every election needs its promise.
+    /// A database whose promise every election needs, until a Primary has served. It has the log that a recovery kept,
+    /// which may be on that disk only, or it is the last Primary of a stopped cluster that may resume without the bucket (R21).
     pub kept: Option<Voter>,
 }
 

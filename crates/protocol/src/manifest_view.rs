@@ -1,7 +1,7 @@
 //! This node's view of the manifest, and how it learns of new terms (R1).
 
-use crate::command::{Report, StoreCall};
-use crate::config::{Config, Millis, Settings};
+use crate::command::StoreCall;
+use crate::config::{Config, Millis};
 use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::event::StoreResult;
@@ -52,7 +52,6 @@ pub(crate) struct ManifestView {
     moved_here: Option<Destination>,
     /// When `latest`, or the absence of a manifest, was last confirmed.
     confirmed_at: Millis,
-    config_differs: bool,
     next_refresh: Millis,
     refresh_sent: Millis,
     /// A term that was reported after the read in flight started, and that this read may therefore miss.
@@ -112,13 +111,7 @@ impl ManifestView {
     }
 
     /// Adopts `state`. Returns false, and changes nothing, if a newer one is already known.
-    pub(crate) fn update(
-        &mut self,
-        now: Millis,
-        state: ClusterState,
-        settings: &Settings,
-        outbox: &mut Outbox,
-    ) -> bool {
+    pub(crate) fn update(&mut self, now: Millis, state: ClusterState) -> bool {
         let ClusterState { manifest, elections, moved_here } = state;
         if self
             .latest
@@ -128,13 +121,6 @@ impl ManifestView {
             return false;
         }
         self.confirmed_at = now;
-        if self.latest.as_ref().is_none_or(|known| known.nonce != manifest.nonce) {
-            let differs = manifest.quorum != settings.quorum || manifest.copies_min != settings.copies_min;
-            if differs && !self.config_differs {
-                outbox.report(Report::ConfigDiffers { quorum: manifest.quorum, copies_min: manifest.copies_min });
-            }
-            self.config_differs = differs;
-        }
         self.latest = Some(manifest);
         self.elections = elections;
         self.moved_here = moved_here;
@@ -216,7 +202,7 @@ impl Engine {
         let term = state.manifest.term;
         let primary = state.manifest.primary.clone();
         let is_new_term = self.manifest.latest().is_some_and(|known| known.term < term);
-        if !self.manifest.update(self.now, state, &self.config.settings, &mut self.outbox) {
+        if !self.manifest.update(self.now, state) {
             return;
         }
         if is_new_term {

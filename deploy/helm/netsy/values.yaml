@@ -26,9 +26,8 @@ config:
     bucket_name: ""
     # For client-side encryption (docs/encryption.md), add wrapping keys, such as
     #   encryption_keys: ["awskms:arn:aws:kms:REGION:ACCOUNT:key/ID", "file:/etc/netsy/keys/netsy.key"]
-  # `quorum`, `copies_min` and `elections` apply when the cluster is created; later `netsy cluster set` changes them.
+  # A stronger `quorum` or `copies_min` applies when a pod restarts. A weaker one also needs `netsy cluster set`.
   replication:
-    # Without `elections`, `helm install` chooses `voters`, and `helm upgrade` keeps what the release has.
     quorum: -1
     copies_min: 2
     voters_max: 5

@@ -39,6 +39,8 @@ pub struct Faults {
     fillers: Vec<std::path::PathBuf>,
     /// When `netsy recover` was started.
     pub recovered_at: Option<u64>,
+    /// When every disk was discarded at once.
+    pub wiped_at: Option<u64>,
     pub source: Option<Source>,
     pub interruptions: Vec<Fault>,
 }
@@ -53,6 +55,7 @@ impl Faults {
             last: Vec::new(),
             fillers: Vec::new(),
             recovered_at: None,
+            wiped_at: None,
             source: None,
             interruptions: Vec::new(),
         }
@@ -109,7 +112,12 @@ impl Faults {
             Fault::Upgraded { level, within } => self.upgrade.completes(cluster, *level, *within).await?,
             Fault::Pause { .. } => each(&struck, |node| cluster.nodes[node].process.pause())?,
             Fault::Resume { .. } => each(&struck, |node| cluster.nodes[node].process.resume())?,
-            Fault::Wipe { .. } => each(&struck, |node| cluster.wipe(node))?,
+            Fault::Wipe { .. } => {
+                if struck.len() == cluster.nodes.len() {
+                    self.wiped_at = Some(shared.now());
+                }
+                each(&struck, |node| cluster.wipe(node))?;
+            }
             Fault::Isolate { clients, .. } => {
                 for node in &struck {
                     let others = (0..cluster.nodes.len()).filter(|other| !struck.contains(other)).map(Host::Node);

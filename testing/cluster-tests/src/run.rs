@@ -161,15 +161,19 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
         let (head, states) = final_reads(&mut reader, &all).await?;
         (head, states, clients.finish_watchers(Some(head), &mut report).await?)
     };
+
+    // The start from the bucket alone may bump the revision again, after the history has ended.
+    let bump = logs::revision_bump(cluster);
+    ensure!(bump.is_some() || faults.recovered_at.is_none(), "the recovery did not bump the revision");
     if plan.kind == ServerKind::Netsy && scenario.expect.restore && !scenario.expect.halts {
         restored_from_the_bucket(cluster, &mut reader, head).await?;
     }
 
     let mut history = assemble(&shared, records, states, head, scenario.auto_compacts(), &mut report);
     history.rules.compactions_wait_for_watches = scenario.expect.watches_whole;
-    if let Some(recovered_at) = faults.recovered_at {
-        history
-            .remove_bump(logs::revision_bump(cluster).context("the recovery did not bump the revision")?, recovered_at);
+    if let Some(bump) = bump {
+        let disks_lost_at = faults.recovered_at.or(faults.wiped_at);
+        history.remove_bump(bump, disks_lost_at.context("the revision was bumped although the cluster had its disks")?);
     }
     logs::no_panic(cluster)?;
     let unknown = history.ops.iter().filter(|op| op.outcome == Outcome::Unknown).count();

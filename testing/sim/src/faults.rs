@@ -319,7 +319,7 @@ impl World {
                 return with_turn(&|turn| operator::start_empty_first(self, turn, node, lead, moves));
             }
             Fault::MoveBucket(how) => return self.move_bucket(how),
-            Fault::KeepVotes => *self.keeps_votes.lock() = true,
+            Fault::KeepVotes { is_stated } => *self.keeps_votes.lock() = is_stated.then_some(true),
             Fault::Recover => return self.recover(),
             Fault::Move
             | Fault::MoveTo { .. }

@@ -16,7 +16,11 @@ impl Scenario {
     /// The voters elect in every second block of 16 seeds.
     pub fn of_seed(seed: u64) -> Self {
         let scenario = Self::focused(seed);
-        Self { member_calls: scenario.listed, ..scenario }
+
+        // Most members in etcd mode have its default.
+        let keeps_default = scenario.listed && !seed.is_multiple_of(3);
+        let keep_vote_on_stop = scenario.keep_vote_on_stop || keeps_default;
+        Self { member_calls: scenario.listed, keep_vote_on_stop, ..scenario }
     }
 
     /// The scenario of a seed for the oracle of the status: one to five members, and up to two lasting faults at a time.

@@ -174,7 +174,6 @@ pub(crate) fn member_flags(world: &World, config: &NodeConfig, has_flags: bool) 
         join,
         sets_peer_urls: has_flags,
         sets_cluster_id: false,
-        sets_replication: true,
         is_imported: false,
         unused_local_store: None,
     }

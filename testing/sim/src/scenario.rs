@@ -212,8 +212,8 @@ pub enum Fault {
     /// The bucket is emptied and all nodes crash. This one loses its disk, and restarts `lead` before the others, at a new
     /// address if it `moves`. In scripts.
     EmptyDiskFirst { node: usize, lead: u64, moves: bool },
-    /// Processes that start from now on have `keep_vote_on_stop`. In scripts.
-    KeepVotes,
+    /// Processes that start from now on state `keep_vote_on_stop`, or else leave it to etcd mode's default. In scripts.
+    KeepVotes { is_stated: bool },
 }
 
 /// Background latencies and failure rates of the network, threads, object storage and disks.
@@ -344,6 +344,12 @@ pub struct Scenario {
 }
 
 impl Scenario {
+    /// What the settings must state, so that the nodes follow `keep_vote_on_stop`. In etcd mode, it is the default.
+    pub(crate) fn stated_keep_vote(&self) -> Option<bool> {
+        let is_default = self.listed && self.keep_vote_on_stop;
+        (!is_default).then_some(self.keep_vote_on_stop)
+    }
+
     /// Whether the voters elect at any time.
     pub(crate) fn may_delegate(&self) -> bool {
         self.elections == Elections::Voters

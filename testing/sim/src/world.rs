@@ -31,7 +31,8 @@ pub(crate) struct World {
     pub(crate) bucket_copy: Mutex<Option<BTreeMap<String, Object>>>,
     /// The processes of a drill, by the machine that each is a copy of.
     pub(crate) copies: Mutex<BTreeMap<usize, Arc<Process>>>,
-    pub(crate) keeps_votes: Mutex<bool>,
+    /// `replication.keep_vote_on_stop`, as the settings state it.
+    pub(crate) keeps_votes: Mutex<Option<bool>>,
     /// The machines that each mistake in progress concerns, as bits.
     pub(crate) mistakes: Mutex<Vec<u8>>,
     pub(crate) key_service_down_until: Mutex<u64>,
@@ -62,7 +63,7 @@ impl World {
             other_store: Mutex::new(Store::new(None)),
             bucket_copy: Mutex::default(),
             copies: Mutex::default(),
-            keeps_votes: Mutex::new(scenario.keep_vote_on_stop),
+            keeps_votes: Mutex::new(scenario.stated_keep_vote()),
             mistakes: Mutex::default(),
             key_service_down_until: Mutex::default(),
             log: Mutex::new(CommittedLog::new(journal.clone())),

@@ -38,7 +38,7 @@ pub(crate) fn holds(mutant: Mutant, text: &str, scenario: Scenario) -> RunResult
     clean(scenario)
 }
 
-fn writes_between(result: &RunResult, from: u64, to: u64) -> bool {
+pub(crate) fn writes_between(result: &RunResult, from: u64, to: u64) -> bool {
     result.puts.iter().any(|at| (from..to).contains(at))
 }
 
@@ -267,7 +267,8 @@ fn stops(down: [u64; 3]) -> Vec<(u64, Fault)> {
 fn a_stopped_cluster_starts_from_its_disks_once_every_member_keeps_its_vote() {
     for listed in [false, true] {
         let mut faults = stops([5_000; 3]);
-        faults.extend([(10_000, Fault::StoreDown { length: FOR_GOOD }), (10_000, Fault::KeepVotes)]);
+        faults
+            .extend([(10_000, Fault::StoreDown { length: FOR_GOOD }), (10_000, Fault::KeepVotes { is_stated: true })]);
         faults.push((32_000, Fault::CrashPrimary { down: FOR_GOOD, disk: DiskFate::Kept }));
         let result = clean(Scenario { listed, calm_at: 40_000, ..scenario(3, &faults) });
         assert_eq!(result.count("resuming_from_disks"), 1);
@@ -278,7 +279,7 @@ fn a_stopped_cluster_starts_from_its_disks_once_every_member_keeps_its_vote() {
 #[test]
 fn a_cluster_that_a_member_has_resumed_from_the_bucket_does_not_start_from_its_disks() {
     let mut faults = stops([4_000, 12_000, 12_000]);
-    faults.extend([(17_000, Fault::StoreDown { length: FOR_GOOD }), (17_000, Fault::KeepVotes)]);
+    faults.extend([(17_000, Fault::StoreDown { length: FOR_GOOD }), (17_000, Fault::KeepVotes { is_stated: true })]);
     faults.push((17_000, Fault::Crash { node: 0, down: 500, disk: DiskFate::Kept }));
     let scenario = Scenario { listed: false, calm_at: 40_000, ..scenario(3, &faults) };
     assert_eq!(

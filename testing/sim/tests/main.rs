@@ -17,3 +17,4 @@ mod rules;
 mod scenarios;
 mod slow_members;
 mod staged;
+mod stops;

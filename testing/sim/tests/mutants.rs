@@ -182,6 +182,10 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::OlderDisksLead,
     Mutant::OnlyCopyQuarantined,
     Mutant::CorruptManifestStops,
+    // In `stops.rs`.
+    Mutant::KeptVoteSkipsUpload,
+    Mutant::ResumesAfterEmptyDisks,
+    Mutant::ResumptionReusesRevisions,
     // In `health.rs`.
     Mutant::HidesUnreconnectablePeer,
     Mutant::RequestsNeedOwnConnection,
@@ -214,6 +218,7 @@ fn scripts() -> String {
     all += &read(directory.join("tests/mistakes.rs"));
     all += &read(directory.join("tests/disks_first.rs"));
     all += &read(directory.join("tests/moves.rs"));
+    all += &read(directory.join("tests/stops.rs"));
     all += &read(directory.join("tests/health.rs"));
     all += &read(directory.join("tests/staged.rs"));
     all += &read(directory.join("tests/slow_members.rs"));

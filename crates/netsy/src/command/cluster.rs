@@ -14,8 +14,8 @@ use netsy_node::Elections;
 pub enum ClusterCommand {
     /// Show the current quorum, copies_min and elections.
     Show(ShowArgs),
-    /// Change quorum, copies_min and elections online. Update the cluster file to match: it sets them only when the
-    /// cluster is created.
+    /// Change quorum, copies_min and elections online. The cluster cannot become less durable than a member's settings
+    /// state, so change those first.
     Set(SetArgs),
     /// Move the cluster to another bucket without stopping it. Then restart each node with the new settings.
     Move(MoveArgs),

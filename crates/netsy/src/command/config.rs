@@ -36,7 +36,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     let (config, is_named) = if is_etcd_mode {
         let mut warnings = vec![];
         let (config, effective) = etcd::check::settings(&args.cluster, &args.flags, &mut warnings)?;
-        say(&table(&effective, "default"))?;
+        say(&table(&effective))?;
         logs::config_warnings(&warnings);
         logs::on_stderr("These are the settings of `netsy etcd`.");
 
@@ -48,7 +48,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
                 "The settings were read as for `netsy server`. For `netsy etcd`, which needs fewer, add --etcd.",
             );
         })?;
-        say(&table(&loaded.effective, "default; \"voters\" with `netsy etcd`"))?;
+        say(&table(&loaded.effective))?;
         logs::config_warnings(&loaded.warnings);
         logs::on_stderr(
             "These are the settings of `netsy server`. For `netsy etcd`, whose defaults differ, add --etcd.",
@@ -68,12 +68,11 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn table(effective: &[Effective], default_elections: &str) -> String {
+fn table(effective: &[Effective]) -> String {
     let width = effective.iter().map(|e| e.key.len()).max().unwrap_or(0);
     let mut lines = String::new();
     for line in effective {
         let source = match line.source {
-            Source::Default if line.key == "replication.elections" => default_elections,
             Source::Default => "default",
             Source::File => "file",
             Source::Variable(name) => name,

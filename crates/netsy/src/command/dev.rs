@@ -29,10 +29,10 @@ pub struct DevArgs {
     /// Additional loopback address for health checks and metrics.
     #[arg(long, value_name = "HOST:PORT", value_parser = listen_address)]
     listen_health: Option<SocketAddr>,
-    /// Minimum disks that must hold a write to acknowledge it before upload; 1 behaves like a single etcd. Applies
-    /// only to a new data directory.
-    #[arg(long, default_value_t = 2, value_name = "N", conflicts_with = "config")]
-    copies_min: usize,
+    /// Minimum disks that must hold a write to acknowledge it before upload; 1 behaves like a single etcd. The
+    /// default is 2. Only `netsy cluster set` lowers it for an existing data directory.
+    #[arg(long, value_name = "N", conflicts_with = "config")]
+    copies_min: Option<usize>,
     /// Cluster file to take all settings from, except storage.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -89,7 +89,9 @@ fn serve(args: DevArgs) -> anyhow::Result<()> {
             "{address} is not a loopback address: netsy dev serves without TLS, so it listens on 127.0.0.1 or [::1] only"
         );
     }
-    ensure!((1..=100).contains(&args.copies_min), "--copies-min {}: must be from 1 to 100", args.copies_min);
+    if let Some(copies_min) = args.copies_min {
+        ensure!((1..=100).contains(&copies_min), "--copies-min {copies_min}: must be from 1 to 100");
+    }
     std::fs::create_dir_all(&args.data_dir).with_context(|| format!("data directory {}", args.data_dir.display()))?;
     let data_dir =
         args.data_dir.canonicalize().with_context(|| format!("data directory {}", args.data_dir.display()))?;
@@ -132,7 +134,7 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
             let root = document::load(path).map_err(|e| anyhow!(config::in_file(path, &[e])))?;
             document::expand_dotted_keys(&root, &mut warnings)
         }
-        None => built_in_settings(args.copies_min, store),
+        None => built_in_settings(args.copies_min),
     };
     let store = store.to_str().with_context(|| format!("--data-dir {:?} is not valid UTF-8", args.data_dir))?;
     let mut storage = json!({ "provider": "file", "path": store });
@@ -154,12 +156,10 @@ fn settings(args: &DevArgs, store: &Path) -> anyhow::Result<Value> {
     Ok(settings)
 }
 
-/// A single node also creates its cluster with `"voters"`, because `--nodes` can later resume that cluster.
-fn built_in_settings(copies_min: usize, store: &Path) -> Value {
-    let mut settings = json!({ "cluster_id": "dev", "replication": { "copies_min": copies_min } });
-    // An existing cluster keeps its elections, and its nodes would warn about another value.
-    if !store.join(netsy_objects::keys::CLUSTER).exists() {
-        settings["replication"]["elections"] = json!("voters");
+fn built_in_settings(copies_min: Option<usize>) -> Value {
+    let mut settings = json!({ "cluster_id": "dev" });
+    if let Some(copies_min) = copies_min {
+        settings["replication"] = json!({ "copies_min": copies_min });
     }
     settings
 }
@@ -206,18 +206,10 @@ mod tests {
     #[test]
     fn copies_min_conflicts_with_a_cluster_file() {
         let copies = |line: &[&str]| Dev::try_parse_from(line).map(|dev| dev.args.copies_min);
-        assert_eq!(copies(&["dev", "--config", "a.jsonc"]).expect("valid"), 2);
-        assert_eq!(copies(&["dev", "--copies-min", "1"]).expect("valid"), 1);
+        assert_eq!(copies(&["dev", "--config", "a.jsonc"]).expect("valid"), None);
+        assert_eq!(copies(&["dev", "--copies-min", "1"]).expect("valid"), Some(1));
         let refused = copies(&["dev", "--config", "a.jsonc", "--copies-min", "1"]).expect_err("the file decides");
         assert!(refused.to_string().contains("--copies-min"), "{refused}");
-    }
-
-    #[test]
-    fn only_a_new_cluster_is_set_to_elections_by_the_voters() {
-        let store = tempfile::tempdir().expect("a directory");
-        assert_eq!(built_in_settings(2, store.path())["replication"]["elections"], "voters");
-        std::fs::write(store.path().join(netsy_objects::keys::CLUSTER), "{}").expect("a file");
-        assert_eq!(built_in_settings(2, store.path())["replication"], json!({ "copies_min": 2 }));
     }
 
     #[test]

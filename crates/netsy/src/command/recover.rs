@@ -100,7 +100,7 @@ fn waited_for(args: &RecoverArgs, view: &ClusterView) -> String {
     if let Some(node) = view.nodes.iter().find(|n| !n.kept_database.is_empty()) {
         let state = database_state(node, &node.kept_database, args.lost.contains(&node.node_id));
         out.push_str(&format!(
-            "\nThe last recovery kept the log of this node, and no Primary has served with it yet, so it is \
+            "\nThis node stopped last, or a recovery kept its log. No Primary has served since, so it is \
              needed like a voter:\n  {}  {}  {state}\n",
             node.node_id,
             short(&node.kept_database),

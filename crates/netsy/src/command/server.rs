@@ -54,10 +54,10 @@ pub struct ServerArgs {
     /// Serve without TLS, on loopback addresses only.
     #[arg(long)]
     insecure_loopback_only: bool,
-    /// Override replication.copies_min when the cluster is created.
+    /// Override replication.copies_min.
     #[arg(long, value_name = "N")]
     copies_min: Option<usize>,
-    /// Override replication.quorum when the cluster is created.
+    /// Override replication.quorum.
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     quorum: Option<i32>,
     /// Keep the cluster from rising above this feature level, so that a rollback stays possible.
@@ -143,7 +143,7 @@ fn with_port(what: &str, url: &str) -> anyhow::Result<()> {
 }
 
 /// Overrides the cluster file's settings with flags, validated by the file's rules. Returns a warning, if any.
-fn set_on_creation(
+fn override_durability(
     cluster: &mut config::ClusterConfig,
     copies_min: Option<usize>,
     quorum: Option<i32>,
@@ -151,6 +151,7 @@ fn set_on_creation(
     if let Some(copies_min) = copies_min {
         ensure!((1..=100).contains(&copies_min), "--copies-min {copies_min}: must be from 1 to 100");
         cluster.copies_min = copies_min;
+        cluster.stated_durability.copies_min = Some(copies_min);
     }
     if let Some(quorum) = quorum {
         ensure!(
@@ -163,6 +164,7 @@ fn set_on_creation(
             "--quorum {quorum}: replication.voters_max, {voters_max}, must exceed a quorum of receipts"
         );
         cluster.quorum = quorum;
+        cluster.stated_durability.quorum = Some(quorum);
     }
     Ok(copies_min.and_then(|_| cluster.copies_warning()))
 }
@@ -216,7 +218,7 @@ fn settings_reader(
 
 pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let mut loaded = args.cluster.load()?;
-    loaded.warnings.extend(set_on_creation(&mut loaded.config, args.copies_min, args.quorum)?);
+    loaded.warnings.extend(override_durability(&mut loaded.config, args.copies_min, args.quorum)?);
     loaded.warnings.extend(input::path_warning("--data-dir (NETSY_DATA_DIR)", &args.data_dir));
     logs::config_warnings(&loaded.warnings);
     let node_id = NodeId::new(input::node_name(&args.node_id)).context("--node-id (NETSY_NODE_ID)")?;
@@ -287,10 +289,10 @@ mod tests {
         let text = r#"{ "cluster_id": "a", "storage": { "bucket_name": "b" }, "replication": { "voters_max": 3 } }"#;
         let mut cluster = config::parse(text).expect("valid").config;
         for quorum in [-1, 0, 2] {
-            set_on_creation(&mut cluster, None, Some(quorum)).expect("valid");
+            override_durability(&mut cluster, None, Some(quorum)).expect("valid");
             assert_eq!(cluster.quorum, quorum);
         }
-        let refused = set_on_creation(&mut cluster, None, Some(3)).expect_err("never reached").to_string();
+        let refused = override_durability(&mut cluster, None, Some(3)).expect_err("never reached").to_string();
         assert!(refused.contains("--quorum 3") && refused.contains("voters_max"), "{refused}");
         assert_eq!(cluster.quorum, 2);
     }
@@ -300,11 +302,12 @@ mod tests {
         let text = r#"{ "cluster_id": "a", "storage": { "bucket_name": "b" }, "replication": { "voters_max": 3 } }"#;
         let mut cluster = config::parse(text).expect("valid").config;
         for copies in [0, 101] {
-            let refused = set_on_creation(&mut cluster, Some(copies), None).expect_err("out of range").to_string();
+            let refused = override_durability(&mut cluster, Some(copies), None).expect_err("out of range").to_string();
             assert!(refused.contains(&format!("--copies-min {copies}")), "{refused}");
         }
-        assert_eq!(set_on_creation(&mut cluster, Some(3), None).expect("valid"), None);
-        let warning = set_on_creation(&mut cluster, Some(4), None).expect("valid").expect("no write is on four disks");
+        assert_eq!(override_durability(&mut cluster, Some(3), None).expect("valid"), None);
+        let warning =
+            override_durability(&mut cluster, Some(4), None).expect("valid").expect("no write is on four disks");
         assert!(warning.contains("copies_min 4") && warning.contains("voters_max, 3"), "{warning}");
     }
 }

@@ -21,6 +21,7 @@ pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
 
 use netsy_node::{Elections, NodeSettings};
+use netsy_objects::durability::StatedDurability;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::{Provider, StorageConfig};
 use reader::Reader;
@@ -36,6 +37,8 @@ pub struct ClusterConfig {
     pub storage: StorageConfig,
     pub quorum: i32,
     pub copies_min: usize,
+    /// Those of `quorum` and `copies_min` that are no defaults.
+    pub stated_durability: StatedDurability,
     pub chunk_bytes: usize,
     pub chunk_age: Duration,
     pub read_lease: Duration,
@@ -57,9 +60,10 @@ pub struct ClusterConfig {
     pub prefix_limits: PrefixLimits,
     /// `None` leaves it to the command's default.
     pub clear_nospace: Option<bool>,
-    /// `None` leaves it to the command's default.
+    /// `None` leaves an existing cluster's elections unquestioned.
     pub elections: Option<Elections>,
-    pub keep_vote_on_stop: bool,
+    /// `None` leaves it to the command's default.
+    pub keep_vote_on_stop: Option<bool>,
     pub encryption: KeySettings,
 }
 
@@ -161,10 +165,15 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
     let storage = storage::read(r);
     let is_file = storage.provider == Provider::File;
     let quorum = r.number("replication.quorum", -1, -1, 100) as i32;
+    let copies_min = r.number("replication.copies_min", 2, 1, 100) as usize;
     let config = ClusterConfig {
         cluster_id,
         quorum,
-        copies_min: r.number("replication.copies_min", 2, 1, 100) as usize,
+        copies_min,
+        stated_durability: StatedDurability {
+            quorum: r.has("replication.quorum").then_some(quorum),
+            copies_min: r.has("replication.copies_min").then_some(copies_min),
+        },
         chunk_bytes: (r.number("replication.chunk_buffer.threshold_size_mb", 4, 1, 64) as usize) << 20,
         chunk_age: read_chunk_age(r),
         read_lease: r.duration("replication.read_lease", if is_file { Duration::ZERO } else { Duration::from_secs(2) }),
@@ -190,7 +199,7 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         prefix_limits: PrefixLimits::default(),
         clear_nospace: None,
         elections: None,
-        keep_vote_on_stop: false,
+        keep_vote_on_stop: None,
         encryption: KeySettings::default(),
     };
     if config.watch_progress_interval < Duration::from_millis(100) {

@@ -13,6 +13,7 @@ impl ClusterConfig {
         settings.history_bytes_max = self.history_limit.bytes(self, &settings.config.data_dir);
         settings.prefix_quotas = self.prefix_limits.quotas(self.db_bytes_max);
         settings.clears_nospace = self.clear_nospace.unwrap_or(false);
+        settings.stated_durability = self.stated_durability;
         settings.elections = self.elections;
         settings.keep_vote_on_stop = self.keep_vote_on_stop;
         settings.slow_request_threshold = self.slow_request_threshold;

@@ -31,8 +31,6 @@ pub struct Cluster {
     pub before_flags: Vec<config::Effective>,
     /// The cluster file names the cluster, so the bucket's id is never adopted.
     pub has_explicit_id: bool,
-    /// The cluster file sets `copies_min` or `quorum`, so a cluster that differs deserves a warning.
-    pub has_explicit_replication: bool,
     /// No bucket is configured, and objects are kept in [`local_store`].
     pub uses_local_store: bool,
     /// Set by `--auto-compaction-mode=revision`.
@@ -47,8 +45,7 @@ impl Cluster {
     pub fn new(flags: &Flags, member: &Member, sources: &Sources, warnings: &mut Vec<String>) -> anyhow::Result<Self> {
         let mut settings = sources.merge(Overlap::Merge, warnings)?.settings;
         let has_explicit_id = !settings["cluster_id"].is_null();
-        let has_explicit_replication =
-            ["copies_min", "quorum"].iter().any(|key| !settings["replication"][key].is_null());
+        let states_copies_min = !settings["replication"]["copies_min"].is_null();
         let has_explicit_timing =
             !settings["heartbeat_interval"].is_null() || !settings["elector"]["degradation_count"].is_null();
         let names_a_store = ["bucket_name", "path", "provider"].iter().any(|key| !settings["storage"][key].is_null());
@@ -57,13 +54,15 @@ impl Cluster {
             fill(&mut settings, json!({ "storage": local_location(member)? }));
         }
         fill(&mut settings, defaults(flags, member));
-        let loaded = sources.load(&settings)?;
+        let mut loaded = sources.load(&settings)?;
+        if !states_copies_min {
+            loaded.config.stated_durability.copies_min = None;
+        }
         warnings.extend(loaded.warnings);
         let mut cluster = Self {
             config: loaded.config,
             before_flags: loaded.effective,
             has_explicit_id,
-            has_explicit_replication,
             uses_local_store,
             revisions_kept: None,
         };

@@ -35,7 +35,7 @@ impl Import<'_> {
             keys: &cluster.config.encryption,
             cluster_id: &cluster.config.cluster_id,
             quorum: cluster.config.quorum,
-            copies_min: cluster.has_explicit_replication.then_some(cluster.config.copies_min),
+            copies_min: cluster.config.stated_durability.copies_min,
             leader_timeout: cluster.config.keys.leader_timeout,
             dialing_tls: &dialing_tls,
             host: self,

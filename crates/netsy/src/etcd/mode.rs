@@ -11,7 +11,7 @@ use netsy_api::ids::NodeId;
 use netsy_net::Url;
 use netsy_net::tls::{EtcdTls, PeerTls, RELOAD_INTERVAL};
 use netsy_node::membership::{Join, MemberFlags};
-use netsy_node::{Elections, Node, NodeSettings, Probed, StartFailure};
+use netsy_node::{Node, NodeSettings, Probed, StartFailure};
 use netsy_objects::Buckets;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -62,8 +62,6 @@ impl EtcdMode {
         settings.config.advertise_peer = texts(&member.advertise_peer);
         settings.member = Some(MemberFlags { is_imported, ..member_flags(member, cluster, has_data) });
         settings.peer_tls = Some(Some(PeerTls::by_url(vec![], peer_tls.clone())?.1));
-        settings.configures_replication = cluster.has_explicit_replication;
-        settings.default_elections = Elections::Voters;
         settings.trusted_cas = client_tls.iter().chain(peer_tls).flat_map(|tls| tls.ca_fingerprints()).collect();
         settings.trusted_cas.dedup();
         settings.learners_max = member.learners_max;
@@ -139,7 +137,6 @@ pub fn member_flags(member: &Member, cluster: &Cluster, has_data: bool) -> Membe
         },
         sets_peer_urls: member.sets_advertise_peer,
         sets_cluster_id: cluster.has_explicit_id,
-        sets_replication: cluster.has_explicit_replication,
         is_imported: false,
         unused_local_store: (!cluster.uses_local_store).then(|| local_store(&member.data_dir)),
     }

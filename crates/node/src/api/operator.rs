@@ -1,6 +1,7 @@
 //! Operator requests: the cluster view, leadership transfer, quorum settings (R10) and node removal.
 
 use crate::api::{Components, Node};
+use crate::cluster::durability::Durability;
 use crate::cluster::members::{Member, Members};
 use crate::driver::requests::{OperatorRequest, Rejection};
 use crate::error::ChangeError;
@@ -217,10 +218,44 @@ impl Node {
             return Err(format!("copies_min {copies}: must be from 1 to 100"));
         }
 
+        self.check_stated_durability(quorum, copies_min).await?;
         if copies_min.is_some() {
             self.pin_copies_min().await?;
         }
         self.set_quorum_settings(quorum, copies_min).await
+    }
+
+    /// Refuses settings that are weaker than a member's settings state, because the Primary would raise them again.
+    async fn check_stated_durability(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), String> {
+        let Components { registry, driver, .. } = &*self.0;
+        driver.refresh_registrations().await;
+        let Some(manifest) = registry.manifest() else { return Ok(()) };
+
+        // A change that the members require may still be pending.
+        let base = registry.required_durability().borrow().unwrap_or(Durability::of(&manifest));
+        let wanted =
+            Durability { quorum: quorum.unwrap_or(base.quorum), copies_min: copies_min.unwrap_or(base.copies_min) };
+
+        let mut objections = Vec::new();
+        for (node, stated) in registry.stated_durabilities() {
+            let met = wanted.meeting(stated, manifest.voters.len());
+            if met.copies_min != wanted.copies_min {
+                objections.push(format!("{node} states copies_min {}", met.copies_min));
+            } else if met.quorum != wanted.quorum {
+                objections.push(format!("{node} needs quorum {}", met.quorum));
+            }
+        }
+        if objections.is_empty() {
+            return Ok(());
+        }
+
+        Err(format!(
+            "quorum {} with copies_min {} is less durable than the members' settings ({}): first change the cluster \
+             file or the flag of each such member and restart it, or remove the member",
+            wanted.quorum,
+            wanted.copies_min,
+            objections.join(", ")
+        ))
     }
 
     /// Like [`set_cluster`](Self::set_cluster), for values that are known to be valid.

@@ -4,7 +4,7 @@ use crate::api::operator::{ClusterView, LogEnd, end_at};
 use crate::api::{Components, Node};
 use crate::cluster::convert::from_stored;
 use crate::cluster::description::responding_voters;
-use crate::cluster::identity::fnv1a;
+use crate::cluster::recovery_token::confirmation_token;
 use crate::cluster::registrations::mark_lost;
 use crate::driver::requests::OperatorRequest;
 use crate::error::StartError;
@@ -36,14 +36,6 @@ pub struct RecoveryPlan {
     pub kept: LogEnd,
     /// The confirmation token for [`Node::recover`].
     pub confirm: String,
-}
-
-/// The confirmation token. It names the cluster, the term and the lost databases, so that it cannot be replayed, or
-/// used for another cluster or other nodes.
-fn confirmation_token(cluster_id: &str, term: Term, lost: &BTreeSet<&Voter>) -> String {
-    let databases: Vec<String> = lost.iter().map(|v| format!("{}/{}", v.node_id, v.incarnation)).collect();
-    let sum = fnv1a(databases.join(",").as_bytes()) & u64::from(u32::MAX);
-    format!("{cluster_id}/{term}/{sum:08x}")
 }
 
 /// The databases that are declared lost along with these nodes.
@@ -184,7 +176,7 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
         let voters = manifest.voters.iter().map(|v| v.node_id.as_str()).collect::<Vec<_>>().join(", ");
         // The cluster also waits for a kept database that is not a voter.
         let kept = manifest.election_participants().find(|v| !manifest.is_voter(v));
-        let kept = kept.map(|v| format!(", and the last recovery kept the log of {}", v.node_id));
+        let kept = kept.map(|v| format!(", and the cluster needs the log of {}", v.node_id));
         format!("the voters are {voters}{}", kept.unwrap_or_default())
     };
     if let Some(primary) = node.driver.role().leader().as_ref() {

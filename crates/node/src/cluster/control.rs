@@ -10,6 +10,7 @@ use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::member_list::is_same_start;
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::registrations::{Claim, restore};
+use crate::cluster::resumption;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use crate::log::LocalLog;
@@ -39,6 +40,8 @@ const CACHED_VERSIONS_MAX: usize = 8;
 pub(crate) trait ControlEvents: Sync {
     /// Whether the local log has any entry.
     fn has_entries(&self) -> bool;
+    /// Whether the log of any node that takes part in this node's election has an entry.
+    fn has_promiser_with_entries(&self) -> bool;
     /// Whether this node has known no Primary for longer than a failover takes.
     fn is_leaderless(&self) -> bool;
     /// Whether this node is stopping, or draining before a stop.
@@ -122,7 +125,9 @@ impl ControlCalls {
                 Ok(None) => Ok(StoreResult::Manifest(None)),
                 Err(error) => Err(error),
             },
-            StoreCall::SwapManifest { expected, manifest } => self.swap_manifest(expected, *manifest, elections).await,
+            StoreCall::SwapManifest { expected, manifest } => {
+                self.swap_manifest(expected, *manifest, elections, driver).await
+            }
             StoreCall::ReadLock => self.read_lock().await,
             StoreCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock, driver).await,
             StoreCall::ListNodes => self.list_nodes(driver).await,
@@ -246,8 +251,10 @@ impl ControlCalls {
         expected: Option<Nonce>,
         wanted: Manifest,
         elections: Option<Elections>,
+        driver: &dyn ControlEvents,
     ) -> Result<StoreResult, StartError> {
         let store = &self.registry.store;
+        let has_old_disk = driver.has_entries() || driver.has_promiser_with_entries();
         let mut replaced = None;
         let mut encryption = None;
         let mut new_log = None;
@@ -274,6 +281,9 @@ impl ControlCalls {
         }
         if let Some(state) = encryption {
             next.set_encryption(state);
+        }
+        if replaced.as_ref().is_some_and(|(stopped, _)| resumption::needs_bump(stopped, &wanted, has_old_disk)) {
+            next.set_resumed_without_disks();
         }
 
         let expected_version = replaced.as_ref().map(|(_, version)| version);

@@ -7,6 +7,7 @@ pub(crate) mod clock_skew;
 pub(crate) mod control;
 pub(crate) mod convert;
 pub(crate) mod description;
+pub(crate) mod durability;
 pub(crate) mod encryption;
 pub(crate) mod fetched;
 pub(crate) mod founding;
@@ -19,9 +20,12 @@ pub(crate) mod merge;
 pub(crate) mod name;
 pub(crate) mod peer_call;
 pub(crate) mod peers;
+pub(crate) mod recovery_token;
 pub(crate) mod registrations;
+pub(crate) mod resumption;
 pub(crate) mod token_keys;
 
+use crate::cluster::durability::Durability;
 use crate::cluster::identity::Identity;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::member_list::MemberList;
@@ -29,6 +33,7 @@ use crate::cluster::members::Members;
 use crate::config::NodeConfig;
 use netsy_api::ids::NodeId;
 use netsy_objects::complete_until::CompleteUntil;
+use netsy_objects::durability::StatedDurability;
 use netsy_objects::manifest::Registration;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::{Manifest, ProcessId, default_member_id};
@@ -66,6 +71,10 @@ pub(crate) struct Registry {
     pub(crate) resumes_from: Mutex<Option<u64>>,
     /// The manifest, a registration or a connection has changed, so the member list may lack a start.
     pub(crate) changed: Notify,
+    /// What this node's own settings state.
+    stated_durability: StatedDurability,
+    /// The settings that the manifest must change to, while it is weaker than a member has stated.
+    required_durability: watch::Sender<Option<Durability>>,
     manifest: Mutex<Option<Arc<Manifest>>>,
     registrations: Mutex<Registrations>,
     /// Turns true when MemberRemove has removed this node.
@@ -86,7 +95,13 @@ struct Registrations {
 }
 
 impl Registry {
-    pub(crate) fn new(config: &NodeConfig, me: ProcessId, boot: u64, store: ManifestStore) -> Self {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        stated_durability: StatedDurability,
+        me: ProcessId,
+        boot: u64,
+        store: ManifestStore,
+    ) -> Self {
         Self {
             me,
             boot: AtomicU64::new(boot),
@@ -95,6 +110,8 @@ impl Registry {
             complete_until: Mutex::default(),
             resumes_from: Mutex::default(),
             changed: Notify::new(),
+            stated_durability,
+            required_durability: watch::Sender::default(),
             manifest: Mutex::default(),
             registrations: Mutex::default(),
             removed: watch::Sender::default(),
@@ -133,7 +150,38 @@ impl Registry {
             self.identity.set_member_id(*id);
         }
         *newest = Some(Arc::new(manifest.clone()));
+        drop(newest);
+        self.on_change();
+    }
+
+    /// Call this after a change of the manifest or of the registrations, without holding the lock of either.
+    fn on_change(&self) {
+        // The result is computed under the channel's lock, so that an older result never replaces a newer one.
+        self.required_durability.send_if_modified(|required| {
+            let statements = self.stated_durabilities().into_iter().map(|(_, stated)| stated);
+            let next = self.manifest().and_then(|manifest| durability::required(&manifest, statements));
+            std::mem::replace(required, next) != next
+        });
         self.changed.notify_one();
+    }
+
+    /// What the settings of each member state. A node that has left the cluster has no say.
+    pub(crate) fn stated_durabilities(&self) -> Vec<(NodeId, StatedDurability)> {
+        let registrations = self.known_registrations();
+        let is_other_member = |node: &&Registration| {
+            node.node_id != self.me.node_id && !node.stopped && !node.is_removed() && !node.is_lost()
+        };
+
+        let mut statements = vec![(self.me.node_id.clone(), self.stated_durability)];
+        for member in registrations.iter().filter(is_other_member) {
+            statements.push((member.node_id.clone(), member.stated_durability()));
+        }
+        statements
+    }
+
+    /// Holds the settings that the manifest must change to, while it is weaker than a member has stated.
+    pub(crate) fn required_durability(&self) -> &watch::Sender<Option<Durability>> {
+        &self.required_durability
     }
 
     /// The newest version of the manifest under which this node may take part in a term that the bucket does not show.
@@ -209,7 +257,7 @@ impl Registry {
     /// Caches `registrations`, corrected by the member list. `is_listing` is true if they were just read from the bucket,
     /// and false if only the member list has changed.
     fn set_registrations(&self, mut registrations: Vec<Registration>, is_listing: bool) {
-        let cached = &mut *self.registrations.lock();
+        let mut cached = self.registrations.lock();
         cached.list.correct(&mut registrations);
 
         // If the bucket has lost this database's registration, the earlier copy stays, so that it can be written again.
@@ -225,11 +273,12 @@ impl Registry {
 
         cached.known = Arc::new(registrations);
         cached.members = Arc::new(Members::new(&cached.list, &cached.known));
-        self.changed.notify_one();
         if is_listing {
             cached.read_at = Some(Instant::now());
             cached.failed_at = None;
         }
+        drop(cached);
+        self.on_change();
     }
 
     pub(crate) fn set_removed(&self) {
@@ -239,7 +288,8 @@ impl Registry {
     /// Caches the registration of a known node's new process at once. The bucket may lose that registration before the
     /// next listing, and only a cached registration can be written again (R27).
     pub(crate) fn observe_start(&self, mut started: Registration) {
-        let Registrations { known, list, members, own, .. } = &mut *self.registrations.lock();
+        let mut cached = self.registrations.lock();
+        let Registrations { known, list, members, own, .. } = &mut *cached;
 
         // The committed member list overrides the role that a process claims.
         if let Some(record) = list.get(&started.node_id) {
@@ -258,7 +308,8 @@ impl Registry {
         if let Some(index) = known.iter().position(is_superseded) {
             Arc::make_mut(known)[index] = started;
             *members = Arc::new(Members::new(list, known));
-            self.changed.notify_one();
+            drop(cached);
+            self.on_change();
         }
     }
 

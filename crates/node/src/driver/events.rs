@@ -200,6 +200,10 @@ impl ControlEvents for Driver {
         self.status().end > LogIndex(0)
     }
 
+    fn has_promiser_with_entries(&self) -> bool {
+        self.query(|engine, _| engine.has_promiser_with_entries())
+    }
+
     fn is_leaderless(&self) -> bool {
         self.context.state.hub.is_leaderless()
     }

@@ -78,8 +78,6 @@ pub(crate) struct Context {
     pub(crate) registry: Arc<Registry>,
     pub(crate) health: Arc<BucketHealth>,
     pub(crate) metrics: Arc<Metrics>,
-    /// A user chose the configuration's `quorum` and `copies_min`.
-    pub(crate) configures_replication: bool,
 }
 
 pub(crate) struct Driver {

@@ -1,8 +1,10 @@
 //! Reports a lost quorum once it has lasted (R12).
 
+use crate::cluster::recovery_token::confirmation_token;
 use crate::driver::Driver;
 use netsy_api::ids::NodeId;
 use netsy_peer::DialError;
+use netsy_protocol::manifest::Manifest;
 use netsy_protocol::status::Status;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -145,12 +147,15 @@ impl QuorumLoss {
         let lost = status.quorum_lost.as_ref()?;
         let manifest = status.manifest.as_ref()?;
 
+        let is_stopped = manifest.voters.is_empty();
         let mut missing = Vec::new();
         let mut silent = Vec::new();
         for voter in manifest.election_participants().filter(|v| lost.missing.contains(&v.node_id)) {
             let other =
                 status.nodes.iter().any(|n| n.node.node_id == voter.node_id && n.node.incarnation != voter.incarnation);
             let why = match (other, manifest.is_voter(voter)) {
+                (true, _) if is_stopped => "runs with a different database",
+                (false, _) if is_stopped => "does not respond",
                 (true, true) => "runs with a different database than the one that holds its vote",
                 (true, false) => "runs with a different database than the one that a recovery kept",
                 (false, true) => "does not respond",
@@ -165,15 +170,29 @@ impl QuorumLoss {
             return None; // Based on an older manifest: the missing nodes are no longer voters.
         }
 
+        let missing = missing.join(", ");
+        let has_only_new_databases =
+            silent.is_empty() && manifest.election_participants().all(|voter| lost.missing.contains(&voter.node_id));
+        let remedy = if has_only_new_databases && self.signs_of_running(&lost.missing, &silent).is_empty() {
+            remedy_for_discarded_disks(manifest, &lost.missing)
+        } else {
+            self.remedy(&lost.missing, &silent)
+        };
+
+        if is_stopped {
+            return Some(format!(
+                "quorum lost: the cluster was stopped, and needs the database of the member that stopped last; \
+                 missing: {missing}. {remedy}"
+            ));
+        }
+
         let all: Vec<_> = manifest.voters.iter().map(|v| v.node_id.clone()).collect();
         Some(format!(
             "quorum lost: of the voters {} {} must respond with the database that holds their vote; responding: {}; \
-             missing: {}. {}",
+             missing: {missing}. {remedy}",
             names(&all),
             lost.needed,
             names(&lost.answered),
-            missing.join(", "),
-            self.remedy(&lost.missing, &silent),
         ))
     }
 
@@ -220,6 +239,17 @@ impl QuorumLoss {
             names(missing).replace(", ", ",")
         )
     }
+}
+
+/// Every database that an election needs was replaced, so a recovery has no logs to choose from, and needs no plan.
+fn remedy_for_discarded_disks(manifest: &Manifest, lost: &[NodeId]) -> String {
+    let token = confirmation_token(&manifest.cluster_id, manifest.term, &manifest.election_participants().collect());
+    format!(
+        "If their data directories still exist, start the nodes with those. Otherwise `netsy recover --lost {} --confirm \
+         {token}` continues from the bucket. It has every write if the cluster was stopped gracefully, but may lack the last \
+         writes before a crash",
+        names(lost).replace(", ", ",")
+    )
 }
 
 pub(super) fn names(nodes: &[NodeId]) -> String {

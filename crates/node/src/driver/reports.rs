@@ -74,14 +74,6 @@ impl Driver {
             Report::LateSwap => {
                 tracing::info!(event = "late_swap", "a write of cluster.json with an unknown outcome had succeeded")
             }
-            Report::ConfigDiffers { .. } if !self.context.configures_replication => {}
-            Report::ConfigDiffers { quorum, copies_min } => tracing::warn!(
-                event = "config_differs",
-                "the cluster has quorum {quorum} and copies_min {copies_min}, but this node's configuration has {} and \
-             {}: the cluster's values apply; change them with netsy cluster set",
-                self.context.config.quorum,
-                self.context.config.copies_min
-            ),
             Report::Recovered { term, index } => tracing::warn!(
                 event = "recovered",
                 term = term.0,

@@ -1,8 +1,9 @@
 //! What a process must check before it registers, refills the bucket or resumes its cluster (R11, R13, R20, R21, R23, R28, R30).
 
 use crate::cluster::description::{Description, DiskState};
+use crate::lifecycle::settings::NodeSettings;
 use netsy_api::ids::{Incarnation, Session, Term};
-use netsy_objects::manifest::{ElectorLock, Registration, VoterId};
+use netsy_objects::manifest::{ClusterManifest, ElectorLock, Registration, VoterId};
 use netsy_runtime::simulation::is_mutant;
 
 /// R11: a `database` whose boot counter is lower than the `registered` one is a restored backup.
@@ -71,6 +72,15 @@ pub(super) fn must_confirm_refill() -> bool {
 /// R20: a process asks the members before it writes to the bucket.
 pub(super) fn must_ask_members() -> bool {
     !is_mutant("StartsUnasked")
+}
+
+/// R21: a `stopped` cluster may resume from its disks only if no empty disks can have resumed it from the bucket. Either its
+/// manifest makes every election need the last Primary's database, or an operator vouches by stating `keep_vote_on_stop`.
+pub(super) fn may_resume_from_disks(settings: &NodeSettings, stopped: &ClusterManifest) -> bool {
+    let last_primary = stopped.primary.incarnation;
+    let needs_last_disk = stopped.kept.as_ref().is_some_and(|kept| kept.incarnation == last_primary);
+    let operator_vouches = stopped.kept.is_none() && settings.keep_vote_on_stop == Some(true);
+    settings.keeps_vote() && (needs_last_disk || operator_vouches || is_mutant("ResumesAfterEmptyDisks"))
 }
 
 /// R21: a cluster resumes from its disks only if no `member` has served after the term in which the cluster `stopped`.

@@ -4,6 +4,7 @@ use crate::api::membership::MemberFlags;
 use crate::config::NodeConfig;
 use netsy_api::ids::ClusterUid;
 use netsy_mvcc::PrefixQuota;
+use netsy_objects::durability::StatedDurability;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_peer::net::Url;
@@ -65,12 +66,12 @@ pub struct NodeSettings {
     pub bucket_wait: Duration,
     /// `replication.elections`, if a user chose it. A cluster that differs then deserves a warning.
     pub elections: Option<Elections>,
-    /// The command's default for `replication.elections`.
+    /// The elections of a new cluster whose user has not chosen.
     pub default_elections: Elections,
-    /// A user chose `quorum` and `copies_min`, or could have, so a cluster that differs deserves a warning.
-    pub configures_replication: bool,
-    /// `replication.keep_vote_on_stop`.
-    pub keep_vote_on_stop: bool,
+    /// The cluster is never less durable than this.
+    pub stated_durability: StatedDurability,
+    /// `replication.keep_vote_on_stop`, if a user chose it.
+    pub keep_vote_on_stop: Option<bool>,
     /// `storage.encryption_keys` and `storage.encryption_required`.
     pub keys: KeySettings,
     /// `limits.history_bytes_max`.
@@ -112,9 +113,9 @@ impl NodeSettings {
             claim_wait: None,
             bucket_wait: BUCKET_WAIT,
             elections: None,
-            default_elections: Elections::Bucket,
-            configures_replication: true,
-            keep_vote_on_stop: false,
+            default_elections: Elections::Voters,
+            stated_durability: StatedDurability::default(),
+            keep_vote_on_stop: None,
             keys: KeySettings::default(),
             history_bytes_max: None,
             prefix_quotas: vec![],
@@ -133,6 +134,11 @@ impl NodeSettings {
     /// The elections of a cluster that this node creates.
     pub fn initial_elections(&self) -> Elections {
         self.elections.unwrap_or(self.default_elections)
+    }
+
+    /// Whether this node stays a voter when it stops. By default, a member in etcd mode does, as in etcd.
+    pub(super) fn keeps_vote(&self) -> bool {
+        self.keep_vote_on_stop.unwrap_or(self.member.is_some())
     }
 
     /// The URLs at which the settings expect other nodes.

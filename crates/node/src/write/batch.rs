@@ -90,7 +90,7 @@ impl Evaluator {
         let accepted_before = self.local.usage.accepted();
         let mut batch = Batch { enforces_quota, accepted_before, ..Batch::default() };
 
-        // After a recovery, the term's first entry skips the revisions that lost writes may have used.
+        // After a loss of disks, the term's first entry skips the revisions that lost writes may have used.
         if let Some(to) = self.revision_bump.take() {
             self.bump_revision(&primary, &mut batch, to);
         }

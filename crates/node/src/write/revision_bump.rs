@@ -1,7 +1,8 @@
-//! After a recovery, raises the revision past those of the entries that may be lost.
+//! After a recovery (R12) or a resumption without the disks (R32), raises the revision past those of the entries that may be
+//! lost.
 //!
-//! The bump is the first entry after the recovery, so no revision is issued twice, and a Primary that finds no such entry
-//! knows that it is still due.
+//! The bump is the first entry after that event, so no revision is issued twice, and a Primary that finds no such entry knows
+//! that it is still due.
 
 use crate::host::clock::unix_millis;
 use crate::write::worker::LogWorker;
@@ -13,15 +14,16 @@ use netsy_objects::feature_level::FeatureLevel;
 use std::sync::Arc;
 
 impl LogWorker {
-    /// The revision that a new Primary must jump to before its first write, if any. A recovery from the loss of a
-    /// quorum can lose acknowledged writes, whose revisions must not be issued again.
+    /// The revision that a new Primary must jump to before its first write, if any. Acknowledged writes may have been
+    /// lost with the disks, and their revisions must not be issued again.
     pub(super) fn due_revision_bump(&self) -> Option<Revision> {
         let end = self.db.end();
-        let recovery = self.registry.manifest()?.recovered?;
+        let manifest = self.registry.store.newest()?;
+        let recovered_in = manifest.recovered.map(|recovered| recovered.term);
+        let first_term_without_disks = recovered_in.max(manifest.resumed_without_disks())?;
 
-        // Only the first entry after the recovery bumps the revision.
-        let has_entry_since_recovery = end.term >= recovery.term;
-        if has_entry_since_recovery {
+        // Only the first entry since then bumps the revision.
+        if end.term >= first_term_without_disks {
             return None;
         }
 
@@ -64,7 +66,7 @@ pub(super) fn apply(store: &mut Store, term: Term, to: Revision) -> Result<(Posi
         event = "revision_bumped",
         from = from.0,
         to = to.0,
-        "raising the revision and compacting the history after a recovery, so that watchers relist"
+        "raising the revision and compacting the history after a loss of disks, so that watchers relist"
     );
     Ok((applied.first_position, entry))
 }

@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::durability::Statement;
 use crate::encryption::EncryptionState;
 use crate::feature_level::Support;
 use crate::import::ImportRecord;
@@ -14,7 +15,7 @@ use crate::member::Membership;
 use crate::process::{Endpoint, Place, Process, WrappingKeys};
 use crate::reach::LogReach;
 use netsy_api::destination::Destination;
-use netsy_api::ids::{ClusterUid, Incarnation, Nonce, UnixMillis};
+use netsy_api::ids::{ClusterUid, Incarnation, Nonce, Term, UnixMillis};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -30,6 +31,7 @@ pub(crate) const RESTORED: Field<Nonce> = Field::new("restored");
 pub(crate) const COPIES_MIN_AUTOMATIC: Field<bool> = Field::new("copies_min_automatic");
 pub(crate) const MOVED_HERE: Field<Destination> = Field::new("moved_here");
 pub(crate) const MOVED_TO: Field<Destination> = Field::new("moved_to");
+pub(crate) const RESUMED_WITHOUT_DISKS: Field<Term> = Field::new("resumed_without_disks");
 
 // Of `elector.json`.
 pub(crate) const LOG_COMPLETE_UNTIL: Field<UnixMillis> = Field::new("log_complete_until");
@@ -43,6 +45,7 @@ pub(crate) const PROBED_STORE: Field<String> = Field::new("probed_store");
 pub(crate) const PROBED_ENDPOINT: Field<Endpoint> = Field::new("probed_endpoint");
 pub(crate) const TRUSTED_CAS: Field<Vec<String>> = Field::new("trusted_cas");
 pub(crate) const WRAPPING_KEYS: Field<WrappingKeys> = Field::new("wrapping_keys");
+pub(crate) const DURABILITY: Field<Statement> = Field::new("durability");
 pub(crate) const MEMBER: Field<Membership> = Field::new("member");
 pub(crate) const REMOVED_AT_MS: Field<UnixMillis> = Field::new("removed_at_ms");
 pub(crate) const LOST: Field<String> = Field::new("lost");

@@ -159,6 +159,8 @@ impl Engine {
             previous: Some(known.primary.clone()),
             released: None,
             voters: if is_resumed { &primary.manifest.voters } else { &known.voters }.clone(),
+            // R21: the new voters have the log that the last Primary of the stopped cluster kept.
+            kept: if is_resumed { None } else { known.kept.clone() },
             config_version: known.config_version + 1,
             nonce: self.random.nonce(),
             ..known.clone()

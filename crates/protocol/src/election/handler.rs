@@ -15,7 +15,7 @@ use crate::message::Message;
 use crate::quorum::Voter;
 use crate::step::ClusterState;
 use crate::witness::{Stamp, WitnessMessage};
-use netsy_api::ids::{NodeId, Term};
+use netsy_api::ids::{LogIndex, NodeId, Term};
 use std::collections::BTreeSet;
 
 /// The retry interval of promise requests.
@@ -271,6 +271,12 @@ impl ElectionHandler<'_> {
 }
 
 impl Engine {
+    /// Whether any node that has promised in this node's election has a log (R32).
+    pub fn has_promiser_with_entries(&self) -> bool {
+        let mut promises = self.failover.election.iter().flat_map(|election| election.promises.values());
+        promises.any(|promise| promise.end.last_index > LogIndex(0))
+    }
+
     /// Handles a node's refusal to promise the term of `election`, because of the term that it has already `promised`.
     pub(crate) fn on_promise_refused(&mut self, from: NodeId, election: u64, promised: Term) {
         self.delegations.observe_term(promised);

@@ -144,3 +144,9 @@ pub(super) fn upload_pause_end(now: Millis, mutant: Option<Mutant>) -> Millis {
     }
     now + UPLOAD_PAUSE
 }
+
+/// Section 4: a Primary that stops with its vote uploads every acknowledged write, so that a stopped cluster's bucket is
+/// complete.
+pub(super) fn uploads_before_exit(mutant: Option<Mutant>) -> bool {
+    !is_mutant!(mutant, KeptVoteSkipsUpload)
+}

@@ -297,8 +297,9 @@ impl Engine {
     }
 
     /// In a transfer without the bucket, starts the election among the voters once the successor has the whole log, and
-    /// every write is committed.
+    /// every write is committed. The election ends this Primary's uploads, so it waits for any that a stop owes.
     pub(crate) fn advance_transfer_by_voters(&mut self) {
+        let owes_upload = self.owes_upload();
         let Some(transfer) = &mut self.lifecycle.transfer else { return };
         let Some(primary) = &self.primary else { return };
         let election_has_begun = transfer.step == Step::Requested;
@@ -306,7 +307,9 @@ impl Engine {
             return;
         }
 
-        if primary.is_drained_to(&transfer.to, self.log.end().last_index) {
+        let is_upload_overdue = self.now.saturating_sub(transfer.since) >= FLUSH_MAX;
+        let awaits_upload = owes_upload && !is_upload_overdue;
+        if primary.is_drained_to(&transfer.to, self.log.end().last_index) && !awaits_upload {
             transfer.step = Step::Requested;
             let prefer = Some(transfer.to.clone());
             let avoid = Some(self.config.me.node_id.clone());

@@ -169,7 +169,8 @@ impl ChangeHandler<'_> {
         if self.primary.change.is_some() || bound || !rules::may_change(self.primary, mutant) {
             return;
         }
-        let mut new = self.primary.manifest.clone();
+        // R12: the takeover (R4) has uploaded the log that was kept.
+        let mut new = Manifest { kept: None, ..self.primary.manifest.clone() };
         apply(&mut new);
         let delegating = &mut self.primary.delegating;
         if elections != delegating.elections || !Delegation::of(&new).matches(&Delegation::of(&self.primary.manifest)) {
@@ -182,8 +183,6 @@ impl ChangeHandler<'_> {
                 delegating.authority = Authority::Revoked;
             }
         }
-        // R12: the takeover (R4) has uploaded the log that a recovery kept.
-        new.kept = None;
         new.config_version = self.primary.manifest.config_version + 1;
         let nonce = nonce_of(&new, fresh, mutant);
         new.nonce = nonce;

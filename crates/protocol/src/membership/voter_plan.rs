@@ -1,7 +1,7 @@
 //! Plans changes of the voters (R10, R11): automatic ones, and those that an operator or a replica requests.
 
 use crate::command::{Report, StoreCall};
-use crate::config::Millis;
+use crate::config::{Millis, Settings};
 use crate::delegation::Elections;
 use crate::engine::Engine;
 use crate::manifest::{Manifest, ProcessId, Recovered, default_member_id};
@@ -210,7 +210,7 @@ impl ChangeHandler<'_> {
         let me = self.config.me.voter();
         let caught_up = primary.caught_up(now, silence);
 
-        let timeout = self.config.settings.deregistration_timeout;
+        let timeout = self.removal_timeout();
         let dead = |v: &Voter| timeout > 0 && self.silence_of(v) >= timeout;
         let was_just_replaced =
             |node: &NodeId| primary.replaced.get(node).is_some_and(|at| now.saturating_sub(*at) < REPLACE_INTERVAL);
@@ -277,6 +277,21 @@ impl ChangeHandler<'_> {
         old.sort();
         new.sort();
         (old != new || !members.is_empty()).then_some(Plan { voters, members })
+    }
+
+    /// How long a voter may be silent before it loses its vote. 0 means never.
+    fn removal_timeout(&self) -> Millis {
+        let Settings { deregistration_timeout, leader_timeout, .. } = self.config.settings;
+        let manifest = &self.primary.manifest;
+
+        // Without the other of two voters, writes already commit through the bucket, and would after its removal too. Its
+        // vote then protects nothing, and only makes the next election wait for one of the two disks.
+        let has_second_copy = manifest.voters.len() == 2 && !manifest.rule().only_object_log();
+        let needs_bucket_alone = QuorumRule::new(1, manifest.quorum, manifest.copies_min).only_object_log();
+        if has_second_copy && needs_bucket_alone {
+            return deregistration_timeout.min(leader_timeout);
+        }
+        deregistration_timeout
     }
 
     /// Gives a vote to the `caught_up` replicas that may have one: each in place of a silent voter, or else while there

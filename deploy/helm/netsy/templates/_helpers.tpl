@@ -53,22 +53,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
-{{- /* Unless the values choose, a new release gets elections by the voters. An upgrade keeps what the installed file has:
-the cluster would ignore another value, and every pod would restart only to warn about it. */ -}}
 {{- define "netsy.clusterFile" -}}
-{{- $config := deepCopy .Values.config -}}
-{{- if not $config.replication.elections -}}
-{{- $byVoters := .Release.IsInstall -}}
-{{- if not $byVoters -}}
-{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "netsy.fullname" .) -}}
-{{- $byVoters = contains "\"elections\": \"voters\"" (dig "data" "cluster.jsonc" "" $installed) -}}
-{{- end -}}
-{{- if $byVoters -}}
-{{- $_ := set $config.replication "elections" "voters" -}}
-{{- end -}}
-{{- end -}}
 // Made by Helm from its value `config`: change it there.
-{{ toPrettyJson $config }}
+{{ toPrettyJson .Values.config }}
 {{- end -}}
 
 {{- /* The backup's location, as a cluster file. In the cluster's own store it has the cluster's endpoint: without that, the

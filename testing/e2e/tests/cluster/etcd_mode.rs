@@ -162,7 +162,6 @@ async fn a_member_joins_and_exits_when_it_is_removed() {
     second.options_mut().env.push(members.storage());
     second.start_again().await;
     assert!(second.client().await.get("key").await.is_some());
-    assert!(!second.whole_log().contains("config_differs"));
 
     etcdctl.run(&["member", "remove", added.split_whitespace().nth(1).unwrap()]);
     assert!(second.wait_for_exit(Duration::from_secs(30)).await.expect("it exits").success());

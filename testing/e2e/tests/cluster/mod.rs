@@ -9,6 +9,7 @@ mod capacity;
 mod corruption;
 mod damaged_database;
 mod dev;
+mod durability;
 mod encryption;
 mod etcd_import;
 mod etcd_mode;

@@ -39,9 +39,10 @@ impl Node {
         // A lost member may return.
         let members = registry.members();
         let voting = members.current().chain(members.lost()).filter(|member| !member.is_learner()).count();
-        let wanted = voting.clamp(1, 2);
+        let stated = registry.stated_durabilities().into_iter().filter_map(|(_, stated)| stated.copies_min);
+        let wanted = stated.fold(voting.clamp(1, 2), usize::max);
 
-        // Any higher value is from an operator, through a Primary of an earlier release.
+        // Only an operator chooses a higher value.
         if manifest.copies_min == wanted || manifest.copies_min > 2 {
             return;
         }

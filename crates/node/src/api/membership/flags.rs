@@ -18,8 +18,6 @@ pub struct MemberFlags {
     pub sets_peer_urls: bool,
     /// A cluster file names the cluster. Otherwise the name is only that of a cluster that this member founds.
     pub sets_cluster_id: bool,
-    /// Otherwise `quorum` and `copies_min` are defaults, which say nothing about a cluster that exists.
-    pub sets_replication: bool,
     /// etcd's data has just been imported into the bucket.
     pub is_imported: bool,
     /// The store inside the data directory, unless that is the one in use.
@@ -55,7 +53,7 @@ impl MemberFlags {
         let uid = manifest.and_then(ClusterManifest::cluster_uid);
         let cache = cache.filter(|cache| cache.manifest.cluster_uid() == uid);
         let joined = join.resolve_among(buckets, manifest, registrations, cache, self.sets_peer_urls).await?;
-        self.apply(config, joined, manifest);
+        self.apply(config, joined);
         Ok(())
     }
 
@@ -66,17 +64,13 @@ impl MemberFlags {
         cache: &ClusterCache,
     ) -> Result<(), StartFailure> {
         let joined = self.join.resolve_database(&cache.registrations, cache.own(), self.sets_peer_urls).await?;
-        self.apply(config, joined, Some(&cache.manifest));
+        self.apply(config, joined);
         Ok(())
     }
 
-    fn apply(&self, config: &mut NodeConfig, joined: Joined, manifest: Option<&ClusterManifest>) {
+    fn apply(&self, config: &mut NodeConfig, joined: Joined) {
         config.node_id = joined.node_id;
         config.advertise_peer = joined.peer_urls;
-        if let (Some(manifest), false) = (manifest, self.sets_replication) {
-            config.quorum = manifest.quorum as i32;
-            config.copies_min = manifest.copies_min as usize;
-        }
     }
 
     /// etcd reads the token only when it creates a cluster, so `kubeadm join` and restarts may omit it.

@@ -2,6 +2,7 @@
 
 pub(super) mod complete_until;
 pub(super) mod discovery;
+pub(super) mod durability;
 pub(super) mod feature_level;
 pub(super) mod hidden;
 pub(super) mod housekeeping;

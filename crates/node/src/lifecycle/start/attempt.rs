@@ -16,6 +16,7 @@ use crate::cluster::registrations::add_lacking;
 use crate::error::StartError;
 use crate::host::random::random_128;
 use crate::lifecycle::background::feature_level;
+use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use futures::future::abortable;
@@ -186,8 +187,7 @@ impl Attempt {
         let Some(cache) = self.own_cache() else { return false };
         let elects_without_bucket = match Authority::of(Some(&cache.manifest), false) {
             Authority::Disks => true,
-            // R21: a cluster that was stopped gracefully resumes from its disks only with this setting.
-            Authority::Stopped => self.settings.keep_vote_on_stop,
+            Authority::Stopped => rules::may_resume_from_disks(&self.settings, &cache.manifest),
             Authority::Bucket | Authority::Suspended => false,
         };
         elects_without_bucket && cache.is_from(&*self.buckets.control)
@@ -207,7 +207,7 @@ impl Attempt {
         // A delegation lets a node vote without the bucket. A voter that lacks it may have been down while the Primary
         // delegated again. With `keep_vote_on_stop`, any member may get a vote when its stopped cluster resumes.
         let is_voter = cache.manifest.voters.iter().any(|voter| voter.incarnation == identity.incarnation);
-        let may_vote = is_voter || binding.holds_delegation || self.settings.keep_vote_on_stop;
+        let may_vote = is_voter || binding.holds_delegation || self.settings.keeps_vote();
         if may_vote && self.can_do_without_bucket() { Disk::Voter } else { Disk::Follower }
     }
 

@@ -158,6 +158,7 @@ impl Inquiry<'_> {
         registration.set_session(store.session);
         registration.set_probed(&store.describe());
         registration.set_probed_endpoint(&store.bucket.endpoint());
+        registration.set_stated_durability(settings.stated_durability);
         registration.set_trusted_cas(&settings.trusted_cas);
         if let Some(place) = owner::place(&config.data_dir) {
             registration.set_place(place);

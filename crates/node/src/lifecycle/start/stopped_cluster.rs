@@ -1,13 +1,14 @@
 //! Starts a cluster that was stopped gracefully from its disks, without the bucket (R21).
 //!
-//! Such a cluster has no voters, and empty disks may have resumed it from the bucket. By setting `keep_vote_on_stop` on every
-//! member, the operator declares that none did.
+//! A cluster whose members all kept their votes needs none of this. But its last Primary empties the voters if it stops while
+//! it commits through the bucket, as the second of two members does, or if it does not keep its vote.
 
 use crate::api::membership::name_of;
 use crate::api::{Components, Node};
 use crate::cluster::authority::Authority;
 use crate::cluster::description::{Description, DiskState, describe_nodes};
 use crate::lifecycle::rules;
+use crate::lifecycle::settings::NodeSettings;
 use netsy_api::ids::Term;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::UNSTARTED;
@@ -23,7 +24,7 @@ const POLLS_BEFORE_REPORT: u32 = 6;
 /// Runs on a node that started without the bucket, until it has registered. The last Primary of a gracefully stopped
 /// cluster resumes the cluster once every member agrees (R21). While there is no Primary, every node logs what an
 /// operator can do.
-pub(super) async fn run(Node(node): Node) {
+pub(super) async fn run(Node(node): Node, settings: NodeSettings) {
     let Some(manifest) = node.registry.manifest() else { return };
     let elects_through_bucket = node.registry.store.authority() == Authority::Bucket;
     if elects_through_bucket {
@@ -32,8 +33,9 @@ pub(super) async fn run(Node(node): Node) {
 
     // The last Primary empties the voters when it stops.
     let was_last_primary = manifest.voters.is_empty() && manifest.primary.voter() == node.registry.me.voter();
-    let recovery_is_pending = manifest.kept.is_some();
-    let mut may_resume = node.keeps_vote && was_last_primary && !recovery_is_pending;
+    let is_allowed =
+        node.registry.store.newest().is_some_and(|stopped| rules::may_resume_from_disks(&settings, &stopped));
+    let mut may_resume = was_last_primary && is_allowed;
 
     // While `resumes_from` is set, other nodes hold back from resuming the cluster through the bucket.
     *node.registry.resumes_from.lock() = may_resume.then_some(manifest.config_version);
@@ -77,7 +79,7 @@ pub(super) async fn run(Node(node): Node) {
                 Err(obstacle) => obstacle.to_string(),
             }
         } else if node.keeps_vote {
-            "if it was stopped gracefully, the member that stopped last starts it".to_owned()
+            "start the other members with their data directories".to_owned()
         } else {
             "if it was stopped gracefully and has not run on other disks since, set \
              replication.keep_vote_on_stop on every member, in its cluster file, and restart them. If \
@@ -98,7 +100,7 @@ pub(super) async fn run(Node(node): Node) {
 
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
-    #[error("start {0} with its data directory and replication.keep_vote_on_stop, like every other member")]
+    #[error("start {0} with its data directory, and with the same replication.keep_vote_on_stop as this member")]
     Missing(String),
     #[error("{0} has been in a later term than this node, so only the bucket can tell where the log ends")]
     Later(String),

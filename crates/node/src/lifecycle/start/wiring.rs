@@ -36,7 +36,7 @@ use crate::latency::LatencyMonitor;
 use crate::lease::Leases;
 use crate::lifecycle::background::refill::Refiller;
 use crate::lifecycle::background::{
-    complete_until, discovery, feature_level, hidden, housekeeping, nospace, restart_check, stall,
+    complete_until, discovery, durability, feature_level, hidden, housekeeping, nospace, restart_check, stall,
 };
 use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::lifecycle::settings::NodeSettings;
@@ -137,7 +137,7 @@ impl Node {
 
         // A node that starts from its disk alone registers once it can use the bucket.
         if let Some(identity) = identity_to_register {
-            host.spawn_until_stop("start from the disks", stopped_cluster::run(node.clone()));
+            host.spawn_until_stop("start from the disks", stopped_cluster::run(node.clone(), settings.clone()));
             let registration = LateRegistration { node: node.clone(), buckets, identity, settings };
             host.spawn_until_stop("registration", registration.run());
         }
@@ -182,7 +182,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let metrics = Arc::new(Metrics::with(unguarded.metrics));
     let peers = Arc::new(PeerLinks::default());
     let object_log = ObjectLog::new(bucket, &config.cluster_id);
-    let registry = Arc::new(Registry::new(&config, me, identity.boot_counter, manifest));
+    let registry = Arc::new(Registry::new(&config, settings.stated_durability, me, identity.boot_counter, manifest));
     let state = Arc::new(AppliedState::new(store, readers.clone(), &config, host.clone())?);
     let local = Arc::new(LocalLog::new(&db, readers, point, term_starts, host.clone(), metrics.clone()));
     let applier = Arc::new(Applier::new(state.clone(), local.clone(), store_config(&config)));
@@ -196,11 +196,10 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let loader = Arc::new(wire!(Loader { host, object_log, state, local, log_thread, registry, peers, health, metrics;
         data_dir: config.data_dir.clone(), progress: Default::default(), transfers: Default::default() }));
     let control = wire!(ControlCalls { registry, object_log, peers, health, local;
-        founders: founders, keeps_vote: settings.keep_vote_on_stop,
+        founders: founders, keeps_vote: settings.keeps_vote(),
         manifests: Default::default(), locks: Default::default() });
     let workers = wire!(Workers { applier, log_thread, streams, loader, peers; uploader: uploader, control: control });
-    let context = wire!(Context { config, host, state, local, registry, health, metrics;
-        configures_replication: settings.configures_replication });
+    let context = wire!(Context { config, host, state, local, registry, health, metrics; });
     let commit_mark = CommitMarker::start(commit_mark, &host)?;
     let driver = Driver::new(engine, db.end().term, commit_mark, workers, context);
 
@@ -208,6 +207,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
     let reader = Arc::new(wire!(Reader { state, local, budget; }));
     let proposer = Arc::new(Proposer::new(
         driver.clone(),
+        registry.clone(),
         log_thread.clone(),
         reader.clone(),
         metrics.clone(),
@@ -252,7 +252,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         reader, proposer, leases, latency, row_deleter, integrity, bucket_checker;
         token_keys: TokenKeys::new(peers.clone()), status_cache: StatusCache::new(),
         conditions: Conditions::new(config.node_id.clone()), probes: Default::default(), index_cache_error: Default::default(),
-        cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keep_vote_on_stop,
+        cache: CacheWriter::new(registry.clone(), config.data_dir.clone()), keeps_vote: settings.keeps_vote(),
         forwarded: Default::default(), membership_change: Default::default(), learners_max: settings.learners_max,
         slow_request_threshold: settings.slow_request_threshold, has_prefix_quotas: !settings.prefix_quotas.is_empty()
     }))
@@ -283,7 +283,7 @@ fn boot_engine(opened: &Opened, me: &ProcessId) -> Result<Engine, StartError> {
     let is_etcd_member = registrations.iter().any(|node| node.node_id == me.node_id && node.membership().is_some());
     let boot = Boot {
         initial_elections: if level_lets_voters_elect { settings.initial_elections() } else { Elections::Bucket },
-        keeps_vote: settings.keep_vote_on_stop,
+        keeps_vote: settings.keeps_vote(),
         // In etcd mode, a member that stops keeps its vote while the other voters form a quorum.
         may_rest: is_etcd_member,
         tests_bucket: true,
@@ -317,7 +317,7 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
 
     host.spawn("physical compaction", node.row_deleter.clone().run());
     host.spawn("snapshots", checker.snapshotter.clone().run(host.clone()));
-    host.spawn_until_stop("terms", run_terms(driver.clone(), proposer.clone(), node.leases.clone(), checker.clone()));
+    host.spawn_until_stop("terms", run_terms(handle.clone()));
     host.spawn_until_stop("scrub", integrity.clone().scrub());
     host.spawn_until_stop("digest comparison", async move { integrity.compare(|| checker.repair_or_log()).await });
 
@@ -349,19 +349,25 @@ fn spawn_tasks(handle: &Node, settings: &NodeSettings) {
 }
 
 /// Runs the Primary's background work during each of this node's terms.
-async fn run_terms(driver: Arc<Driver>, proposer: Arc<Proposer>, leases: Arc<Leases>, checker: Arc<BucketChecker>) {
+async fn run_terms(Node(node): Node) {
+    let Components { registry, driver, proposer, leases, bucket_checker, .. } = &*node;
     loop {
         let primary = driver.role().wait_primary().await;
         let bump = async {
-            // The first write after a recovery bumps the revision. This empty write spares the bump a wait for a
-            // client.
+            // A revision bump is part of the term's first write. This empty write spares it a wait for a client.
             if primary.needs_bump()
                 && let Err(error) = proposer.submit(WriteRequest::LeaseCheckpoint { ids: vec![], now_ms: 0 }).await
             {
                 tracing::debug!(%error, "the revision bump is left to the next write or the next Primary");
             }
         };
-        tokio::join!(bump, write_no_ops(&primary, &driver, &proposer), leases.run(&primary), checker.run(&primary));
+        tokio::join!(
+            bump,
+            write_no_ops(&primary, driver, proposer),
+            leases.run(&primary),
+            bucket_checker.run(&primary),
+            durability::run(&primary, registry, driver)
+        );
     }
 }
 

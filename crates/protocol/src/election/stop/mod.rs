@@ -3,6 +3,7 @@
 //! A stop only moves forward through [`StopPhase`], except that it retries a failed write of its registration. While it
 //! is `Leaving`, every tick chooses again from [`Facts`], because the role, the successor and the bucket can all change.
 
+use super::rules::uploads_before_exit;
 use super::transfer::{FLUSH_MAX, REPEAT};
 use crate::command::{Command, StoreCall};
 use crate::config::Millis;
@@ -12,8 +13,9 @@ use crate::event::StoreResult;
 use crate::manifest::{Manifest, ProcessId};
 use crate::message::Message;
 use crate::outbox::Purpose;
+use crate::quorum::QuorumRule;
 use crate::read::ReadLease;
-use crate::replication::primary::Phase;
+use crate::replication::primary::{Phase, Primary};
 use crate::replication::rules::may_empty_voters;
 use netsy_api::ids::{LogIndex, Term};
 
@@ -205,6 +207,20 @@ impl Facts {
     }
 }
 
+impl Primary {
+    /// Whether uploads have failed for so long that a stop does not wait for them.
+    fn are_uploads_failing(&self, now: Millis) -> bool {
+        self.uploads_failing_since.is_some_and(|since| now >= since + FLUSH_MAX)
+    }
+
+    /// R21: whether the members could commit on their disks, were they to resume this cluster without the bucket.
+    fn can_resume_from_disks(&self) -> bool {
+        let Manifest { members, quorum, copies_min, .. } = &self.manifest;
+        let members_can_commit = !QuorumRule::new(members.len(), *quorum, *copies_min).only_object_log();
+        self.delegating.elections == Elections::Voters && members_can_commit
+    }
+}
+
 impl Engine {
     /// Starts a graceful shutdown, unless one is in progress. `bucket_check` is whether the last Primary must have the
     /// bucket verified before it leaves the cluster's data to the bucket alone.
@@ -285,7 +301,7 @@ impl Engine {
             }
 
             // A node that may still be a voter leaves its registration unmarked.
-            StopPhase::Finishing(Vote::Kept) => self.stopped(String::new()),
+            StopPhase::Finishing(Vote::Kept) => self.exit_as_voter(),
             StopPhase::Finishing(Vote::Stranded) => self.stopped(KEEPS_VOTE.to_owned()),
             StopPhase::Finishing(Vote::Unconfirmed) => self.stopped(NOT_MARKED.to_owned()),
 
@@ -299,6 +315,31 @@ impl Engine {
                 }
             }
         }
+    }
+
+    /// Exits with this node's vote. A Primary first uploads the writes that it has acknowledged while its requests
+    /// drained, because no successor may follow it.
+    fn exit_as_voter(&mut self) {
+        if !self.owes_upload() {
+            return self.stopped(String::new());
+        }
+
+        // Setting `final_flush` pauses writes.
+        let committed = self.committed();
+        let Some(stop) = &mut self.lifecycle.stop else { return };
+        if stop.final_flush.replace(committed) != Some(committed) {
+            self.outbox.push(Command::Flush(committed));
+        }
+    }
+
+    /// Whether this Primary stops with its vote, and can still upload committed entries that the object log lacks. The
+    /// other voters may be stopping too, so it relies on no successor for that.
+    pub(super) fn owes_upload(&self) -> bool {
+        let Some(primary) = &self.primary else { return false };
+        let stops_as_voter = self.lifecycle.is_stopping() && self.config.keeps_vote;
+        let can_upload = !self.promised_later_term() && !self.lacks_bucket() && !primary.are_uploads_failing(self.now);
+        let is_behind = primary.uploaded < primary.committed();
+        stops_as_voter && can_upload && is_behind && uploads_before_exit(self.config.mutant)
     }
 
     /// Takes the next step toward leaving the cluster, in a shutdown that began `waited` ago.
@@ -344,7 +385,7 @@ impl Engine {
             has_successor: primary.successor(None, self.now, &self.config).is_some(),
             has_replica: staying_replicas.any(|replica| self.now.saturating_sub(replica.last_heard) <= timeout),
             uploads_behind: primary.uploaded < primary.committed(),
-            uploads_failing: primary.uploads_failing_since.is_some_and(|since| self.now >= since + FLUSH_MAX),
+            uploads_failing: primary.are_uploads_failing(self.now),
             ..facts
         }
     }
@@ -465,7 +506,8 @@ impl Engine {
             for replica in primary.streams.values().filter(|replica| replica.stopping) {
                 self.outbox.send(&replica.process.node_id, Message::Left { process: replica.process.clone() });
             }
-            return self.begin_drain(Vote::GivenUp);
+            let vote = if primary.manifest.kept.is_some() { Vote::Kept } else { Vote::GivenUp };
+            return self.begin_drain(vote);
         }
 
         // Setting `final_flush` pauses writes.
@@ -482,11 +524,16 @@ impl Engine {
             return;
         }
 
+        // R21: the members may resume without the bucket, unseen by empty disks. So no election passes over this database.
+        let may_resume = self.config.keeps_vote && primary.can_resume_from_disks();
+        let kept = may_resume.then(|| self.config.me.voter());
+
         // Releasing the read lease saves the next Primary the wait for its expiry.
         primary.lease = ReadLease::new(0);
         if let Some(mut handler) = self.change_handler() {
             handler.begin(|manifest| {
                 manifest.voters = vec![];
+                manifest.kept = kept;
                 manifest.released = Some(session);
             });
         }
@@ -557,7 +604,7 @@ impl Engine {
     /// Describes for the operator what a shutdown had not achieved when `drain_timeout` expired.
     fn undone_at_timeout(&self) -> String {
         // Once the cluster no longer needs this process, only the mark on its registration remains.
-        if self.lifecycle.has_left() {
+        if self.lifecycle.has_left() && !self.owes_upload() {
             return NOT_MARKED.to_owned();
         }
         let Some(primary) = &self.primary else {

@@ -1,6 +1,6 @@
 //! Where the voters elect, the disks say who is a member, and the bucket follows them (R19 to R21, R26 to R28).
 
-use super::members::{Members, assert_refused};
+use super::members::{Members, assert_refused, printed_command};
 use super::mistakes::use_store;
 use super::outages::{Cluster, cached_voters};
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest, MemberUpdateRequest};
@@ -276,19 +276,38 @@ async fn await_renamed(server: &Server, id: u64, url: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_cluster_starts_during_an_outage_once_its_members_keep_their_votes() {
+async fn the_discarded_disks_of_a_stopped_cluster_cost_one_command_and_no_write() {
+    for count in 1..=3 {
+        let mut members = Members::new(count, "http", &[]);
+        members.start().await;
+        members.await_voters(count).await;
+        members.servers[0].client().await.put("key", "value").await;
+        for server in &mut members.servers {
+            server.stop().await;
+            std::fs::remove_dir_all(server.data_dir()).unwrap();
+        }
+
+        members.servers.iter_mut().for_each(Server::spawn);
+        let advises = |server: &&Server| has_logged(server, " --confirm ");
+        eventually("the command", || members.servers.iter().any(|server| advises(&server))).await;
+        let server = members.servers.iter().find(advises).unwrap();
+        let log = server.log_since_start();
+        let advice = log.lines().find(|line| line.contains(" --confirm ")).unwrap();
+        server
+            .command(&[&printed_command(advice, "recover")[..], &["--endpoints", server.address()]].concat())
+            .unwrap();
+        assert_eq!(keys(server, "key").await.len(), 1, "{count} members");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_cluster_starts_during_an_outage() {
     let mut cluster = Cluster::start(3).await;
     cluster.serves(0, "before").await;
     for server in &mut cluster.members.servers {
         server.stop().await;
     }
     cluster.store.set(Mode::Refuse).unwrap();
-    cluster.members.servers.iter_mut().for_each(Server::spawn);
-    let last = &cluster.members.servers[2];
-    eventually("the remedy", || has_logged(last, "set replication.keep_vote_on_stop on every member")).await;
-
-    cluster.members.servers.iter_mut().for_each(Server::kill);
-    cluster.configure(&json!({ "keep_vote_on_stop": true }));
     cluster.members.servers.iter_mut().for_each(Server::spawn);
     cluster.all_serve("during").await;
     assert_eq!(keys(&cluster.members.servers[0], "before").await.len(), 1);

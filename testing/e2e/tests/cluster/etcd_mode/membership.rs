@@ -65,7 +65,6 @@ async fn a_learner_keeps_its_id_and_votes_only_after_its_promotion() {
         let output = second.command(&[command, &["--endpoints", second.address()]].concat()).unwrap();
         assert!(output.lines().any(|line| line.trim_start().starts_with("second ")), "{output}");
     }
-    assert!(!members.servers[0].whole_log().contains("config_differs"));
     let again = cluster.member_promote(MemberPromoteRequest { id }).await.unwrap_err();
     assert_eq!(again.message(), "etcdserver: can only promote a learner member");
 
