@@ -13,7 +13,6 @@ use netsy_node::Reservation;
 use netsy_service::body::Body;
 use netsy_service::errors::cancelled;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Sends a message as flow control allows. Fails if the client is gone, or [stalls](stall) and is evicted.
 pub(crate) async fn send_body(body: Body, stream: &mut SendStream<Bytes>, shared: &ConnShared) -> Result<(), Status> {
@@ -37,7 +36,6 @@ pub(crate) struct Responder {
 impl Responder {
     /// Sends the complete response. A disconnected client is not an error.
     pub(crate) async fn finish(&mut self, outcome: Result<Body, Status>) {
-        self.shared.has_sent.store(true, Ordering::Relaxed);
         let body = match outcome {
             Ok(body) => body,
             Err(status) => return self.refuse(&status),
@@ -57,7 +55,6 @@ impl Responder {
 
     /// Like [`Self::refuse`], with the given HTTP status and headers.
     pub(crate) fn refuse_with_head(&mut self, mut response: Response<()>, status: &Status) {
-        self.shared.has_sent.store(true, Ordering::Relaxed);
         write_status(status, response.headers_mut());
         // An error here means that the client is gone.
         let _ = self.send.send_response(response, true);
@@ -65,7 +62,6 @@ impl Responder {
 
     /// Sends a plain HTTP response to a request with `method`.
     pub(crate) async fn finish_http(mut self, method: Method, response: Response<Bytes>) {
-        self.shared.has_sent.store(true, Ordering::Relaxed);
         let (parts, bytes) = response.into_parts();
         // A body in a response to HEAD is a protocol error, and clients would discard the response.
         let empty = bytes.is_empty() || method == Method::HEAD;
@@ -117,8 +113,6 @@ pub(crate) async fn send_all(
         }
         let part = bytes.split_to(capacity.min(bytes.len()));
         if !part.is_empty() {
-            // Set it for every frame: grpc-go clients ping once per round trip while data arrives.
-            shared.has_sent.store(true, Ordering::Relaxed);
             netsy_runtime::activity::record();
             stream.send_data(part, false).map_err(|_| cancelled())?;
         }

@@ -19,7 +19,6 @@ use prost::Message;
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use tokio::sync::watch;
 
@@ -105,14 +104,12 @@ impl ResponseSink {
     ///
     /// Not cancel-safe: a dropped future may have sent part of the bytes.
     pub async fn send_framed(&mut self, bytes: Bytes) -> Result<(), Status> {
-        self.shared.has_sent.store(true, Ordering::Relaxed);
         let shared = self.shared.clone();
         send_all(self.open()?, &shared, bytes).await
     }
 
     /// Sends as much of `bytes` as flow control allows, waiting until it allows some. Fails if the client is gone.
     pub fn poll_send(&mut self, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), Status>> {
-        self.shared.has_sent.store(true, Ordering::Relaxed);
         netsy_runtime::activity::record();
         let stream = self.open()?;
         stream.reserve_capacity(bytes.len());
@@ -142,7 +139,6 @@ impl ResponseSink {
 
     /// Ends the call.
     pub(crate) fn finish(&mut self, outcome: &Result<(), Status>) {
-        self.shared.has_sent.store(true, Ordering::Relaxed);
         let Some(stream) = &mut self.stream else {
             let mut response = response_head();
             match outcome {

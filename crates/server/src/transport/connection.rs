@@ -333,11 +333,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, R: Routes> Driver<S, R> {
 
     fn enforce_ping_policy(&mut self, cx: &mut Context<'_>) {
         let pings = self.wire.take_pings();
-        if pings == 0 {
+        if pings.count == 0 {
             return;
         }
-        let has_sent = self.shared.has_sent.swap(false, Ordering::Relaxed);
-        if self.pings.observe(pings, Instant::now(), self.h2.has_streams(), has_sent) {
+        if self.pings.observe(pings.count, Instant::now(), self.h2.has_streams(), pings.follow_data) {
             // The GOAWAY from `h2` lacks the debug text that tells gRPC clients to ping less often.
             self.wire.inject(TOO_MANY_PINGS);
             self.h2.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);

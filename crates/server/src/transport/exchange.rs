@@ -10,7 +10,6 @@ use futures::{FutureExt, StreamExt};
 use http::{Request, Response};
 use netsy_node::Reservation;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 /// A request whose head has arrived.
@@ -54,7 +53,6 @@ pub(crate) async fn over_http2(routes: Arc<impl Routes>, incoming: Incoming) {
         _ = poll_fn(|cx| send.poll_reset(cx)) => return,
     };
     let (parts, content) = response.into_parts();
-    shared.has_sent.store(true, Ordering::Relaxed);
     let Ok(mut stream) = send.send_response(Response::from_parts(parts, ()), false) else { return };
     let (mut items, _counted) = match content {
         Content::Whole(bytes) => (futures::stream::iter([bytes]).boxed(), counted),

@@ -5,6 +5,8 @@
 pub(super) const PREFACE_BYTES: usize = 24;
 /// Length of a frame header.
 pub(super) const HEADER_BYTES: usize = 9;
+const TYPE_DATA: u8 = 0;
+const TYPE_HEADERS: u8 = 1;
 pub(super) const TYPE_RST_STREAM: u8 = 3;
 pub(super) const TYPE_GOAWAY: u8 = 7;
 const TYPE_PING: u8 = 6;
@@ -74,28 +76,53 @@ impl FrameScanner {
     }
 }
 
-/// Counts the pings that a client sends.
+/// Pings from a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pings {
+    pub(crate) count: u32,
+    /// Whether a DATA or HEADERS frame was written between one of them and the ping before it.
+    pub(crate) follow_data: bool,
+}
+
+/// Counts the pings that a client sends, and notes whether they follow data.
+///
+/// grpc-go clients ping once per round trip while data arrives. `h2` can queue data for many round trips, so a frame
+/// counts when it is written, not when it is queued.
 pub(crate) struct FrameMeter {
-    scanner: FrameScanner,
-    pings: u32,
+    received: FrameScanner,
+    sent: FrameScanner,
+    /// Whether a DATA or HEADERS frame was written since the last ping.
+    has_sent: bool,
+    pings: Pings,
 }
 
 impl FrameMeter {
     pub(crate) fn new() -> Self {
-        Self { scanner: FrameScanner::new(PREFACE_BYTES), pings: 0 }
+        Self {
+            received: FrameScanner::new(PREFACE_BYTES),
+            sent: FrameScanner::new(0),
+            has_sent: false,
+            pings: Pings::default(),
+        }
     }
 
     /// Scans the next bytes from the client.
     pub(crate) fn observe(&mut self, bytes: &[u8]) {
-        self.scanner.scan(bytes, |header, _| {
+        self.received.scan(bytes, |header, _| {
             if header.kind == TYPE_PING && header.flags & FLAG_ACK == 0 {
-                self.pings = self.pings.saturating_add(1);
+                self.pings.count = self.pings.count.saturating_add(1);
+                self.pings.follow_data |= std::mem::take(&mut self.has_sent);
             }
         });
     }
 
-    /// The number of pings since the last call.
-    pub(crate) fn take_pings(&mut self) -> u32 {
+    /// Scans the next bytes to the client.
+    pub(crate) fn observe_sent(&mut self, bytes: &[u8]) {
+        self.sent.scan(bytes, |header, _| self.has_sent |= matches!(header.kind, TYPE_DATA | TYPE_HEADERS));
+    }
+
+    /// The pings since the last call.
+    pub(crate) fn take_pings(&mut self) -> Pings {
         std::mem::take(&mut self.pings)
     }
 }
@@ -123,8 +150,19 @@ mod tests {
             for part in stream.chunks(cut) {
                 meter.observe(part);
             }
-            assert_eq!(meter.take_pings(), 2, "cut into {cut}");
-            assert_eq!(meter.take_pings(), 0);
+            assert_eq!(meter.take_pings().count, 2, "cut into {cut}");
+            assert_eq!(meter.take_pings().count, 0);
+        }
+    }
+
+    #[test]
+    fn only_data_and_headers_excuse_the_next_ping() {
+        let mut meter = FrameMeter::new();
+        meter.observe(&[0; PREFACE_BYTES]);
+        for (sent, follow_data) in [(TYPE_DATA, true), (TYPE_PING, false), (TYPE_HEADERS, true), (TYPE_GOAWAY, false)] {
+            meter.observe_sent(&frame(sent, 0, 8));
+            meter.observe(&frame(TYPE_PING, 0, 8));
+            assert_eq!(meter.take_pings(), Pings { count: 1, follow_data }, "after a frame of type {sent}");
         }
     }
 }

@@ -6,7 +6,7 @@ use netsy_node::{ResponseBudget, Unavailable};
 use netsy_service::{Certificate, Connection};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use tokio::sync::{Semaphore, watch};
 
@@ -31,8 +31,6 @@ pub(crate) struct ConnShared {
     pub(crate) unary_calls: AtomicUsize,
     /// Streaming calls in progress.
     pub(crate) stream_calls: AtomicUsize,
-    /// Whether a HEADERS or DATA frame was sent since the last ping check, which makes pings legitimate.
-    pub(crate) has_sent: AtomicBool,
     /// Turns true when the server drains.
     pub(crate) drain: watch::Receiver<bool>,
     /// Allows one decompression at a time, as each can hold a whole decompressed message in memory.
@@ -61,7 +59,6 @@ impl ConnShared {
             requests,
             unary_calls: AtomicUsize::new(0),
             stream_calls: AtomicUsize::new(0),
-            has_sent: AtomicBool::new(false),
             drain,
             inflating: Arc::new(Semaphore::new(1)),
             budget,

@@ -417,6 +417,44 @@ async fn a_client_may_ping_during_a_long_response() {
     assert_eq!(body.trailers().await.unwrap().unwrap().get("grpc-status").unwrap(), "0");
 }
 
+/// `h2` has queued all of these responses before the first ping, and takes many round trips to write them.
+#[tokio::test]
+async fn a_client_may_ping_while_queued_responses_are_written() {
+    const WINDOW_BYTES: u32 = 1 << 30;
+    let metrics = Metrics::new().unwrap();
+    let (near, far) = tokio::io::duplex(16 << 10);
+    let (_drain, drained) = watch::channel(false);
+    tokio::spawn(async move {
+        let wire = super::wire::Wire::new(far, metrics.traffic());
+        let client = super::shared::Client { addr: ([127, 0, 0, 1], 1).into(), certificate: None };
+        super::connection::serve(wire, Arc::new(Echo(metrics)), &ConnectionLimits::default(), client, drained).await
+    });
+    let mut builder = h2::client::Builder::new();
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+    let (mut h2, mut connection) = builder.handshake::<_, Bytes>(near).await.unwrap();
+    let mut pings = connection.ping_pong().unwrap();
+    tokio::spawn(connection);
+
+    let range = RangeRequest { key: Bytes::from_static(b"key"), limit: 28_000, ..RangeRequest::default() };
+    let mut responses = vec![];
+    for _ in 0..100 {
+        h2 = h2.ready().await.unwrap();
+        let (response, mut request) = h2.send_request(grpc_request("/etcdserverpb.KV/Range"), false).unwrap();
+        request.send_data(framed(&range), true).unwrap();
+        responses.push(response);
+    }
+    let responses = futures::future::try_join_all(responses).await.unwrap();
+    for _ in 0..8 {
+        pings.ping(h2::Ping::opaque()).await.unwrap();
+    }
+
+    for response in responses {
+        let mut body = response.into_body();
+        while body.data().await.transpose().unwrap().is_some() {}
+        assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "0");
+    }
+}
+
 #[tokio::test]
 async fn a_range_ends_when_its_client_cancels_it() {
     let server = start_with(ConnectionLimits { calls_max: 1, ..ConnectionLimits::default() }, 100).await;

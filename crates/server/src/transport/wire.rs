@@ -5,7 +5,7 @@
 //! empties it. Both run in the same task, so the lock is never contended.
 
 use super::authority::AuthorityFilter;
-use super::frame_meter::FrameMeter;
+use super::frame_meter::{FrameMeter, Pings};
 use super::refusals::{RefusalDetector, log_refusal};
 use crate::metrics::Traffic;
 use netsy_net::{WriteBuffer, WriteBufferSizes};
@@ -116,7 +116,7 @@ impl<S> Wire<S> {
     }
 
     /// Pings seen since the last call.
-    pub(crate) fn take_pings(&self) -> u32 {
+    pub(crate) fn take_pings(&self) -> Pings {
         self.0.lock().meter.take_pings()
     }
 
@@ -170,6 +170,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
 impl<S> Inner<S> {
     fn observe_sent(&mut self, bytes: &[u8]) {
         if let Some((addr, detector)) = &mut self.refusals {
+            self.meter.observe_sent(bytes);
             detector.observe(bytes, |refusal| log_refusal(*addr, &refusal));
         }
     }
