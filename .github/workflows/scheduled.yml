@@ -36,8 +36,8 @@ jobs:
     timeout-minutes: 260
     container:
       image: rust:bookworm
-      # Some suites create namespaces and mounts.
-      options: --init --privileged
+      # Some suites create namespaces and mounts. The simulator keeps its databases in /dev/shm, which is 64 MiB by default.
+      options: --init --privileged --shm-size=4g
     steps:
       - uses: actions/checkout@v5
         with:

@@ -6,7 +6,7 @@ runs:
     # Pinned, because a newer clippy can fail `-D warnings`. A rust-toolchain file would pin users' builds too.
     - run: .ci/install 1.95.0
       shell: bash
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         micromamba-binary-path: /usr/local/bin/micromamba
         init-shell: none
