@@ -28,6 +28,7 @@ use netsy_node::{NodeError, Reservation, Unavailable, Written};
 use responses::{delete_response, put_response, txn_response};
 use std::future::Future;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 /// A range that may scan more keys than this runs in its own task, so that it does not block the connection's other
 /// calls.
@@ -181,24 +182,27 @@ pub(crate) fn written(
 /// Runs a potentially long read, once the connection has a slot for it. Hold the returned slot until the response is
 /// sent: that bounds the memory of a connection's long responses.
 ///
-/// As in etcd, the server's timeout covers the waiting but not the scan, because a slow list is still useful.
+/// The server's timeout covers only the read index. A list waits its turn for the slot and for memory, and as in etcd,
+/// a slow scan is still useful.
 async fn long_read<T: Send + 'static>(
     service: &Service,
     cx: &RequestContext,
     serializable: bool,
     read: impl Future<Output = Result<T, NodeError>> + Send + 'static,
 ) -> Result<(T, Option<OwnedSemaphorePermit>), Status> {
-    // The semaphore is never closed. If it were, running without a slot would be the better failure.
-    let slot = until(cx.deadline, timed_out, cx.connection.long_reads.clone().acquire_owned()).await?.ok();
-    if !serializable {
-        until(cx.deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
-    }
-    let read = in_own_task(read.map_err(status));
-    let result = match cx.client_deadline {
-        Some(gives_up) => until(gives_up, timed_out, read).await??,
-        None => read.await?,
+    let run = async {
+        let queued = Instant::now();
+        // The semaphore is never closed. If it were, running without a slot would be the better failure.
+        let slot = cx.connection.long_reads.clone().acquire_owned().await.ok();
+        if !serializable {
+            until(cx.deadline + queued.elapsed(), timed_out, service.node.read_index()).await?.map_err(status)?;
+        }
+        Ok((in_own_task(read.map_err(status)).await?, slot))
     };
-    Ok((result, slot))
+    match cx.client_deadline {
+        Some(gives_up) => until(gives_up, timed_out, run).await?,
+        None => run.await,
+    }
 }
 
 /// Whether a range may scan many keys.
