@@ -1,5 +1,5 @@
 //! List responses that clients never read use bounded memory, both for values read from disk and for their keys, and
-//! other clients are still served.
+//! other clients are still served. No list is refused: each gets the memory of an earlier one that is not read.
 
 mod common;
 
@@ -51,9 +51,9 @@ async fn request_unread(addr: std::net::SocketAddr, (method, message): Asked) ->
     (head.headers.get("grpc-message").map(|text| text.to_str().unwrap().to_owned()), body)
 }
 
-/// Sends `clients` such requests at once, while another client writes and reads. Returns the unread responses, the
-/// number rejected, and the peak growth in memory.
-async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (Vec<h2::RecvStream>, usize, usize) {
+/// Sends `clients` such requests at once, while another client writes and reads. Returns the unread responses
+/// and the peak growth in memory.
+async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (Vec<h2::RecvStream>, usize) {
     let mut kv = running.kv().await;
     let before = resident_bytes();
     let mut lists = tokio::task::JoinSet::new();
@@ -62,20 +62,12 @@ async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (V
     }
     let mut most = 0;
     let mut held = vec![];
-    let mut refused = 0;
     let mut last_get = Instant::now();
     while !lists.is_empty() {
         if let Ok(Some(list)) = tokio::time::timeout(Duration::from_millis(100), lists.join_next()).await {
             let (text, body) = list.unwrap();
-            match text {
-                None => held.push(body),
-                Some(text) => {
-                    // On a busy machine, the request may time out first.
-                    let refusals = ["etcdserver: too many requests", "etcdserver: request timed out"];
-                    assert!(refusals.contains(&text.as_str()), "{text}");
-                    refused += 1;
-                }
-            }
+            assert_eq!(text, None);
+            held.push(body);
         }
         most = most.max(resident_bytes().saturating_sub(before));
         if last_get.elapsed() > Duration::from_millis(300) {
@@ -85,7 +77,7 @@ async fn responses_unread(running: &Running, clients: usize, asked: Asked) -> (V
             last_get = Instant::now();
         }
     }
-    (held, refused, most)
+    (held, most)
 }
 
 /// A node whose values are only on disk.
@@ -103,9 +95,8 @@ async fn lists_that_nobody_reads_take_bounded_memory() {
     let _alone = ALONE.lock().await;
     let running = with_values().await;
     let mut kv = running.kv().await;
-    let (held, refused, most) = responses_unread(&running, CLIENTS, list()).await;
-    println!("{} lists unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
-    assert!(!held.is_empty() && refused > 0);
+    let (held, most) = responses_unread(&running, CLIENTS, list()).await;
+    println!("{} lists unread, {} MiB more at most", held.len(), most >> 20);
     assert!(most < 460 << 20, "{} MiB for lists of {CLIENTS} x {VALUES} MiB", most >> 20);
     // Other clients can still read uncached values, and can list them all once the unread lists are cancelled.
     let got = kv.range(key("k00")).await.unwrap().into_inner();
@@ -121,9 +112,8 @@ async fn transactions_that_nobody_reads_take_bounded_memory() {
     let success = vec![RequestOp { request: Some(Request::RequestRange(all())) }];
     let txn = TxnRequest { success, ..TxnRequest::default() };
     let clients = 2 * CLIENTS;
-    let (held, refused, most) = responses_unread(&running, clients, ("Txn", txn.encode_to_vec())).await;
-    println!("{} answers unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
-    assert!(!held.is_empty() && refused > 0);
+    let (held, most) = responses_unread(&running, clients, ("Txn", txn.encode_to_vec())).await;
+    println!("{} answers unread, {} MiB more at most", held.len(), most >> 20);
     // The limit covers values waiting to be copied, and their copies.
     assert!(most < 800 << 20, "{} MiB for {clients} x {VALUES} MiB", most >> 20);
     drop(held);
@@ -146,9 +136,8 @@ async fn long_lists_of_keys_that_nobody_reads_take_bounded_memory() {
     }
     let list_bytes = TXNS * KEYS_PER_TXN * KEY_BYTES;
     let clients = (768 << 20) / list_bytes;
-    let (held, refused, most) = responses_unread(&running, clients, list()).await;
-    println!("{} lists unread, {refused} refused, {} MiB more at most", held.len(), most >> 20);
-    assert!(!held.is_empty() && refused > 0);
+    let (held, most) = responses_unread(&running, clients, list()).await;
+    println!("{} lists unread, {} MiB more at most", held.len(), most >> 20);
     // Resident memory varies with load, so the limit lies well between the pool, 256 MiB, and what was requested.
     assert!(most < 480 << 20, "{} MiB for {clients} lists of {} MiB", most >> 20, list_bytes >> 20);
     // A short list is not charged to the budget.

@@ -12,8 +12,9 @@
 //! in the reserve [provisionally](ResponseBudget::try_provisionally), and stored values are measured before they are
 //! loaded. Either way, a list does not occupy the reserve while it waits.
 //!
-//! A request that gets no memory within [`WAIT_MAX`] is refused. While one waits the budget is
-//! [contended](ResponseBudget::contended), and the server drops responses that their clients are not reading.
+//! Requests wait for memory in the order of their arrival. While one waits the budget is
+//! [contended](ResponseBudget::contended), and the server drops responses that their clients are not reading, so the
+//! queue keeps moving.
 
 use crate::error::{NodeError, Unavailable};
 use bytes::Bytes;
@@ -29,8 +30,9 @@ const RESERVE_BYTES: usize = 64 << 20;
 pub const SHORT_BYTES_MAX: usize = 4 << 20;
 /// Responses up to this size never wait. They are counted only if they stall.
 pub(crate) const EXEMPT_BYTES_MAX: usize = 128 << 10;
-/// Total wait of one response. Shorter than the request timeout.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Total wait of one response. No load should reach it: it ends the wait for memory that is never released, such as
+/// responses that an embedding program keeps.
+const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// The memory that all responses of a node may use together.
 #[derive(Debug)]

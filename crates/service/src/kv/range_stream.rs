@@ -5,7 +5,7 @@ use crate::Service;
 use crate::auth::access::Access;
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::{status, timed_out};
+use crate::errors::{cancelled, status, timed_out};
 use crate::migration;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
@@ -71,8 +71,10 @@ async fn send_slices(
     let deadline = Instant::now() + service.request_timeout;
     if request.sort_target != SortTarget::Key as i32 {
         // Without a sort order, Range sorts by the target. Only the whole result can be sorted, so it is one slice.
-        let read = service.node.range_reserved(&request, request.serializable);
-        let (result, reservation) = until(deadline, timed_out, read).await?.map_err(status)?;
+        if !request.serializable {
+            until(deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
+        }
+        let (result, reservation) = while_connected(sink, service.node.range_reserved(&request, true)).await?;
         service.check_not_copied(copies)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
         let header = Some(service.header_at(result.header_revision, service.node.term()));
@@ -88,7 +90,7 @@ async fn send_slices(
     let mut reservation = Reservation::default();
     let mut compacted = None;
     // No read-ahead: the next slice could wait for the memory that the unsent one holds.
-    while let Some(mut slice) = pages.next_reserved(keys, &mut reservation).await.map_err(status)? {
+    while let Some(mut slice) = while_connected(sink, pages.next_reserved(keys, &mut reservation)).await? {
         service.check_not_copied(copies)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
         keys = next_keys(keys, &slice, service.request_bytes_max);
@@ -117,6 +119,18 @@ async fn send_slices(
         service.metrics.sent(Rpc::RangeStream);
     }
     Ok(())
+}
+
+/// Runs a read, which may wait long for memory, unless the client abandons the call.
+async fn while_connected<T>(
+    sink: &mut dyn Responses,
+    read: impl Future<Output = Result<T, NodeError>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        result = read => result.map_err(status),
+        () = sink.gone() => Err(cancelled()),
+    }
 }
 
 /// Fails once the read revision has been compacted for [`COMPACTED_MAX`]. `since` records when that was first seen.

@@ -54,6 +54,19 @@ async fn a_request_waits_for_memory_and_is_refused_on_timeout() {
     waiting.await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn requests_are_served_in_turn_however_long_the_queue_is() {
+    let budget = ResponseBudget::new(64 * MIB);
+    let serve = async |turn: u64| {
+        let started = Instant::now();
+        let mut reservation = Reservation::default();
+        budget.resize(&mut reservation, 100 * MIB).await.unwrap();
+        assert_eq!(started.elapsed().as_secs(), turn);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    };
+    futures::future::join_all((0..30).map(serve)).await;
+}
+
 #[tokio::test]
 async fn growing_reservations_do_not_deadlock() {
     let budget = budget(60_000);
