@@ -5,7 +5,7 @@ use crate::auth::access::Access;
 use crate::body::Body;
 use crate::context::RequestContext;
 use crate::deadline::until;
-use crate::errors::{cancelled, server_stopped, status, timed_out};
+use crate::errors::{server_stopped, status, timed_out};
 use crate::migration;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
@@ -60,7 +60,7 @@ pub(crate) async fn snapshot(
     });
     let send = async {
         while let Some(body) = ready.recv().await {
-            tokio::time::timeout(BLOB_TIMEOUT, responses.send_body(body)).await.map_err(|_| cancelled())??;
+            tokio::time::timeout(BLOB_TIMEOUT, responses.send_body(body)).await.map_err(|_| not_read())??;
             service.metrics.sent(Rpc::Snapshot);
         }
         Ok::<(), Status>(())
@@ -73,6 +73,11 @@ pub(crate) async fn snapshot(
     service.node.metrics().etcd.snapshot_transfers.observe_duration(cx.started.elapsed());
     let written = writing.await.map_err(io::Error::other).flatten();
     written.map_err(|error| Status::new(Code::Unavailable, format!("netsy: the snapshot is incomplete: {error}")))
+}
+
+fn not_read() -> Status {
+    let message = format!("netsy: the client stopped reading the snapshot for {BLOB_TIMEOUT:?}: request it again");
+    Status::new(Code::DeadlineExceeded, message)
 }
 
 fn write(state: StateExport, version: &'static str, blobs: mpsc::Sender<Body>) -> io::Result<()> {
