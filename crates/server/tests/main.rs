@@ -3,8 +3,11 @@
 
 mod calls;
 mod common;
+mod gateway;
 mod gzip;
 mod hostile;
 mod http;
+mod stream_end;
 #[path = "../../../testing/timing.rs"]
 mod timing;
+mod websocket;

@@ -20,6 +20,8 @@ pub trait Requests: Send {
 }
 
 /// The responses of one call. An error means that the client is gone.
+///
+/// A handler may return in the middle of a message. The transport completes that message before it sends the status.
 pub trait Responses: Send {
     /// Sends a non-empty prefix of `framed`, which holds length-prefixed messages, and removes it from there.
     fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Bytes) -> Poll<Result<(), Status>>;

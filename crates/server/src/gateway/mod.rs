@@ -1,11 +1,13 @@
 //! The JSON gateway: etcd's `/v3/` paths as a second transport over the request layer.
 
+mod json;
 mod policy;
 mod routes;
 mod spelling;
 mod splitter;
 mod streams;
 mod transcode;
+mod websocket;
 
 pub use policy::GatewayOptions;
 pub(crate) use routes::redirect;
@@ -23,7 +25,7 @@ use futures::{FutureExt, SinkExt, StreamExt, TryStreamExt, stream};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Response, StatusCode};
 use netsy_node::trace::within;
-use netsy_service::body::PREFIX_BYTES;
+use netsy_service::body::{Body, PREFIX_BYTES};
 use netsy_service::errors::{cancelled, no_message, panicked};
 use netsy_service::request::Envelope;
 use netsy_service::rpc::{Flow, Rpc};
@@ -39,6 +41,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use streams::{JsonRequests, JsonResponses};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use transcode::Transcoder;
 
@@ -53,14 +56,22 @@ pub(crate) fn handles(path: &str) -> bool {
 /// Responds to a request for a path that the gateway [`handles`].
 pub(crate) async fn serve(site: Arc<Site>, exchange: Exchange) -> Response<Content> {
     let cors = site.gateway.cors_headers(&exchange.head);
-    let (code, content) = match admit(&site, &exchange) {
-        Ok(None) => (StatusCode::OK, Content::Whole(Bytes::new())),
-        Ok(Some((rpc, transcoder))) => respond(rpc, call(site, exchange, rpc, transcoder)).await,
-        Err((code, status)) => {
-            log_refusal(exchange.shared.peer, &status);
-            (code, Content::Whole(error_json(&status, false)))
+    let peer = exchange.shared.peer;
+    let admitted = match admit(&site, &exchange) {
+        Ok(None) => Ok((StatusCode::OK, Content::Whole(Bytes::new()))),
+        Ok(Some((rpc, transcoder))) if websocket::is_requested(&exchange.head) => {
+            match websocket::accept(site, exchange, rpc, transcoder) {
+                Ok(response) => return response,
+                Err(refusal) => Err(refusal),
+            }
         }
+        Ok(Some((rpc, transcoder))) => Ok(respond(rpc, call(site, exchange, rpc, transcoder)).await),
+        Err(refusal) => Err(refusal),
     };
+    let (code, content) = admitted.unwrap_or_else(|(code, status)| {
+        log_refusal(peer, &status);
+        (code, Content::Whole(error_json(&status, false)))
+    });
     let mut response = Response::new(content);
     *response.status_mut() = code;
     *response.headers_mut() = cors;
@@ -77,6 +88,9 @@ fn admit(site: &Site, Exchange { head, .. }: &Exchange) -> Result<Option<(Rpc, T
     let rpc = if site.gateway.enabled { routes::rpc_of(head.uri.path()) } else { None };
     let route = rpc.and_then(|rpc| Some((rpc, Transcoder::of(rpc)?)));
     let route = route.ok_or((StatusCode::NOT_FOUND, Status::new(Code::NotFound, "Not Found")))?;
+    if websocket::is_requested(head) {
+        return Ok(Some(route));
+    }
     if head.method != Method::POST {
         return Err((StatusCode::NOT_IMPLEMENTED, Status::unimplemented("Method Not Allowed")));
     }
@@ -86,35 +100,42 @@ fn admit(site: &Site, Exchange { head, .. }: &Exchange) -> Result<Option<(Rpc, T
 }
 
 /// The first response decides the HTTP status. A later error is the last line of the stream.
-async fn respond(rpc: Rpc, mut responses: BoxStream<'static, Result<Bytes, Status>>) -> (StatusCode, Content) {
+async fn respond(rpc: Rpc, mut responses: BoxStream<'static, Result<Body, Status>>) -> (StatusCode, Content) {
     let streamed = rpc.flow() != Flow::Unary;
-    match responses.next().await.unwrap_or(Ok(Bytes::new())) {
+    match responses.next().await.unwrap_or(Ok(Body::Whole(Bytes::new()))) {
         Err(status) => (http_status(status.code), Content::Whole(error_json(&status, streamed))),
         Ok(first) if streamed => {
-            let rest = responses.map(|response| response.unwrap_or_else(|status| error_json(&status, true)));
-            (StatusCode::OK, Content::Stream(stream::iter([first]).chain(rest).boxed()))
+            let rest = responses.map(|line| line.unwrap_or_else(|status| Body::Whole(error_json(&status, true))));
+            let pieces = stream::iter([first]).chain(rest).flat_map(|line| match line {
+                Body::Whole(bytes) => stream::iter([bytes]).left_stream(),
+                Body::Pieces(long) => stream::iter(long.pieces).right_stream(),
+            });
+            (StatusCode::OK, Content::Stream(pieces.boxed()))
         }
-        Ok(json) => (StatusCode::OK, Content::Whole(json)),
+        Ok(json) => (StatusCode::OK, json.into()),
     }
 }
 
-/// The responses of a call, in JSON. Polling the stream drives the call, and dropping it abandons the call.
+/// The size limit of one request in JSON. Base64 takes 4 bytes for 3, and the field names add to that.
+fn request_bytes_max(site: &Site) -> usize {
+    site.limits.message_bytes_max.saturating_mul(3) / 2
+}
+
+/// The responses of a call, in JSON. Dropping the stream abandons the call.
 fn call(
     site: Arc<Site>,
     exchange: Exchange,
     rpc: Rpc,
     transcoder: Transcoder,
-) -> BoxStream<'static, Result<Bytes, Status>> {
+) -> BoxStream<'static, Result<Body, Status>> {
     let Exchange { head, body, mut disconnected, shared } = exchange;
     let headers = grpc_headers(head.headers);
     let started = Instant::now();
-    let budget = site.service.node().response_budget().clone();
     let ended = Arc::new(AtomicBool::new(false));
     let values_max = site.service.node().config().txn_ops_max.saturating_mul(VALUES_PER_TXN_OP);
     let mut requests = JsonRequests {
         body,
-        // Base64 takes 4 bytes for 3, and the field names add to that.
-        splitter: Splitter::new(site.limits.message_bytes_max.saturating_mul(3) / 2, values_max),
+        splitter: Splitter::new(request_bytes_max(&site), values_max),
         transcoder: transcoder.clone(),
         held: HeldBytes::new(shared.clone()),
         needs_request: rpc.flow() != Flow::BidiStream,
@@ -123,7 +144,7 @@ fn call(
         ended: ended.clone(),
     };
     let (framed, sent) = mpsc::channel(0);
-    let mut responses = JsonResponses { framed, budget: budget.clone() };
+    let mut responses = JsonResponses(framed);
     let run = async move {
         let open = site.metrics.begin(rpc, started);
         site.metrics.client_request(rpc.flow(), None);
@@ -151,16 +172,20 @@ fn call(
         if let Err(status) = outcome {
             log_denial(shared.peer, rpc, &status);
             // An error means that the client is gone.
-            let _ = responses.framed.send(Err(status)).await;
+            let _ = responses.0.feed(Err(status)).await;
         }
     };
-    let messages = sent.map_ok(|framed| stream::iter(unframe(framed).map(Ok))).try_flatten();
-    let json = messages.and_then(move |encoded| {
-        let transcoder = transcoder.clone();
-        let budget = budget.clone();
-        async move { transcoder.response(encoded, rpc.flow() != Flow::Unary, &budget).await }
-    });
-    let driver = run.into_stream().filter_map(|()| std::future::ready(None));
+    let messages = sent.map_ok(|body| stream::iter(split_messages(body).map(Ok))).try_flatten();
+    let json = messages.map(move |message| message.and_then(|message| transcoder.response(message)));
+    let running = if rpc.flow() == Flow::Unary {
+        run.boxed()
+    } else {
+        // A task keeps the call's time limits running while its client is not reading.
+        let mut task = JoinSet::new();
+        task.spawn(run);
+        async move { drop(task.join_next().await) }.boxed()
+    };
+    let driver = running.into_stream().filter_map(|()| std::future::ready(None));
     stream::select(driver, json).boxed()
 }
 
@@ -182,18 +207,22 @@ async fn execute(
     }
     site.metrics.received(rpc);
     let body = site.service.call_from(Some(peer), metadata, Envelope::decode(rpc, encoded)?).await?;
-    let mut framed = body.into_contiguous(&responses.budget).await.map_err(netsy_service::errors::status)?;
     site.metrics.sent(rpc);
     // Does not wait for the receiver, which drops this call once it has the response.
-    poll_fn(|cx| responses.poll_send(cx, &mut framed)).await
+    responses.send_body(body).await
 }
 
-/// Splits length-prefixed messages.
-fn unframe(mut framed: Bytes) -> impl Iterator<Item = Bytes> {
-    std::iter::from_fn(move || {
-        let length = (framed.len() >= PREFIX_BYTES).then(|| framed.split_to(PREFIX_BYTES).slice(1..).get_u32())?;
-        Some(framed.split_to(framed.len().min(length as usize)))
-    })
+/// Splits a buffer of several length-prefixed messages, as a watch sends it.
+fn split_messages(body: Body) -> impl Iterator<Item = Body> {
+    let (mut framed, long) = match body {
+        Body::Whole(framed) => (framed, None),
+        long @ Body::Pieces(_) => (Bytes::new(), Some(long)),
+    };
+    let messages = std::iter::from_fn(move || {
+        let length = PREFIX_BYTES + framed.get(1..PREFIX_BYTES)?.get_u32() as usize;
+        Some(Body::Whole(framed.split_to(framed.len().min(length))))
+    });
+    messages.chain(long)
 }
 
 /// Adds the gRPC metadata that a client sends as `Grpc-Metadata-NAME`.

@@ -2,8 +2,9 @@
 
 use http::header::{self, HeaderValue};
 use http::request::Parts;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, StatusCode, Uri};
 use netsy_service::status::{Code, Status};
+use std::net::IpAddr;
 
 /// The settings of the JSON gateway.
 #[derive(Clone, Debug)]
@@ -27,10 +28,18 @@ impl GatewayOptions {
     pub(super) fn admit_origin(&self, head: &Parts) -> Result<(), (StatusCode, Status)> {
         let text = |name| head.headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or_default());
         if let Some(origin) = text(header::ORIGIN).filter(|origin| !allows(&self.cors, origin)) {
-            let message = format!("netsy: requests from the origin {origin:?} are not allowed: add it to --cors");
-            return Err((StatusCode::FORBIDDEN, Status::new(Code::PermissionDenied, message)));
+            return Err(forbidden(origin));
         }
         Ok(())
+    }
+
+    /// Browsers apply no CORS to a WebSocket, and add the user's cookies and certificate to it. If it has such
+    /// credentials, `*` is therefore not enough.
+    pub(super) fn admit_websocket(&self, head: &Parts, has_credentials: bool) -> Result<(), (StatusCode, Status)> {
+        let Some(origin) = head.headers.get(header::ORIGIN) else { return Ok(()) };
+        let origin = origin.to_str().unwrap_or_default();
+        let is_allowed = if has_credentials { names(&self.cors, origin) } else { allows(&self.cors, origin) };
+        if is_allowed || is_own_origin(head, origin) { Ok(()) } else { Err(forbidden(origin)) }
     }
 
     /// Whether the host name of an HTTP request is in the whitelist.
@@ -55,6 +64,51 @@ impl GatewayOptions {
     }
 }
 
+fn forbidden(origin: &str) -> (StatusCode, Status) {
+    let message = format!("netsy: requests from the origin {origin:?} are not allowed: add it to --cors");
+    (StatusCode::FORBIDDEN, Status::new(Code::PermissionDenied, message))
+}
+
+/// Whether `origin` is this server, which is what many WebSocket libraries send. Without TLS, a host name does not
+/// prove that: a page can point its own name at this server (DNS rebinding).
+fn is_own_origin(head: &Parts, origin: &str) -> bool {
+    let Ok(origin) = origin.parse::<Uri>() else { return false };
+    let Some(authority) = origin.authority() else { return false };
+    let is_requested = head.headers.get(header::HOST).is_some_and(|host| host == authority.as_str());
+    let host = authority.host().trim_matches(['[', ']']);
+    let is_fixed = origin.scheme_str() == Some("https") || host == "localhost" || host.parse::<IpAddr>().is_ok();
+    is_requested && is_fixed
+}
+
 fn allows(list: &[String], value: &str) -> bool {
-    list.iter().any(|allowed| allowed == "*" || allowed.trim_end_matches('/').eq_ignore_ascii_case(value))
+    names(list, "*") || names(list, value)
+}
+
+fn names(list: &[String], value: &str) -> bool {
+    list.iter().any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_opens_a_websocket_only_if_its_origin_is_allowed() {
+        for (cors, host, origin, has_credentials, is_admitted) in [
+            ("", "127.0.0.1:2379", "http://127.0.0.1:2379", true, true),
+            ("", "[::1]:2379", "http://[::1]:2379", true, true),
+            ("", "etcd.example", "https://etcd.example", true, true),
+            ("", "127.0.0.1:2379", "http://127.0.0.1:8080", false, false),
+            ("", "rebound.example:2379", "http://rebound.example:2379", false, false),
+            ("", "etcd.example", "null", false, false),
+            ("*", "etcd.example", "https://page.example", false, true),
+            ("*", "etcd.example", "https://page.example", true, false),
+            ("https://page.example", "etcd.example", "https://page.example", true, true),
+        ] {
+            let options = GatewayOptions { cors: vec![cors.into()], ..GatewayOptions::default() };
+            let request = http::Request::get("/v3/watch").header("host", host).header("origin", origin);
+            let (head, ()) = request.body(()).expect("valid").into_parts();
+            assert_eq!(options.admit_websocket(&head, has_credentials).is_ok(), is_admitted, "{origin} with {cors:?}");
+        }
+    }
 }

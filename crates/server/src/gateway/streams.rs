@@ -8,10 +8,9 @@ use bytes::Bytes;
 use futures::channel::mpsc::Sender;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, SinkExt, StreamExt};
-use netsy_node::ResponseBudget;
+use futures::{FutureExt, SinkExt, StreamExt, TryFutureExt};
 use netsy_service::body::Body;
-use netsy_service::errors::{cancelled, status};
+use netsy_service::errors::cancelled;
 use netsy_service::status::{Code, Status};
 use netsy_service::stream::{Requests, Responses};
 use std::sync::Arc;
@@ -90,24 +89,17 @@ impl JsonRequests {
     }
 }
 
-/// Passes length-prefixed responses to the future that converts them. The call is dropped when the client is gone.
-pub(super) struct JsonResponses {
-    pub(super) framed: Sender<Result<Bytes, Status>>,
-    pub(super) budget: Arc<ResponseBudget>,
-}
+/// Passes whole responses to the stream that converts them. The call is dropped when the client is gone.
+pub(super) struct JsonResponses(pub(super) Sender<Result<Body, Status>>);
 
 impl Responses for JsonResponses {
     fn poll_send(&mut self, cx: &mut Context<'_>, framed: &mut Bytes) -> Poll<Result<(), Status>> {
-        ready!(self.framed.poll_ready(cx)).map_err(|_| cancelled())?;
-        Poll::Ready(self.framed.start_send(Ok(std::mem::take(framed))).map_err(|_| cancelled()))
+        ready!(self.0.poll_ready(cx)).map_err(|_| cancelled())?;
+        Poll::Ready(self.0.start_send(Ok(Body::Whole(std::mem::take(framed)))).map_err(|_| cancelled()))
     }
 
     fn send_body(&mut self, body: Body) -> BoxFuture<'_, Result<(), Status>> {
-        let send = async move {
-            let framed = body.into_contiguous(&self.budget).await.map_err(status)?;
-            self.framed.send(Ok(framed)).await.map_err(|_| cancelled())
-        };
-        send.boxed()
+        self.0.feed(Ok(body)).map_err(|_| cancelled()).boxed()
     }
 
     fn poll_gone(&mut self, _: &mut Context<'_>) -> Poll<()> {

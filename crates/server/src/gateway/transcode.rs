@@ -1,19 +1,17 @@
 //! Converts between JSON and protobuf, driven by the descriptors of the `.proto` files.
 
+use super::json::JsonPieces;
 use super::spelling;
 use bytes::Bytes;
-use netsy_node::{Reservation, ResponseBudget};
-use netsy_service::errors::status;
+use netsy_node::Reservation;
+use netsy_service::body::Body;
 use netsy_service::rpc::Rpc;
 use netsy_service::status::{Code, Status};
 use prost::Message;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MethodDescriptor, SerializeOptions};
+use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MethodDescriptor};
+use std::iter;
 use std::sync::LazyLock;
 
-/// A larger message is converted on a blocking thread.
-const INLINE_BYTES_MAX: usize = 64 << 10;
-/// Charged to the response budget while a response is converted, as a multiple of its protobuf size.
-const WORKING_SIZE_FACTOR: usize = 6;
 /// Bounds the part of a request that an error message repeats.
 const ERROR_CHARS_MAX: usize = 200;
 
@@ -56,41 +54,30 @@ impl Transcoder {
         }
     }
 
-    /// Converts a response, which stays charged to `budget` until it is dropped. `streamed` makes it a line of a stream.
-    pub(super) async fn response(
-        &self,
-        encoded: Bytes,
-        streamed: bool,
-        budget: &ResponseBudget,
-    ) -> Result<Bytes, Status> {
-        if encoded.len() <= INLINE_BYTES_MAX {
-            return self.to_json(encoded, streamed);
+    /// Converts a response to JSON, and that of a stream to a line. A long one is converted as its pieces are taken, so
+    /// it needs no more memory than over gRPC, and keeps its reservation and its length in protobuf.
+    pub(super) fn response(&self, mut body: Body) -> Result<Body, Status> {
+        let (encoded, length): (Box<dyn Iterator<Item = Bytes> + Send>, _) = match &mut body {
+            Body::Whole(bytes) => (Box::new(iter::once(bytes.clone())), bytes.len()),
+            Body::Pieces(long) => (std::mem::replace(&mut long.pieces, Box::new(iter::empty())), long.length),
+        };
+        let mut json = JsonPieces::new(self.0.output(), encoded, self.0.is_server_streaming())?;
+        let first = json.next_piece()?;
+        if json.is_finished() {
+            return Ok(Body::Whole(first));
         }
-        let mut reservation = Reservation::default();
-        budget.adopt(&mut reservation, encoded.len() * WORKING_SIZE_FACTOR).await.map_err(status)?;
-        let this = self.clone();
-        let converted = tokio::task::spawn_blocking(move || (this.to_json(encoded, streamed), reservation));
-        let (json, mut reservation) = converted.await.map_err(|error| internal(&error))?;
-        let json = json?;
-        budget.adopt(&mut reservation, json.len()).await.map_err(status)?;
-        Ok(reservation.attach(json))
-    }
 
-    fn to_json(&self, encoded: Bytes, streamed: bool) -> Result<Bytes, Status> {
-        let message = DynamicMessage::decode(self.0.output(), encoded).map_err(|error| internal(&error))?;
-        let (open, close) = if streamed { (r#"{"result":"#, "}\n") } else { ("", "") };
-        let mut json = Vec::from(open);
-        let options = SerializeOptions::new().use_proto_field_name(true);
-        message
-            .serialize_with_options(&mut serde_json::Serializer::new(&mut json), &options)
-            .map_err(|error| internal(&error))?;
-        json.extend_from_slice(close.as_bytes());
-        Ok(json.into())
+        // After an error the JSON is truncated, which no parser accepts.
+        let rest = iter::from_fn(move || json.next_piece().ok().filter(|piece| !piece.is_empty()));
+        let pieces = iter::once(first).chain(rest.fuse());
+        Ok(match body {
+            Body::Whole(_) => Body::long(pieces, length, Reservation::default()),
+            Body::Pieces(mut long) => {
+                long.pieces = Box::new(pieces);
+                Body::Pieces(long)
+            }
+        })
     }
-}
-
-fn internal(error: &dyn std::fmt::Display) -> Status {
-    Status::internal(format!("netsy: the response cannot be converted to JSON: {error}"))
 }
 
 #[cfg(test)]

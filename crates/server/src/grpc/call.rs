@@ -157,7 +157,7 @@ pub(crate) fn streaming<S: CallSite, Req: Message + Default>(
             .map_or(Code::Ok, |status| status.code);
         open.ended(code);
         span::record_status(span.as_ref(), code);
-        sink.finish(&outcome);
+        sink.finish(&outcome).await;
     }
 }
 

@@ -10,20 +10,31 @@ use h2::{Reason, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Response};
 use netsy_node::Reservation;
-use netsy_service::body::Body;
+use netsy_service::body::{Body, LongBody};
 use netsy_service::errors::cancelled;
 use std::sync::Arc;
 
 /// Sends a message as flow control allows. Fails if the client is gone, or [stalls](stall) and is evicted.
 pub(crate) async fn send_body(body: Body, stream: &mut SendStream<Bytes>, shared: &ConnShared) -> Result<(), Status> {
     match body {
-        Body::Whole(bytes) => send_piece(stream, shared, bytes.len(), &mut Reservation::default(), bytes).await,
-        Body::Pieces(mut long) => {
-            for piece in &mut long.pieces {
-                send_piece(stream, shared, long.length, &mut long.reservation, piece).await?;
-            }
-            Ok(())
+        Body::Whole(mut bytes) => {
+            send_piece(stream, shared, bytes.len(), &mut Reservation::default(), &mut bytes).await
         }
+        Body::Pieces(mut long) => send_long(stream, shared, &mut long, &mut Bytes::new()).await,
+    }
+}
+
+/// Sends `piece`, and then the pieces of `long`. Cancel-safe: what is unsent stays in the two.
+pub(super) async fn send_long(
+    stream: &mut SendStream<Bytes>,
+    shared: &ConnShared,
+    long: &mut LongBody,
+    piece: &mut Bytes,
+) -> Result<(), Status> {
+    loop {
+        send_piece(stream, shared, long.length, &mut long.reservation, piece).await?;
+        let Some(next) = long.pieces.next() else { return Ok(()) };
+        *piece = next;
     }
 }
 
@@ -62,11 +73,11 @@ impl Responder {
 
     /// Sends a plain HTTP response to a request with `method`.
     pub(crate) async fn finish_http(mut self, method: Method, response: Response<Bytes>) {
-        let (parts, bytes) = response.into_parts();
+        let (parts, mut bytes) = response.into_parts();
         // A body in a response to HEAD is a protocol error, and clients would discard the response.
         let empty = bytes.is_empty() || method == Method::HEAD;
         let Ok(mut stream) = self.send.send_response(Response::from_parts(parts, ()), empty) else { return };
-        if !empty && send_all(&mut stream, &self.shared, bytes).await.is_ok() {
+        if !empty && send_all(&mut stream, &mut bytes).await.is_ok() {
             // An error here means that the client is gone.
             let _ = stream.send_data(Bytes::new(), true);
         }
@@ -74,18 +85,18 @@ impl Responder {
 }
 
 /// Sends one piece of a message of `length` bytes.
-pub(crate) async fn send_piece(
+async fn send_piece(
     stream: &mut SendStream<Bytes>,
     shared: &ConnShared,
     length: usize,
     reservation: &mut Reservation,
-    mut piece: Bytes,
+    piece: &mut Bytes,
 ) -> Result<(), Status> {
     while !piece.is_empty() {
-        let slice = piece.split_to(piece.len().min(stall::SLICE_BYTES_MAX));
+        let slice_bytes = piece.len().min(stall::SLICE_BYTES_MAX);
         tokio::select! {
             biased;
-            sent = send_all(stream, shared, slice) => sent?,
+            sent = send_prefix(stream, piece, slice_bytes) => sent?,
             () = stall::stream_evicted(shared, reservation, length) => {
                 // Trailers cannot follow a partial message. gRPC clients report this reset as ResourceExhausted.
                 stream.send_reset(Reason::ENHANCE_YOUR_CALM);
@@ -96,14 +107,15 @@ pub(crate) async fn send_piece(
     Ok(())
 }
 
-/// Sends `bytes` as the client's flow control allows.
-pub(crate) async fn send_all(
-    stream: &mut SendStream<Bytes>,
-    shared: &ConnShared,
-    mut bytes: Bytes,
-) -> Result<(), Status> {
-    while !bytes.is_empty() {
-        stream.reserve_capacity(bytes.len());
+/// Sends `bytes` as the client's flow control allows. Cancel-safe: what is unsent stays in `bytes`.
+pub(crate) async fn send_all(stream: &mut SendStream<Bytes>, bytes: &mut Bytes) -> Result<(), Status> {
+    send_prefix(stream, bytes, bytes.len()).await
+}
+
+/// Removes the first `count` bytes from `bytes` as it sends them.
+async fn send_prefix(stream: &mut SendStream<Bytes>, bytes: &mut Bytes, mut count: usize) -> Result<(), Status> {
+    while count > 0 {
+        stream.reserve_capacity(count);
         let mut capacity = stream.capacity();
         if capacity == 0 {
             capacity = match poll_fn(|cx| stream.poll_capacity(cx)).await {
@@ -111,7 +123,8 @@ pub(crate) async fn send_all(
                 Some(Err(_)) | None => return Err(cancelled()),
             };
         }
-        let part = bytes.split_to(capacity.min(bytes.len()));
+        let part = bytes.split_to(capacity.min(count));
+        count -= part.len();
         if !part.is_empty() {
             netsy_runtime::activity::record();
             stream.send_data(part, false).map_err(|_| cancelled())?;

@@ -4,14 +4,14 @@
 //! call ends. Responses can be encoded in advance ([`frame`]), so that many streams share one encoding.
 
 use super::message::MessageReader;
-use super::reply::{ok_trailers, response_head, send_all, send_body};
+use super::reply::{ok_trailers, response_head, send_all, send_long};
 use super::status::{Status, write_status};
-use crate::transport::shared::ConnShared;
+use crate::transport::shared::{ConnShared, Counted};
 use bytes::Bytes;
 use futures::future::{BoxFuture, poll_fn};
 use h2::SendStream;
 use h2::server::SendResponse;
-use netsy_service::body::{Body, framed};
+use netsy_service::body::{Body, LongBody, framed};
 use netsy_service::errors::cancelled;
 use netsy_service::request::decode;
 use netsy_service::stream::{Requests, Responses};
@@ -20,7 +20,11 @@ use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// How long a graceful stop waits for a client to read the rest of a stream's last message.
+const LAST_MESSAGE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The context of a streaming call.
 pub struct CallContext {
@@ -79,11 +83,15 @@ pub struct ResponseSink {
     send: SendResponse<Bytes>,
     stream: Option<SendStream<Bytes>>,
     shared: Arc<ConnShared>,
+    /// The rest of a partly sent message. It is kept here so that a handler may return at any time.
+    unsent: Bytes,
+    /// The pieces that follow `unsent`, if the message is a long one.
+    long: Option<Box<LongBody>>,
 }
 
 impl ResponseSink {
     pub(crate) fn new(send: SendResponse<Bytes>, shared: Arc<ConnShared>) -> Self {
-        Self { send, stream: None, shared }
+        Self { send, stream: None, shared, unsent: Bytes::new(), long: None }
     }
 
     /// Sends the response headers now, rather than with the first response. Fails if the client is gone.
@@ -101,11 +109,22 @@ impl ResponseSink {
     }
 
     /// Sends one or more responses encoded by [`frame`], as flow control allows. Fails if the client is gone.
-    ///
-    /// Not cancel-safe: a dropped future may have sent part of the bytes.
     pub async fn send_framed(&mut self, bytes: Bytes) -> Result<(), Status> {
-        let shared = self.shared.clone();
-        send_all(self.open()?, &shared, bytes).await
+        self.unsent = bytes;
+        self.send_unsent().await
+    }
+
+    /// Cancel-safe. Only a long message holds response memory, so only its stream can be evicted.
+    async fn send_unsent(&mut self) -> Result<(), Status> {
+        self.open()?;
+        let stream = self.stream.as_mut().ok_or_else(cancelled)?;
+        let sent = match &mut self.long {
+            Some(long) => send_long(stream, &self.shared, long, &mut self.unsent).await,
+            None => send_all(stream, &mut self.unsent).await,
+        };
+        self.unsent = Bytes::new();
+        self.long = None;
+        sent
     }
 
     /// Sends as much of `bytes` as flow control allows, waiting until it allows some. Fails if the client is gone.
@@ -121,7 +140,10 @@ impl ResponseSink {
             };
         }
         let part = bytes.split_to(capacity.min(bytes.len()));
-        Poll::Ready(stream.send_data(part, false).map_err(|_| cancelled()))
+        let sent = stream.send_data(part, false).map_err(|_| cancelled());
+        // Even an empty slice would keep the buffer alive.
+        self.unsent = if bytes.is_empty() { Bytes::new() } else { bytes.clone() };
+        Poll::Ready(sent)
     }
 
     /// Ready once the client has cancelled the call.
@@ -137,8 +159,31 @@ impl ResponseSink {
         poll_fn(|cx| self.poll_gone(cx)).await;
     }
 
-    /// Ends the call.
-    pub(crate) fn finish(&mut self, outcome: &Result<(), Status>) {
+    /// Completes a partly sent message. After a truncated one, a client reports a broken stream instead of the status.
+    async fn complete_message(&mut self) {
+        // Lets a congested connection be closed for this message's memory.
+        let _counted = self.long.is_some().then(|| Counted::unary(&self.shared));
+        let mut drain = self.shared.drain.clone();
+        let is_overdue = async move {
+            // An error means that the server is gone, which counts as draining.
+            let _ = drain.wait_for(|&draining| draining).await;
+            tokio::time::sleep(LAST_MESSAGE_WAIT_MAX).await;
+        };
+        tokio::select! {
+            biased;
+            // An error means that the client is gone.
+            _ = self.send_unsent() => {}
+            () = is_overdue => {}
+        }
+    }
+
+    /// Ends the call, between two messages.
+    pub(crate) async fn finish(&mut self, outcome: &Result<(), Status>) {
+        if !self.unsent.is_empty() {
+            // Boxed to keep this rare path out of every stream's future.
+            Box::pin(self.complete_message()).await;
+        }
+
         let Some(stream) = &mut self.stream else {
             let mut response = response_head();
             match outcome {
@@ -173,8 +218,11 @@ impl Responses for ResponseSink {
     }
 
     fn send_body(&mut self, body: Body) -> BoxFuture<'_, Result<(), Status>> {
-        let shared = self.shared.clone();
-        Box::pin(async move { send_body(body, self.open()?, &shared).await })
+        match body {
+            Body::Whole(bytes) => self.unsent = bytes,
+            Body::Pieces(long) => self.long = Some(long),
+        }
+        Box::pin(self.send_unsent())
     }
 
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {

@@ -2,13 +2,16 @@
 
 use super::shared::{ConnShared, Counted};
 use super::{Incoming, Routes};
-use crate::grpc::reply::send_piece;
+use crate::grpc::reply::{send_all, send_body};
 use bytes::Bytes;
 use futures::future::{BoxFuture, poll_fn};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
+use h2::SendStream;
 use http::{Request, Response};
-use netsy_node::Reservation;
+use hyper::upgrade::Upgraded;
+use netsy_service::body::{Body, LongBody};
+use netsy_service::status::Status;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -25,8 +28,24 @@ pub(crate) struct Exchange {
 /// A response body.
 pub(crate) enum Content {
     Whole(Bytes),
-    /// Each item is flushed to the client.
+    /// Produced as the client reads. It holds response memory, so it is dropped if its client [stalls](super::stall).
+    Long(Box<LongBody>),
+    /// Each item is flushed to the client, which may pause for any time.
     Stream(BoxStream<'static, Bytes>),
+    /// Takes over an HTTP/1.1 connection after a response with status 101.
+    Upgrade(Session),
+}
+
+/// Serves an upgraded connection to its end.
+pub(crate) type Session = Box<dyn FnOnce(Upgraded) -> BoxFuture<'static, ()> + Send>;
+
+impl From<Body> for Content {
+    fn from(body: Body) -> Self {
+        match body {
+            Body::Whole(bytes) => Self::Whole(bytes),
+            Body::Pieces(long) => Self::Long(long),
+        }
+    }
 }
 
 impl Exchange {
@@ -54,20 +73,28 @@ pub(crate) async fn over_http2(routes: Arc<impl Routes>, incoming: Incoming) {
     };
     let (parts, content) = response.into_parts();
     let Ok(mut stream) = send.send_response(Response::from_parts(parts, ()), false) else { return };
-    let (mut items, _counted) = match content {
-        Content::Whole(bytes) => (futures::stream::iter([bytes]).boxed(), counted),
+    let sent = match content {
+        Content::Whole(bytes) => send_body(Body::Whole(bytes), &mut stream, &shared).await,
+        Content::Long(long) => send_body(Body::Pieces(long), &mut stream, &shared).await,
         Content::Stream(items) => {
             drop(counted);
-            (items, Counted::stream(&shared))
+            let _counted = Counted::stream(&shared);
+            send_items(items, &mut stream).await
         }
+        // HTTP/2 forbids the headers that request an upgrade.
+        Content::Upgrade(_) => return,
     };
-    while let Some(item) =
+    if sent.is_ok() {
+        // An error means that the client is gone.
+        let _ = stream.send_data(Bytes::new(), true);
+    }
+}
+
+async fn send_items(mut items: BoxStream<'static, Bytes>, stream: &mut SendStream<Bytes>) -> Result<(), Status> {
+    while let Some(mut item) =
         poll_fn(|cx| if stream.poll_reset(cx).is_ready() { Poll::Ready(None) } else { items.poll_next_unpin(cx) }).await
     {
-        if send_piece(&mut stream, &shared, item.len(), &mut Reservation::default(), item).await.is_err() {
-            return;
-        }
+        send_all(stream, &mut item).await?;
     }
-    // An error means that the client is gone.
-    let _ = stream.send_data(Bytes::new(), true);
+    Ok(())
 }

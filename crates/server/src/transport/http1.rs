@@ -2,27 +2,31 @@
 
 use super::Routes;
 use super::connection::ConnectionLimits;
-use super::exchange::{Content, Exchange};
+use super::exchange::{Content, Exchange, Session};
 use super::shared::{Client, ConnShared};
 use super::stall;
 use super::wire::Wire;
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, TryStreamExt};
-use http::{Request, Response};
-use http_body_util::{BodyExt, Full, StreamBody};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use http::Request;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Empty, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use netsy_service::body::LongBody;
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::watch;
+use std::task::Poll;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::ReceiverStream;
 
 /// The limit on a request's line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -44,11 +48,11 @@ where
     let got_request_flag = got_request.clone();
     let shared = ConnShared::new(client, drain.clone(), routes.request_budget(), routes.response_budget());
     let peeked = wire.clone();
-    let connection_shared = shared.clone();
-    let blocked = Arc::new(AtomicBool::new(false));
-    let wire = Watched { wire, blocked: blocked.clone() };
-    let service = service_fn(move |request: Request<Incoming>| {
+    let upgrade: Arc<Mutex<Option<(OnUpgrade, Session)>>> = Arc::default();
+    let upgrade_slot = upgrade.clone();
+    let service = service_fn(move |mut request: Request<Incoming>| {
         got_request_flag.store(true, Ordering::Relaxed);
+        let on_upgrade = hyper::upgrade::on(&mut request);
         let (head, body) = request.into_parts();
         let wire = peeked.clone();
         // Go's server also takes a half-close for a disconnect. A pipelined request means that the client is still there.
@@ -58,12 +62,18 @@ where
         });
         let body = body.into_data_stream().map_err(drop).boxed();
         let exchange = Exchange { head, body, disconnected: disconnected.boxed(), shared: shared.clone() };
-        routes.clone().exchange(exchange).map(|response| {
-            Ok::<_, Infallible>(Response::map(response, |content| match content {
-                Content::Whole(bytes) => Full::<Bytes>::new(bytes).boxed_unsync(),
-                Content::Stream(items) => StreamBody::new(items.map(|item| Ok(Frame::data(item)))).boxed_unsync(),
-            }))
-        })
+        let shared = shared.clone();
+        let upgrade_slot = upgrade_slot.clone();
+        let into_body = move |content| match content {
+            Content::Whole(bytes) => Full::new(bytes).map_err(|never| match never {}).boxed_unsync(),
+            Content::Long(long) => chunked(pieces(long, shared)),
+            Content::Stream(items) => chunked(items.map(Ok)),
+            Content::Upgrade(session) => {
+                *upgrade_slot.lock() = Some((on_upgrade, session));
+                Empty::new().map_err(|never| match never {}).boxed_unsync()
+            }
+        };
+        routes.clone().exchange(exchange).map(|response| Ok::<_, Infallible>(response.map(into_body)))
     });
     let mut connection = pin!(
         hyper::server::conn::http1::Builder::new()
@@ -73,6 +83,7 @@ where
             // A client that half-closes, as busybox's `nc` does at the end of its input, still waits for the response.
             .half_close(true)
             .serve_connection(TokioIo::new(wire), service)
+            .with_upgrades()
     );
     let mut drained = pin!(async move {
         // An error means that the server is gone, which counts as draining.
@@ -81,7 +92,6 @@ where
     // The first request needs its own timer: hyper has one header timeout for all requests, which includes idle time.
     let mut first_request_timer = pin!(tokio::time::sleep(limits.handshake_timeout));
     let mut draining = false;
-    let mut eviction: Option<BoxFuture<'static, ()>> = None;
     std::future::poll_fn(|cx| {
         if !draining && drained.as_mut().poll(cx).is_ready() {
             draining = true;
@@ -94,52 +104,40 @@ where
         {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        if served.is_pending() && blocked.swap(false, Ordering::Relaxed) {
-            let evicted = eviction.get_or_insert_with(|| stall::response_evicted(connection_shared.clone()).boxed());
-            if evicted.poll_unpin(cx).is_ready() {
-                return Poll::Ready(Err(io::Error::other(
-                    "the client stopped reading and response memory is exhausted",
-                )));
-            }
-        } else {
-            eviction = None;
-        }
         served
     })
-    .await
+    .await?;
+
+    // The session runs in the connection's task, so that the connection limit and the drain apply to it.
+    let Some((on_upgrade, session)) = upgrade.lock().take() else { return Ok(()) };
+    let Some(upgraded) = on_upgrade.now_or_never() else { return Ok(()) };
+    session(upgraded.map_err(io::Error::other)?).await;
+    Ok(())
 }
 
-/// Notes when a write has to wait for the client.
-struct Watched<S> {
-    wire: Wire<S>,
-    blocked: Arc<AtomicBool>,
+fn chunked(items: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> UnsyncBoxBody<Bytes, io::Error> {
+    StreamBody::new(items.map_ok(Frame::data)).boxed_unsync()
 }
 
-impl<S> Watched<S> {
-    fn note<T>(&self, written: Poll<T>) -> Poll<T> {
-        self.blocked.fetch_or(written.is_pending(), Ordering::Relaxed);
-        written
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Watched<S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_read(cx, buf)
-    }
-}
-
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.wire).poll_write(cx, bytes);
-        self.note(written)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.wire).poll_flush(cx);
-        self.note(flushed)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.wire).poll_shutdown(cx)
-    }
+/// The pieces of `long`. They come from a task, because hyper does not poll a body while its client is not reading.
+fn pieces(mut long: Box<LongBody>, shared: Arc<ConnShared>) -> impl Stream<Item = io::Result<Bytes>> {
+    let (sender, receiver) = mpsc::channel(1);
+    let produce = tokio::spawn(async move {
+        while let Some(piece) = long.pieces.next() {
+            tokio::select! {
+                biased;
+                sent = sender.send(piece) => sent.map_err(|_| io::ErrorKind::BrokenPipe)?,
+                () = stall::stream_evicted(&shared, &mut long.reservation, long.length) => {
+                    return Err(io::Error::other("the client stopped reading and response memory is exhausted"));
+                }
+            }
+        }
+        Ok(())
+    });
+    // An error makes hyper close the connection without the last chunk, so the client knows that the body is incomplete.
+    let failure = produce.into_stream().filter_map(|ended| {
+        let ended: io::Result<()> = ended.map_err(io::Error::other).flatten();
+        std::future::ready(ended.err().map(Err))
+    });
+    ReceiverStream::new(receiver).map(Ok).chain(failure)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A response is stalled if its client takes longer than [`STALL_AFTER`] to accept a slice of up to this size.
 pub(crate) const SLICE_BYTES_MAX: usize = 128 << 10;
-/// Shorter than a request's wait for memory, so that the waiting request gets what is reclaimed.
+/// Shorter than the request timeout, so that a waiting write gets what is reclaimed.
 const STALL_AFTER: Duration = Duration::from_secs(3);
 /// Dropping a response of this size would free less than its stream costs.
 const NEGLIGIBLE_BYTES: usize = 4 << 10;
@@ -35,12 +35,11 @@ pub(crate) async fn stream_evicted(connection: &ConnShared, reservation: &mut Re
 
 /// Completes when a connection, congested since the first poll, must be closed.
 pub(super) async fn connection_evicted(connection: Arc<ConnShared>) {
-    if connection.may_hold_reservations() { response_evicted(connection).await } else { pending().await }
-}
-
-/// The same for a connection that is known to hold a response.
-pub(super) async fn response_evicted(connection: Arc<ConnShared>) {
     let Some(budget) = &connection.budget else { return pending().await };
+    if !connection.may_hold_reservations() {
+        return pending().await;
+    }
+
     tokio::time::sleep(STALL_AFTER).await;
     budget.contended().await;
     log_eviction(&connection, "connection");

@@ -1,0 +1,118 @@
+//! Runs one call on a WebSocket.
+
+use super::socket::{Received, Socket};
+use crate::gateway::transcode::Transcoder;
+use crate::gateway::{call, error_json, request_bytes_max};
+use crate::site::Site;
+use crate::transport::exchange::Exchange;
+use crate::transport::refusals::log_refusal;
+use crate::transport::shared::ConnShared;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, future, stream};
+use http::request::Parts;
+use hyper::upgrade::Upgraded;
+use netsy_node::{Reservation, ResponseBudget};
+use netsy_service::body::Body;
+use netsy_service::errors::{server_stopped, status};
+use netsy_service::rpc::{Flow, Rpc};
+use netsy_service::status::Status;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+/// Serves the call until it ends or the client leaves.
+pub(super) async fn serve(
+    site: Arc<Site>,
+    head: Parts,
+    shared: Arc<ConnShared>,
+    rpc: Rpc,
+    transcoder: Transcoder,
+    upgraded: Upgraded,
+) {
+    let mut socket = Socket::new(upgraded, shared.clone(), request_bytes_max(&site));
+    let budget = site.service.node().response_budget().clone();
+    let peer = shared.peer;
+    let streamed = rpc.flow() != Flow::Unary;
+    let (requests, received) = mpsc::channel(1);
+    let start = async move {
+        let body = request_body(rpc, received, &shared).await?;
+        let exchange = Exchange { head, body, disconnected: future::pending().boxed(), shared };
+        Ok(call(site, exchange, rpc, transcoder))
+    };
+    let responses = start.map(|started| started.unwrap_or_else(|status| stream::iter([Err(status)]).boxed()));
+    let mut responses = responses.flatten_stream().boxed();
+
+    let outcome = loop {
+        // Once the call takes no more requests, messages are discarded.
+        let receive = async { (requests.reserve().await.ok(), socket.receive().await) };
+        tokio::select! {
+            response = responses.next() => {
+                let json = match response {
+                    Some(Ok(json)) => json,
+                    Some(Err(status)) => break Err(status),
+                    None => break Ok(()),
+                };
+                let (text, reservation) = match join(json, streamed, &budget).await {
+                    Ok(joined) => joined,
+                    Err(status) => break Err(status),
+                };
+                if socket.send(text, reservation).await.is_err() {
+                    return;
+                }
+            }
+            (permit, received) = receive => match (received, permit) {
+                (Received::Data(data), Some(permit)) => permit.send(data),
+                (Received::Data(_), None) => {}
+                (Received::Closed, _) => break Ok(()),
+                (Received::Refused(status), _) => {
+                    log_refusal(peer, &status);
+                    break Err(status);
+                }
+            },
+        }
+    };
+
+    drop(responses);
+    if let Err(status) = outcome {
+        // An error means that the client is gone, or that the library has closed the WebSocket with its own reason.
+        let _ = socket.send(error_json(&status, streamed), None).await;
+    }
+    socket.close().await;
+}
+
+/// A call with a single request takes the first message, and its timeout starts only when that has arrived.
+async fn request_body(
+    rpc: Rpc,
+    mut received: mpsc::Receiver<Bytes>,
+    shared: &ConnShared,
+) -> Result<stream::BoxStream<'static, Result<Bytes, ()>>, Status> {
+    if rpc.flow() == Flow::BidiStream {
+        return Ok(ReceiverStream::new(received).map(Ok).boxed());
+    }
+    let mut drain = shared.drain.clone();
+    tokio::select! {
+        biased;
+        first = received.recv() => Ok(stream::iter([first.ok_or(())]).boxed()),
+        _ = drain.wait_for(|&draining| draining) => Err(server_stopped()),
+    }
+}
+
+/// Joins the pieces of a response, because some clients, such as Vitastor, cannot read a fragmented message.
+///
+/// The copy of a list counts as response memory. That of a stream's response does not, so that a watch is never evicted.
+async fn join(json: Body, streamed: bool, budget: &ResponseBudget) -> Result<(Bytes, Option<Reservation>), Status> {
+    let mut long = match json {
+        Body::Whole(text) => return Ok((text, None)),
+        Body::Pieces(long) => long,
+    };
+    let before = long.reservation.bytes();
+    let mut text = Vec::with_capacity(long.length / 2 * 3);
+    for piece in &mut long.pieces {
+        if !streamed {
+            budget.resize(&mut long.reservation, before + text.len() + piece.len()).await.map_err(status)?;
+        }
+        text.extend_from_slice(&piece);
+        tokio::task::yield_now().await;
+    }
+    Ok((text.into(), (!streamed).then(|| std::mem::take(&mut long.reservation))))
+}
