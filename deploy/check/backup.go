@@ -144,6 +144,13 @@ func (at places) backupOfAbandonedBucket() error {
 	if !strings.Contains(err.Error(), "no cluster has used") {
 		return fmt.Errorf("the job fails for another reason: %w", err)
 	}
+	stopped, err := at.decoded(values, "--set", "backup.staleAfter=")
+	if err != nil {
+		return err
+	}
+	if args := stopped.backup.Spec.JobTemplate.Spec.Template.Spec.Containers[0].Args; !slices.Contains(args, "--allow-stopped") {
+		return fmt.Errorf("with an empty backup.staleAfter, the job would fail after 15 minutes: %v", args)
+	}
 	return errors.Join(run("15m"), run(""))
 }
 

@@ -68,6 +68,17 @@ pub enum Error {
         /// It holds every write that was acknowledged until then.
         complete_until: UnixMillis,
     },
+    /// The cluster has left this bucket, whose last state is therefore not the cluster's.
+    #[error(
+        "{name} lacks the latest writes, because its cluster has moved to {url}: use that bucket. For an earlier point, \
+         name its revision or time. If that bucket is lost, pass --allow-stale for the last state here"
+    )]
+    Moved {
+        /// The source's URL.
+        name: String,
+        /// The URL of the cluster's new bucket.
+        url: String,
+    },
     /// The log's times around this one are out of order, and fit more than one state.
     #[error(
         "{} is ambiguous in {name}: the cluster's clock jumped between the writes after revision {after}. Choose a \

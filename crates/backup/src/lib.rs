@@ -27,9 +27,7 @@ mod timeline;
 pub mod undo;
 mod verify;
 
-pub use copy::{BackedUp, Copied, Followed, Retention, backup, backup_with_retention, follow};
-#[doc(hidden)]
-pub use copy::{Scrutiny, backup_with_scrutiny};
+pub use copy::{BackedUp, Copied, Followed, Retention, Scrutiny, backup, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
 #[doc(hidden)]

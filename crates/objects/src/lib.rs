@@ -53,6 +53,7 @@ pub mod reach;
 pub mod read;
 #[doc(hidden)]
 pub mod replaced;
+pub mod replication;
 #[doc(hidden)]
 pub mod responses;
 pub mod restore;

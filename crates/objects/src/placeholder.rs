@@ -7,6 +7,7 @@ use crate::keys;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
 use crate::object_log::LogPoint;
 use crate::read::{ReadError, retried};
+use crate::replication::Replication;
 use crate::settle::{Settled, swap_settled};
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,8 @@ pub struct BackupDetails {
     pub cluster_uid: Option<ClusterUid>,
     /// How long points are kept. `None`: forever.
     pub retention_ms: Option<u64>,
+    /// The source's settings at the last run. `None` if a release that does not record them made that run.
+    pub replication: Option<Replication>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -55,6 +58,8 @@ enum StoredContents {
         cluster_uid: Option<ClusterUid>,
         #[serde(skip_serializing_if = "Option::is_none")]
         retention_ms: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        replication: Option<Replication>,
     },
 }
 
@@ -62,8 +67,8 @@ impl From<Stored> for Placeholder {
     fn from(Stored { schema_version, cluster_id, nonce, holds }: Stored) -> Self {
         let (holds, details) = match holds {
             StoredContents::UnfinishedRestore => (Contents::UnfinishedRestore, BackupDetails::default()),
-            StoredContents::Backup { origin, state, cluster_uid, retention_ms } => {
-                (Contents::Backup { origin, state }, BackupDetails { cluster_uid, retention_ms })
+            StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication } => {
+                (Contents::Backup { origin, state }, BackupDetails { cluster_uid, retention_ms, replication })
             }
         };
         Self { schema_version, cluster_id, nonce, holds, details }
@@ -72,10 +77,12 @@ impl From<Stored> for Placeholder {
 
 impl From<Placeholder> for Stored {
     fn from(Placeholder { schema_version, cluster_id, nonce, holds, details }: Placeholder) -> Self {
-        let BackupDetails { cluster_uid, retention_ms } = details;
+        let BackupDetails { cluster_uid, retention_ms, replication } = details;
         let holds = match holds {
             Contents::UnfinishedRestore => StoredContents::UnfinishedRestore,
-            Contents::Backup { origin, state } => StoredContents::Backup { origin, state, cluster_uid, retention_ms },
+            Contents::Backup { origin, state } => {
+                StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication }
+            }
         };
         Self { schema_version, cluster_id, nonce, holds }
     }

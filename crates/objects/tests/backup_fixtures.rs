@@ -10,12 +10,16 @@ use netsy_objects::format::{ChunkMeta, FormatError, decode_chunk, encode_chunk};
 use netsy_objects::manifest::{ClusterManifest, JsonObject};
 use netsy_objects::object_log::LogPoint;
 use netsy_objects::placeholder::{BackupDetails, BackupState, Contents, Placeholder};
+use netsy_objects::replication::Replication;
 use std::sync::Arc;
 
 const CHUNK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/chunk-v2-bump.netsy");
 const PLACEHOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3.json");
 const DETAILED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3-details.json");
-const DETAILS: BackupDetails = BackupDetails { cluster_uid: Some(ClusterUid(0xabc)), retention_ms: Some(86_400_000) };
+const REPLICATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-v3-replication.json");
+const REPLICATION: Replication = Replication { quorum: 0, copies_min: 3, voters_elect: Some(true) };
+const DETAILS: BackupDetails =
+    BackupDetails { cluster_uid: Some(ClusterUid(0xabc)), retention_ms: Some(86_400_000), replication: None };
 const TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
 /// A compaction to revision 1, then a bump that claims to follow `from`.
@@ -55,12 +59,17 @@ fn placeholder() -> Placeholder {
     Placeholder::new("fixture", Nonce(1), Contents::Backup { origin: Some("0123456789abcdef".into()), state })
 }
 
+fn with_replication() -> Placeholder {
+    placeholder().with_details(BackupDetails { replication: Some(REPLICATION), ..DETAILS })
+}
+
 #[test]
 #[ignore = "writes the fixtures"]
 fn write_fixtures() {
     std::fs::write(CHUNK, chunk(&entries(1)).unwrap()).unwrap();
     std::fs::write(PLACEHOLDER, placeholder().to_json().unwrap()).unwrap();
     std::fs::write(DETAILED, placeholder().with_details(DETAILS).to_json().unwrap()).unwrap();
+    std::fs::write(REPLICATED, with_replication().to_json().unwrap()).unwrap();
 }
 
 #[test]
@@ -85,11 +94,14 @@ fn a_placeholder_is_read_but_never_as_a_manifest() {
 }
 
 #[test]
-fn a_backups_identity_and_retention_are_stored_where_older_releases_ignore_them() {
+fn a_backups_details_are_stored_where_older_releases_ignore_them() {
     assert_eq!(placeholder().to_json().unwrap(), std::fs::read(PLACEHOLDER).unwrap());
     let json = std::fs::read(DETAILED).unwrap();
     let detailed = placeholder().with_details(DETAILS);
     assert_eq!((Placeholder::from_json(&json).unwrap(), detailed.to_json().unwrap()), (detailed, json.clone()));
+
+    let json = std::fs::read(REPLICATED).unwrap();
+    assert_eq!(Placeholder::from_json(&json).unwrap(), with_replication());
 
     #[derive(serde::Deserialize)]
     #[serde(deny_unknown_fields)]

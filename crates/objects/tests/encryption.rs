@@ -355,7 +355,7 @@ async fn fuzz_encrypted_objects() {
         let decodes = [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS].iter().any(|kind| decode(kind, &file, &key).is_ok());
         assert!(!decodes || key_id_of(&file).is_none() || files.iter().any(|(_, bytes)| *bytes == file), "a forgery");
         for (bytes, key) in [(&file, Some(&*key)), (&file, None), (&json, Some(&*key))] {
-            let _ = inspect_with("input", bytes, key, InspectFormat::JsonLines, &mut std::io::sink());
+            let _ = inspect_with("input", bytes, key, &|_, _| false, InspectFormat::JsonLines, &mut std::io::sink());
         }
         let is_json = KeyObject::from_json(input).is_ok() || EncryptedSnapshotManifest::from_json(input).is_ok();
         if decodes || is_json { Verdict::Accepted } else { Verdict::Refused }

@@ -1,6 +1,7 @@
 //! Copies objects into a backup and reads them back.
 
 use super::head::{first_seal, hex};
+use super::plaintext;
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point};
 use crate::timeline::{Base, Timeline, start_of};
@@ -82,6 +83,7 @@ impl<'a> Copier<'a> {
 
     /// Copies the data keys, and lists the target, so that what it has is not copied again.
     pub(super) async fn listing(source: &'a Timeline, target: Arc<dyn Bucket>) -> Result<Self> {
+        plaintext::leave_out(source).await?;
         let data_keys = Mutex::new(copy_data_keys(source, &*target).await?);
         let present = list_all(&*target, "", None).await?.into_iter().map(|object| (object.key, object.size)).collect();
         Ok(Self { present, data_keys, ..Self::new(source, target) })
@@ -183,11 +185,14 @@ impl<'a> Copier<'a> {
     async fn copy(&mut self, mut keys: Vec<String>, parallel: usize) -> Result<()> {
         self.read_back.extend(keys.iter().cloned());
         keys.retain(|key| !self.present.contains_key(key));
-        let source = self.source.log.bucket();
+        let timeline = self.source;
+        let source = timeline.log.bucket();
         let target = self.target.bucket();
         let data_keys = &self.data_keys;
         let copy = async |key: String| {
             let bytes = get(&**source, &key).await?;
+            plaintext::check_object(timeline, &key, &bytes)?;
+
             // After a rotation during this run.
             if let Some(id) = key_id_of(&bytes)
                 && let mut copied = data_keys.lock().await

@@ -29,8 +29,6 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(300);
 const KEY_RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Without new chunks, the placeholder is rewritten once it can vouch for this much more time.
 const IDLE_SAVE_INTERVAL_MS: i64 = 60_000;
-/// The retention of a backup that a follower starts.
-const DEFAULT_RETENTION: Retention = Retention::For(Duration::from_secs(30 * 86_400));
 
 /// What [`follow`] reports.
 #[derive(Debug)]
@@ -46,6 +44,8 @@ pub enum Followed {
         revision: Revision,
         /// The backup holds every write that was acknowledged until then.
         complete_until: UnixMillis,
+        /// No cluster uses the source now.
+        is_unused: bool,
     },
     /// The points before this one were deleted.
     Expired(Moment),
@@ -54,7 +54,7 @@ pub enum Followed {
 }
 
 /// Extends the backup in `target` until the future is dropped, which is safe at any time. A `retention` replaces the one
-/// that the backup records; a new backup gets 30 days by default.
+/// that the backup records.
 ///
 /// Fails only before its first run has finished, and not for a store's outage. Later, nothing that happens to the source
 /// ends it or harms the backup, and a backup that is emptied is filled again.
@@ -65,7 +65,7 @@ pub async fn follow(
     progress: &Progress,
     report: &dyn Fn(Followed),
 ) -> Result<Infallible> {
-    let follower = Follower { source, target, report, lacks_key: Cell::new(false) };
+    let follower = Follower { source, target, report, lacks_key: Cell::new(false), is_unused: Cell::new(false) };
     let mut last: Option<Mutex<Head>> = None;
     loop {
         let caught_up = follower.catch_up(last.as_mut().map(Mutex::get_mut), retention, progress).await;
@@ -95,6 +95,8 @@ struct Follower<'a> {
     report: &'a dyn Fn(Followed),
     /// A data key of the backup cannot be unwrapped. Copying continues, but the backup does not count as up to date.
     lacks_key: Cell<bool>,
+    /// No cluster used the source at the last pass.
+    is_unused: Cell<bool>,
 }
 
 impl Follower<'_> {
@@ -111,8 +113,9 @@ impl Follower<'_> {
         let as_of = Instant::now();
         let source = Timeline::open(self.source.clone(), progress).await?;
         source.require_known_end()?;
-        let mut head = Head::claim(&source, self.target.clone(), retention.unwrap_or(DEFAULT_RETENTION)).await?;
+        let mut head = Head::claim(&source, self.target.clone(), retention).await?;
         let (done, _) = catch_up(&source, &mut head, retention, Scrutiny::Sizes).await?;
+        self.is_unused.set(done.source_unused_since.is_some());
         (self.report)(Followed::CaughtUp(done));
         self.report_synced(&head, as_of);
         Ok(head)
@@ -122,7 +125,12 @@ impl Follower<'_> {
         if let Some(state) = &head.state
             && !self.lacks_key.get()
         {
-            (self.report)(Followed::Synced { as_of, revision: state.end.revision, complete_until: state.taken_at });
+            (self.report)(Followed::Synced {
+                as_of,
+                revision: state.end.revision,
+                complete_until: state.taken_at,
+                is_unused: self.is_unused.get(),
+            });
         }
     }
 
@@ -152,6 +160,7 @@ impl Follower<'_> {
         }
         let source = Timeline::open_unchecked(self.source.clone(), &Progress::default()).await?;
         source.require_not_moved()?;
+        let replication = head.replication;
         head.adopt_identity(&source)?;
         let Some(saved) = head.state.clone() else { return Ok(false) };
         let mut copier = Copier::new(&source, head.target().clone());
@@ -168,7 +177,10 @@ impl Follower<'_> {
             return Ok(false);
         }
         vouch(&mut state, &source, end.unwrap_or_default());
-        if state.end != saved.end || state.taken_at.0.saturating_sub(saved.taken_at.0) >= IDLE_SAVE_INTERVAL_MS {
+        self.is_unused.set(source.unused_since(end.unwrap_or_default()).is_some());
+
+        let has_changed = state.end != saved.end || head.replication != replication;
+        if has_changed || state.taken_at.0.saturating_sub(saved.taken_at.0) >= IDLE_SAVE_INTERVAL_MS {
             head.save(Some(state)).await?;
         }
         Ok(true)

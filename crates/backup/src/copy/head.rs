@@ -1,6 +1,6 @@
 //! A backup's placeholder: whose backup it is, and how far it is complete.
 
-use super::Retention;
+use super::{Retention, plaintext};
 use crate::error::{Error, Result};
 use crate::progress::Progress;
 use crate::restore::{check_empty, random};
@@ -10,6 +10,7 @@ use netsy_objects::encryption::lacks_key;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
 use netsy_objects::read::{ReadError, retried};
+use netsy_objects::replication::Replication;
 use netsy_objects::{Bucket, Version, keys};
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ pub(super) struct Head {
     /// The source's first seal, as [`Head::claim`] found it.
     pub(super) source_seal: Option<ChunkSeq>,
     cluster_uid: Option<ClusterUid>,
+    pub(super) replication: Option<Replication>,
     pub(super) retention: Retention,
     /// `None` until the first run has finished.
     pub(super) state: Option<BackupState>,
@@ -26,9 +28,14 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// Reads the backup of `source` in `target`, or starts one with `retention` if that is empty.
-    pub(super) async fn claim(source: &Timeline, target: Arc<dyn Bucket>, retention: Retention) -> Result<Self> {
+    /// Reads the backup of `source` in `target`, or starts one if that is empty. `retention` applies only to a new one.
+    pub(super) async fn claim(
+        source: &Timeline,
+        target: Arc<dyn Bucket>,
+        retention: Option<Retention>,
+    ) -> Result<Self> {
         source.require_not_moved()?;
+        plaintext::check_source(source).await?;
 
         // The backup is read back with its own copies of the data keys.
         let target = match source.log.bucket().keyring() {
@@ -42,12 +49,16 @@ impl Head {
             check_empty(&*target).await?;
             let log = ObjectLog::new(target, source.cluster_id());
             let cluster_uid = source.cluster_uid();
-            let mut head = Self { log, origin, source_seal, cluster_uid, retention, state: None, version: None };
+            let replication = source.claims.replication;
+            // The copy of a backup must not drop points that the original keeps.
+            let retention = retention.or(source.claims.retention).unwrap_or(Retention::INITIAL);
+            let mut head =
+                Self { log, origin, source_seal, cluster_uid, replication, retention, state: None, version: None };
             head.save(None).await?;
             return Ok(head);
         };
 
-        let BackupDetails { cluster_uid, retention_ms } = found.details();
+        let BackupDetails { cluster_uid, retention_ms, replication } = found.details();
         let Contents::Backup { origin: known, state } = found.holds else {
             return Err(Error::unusable(target.describe(), found.refusal()));
         };
@@ -56,7 +67,8 @@ impl Head {
         let log = ObjectLog::new(target, &found.cluster_id);
         let retention = Retention::from_millis(retention_ms);
         let origin = known.or(origin);
-        let mut head = Self { log, origin, source_seal, cluster_uid, retention, state, version: Some(version) };
+        let mut head =
+            Self { log, origin, source_seal, cluster_uid, replication, retention, state, version: Some(version) };
         if has_other_origin {
             return Err(head.other_history(source));
         }
@@ -64,13 +76,15 @@ impl Head {
         Ok(head)
     }
 
-    /// Fails for another cluster. A backup that predates its cluster's identity records it with the next save.
+    /// Fails for another cluster. The next save records the source's identity, if the backup predates it, and the
+    /// source's replication settings.
     pub(super) fn adopt_identity(&mut self, source: &Timeline) -> Result<()> {
         let differs = self.cluster_uid.zip(source.cluster_uid()).is_some_and(|(own, other)| own != other);
         if differs || self.log.cluster_id() != source.cluster_id() {
             return Err(self.other_history(source));
         }
         self.cluster_uid = self.cluster_uid.or(source.cluster_uid());
+        self.replication = source.claims.replication.or(self.replication);
         Ok(())
     }
 
@@ -120,7 +134,11 @@ impl Head {
     /// Fails if another command has written the placeholder since this one read it.
     pub(super) async fn save(&mut self, state: Option<BackupState>) -> Result<()> {
         let holds = Contents::Backup { origin: self.origin.clone(), state: state.clone() };
-        let details = BackupDetails { cluster_uid: self.cluster_uid, retention_ms: self.retention.millis() };
+        let details = BackupDetails {
+            cluster_uid: self.cluster_uid,
+            retention_ms: self.retention.millis(),
+            replication: self.replication,
+        };
         let placeholder = Placeholder::new(self.log.cluster_id(), Nonce(random()?), holds).with_details(details);
         let written = ClusterObject::Placeholder(placeholder).swap(&**self.target(), self.version.as_ref()).await?;
         if written.is_none() {

@@ -6,6 +6,7 @@
 mod copier;
 mod follow;
 mod head;
+mod plaintext;
 mod repair;
 mod retention;
 mod upkeep;
@@ -26,7 +27,7 @@ use netsy_objects::placeholder::BackupState;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// What a run of [`backup`] did.
+/// What a run of [`backup`] added.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Copied {
     /// The number of objects.
@@ -39,6 +40,8 @@ pub struct Copied {
     pub gap_after: Option<Revision>,
     /// The source's log has a gap, and the points before this revision were not copied.
     pub skipped_before: Option<Revision>,
+    /// The source has unencrypted objects before this revision, whose points were not copied.
+    pub plaintext_before: Option<Revision>,
     /// The backup had lost objects, and those that the source still has were copied again.
     pub repaired: bool,
 }
@@ -50,7 +53,7 @@ impl Copied {
                                         again: check it for lifecycle rules, and run `netsy verify` on it";
 }
 
-/// What a run of [`backup_with_retention`] did.
+/// What a run of [`backup`] did.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct BackedUp {
@@ -75,30 +78,15 @@ pub struct BackedUp {
     pub damaged_objects: usize,
 }
 
-/// Extends the backup in `target`, or starts one if that is empty. The first run copies all retained history. Applies the
-/// retention that the backup records, if any.
-pub async fn backup(source: &Timeline, target: Arc<dyn Bucket>) -> Result<Copied> {
-    Ok(backup_with_retention(source, target, None).await?.copied)
-}
-
-/// Like [`backup`]. A `retention` replaces the one that the backup records.
-pub async fn backup_with_retention(
-    source: &Timeline,
-    target: Arc<dyn Bucket>,
-    retention: Option<Retention>,
-) -> Result<BackedUp> {
-    backup_with_scrutiny(source, target, retention, Scrutiny::Sizes).await
-}
-
-/// Like [`backup_with_retention`], with a choice of how the objects of earlier runs are checked.
-#[doc(hidden)]
-pub async fn backup_with_scrutiny(
+/// Extends the backup in `target`, or starts one if that is empty. The first run copies all retained history. A
+/// `retention` replaces the one that the backup records.
+pub async fn backup(
     source: &Timeline,
     target: Arc<dyn Bucket>,
     retention: Option<Retention>,
     scrutiny: Scrutiny,
 ) -> Result<BackedUp> {
-    let mut head = Head::claim(source, target, Retention::Forever).await?;
+    let mut head = Head::claim(source, target, retention).await?;
     let (mut done, mut copier) = catch_up(source, &mut head, retention, scrutiny).await?;
     done.expired_before = upkeep::run(&mut copier, &Mutex::new(head)).await?;
     done.copied.objects = copier.objects;
@@ -202,7 +190,11 @@ impl Run<'_, '_> {
     ) -> Result<(BackupState, Plan)> {
         let source = self.copier.source;
         let mut plans = catalog.bases.iter().map(|base: &Base| (base, catalog.plan(start_of(base).seq)));
+        let has_plaintext = !source.left_out.lock().is_empty();
         let Some((base, plan)) = plans.find(|(_, plan)| plan.gap.is_none()) else {
+            if has_plaintext {
+                return Err(plaintext::no_encrypted_snapshot(source));
+            }
             let newest = catalog.bases.last().map_or(LogPoint::START, start_of);
             return Err(match catalog.plan(newest.seq).gap {
                 Some(gap) => gap.into(),
@@ -217,9 +209,13 @@ impl Run<'_, '_> {
         if let Some(snapshot) = base {
             self.copier.copy_snapshot(snapshot).await?;
         }
-        self.done.copied.gap_after = before_gap.map(|previous| previous.revision);
-        let skips_points = previous.is_none() && catalog.bases.first() != Some(base);
-        self.done.copied.skipped_before = skips_points.then_some(end.revision);
+        if has_plaintext && base.is_some() {
+            self.done.copied.plaintext_before = Some(end.revision);
+        } else {
+            self.done.copied.gap_after = before_gap.map(|previous| previous.revision);
+            let skips_points = previous.is_none() && catalog.bases.first() != Some(base);
+            self.done.copied.skipped_before = skips_points.then_some(end.revision);
+        }
         let mut stretches = previous.map(|previous| previous.stretches.clone()).unwrap_or_default();
         stretches.push((end.seq, end.seq));
         Ok((BackupState { end, end_checksum: None, taken_at: UnixMillis(0), stretches, log_bytes: 0 }, plan))

@@ -35,7 +35,10 @@ pub enum Retention {
 }
 
 impl Retention {
-    pub(super) fn from_millis(millis: Option<u64>) -> Self {
+    /// That of a new backup. A backup keeps deleted secrets too, so it must not keep them forever unless asked to.
+    pub(super) const INITIAL: Self = Self::For(Duration::from_secs(30 * 86_400));
+
+    pub(crate) fn from_millis(millis: Option<u64>) -> Self {
         millis.map_or(Self::Forever, |millis| Self::For(Duration::from_millis(millis)))
     }
 

@@ -72,11 +72,12 @@ pub(super) async fn merge_chunks(copier: &mut Copier<'_>, backup: &Timeline) -> 
         let chunks = own.iter().skip(own.partition_point(|chunk| chunk.seq < segment.first));
         let chunks: Vec<_> =
             chunks.take_while(|chunk| chunk.seq <= segment.last).map(|chunk| keys::chunk(chunk.seq)).collect();
-        if chunks.is_empty() {
+        let key = keys::segment(segment.first, segment.last);
+        if chunks.is_empty() || copier.source.left_out.lock().contains(&key) {
             continue;
         }
         let merge = async {
-            copier.copy_small([keys::segment(segment.first, segment.last)]).await?;
+            copier.copy_small([key]).await?;
             check_segment(&copier.target, segment).await?;
             Ok(delete_all(&**copier.target.bucket(), &chunks).await?)
         };

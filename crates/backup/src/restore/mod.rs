@@ -3,6 +3,7 @@
 //! The objects are a snapshot, a seal that ends the log, and a manifest without voters. Until the manifest replaces it in
 //! one swap, a placeholder keeps nodes from starting.
 
+mod auth;
 mod rows;
 
 use crate::error::{Error, Result};
@@ -22,6 +23,7 @@ use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
 use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
 use netsy_objects::probe::PROBE_PREFIX;
 use netsy_objects::read::{delete_all, list_all, retried};
+use netsy_objects::replication::Replication;
 use netsy_objects::snapshot::{SnapshotOptions, SnapshotSpec, write_snapshot_with_schema};
 use netsy_objects::{Bucket, Version, keys};
 use netsy_runtime::hold;
@@ -74,6 +76,8 @@ pub struct Restored {
     pub leases: usize,
     /// Keys whose lease the source did not have. They now have none.
     pub detached_keys: usize,
+    /// The later point whose users and roles were restored, because authentication was enabled in between.
+    pub auth_from: Option<Moment>,
     /// The size of the rows, uncompressed.
     pub bytes: u64,
 }
@@ -85,6 +89,9 @@ pub struct Target {
     /// Of `cluster.json`.
     version: Option<Version>,
     import: Option<ImportRecord>,
+    /// `None` leaves the elections to the nodes.
+    voters_elect: Option<bool>,
+    allows_no_auth: bool,
 }
 
 impl Target {
@@ -102,7 +109,7 @@ impl Target {
             }
             _ => check_empty(&*bucket).await.map(|()| None)?,
         };
-        Ok(Self { bucket, settings, version, import: None })
+        Ok(Self { bucket, settings, version, import: None, voters_elect: None, allows_no_auth: false })
     }
 
     /// Names the new cluster as the `source` names its own, if it does.
@@ -112,6 +119,19 @@ impl Target {
             self.settings.cluster_id = name.to_owned();
         }
         self
+    }
+
+    /// Gives the new cluster these settings.
+    pub fn with_replication(mut self, replication: Replication) -> Self {
+        self.settings.quorum = replication.quorum;
+        self.settings.copies_min = replication.copies_min;
+        self.voters_elect = replication.voters_elect;
+        self
+    }
+
+    /// Restores a point from before authentication was enabled as it was.
+    pub fn allowing_no_auth(self) -> Self {
+        Self { allows_no_auth: true, ..self }
     }
 
     /// The new cluster's name.
@@ -146,10 +166,17 @@ impl Target {
             Some(keyring) => keyring.begin().await?,
             None => None,
         };
-        let state = match state {
+        let mut state = match state {
             Some(state) => state,
             None => read_keys(progress).await?,
         };
+        let auth_from = match source {
+            Source::Bucket(timeline) if options.point != Point::Latest && !self.allows_no_auth => {
+                auth::adopt_later(&mut state, timeline).await?
+            }
+            _ => None,
+        };
+
         let safe = source.unreachable_revision(state.at).await?.unwrap_or(state.at.revision);
         let revision = Revision(safe.0.saturating_add_unsigned(options.bump_revision.unwrap_or(0)));
         if revision.0 > REVISION_MAX {
@@ -173,7 +200,7 @@ impl Target {
         let keys = state.keys.len();
         let leases = state.leases.len();
         let detached_keys = rewriter.detached_keys;
-        Ok(Restored { source: state.at, revision, keys, leases, detached_keys, bytes })
+        Ok(Restored { source: state.at, revision, keys, leases, detached_keys, auth_from, bytes })
     }
 
     /// Takes the prefix from any earlier restore, and removes what that wrote.
@@ -288,6 +315,9 @@ impl Target {
             extra: Default::default(),
         };
         manifest.raise_feature_level(LEVEL);
+        if let Some(voters_elect) = self.voters_elect {
+            manifest.set_restored_voters_elect(voters_elect);
+        }
         match &self.import {
             Some(import) => import.record(&mut manifest),
             None => manifest.set_restored(),

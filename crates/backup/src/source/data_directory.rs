@@ -5,6 +5,8 @@ use crate::point::{Moment, now};
 use crate::scan::Output;
 use netsy_api::ids::{Position, Revision};
 use netsy_localdb::{LocalDb, OpenOptions, Readers, Writer};
+use netsy_node::ClusterCache;
+use netsy_objects::replication::Replication;
 use std::path::Path;
 
 const STEP_ROWS: usize = 4096;
@@ -14,6 +16,7 @@ const STEP_BYTES: usize = 4 << 20;
 pub struct DataDirectory {
     pub(super) name: String,
     pub(super) cluster_id: String,
+    pub(super) replication: Option<Replication>,
     readers: Readers,
     revision: Revision,
     /// Keeps the directory locked.
@@ -36,7 +39,8 @@ impl DataDirectory {
         if writer.end().index.0 == 0 {
             return Err(Error::unusable(name, "its database is empty: use the data directory of another node"));
         }
-        Ok(Self { name, cluster_id, readers, revision: writer.end().revision, _writer: Box::new(writer) })
+        let replication = ClusterCache::read(path).map(|cache| cache.manifest.replication());
+        Ok(Self { name, cluster_id, replication, readers, revision: writer.end().revision, _writer: Box::new(writer) })
     }
 
     pub(super) async fn scan(&self, output: Output) -> Result<Moment> {

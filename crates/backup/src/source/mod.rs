@@ -19,6 +19,7 @@ use crate::timeline::Timeline;
 use netsy_api::ids::Revision;
 use netsy_api::revision_bump::unreachable_revision;
 use netsy_objects::Bucket;
+use netsy_objects::replication::Replication;
 use std::sync::Arc;
 
 /// An opened source.
@@ -69,6 +70,15 @@ impl Source {
         match self {
             Self::Bucket(timeline) => Some(timeline.cluster_id()),
             Self::DataDirectory(directory) => Some(&directory.cluster_id),
+            Self::Etcd(_) | Self::Legacy(_) => None,
+        }
+    }
+
+    /// The settings of the cluster that wrote it, if it records them.
+    pub fn replication(&self) -> Option<Replication> {
+        match self {
+            Self::Bucket(timeline) => timeline.claims.replication,
+            Self::DataDirectory(directory) => directory.replication,
             Self::Etcd(_) | Self::Legacy(_) => None,
         }
     }

@@ -33,7 +33,10 @@ impl Timeline {
             Cut::Within(index) => Ok(index),
             Cut::AtEnd(index, end) if time <= now() => match self.complete_until(end).unwrap_or(end.time) {
                 complete_until if time <= complete_until || self.allows_stale => Ok(index),
-                complete_until => Err(Error::Stale { name: self.name(), time, end, complete_until }),
+                complete_until => {
+                    self.require_current(Point::Latest)?;
+                    Err(Error::Stale { name: self.name(), time, end, complete_until })
+                }
             },
             Cut::AtEnd(..) => Err(self.unavailable(Point::Time(time), None).await),
             Cut::Missing => Err(self.unavailable(Point::Time(time), gap).await),

@@ -1,14 +1,17 @@
 //! Whether a bucket or backup has all of its log, and until when that log has every acknowledged write.
 
 use super::{Catalog, Timeline};
+use crate::copy::Retention;
 use crate::error::{Result, listed};
 use crate::point::{Moment, now};
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
 use netsy_objects::complete_until::CompleteUntil;
+use netsy_objects::encryption::EncryptionState;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration};
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::reach::LogReach;
 use netsy_objects::read::{ReadError, list_all, retried};
+use netsy_objects::replication::Replication;
 use netsy_objects::{Bucket, keys};
 use netsy_protocol::quorum::QuorumRule;
 use std::time::Duration;
@@ -25,6 +28,11 @@ const LISTINGS_MAX: usize = 3;
 pub(crate) struct Claims {
     pub(super) cluster_uid: Option<ClusterUid>,
     pub(super) databases: Vec<Incarnation>,
+    pub(crate) replication: Option<Replication>,
+    /// `None` for a backup, which may hold both plaintext and encrypted objects.
+    pub(crate) encryption: Option<EncryptionState>,
+    /// `None` unless it is a backup.
+    pub(crate) retention: Option<Retention>,
     pub(crate) reach: Option<LogReach>,
     /// There is a `cluster.json`, or a lock that records the reach.
     records_end: bool,
@@ -69,9 +77,13 @@ impl Claims {
                 let Contents::Backup { state: Some(state), .. } = &placeholder.holds else {
                     return Ok(Self::default());
                 };
+                let details = placeholder.details();
                 return Ok(Self {
-                    cluster_uid: placeholder.details().cluster_uid,
+                    cluster_uid: details.cluster_uid,
                     databases: vec![],
+                    replication: details.replication,
+                    encryption: None,
+                    retention: Some(Retention::from_millis(details.retention_ms)),
                     reach: Some(LogReach::from(&state.end)),
                     records_end: true,
                     complete_until: Some(state.taken_at),
@@ -88,12 +100,17 @@ impl Claims {
         let fields = lock.as_ref().map(|lock| &lock.extra);
         let recorded = fields.and_then(CompleteUntil::of).map(|recorded| recorded.time);
         let reach = fields.into_iter().chain(manifest.map(|manifest| &manifest.extra)).filter_map(LogReach::of).max();
+        let has_every_write =
+            manifest.is_some_and(|manifest| commits_only_in_bucket(manifest) && manifest.moved_to().is_none());
         Ok(Self {
             cluster_uid: manifest.and_then(ClusterManifest::cluster_uid),
             databases: manifest.map(databases).unwrap_or_default(),
+            replication: manifest.map(ClusterManifest::replication),
+            encryption: manifest.and_then(ClusterManifest::encryption),
+            retention: None,
             reach,
             records_end: manifest.is_some() || reach.is_some(),
-            complete_until: if manifest.is_some_and(commits_only_in_bucket) { Some(read_at) } else { recorded },
+            complete_until: if has_every_write { Some(read_at) } else { recorded },
             is_renewed: recorded.is_some(),
             usage: manifest.map(|manifest| Usage::of(manifest, lock.as_ref(), recorded)).unwrap_or_default(),
         })

@@ -51,6 +51,8 @@ pub struct Timeline {
     shortfall: Mutex<Option<String>>,
     damage: Mutex<Vec<ReadError>>,
     missed_once: Mutex<HashSet<String>>,
+    /// Intact objects that listings omit.
+    pub(crate) left_out: Mutex<HashSet<String>>,
     /// The snapshots' manifests that have been read. `None` if each listing reads them again.
     manifests: Option<Mutex<HashMap<LogIndex, Arc<SnapshotManifest>>>>,
 }
@@ -121,6 +123,21 @@ impl Timeline {
         Err(Error::unusable(self.log.bucket().describe(), reason))
     }
 
+    /// Fails for the latest state of a bucket that its cluster has left, unless stale states are allowed.
+    pub fn require_current(&self, point: Point) -> Result<()> {
+        match &self.moved_to {
+            Some(url) if point == Point::Latest && !self.allows_stale => {
+                Err(Error::Moved { name: self.name(), url: url.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The URL of the bucket for which the cluster has left this one.
+    pub fn moved_to(&self) -> Option<&str> {
+        self.moved_to.as_deref()
+    }
+
     pub(crate) fn of(log: ObjectLog, backup: Option<BackupState>, progress: &Progress) -> Self {
         Self {
             log,
@@ -134,6 +151,7 @@ impl Timeline {
             shortfall: Mutex::default(),
             damage: Mutex::default(),
             missed_once: Mutex::default(),
+            left_out: Mutex::default(),
             manifests: None,
         }
     }
@@ -146,7 +164,8 @@ impl Timeline {
         self.manifests.get_or_insert_default();
     }
 
-    /// Lets a past time after [`Self::complete_until`] select the last state, although it may lack writes.
+    /// Lets a past time after [`Self::complete_until`] select the last state, although it may lack writes. See also
+    /// [`Self::require_current`].
     pub fn allow_stale(&mut self) {
         self.allows_stale = true;
     }
@@ -249,8 +268,11 @@ impl Timeline {
         self.damage.lock().push(error);
     }
 
+    /// Including the objects that are left out.
     fn damaged_keys(&self) -> HashSet<String> {
-        self.damage.lock().iter().filter_map(ReadError::key).map(str::to_owned).collect()
+        let mut keys = self.left_out.lock().clone();
+        keys.extend(self.damage.lock().iter().filter_map(ReadError::key).map(str::to_owned));
+        keys
     }
 
     pub(crate) async fn unavailable(&self, point: Point, gap: Option<ReadError>) -> Error {

@@ -76,7 +76,14 @@ pub fn is_encrypted(value: &[u8]) -> bool {
 
 /// Whether the value is a Kubernetes Secret. The key decides for a value that does not decode.
 pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
-    Object::of(value).map_or_else(|| key.starts_with(b"/registry/secrets/"), |object| object.kind == "Secret")
+    if let Some(object) = Object::of(value) {
+        return object.kind == "Secret";
+    }
+
+    // An API server may have any --etcd-prefix, and a decoder may decrypt its values.
+    let is_from_kubernetes = value.starts_with(b"k8s");
+    let names_secrets = key.split(|byte| *byte == b'/').any(|part| part == b"secrets");
+    key.starts_with(b"/registry/secrets/") || (is_from_kubernetes && names_secrets)
 }
 
 pub(super) fn list(value: &Value) -> &[Value] {

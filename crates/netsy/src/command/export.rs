@@ -1,13 +1,17 @@
 //! `netsy export`: writes the keys of a running etcd or netsy to a bootstrap file for a new cluster.
 
+use super::backup::output::count;
 use super::node_client::NodeArgs;
-use super::node_connection::{Cause, Connected};
+use super::node_connection::{CallError, Cause, Connected};
 use super::range_pages::RangePages;
 use super::terminal::say;
 use crate::logs::on_stderr;
 use anyhow::{Context, ensure};
 use clap::Args;
-use netsy_api::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse};
+use netsy_api::etcdserverpb::{
+    AuthRoleListRequest, AuthRoleListResponse, AuthUserListRequest, AuthUserListResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, RangeRequest, RangeResponse,
+};
 use netsy_api::ids::{LeaseId, LogIndex, Revision, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_api::mvccpb::KeyValue;
@@ -34,6 +38,9 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 pub struct ExportArgs {
     /// Output file; must not exist.
     file: PathBuf,
+    /// Export although the source has users or roles. The new cluster has none, and no authentication.
+    #[arg(long)]
+    without_auth: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -43,7 +50,7 @@ pub fn run(args: ExportArgs) -> anyhow::Result<()> {
     // Create the file before the long read, to fail early. Only its owner may read it, because it contains all values.
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&args.file);
     let mut file = file.with_context(|| format!("{}: name a new file, in an existing directory", named()))?;
-    let exported = export(&args.node).and_then(|found| {
+    let exported = export(&args).and_then(|found| {
         file.write_all(&found.bytes).and_then(|()| file.sync_all()).with_context(named)?;
         Ok(found)
     });
@@ -76,10 +83,14 @@ struct Exported {
     initial_revision: i64,
 }
 
-fn export(node: &NodeArgs) -> anyhow::Result<Exported> {
+fn export(args: &ExportArgs) -> anyhow::Result<Exported> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     let (kvs, leases, revision) = runtime.block_on(async {
-        let node = node.connect().await?;
+        let node = args.node.connect().await?;
+        if !args.without_auth {
+            require_no_auth(&node).await?;
+        }
+
         let range = async |request: RangeRequest| node.call::<RangeResponse>("/etcdserverpb.KV/Range", &request).await;
         let (mut kvs, revision) = all_keys(&range).await?;
         let leases = leases_of(&node, &kvs).await?;
@@ -89,12 +100,37 @@ fn export(node: &NodeArgs) -> anyhow::Result<Exported> {
     })?;
     ensure!(!kvs.is_empty(), "there is no key to export");
     let keys = kvs.len();
-    let count = leases.len();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
     let entries = entries(kvs, &leases, revision, UnixMillis(now));
     let bytes = bootstrap::encode(&entries, UnixMillis(now)).context("encoding the bootstrap file")?;
     let initial_revision = entries.last().map_or(revision, |entry| entry.revision.0);
-    Ok(Exported { bytes, keys, leases: count, revision, initial_revision })
+    Ok(Exported { bytes, keys, leases: leases.len(), revision, initial_revision })
+}
+
+/// The API does not return password hashes, and the oldest release, which must be able to import the file, has no users.
+async fn require_no_auth(node: &Connected) -> anyhow::Result<()> {
+    const REMEDY: &str = "copy the cluster with `netsy restore --from URL`, which keeps them, or pass --without-auth";
+
+    let (users, roles) = match count_users_and_roles(node).await {
+        Err(error) if CallError::is_unimplemented(&error) => return Ok(()),
+        counted => {
+            counted.with_context(|| format!("cannot list the users and roles, which an export drops: {REMEDY}"))?
+        }
+    };
+    ensure!(
+        users + roles == 0,
+        "{} has {} and {}, which an export drops, so the new cluster would have no authentication: {REMEDY}",
+        node.endpoint,
+        count(users, "user"),
+        count(roles, "role")
+    );
+    Ok(())
+}
+
+async fn count_users_and_roles(node: &Connected) -> anyhow::Result<(usize, usize)> {
+    let users: AuthUserListResponse = node.call("/etcdserverpb.Auth/UserList", &AuthUserListRequest {}).await?;
+    let roles: AuthRoleListResponse = node.call("/etcdserverpb.Auth/RoleList", &AuthRoleListRequest {}).await?;
+    Ok((users.users.len(), roles.roles.len()))
 }
 
 /// Reads all keys at one revision, and returns them with that revision.
@@ -137,7 +173,7 @@ async fn read_keys(
         ensure!(
             bytes <= BODY_BYTES_MAX,
             "there are more than {} GiB of keys and values, too much for a bootstrap file: copy them with \
-             `etcdctl make-mirror`",
+             `netsy restore --from URL`",
             BODY_BYTES_MAX >> 30
         );
         kvs.extend(response.kvs);

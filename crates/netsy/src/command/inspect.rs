@@ -1,6 +1,7 @@
 //! `netsy inspect`: prints a file in any of netsy's formats.
 
 use super::backup::location;
+use super::backup::secrets::Secrets;
 use super::terminal::quoted;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
@@ -22,6 +23,8 @@ pub struct InspectArgs {
     /// Print JSON Lines instead of text.
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    secrets: Secrets,
 }
 
 pub fn run(args: InspectArgs) -> anyhow::Result<()> {
@@ -34,7 +37,8 @@ pub fn run(args: InspectArgs) -> anyhow::Result<()> {
     let key = key_id_of(&bytes).map(|id| data_key(&args.file, id)).transpose()?.flatten();
     let format = if args.json { InspectFormat::JsonLines } else { InspectFormat::Text };
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    let found = inspect_with(&args.file, &bytes, key.as_deref(), format, &mut out)
+    let hides = |key: &[u8], value: &[u8]| args.secrets.hides(key, value);
+    let found = inspect_with(&args.file, &bytes, key.as_deref(), &hides, format, &mut out)
         .and_then(|found| out.flush().map(|()| found));
     match found {
         Ok(found) if found.faults.is_empty() => Ok(()),

@@ -6,7 +6,9 @@ use crate::bucket::{Bucket, Listed, Result};
 use crate::format::CHUNK_HEADER_READ_BYTES;
 use crate::format::encrypted::Protection;
 use crate::keys::{self, SnapshotKey};
+use crate::manifest::{JsonObject, SnapshotManifest};
 use crate::read::{list_all, retried};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
@@ -68,6 +70,31 @@ pub async fn find_plaintext(bucket: &dyn Bucket) -> Result<Option<String>> {
         }
     }
     Ok(None)
+}
+
+/// The names of the chunks, segments and snapshot manifests with unencrypted content. A snapshot's parts are like its
+/// manifest.
+pub async fn list_plaintext(bucket: &dyn Bucket) -> Result<Vec<String>> {
+    let mut names = vec![];
+    for prefix in [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS] {
+        names.extend(list_all(bucket, prefix, None).await?.into_iter().map(|object| object.key));
+    }
+    names.retain(|name| !matches!(keys::parse_snapshot(name), Some(SnapshotKey::Part { .. })));
+
+    let check = |name: String| async move {
+        let is_plaintext = protection(bucket, &name).await? == Protection::Plaintext;
+        Ok(is_plaintext.then_some(name))
+    };
+    let checked: Result<Vec<_>> = stream::iter(names).map(check).buffer_unordered(READS_PARALLEL).try_collect().await;
+    Ok(checked?.into_iter().flatten().collect())
+}
+
+/// Whether the object `name` is readable and has unencrypted content.
+pub fn is_plaintext(name: &str, object: &Bytes) -> bool {
+    match keys::parse_snapshot(name) {
+        Some(SnapshotKey::Manifest(_)) => SnapshotManifest::from_json(object).is_ok(),
+        _ => Protection::of(object).is_ok_and(|protection| protection == Protection::Plaintext),
+    }
 }
 
 async fn has_bootstrap_file(bucket: &dyn Bucket) -> Result<bool> {

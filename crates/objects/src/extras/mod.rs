@@ -27,6 +27,7 @@ pub(crate) const ELECTIONS: Field<String> = Field::new("elections");
 pub(crate) const ENCRYPTION: Field<EncryptionState> = Field::new("encryption");
 pub(crate) const ETCD_IMPORT: Field<ImportRecord> = Field::new("etcd_import");
 pub(crate) const RESTORED: Field<Nonce> = Field::new("restored");
+pub(crate) const RESTORED_VOTERS_ELECT: Field<bool> = Field::new("restored_voters_elect");
 pub(crate) const COPIES_MIN_AUTOMATIC: Field<bool> = Field::new("copies_min_automatic");
 pub(crate) const MOVED_HERE: Field<Destination> = Field::new("moved_here");
 pub(crate) const MOVED_TO: Field<Destination> = Field::new("moved_to");

@@ -36,9 +36,12 @@ pub struct Inspection {
     pub faults: Vec<String>,
 }
 
+/// Decides from a key and its value whether the value must not be printed.
+pub type Hides<'a> = &'a dyn Fn(&[u8], &[u8]) -> bool;
+
 /// Prints an object to `out`. `name` is its key or path. Fails only if writing fails.
 pub fn inspect(name: &str, bytes: &Bytes, format: InspectFormat, out: &mut dyn Write) -> io::Result<Inspection> {
-    inspect_with(name, bytes, None, format, out)
+    inspect_with(name, bytes, None, &|_, _| false, format, out)
 }
 
 /// Like [`inspect`]. Of an encrypted object, it prints only the header unless it has the `key`.
@@ -47,6 +50,7 @@ pub fn inspect_with(
     name: &str,
     bytes: &Bytes,
     key: Option<&DataKey>,
+    hides: Hides<'_>,
     format: InspectFormat,
     out: &mut dyn Write,
 ) -> io::Result<Inspection> {
@@ -59,20 +63,25 @@ pub fn inspect_with(
     let inspection = if is_json(bytes) {
         inspect_json(name, bytes, key, &mut lines)?
     } else if key_id.is_some() {
-        inspect_encrypted(bytes, key, &mut lines)?
+        inspect_encrypted(bytes, key, hides, &mut lines)?
     } else if legacy::is_legacy(bytes) {
-        inspect_legacy(bytes, &mut lines)?
+        inspect_legacy(bytes, hides, &mut lines)?
     } else {
-        inspect_file(bytes, &mut lines)?
+        inspect_file(bytes, hides, &mut lines)?
     };
     let sound = inspection.faults.is_empty();
     lines.line(json!({"type": "result", "kind": inspection.kind, "sound": sound, "faults": inspection.faults}))?;
     Ok(inspection)
 }
 
-fn inspect_encrypted(bytes: &Bytes, key: Option<&DataKey>, lines: &mut Lines<'_>) -> io::Result<Inspection> {
+fn inspect_encrypted(
+    bytes: &Bytes,
+    key: Option<&DataKey>,
+    hides: Hides<'_>,
+    lines: &mut Lines<'_>,
+) -> io::Result<Inspection> {
     let fault = match verified_header(bytes).and_then(|_| key.map(|key| decrypt(bytes, key)).transpose()) {
-        Ok(Some(decrypted)) => return inspect_file(&decrypted, lines),
+        Ok(Some(decrypted)) => return inspect_file(&decrypted, hides, lines),
         Ok(None) => None,
         Err(fault) => Some(fault.to_string()),
     };
@@ -81,7 +90,7 @@ fn inspect_encrypted(bytes: &Bytes, key: Option<&DataKey>, lines: &mut Lines<'_>
     Ok(Inspection { kind: kind_of(&header), faults: fault.into_iter().collect() })
 }
 
-fn inspect_file(bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<Inspection> {
+fn inspect_file(bytes: &Bytes, hides: Hides<'_>, lines: &mut Lines<'_>) -> io::Result<Inspection> {
     let (mut file, mut faults) = match FileReader::open_lenient(bytes) {
         Ok(opened) => opened,
         Err(fault) => return Ok(Inspection { kind: "unknown", faults: vec![fault.to_string()] }),
@@ -93,9 +102,9 @@ fn inspect_file(bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<Inspection> 
         match file.next_record() {
             Ok(Some((number, message))) => {
                 let value = if rows {
-                    record::read_row(message, number).map(|row| values::row(number, &row))
+                    record::read_row(message, number).map(|row| values::row(number, &row, hides))
                 } else {
-                    record::read_entry(message, number).map(|entry| values::entry(number, &entry))
+                    record::read_entry(message, number).map(|entry| values::entry(number, &entry, hides))
                 };
                 match value {
                     Ok(value) => lines.line(value)?,
@@ -238,7 +247,7 @@ fn inspect_json(name: &str, bytes: &Bytes, key: Option<&DataKey>, lines: &mut Li
     Ok(Inspection { kind, faults: checked.err().iter().map(ToString::to_string).collect() })
 }
 
-fn inspect_legacy(bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<Inspection> {
+fn inspect_legacy(bytes: &Bytes, hides: Hides<'_>, lines: &mut Lines<'_>) -> io::Result<Inspection> {
     let file = match legacy::read_legacy(bytes) {
         Ok(file) => file,
         Err(fault) => return Ok(Inspection { kind: "unknown", faults: vec![fault.to_string()] }),
@@ -246,7 +255,7 @@ fn inspect_legacy(bytes: &Bytes, lines: &mut Lines<'_>) -> io::Result<Inspection
     let kind = if file.header.kind == 1 { "netsy 1.0 snapshot" } else { "netsy 1.0 chunk" };
     lines.line(values::legacy_header(kind, &file.header))?;
     for (number, record) in file.records.iter().enumerate() {
-        lines.line(values::legacy_record(number, record))?;
+        lines.line(values::legacy_record(number, record, hides))?;
     }
     if let Some(footer) = &file.footer {
         lines.line(values::legacy_footer(footer))?;

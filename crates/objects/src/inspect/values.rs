@@ -1,5 +1,6 @@
 //! The printed form of entries, rows and Netsy 1.0's records.
 
+use super::Hides;
 use crate::format::hex;
 use netsy_api::legacy;
 use netsy_api::log::{Entry, Mutation, Row};
@@ -43,7 +44,15 @@ fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     };
 }
 
-fn mutation(mutation: &Mutation) -> Value {
+fn put_value(fields: &mut Map<String, Value>, key: &[u8], value: &[u8], hides: Hides<'_>) {
+    if hides(key, value) {
+        fields.insert("is_hidden".to_string(), true.into());
+    } else {
+        put_bytes(fields, "value", value);
+    }
+}
+
+fn mutation(mutation: &Mutation, hides: Hides<'_>) -> Value {
     let mut fields = Map::new();
     let mut set = |name: &str, value: Value| {
         fields.insert(name.to_string(), value);
@@ -61,7 +70,7 @@ fn mutation(mutation: &Mutation) -> Value {
             fields.insert("version".to_string(), (*version).into());
             fields.insert("lease".to_string(), lease.0.into());
             fields.insert("value_bytes".to_string(), value.len().into());
-            put_bytes(&mut fields, "value", value);
+            put_value(&mut fields, key, value, hides);
             "put"
         }
         Mutation::Delete { key } => {
@@ -96,7 +105,7 @@ fn mutation(mutation: &Mutation) -> Value {
     json!({ name: fields })
 }
 
-pub(super) fn entry(number: u64, entry: &Entry) -> Value {
+pub(super) fn entry(number: u64, entry: &Entry, hides: Hides<'_>) -> Value {
     json!({
         "type": "entry",
         "record": number,
@@ -104,11 +113,11 @@ pub(super) fn entry(number: u64, entry: &Entry) -> Value {
         "term": entry.term,
         "time": time_of(entry.time.0),
         "revision": entry.revision,
-        "mutations": entry.mutations.iter().map(mutation).collect::<Vec<_>>(),
+        "mutations": entry.mutations.iter().map(|each| mutation(each, hides)).collect::<Vec<_>>(),
     })
 }
 
-pub(super) fn row(number: u64, row: &Row) -> Value {
+pub(super) fn row(number: u64, row: &Row, hides: Hides<'_>) -> Value {
     json!({
         "type": "row",
         "record": number,
@@ -118,7 +127,7 @@ pub(super) fn row(number: u64, row: &Row) -> Value {
         "time": time_of(row.time.0),
         "revision": row.revision,
         "sub": row.sub,
-        "mutations": [mutation(&row.mutation)],
+        "mutations": [mutation(&row.mutation, hides)],
     })
 }
 
@@ -146,7 +155,7 @@ pub(super) fn legacy_header(kind: &str, header: &legacy::FileHeader) -> Value {
     })
 }
 
-pub(super) fn legacy_record(number: usize, record: &legacy::Record) -> Value {
+pub(super) fn legacy_record(number: usize, record: &legacy::Record, hides: Hides<'_>) -> Value {
     let mut fields = Map::new();
     fields.insert("type".to_string(), "record".into());
     fields.insert("record".to_string(), number.into());
@@ -170,7 +179,7 @@ pub(super) fn legacy_record(number: usize, record: &legacy::Record) -> Value {
     if let Value::Object(rest) = rest {
         fields.extend(rest);
     }
-    put_bytes(&mut fields, "value", &record.value);
+    put_value(&mut fields, &record.key, &record.value, hides);
     Value::Object(fields)
 }
 

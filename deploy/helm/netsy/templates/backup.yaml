@@ -85,9 +85,12 @@ spec:
                 - /etc/netsy/config/backup.jsonc
                 - --retention
                 - {{ $backup.retention | default "30d" | quote }}
-                {{- with dig "staleAfter" "15m" $backup }}
+                {{- $staleAfter := dig "staleAfter" "15m" $backup }}
+                {{- if not $staleAfter }}
+                - --allow-stopped
+                {{- else if ne $staleAfter "15m" }}
                 - --stale-after
-                - {{ . | quote }}
+                - {{ $staleAfter | quote }}
                 {{- end }}
               env:
                 - name: NETSY_CONFIG

@@ -1,6 +1,6 @@
 //! `netsy backup`.
 
-use super::freshness::Freshness;
+use super::freshness::{Freshness, Tolerance};
 use super::location::{self, BucketArgs};
 use super::output::{count, size};
 use super::{follow, freshness, progress};
@@ -19,6 +19,7 @@ pub struct BackupArgs {
     #[arg(long, value_name = "URL")]
     to: String,
     /// Delete restore points older than this, like 30d, or keep them forever. Stored in the backup for later runs.
+    /// A new backup keeps 30d.
     #[arg(long, value_name = "DURATION", value_parser = parse_retention)]
     retention: Option<Retention>,
     /// Read every object of the backup, and copy damaged ones again. Otherwise only their sizes are checked.
@@ -30,15 +31,24 @@ pub struct BackupArgs {
     /// Serve the follower's Prometheus metrics at /metrics on this address.
     #[arg(long, value_name = "IP:PORT", requires = "follow")]
     listen_metrics: Option<SocketAddr>,
-    /// Fail after copying if the bucket was last known to be complete longer ago than this. Defaults to 15m. If it is
-    /// given, also fail if no cluster has used the bucket for this long.
+    /// Fail after copying if the bucket has been unused or behind its cluster for longer than this. Defaults to 15m,
+    /// unless the source is itself a backup.
     #[arg(long, value_name = "DURATION", value_parser = values::duration, conflicts_with_all = ["follow", "allow_stale"])]
     stale_after: Option<Duration>,
-    /// Succeed even if the bucket is stale.
-    #[arg(long, conflicts_with = "follow")]
+    /// Succeed even if no cluster uses the bucket, as when it is scaled to zero.
+    #[arg(long)]
+    allow_stopped: bool,
+    /// Succeed even if the bucket is unused or behind its cluster.
+    #[arg(long)]
     allow_stale: bool,
     #[command(flatten)]
     source: BucketArgs,
+}
+
+impl BackupArgs {
+    fn tolerance(&self) -> Tolerance {
+        Tolerance { of_unused: self.allow_stopped || self.allow_stale, of_behind: self.allow_stale }
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -61,17 +71,26 @@ fn parse_retention(text: &str) -> Result<Retention, RetentionError> {
 }
 
 pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
-    let source = args.source.location()?;
+    let mut source = args.source.location()?;
     let target = location::parse(&args.to)?;
+
+    // Wherever a wrapping key is configured, the backup must not be plaintext.
+    source.keys.add(&target.keys);
+    if matches!(args.source.given_flag(), Some(("--bucket", _)))
+        && let Some(member) = location::member()
+    {
+        source.keys.add(&member.encryption);
+    }
+
     if args.follow {
-        return follow::run(&source, &target, args.retention, args.listen_metrics);
+        return follow::run(&source, &target, args.retention, args.tolerance(), args.listen_metrics);
     }
     let (done, timeline, target) = progress::run(async |progress| {
         let timeline = source.open_timeline(progress).await?;
         timeline.require_known_end()?;
         let target = target.open_writable().await?;
         let scrutiny = if args.read_all { Scrutiny::Contents } else { Scrutiny::Sizes };
-        let done = netsy_backup::backup_with_scrutiny(&timeline, target.clone(), args.retention, scrutiny).await?;
+        let done = netsy_backup::backup(&timeline, target.clone(), args.retention, scrutiny).await?;
         progress::warn_of_damage(&timeline);
         Ok((done, timeline, target.describe()))
     })?;
@@ -79,28 +98,29 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
     check_freshness(args, &timeline, Freshness::of_backup(&done))
 }
 
-/// A cluster may be stopped on purpose, and a backup may be old on purpose. So only `--stale-after` makes those a failure.
+/// A source that is a backup is as old as its own schedule allows, so only `--stale-after` can limit that.
 fn check_freshness(args: &BackupArgs, source: &Timeline, freshness: Freshness) -> anyhow::Result<()> {
     let is_stale = |time| source.age_of(time) > args.stale_after.unwrap_or(freshness::STALE_AFTER);
-    let exceeds_flag = |time| args.stale_after.is_some() && is_stale(time);
+    let tolerance = args.tolerance();
     let warning = match freshness {
         Freshness::UnusedSince(time) => {
             let unused = freshness::unused(&source.name(), time);
             ensure!(
-                !exceeds_flag(time),
-                "{unused}. Back up the bucket that the cluster uses now, or leave out --stale-after while it is stopped"
+                tolerance.of_unused || !is_stale(time),
+                "{unused}. Back up the bucket that the cluster uses now, or pass --allow-stopped if it is stopped on purpose"
             );
             unused
         }
         Freshness::CompleteUntil(time) if source.is_backup() => {
             let behind = freshness::behind(source, time);
-            ensure!(!exceeds_flag(time), "{behind}. Check the job that writes it, or leave out --stale-after");
+            let exceeds_flag = args.stale_after.is_some() && is_stale(time);
+            ensure!(!exceeds_flag, "{behind}. Check the job that writes it, or leave out --stale-after");
             return Ok(());
         }
         Freshness::CompleteUntil(time) if is_stale(time) => {
             let behind = freshness::behind(source, time);
             ensure!(
-                args.allow_stale || !source.is_renewed(),
+                tolerance.of_behind || !source.is_renewed(),
                 "{behind}. Check its nodes and their credentials, or pass --allow-stale"
             );
             behind
@@ -155,6 +175,11 @@ fn warn(copied: &Copied) {
         logs::on_stderr(&format!(
             "warning: the source's log has a gap, so the backup starts at revision {revision}: `netsy verify` lists the \
              earlier points"
+        ));
+    }
+    if let Some(revision) = copied.plaintext_before {
+        logs::on_stderr(&format!(
+            "warning: the source is not encrypted before revision {revision}, so those points were not copied"
         ));
     }
     if copied.repaired {

@@ -32,7 +32,8 @@ pub struct DiffArgs {
     /// Print JSON Lines, with whole keys and values in base64.
     #[arg(long, conflicts_with = "decoder")]
     json: bool,
-    /// Use the bucket's last state if it is not known to be complete up to the requested time.
+    /// Use the bucket's last state if it is not known to be complete up to the requested time, or if its
+    /// cluster has moved to another bucket.
     #[arg(long)]
     allow_stale: bool,
     #[command(flatten)]
@@ -48,8 +49,10 @@ pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
         if args.allow_stale {
             timeline.allow_stale();
         }
-        let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
         let points = [args.first, args.second];
+        points.iter().try_for_each(|point| timeline.require_current(*point))?;
+
+        let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
         let outer = subject.outer_scopes();
         let Comparison { diff, values, has_keys } =
             undo::compare(&timeline, points, outer.common_prefix(), &|key| subject.contains(key)).await?;
@@ -90,7 +93,7 @@ fn line(change: &Change, [old, new]: &[Values; 2], args: &DiffArgs) -> io::Resul
         _ => ('~', "modified"),
     };
     if args.json {
-        let [before, after] = [before, after].map(|kv| kv.as_ref().map(output::json));
+        let [before, after] = [before, after].map(|kv| kv.as_ref().map(|kv| args.view.json(kv)));
         return Ok(
             json!({ "change": kind, "key": output::base64(&change.key), "before": before, "after": after }).to_string()
         );

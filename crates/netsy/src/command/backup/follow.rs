@@ -1,6 +1,7 @@
 //! `netsy backup --follow`.
 
 use super::follow_metrics::{self, Status};
+use super::freshness::Tolerance;
 use super::location::Location;
 use super::{copy, freshness, progress};
 use crate::logs;
@@ -25,13 +26,15 @@ pub fn run(
     source: &Location,
     target: &Location,
     retention: Option<Retention>,
+    tolerance: Tolerance,
     listen_metrics: Option<SocketAddr>,
 ) -> anyhow::Result<()> {
     progress::run(async |progress| {
         let mut terminate = signal(SignalKind::terminate()).context("listening for SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("listening for SIGINT")?;
         let status = watch::Sender::new(Status::new());
-        let reporter = Reporter { status, failure_reported_at: Cell::new(None), is_stale: Cell::new(false), progress };
+        let reporter =
+            Reporter { status, failure_reported_at: Cell::new(None), is_stale: Cell::new(false), tolerance, progress };
         if let Some(address) = listen_metrics {
             let listener = TcpListener::bind(address).await.with_context(|| format!("--listen-metrics {address}"))?;
             note(&format!("serving metrics at http://{}/metrics", listener.local_addr()?));
@@ -85,6 +88,7 @@ struct Reporter<'a> {
     failure_reported_at: Cell<Option<Instant>>,
     /// The backup was stale after the last pass.
     is_stale: Cell<bool>,
+    tolerance: Tolerance,
     progress: &'a Progress,
 }
 
@@ -108,12 +112,19 @@ impl Reporter<'_> {
                 // A full disk or closed pipe on standard output must not end the backup.
                 let _ = copy::report(&done, target);
             }
-            Followed::Synced { as_of, revision, complete_until } => {
-                self.status.send_modify(|status| *status = Status { as_of, revision, complete_until, ..*status });
+            Followed::Synced { as_of, revision, complete_until, is_unused } => {
+                self.warn_once_if_stale(complete_until);
+
+                // Keeping up with a stale bucket protects nothing, so the lag grows and its alert fires.
+                let is_tolerated = if is_unused { self.tolerance.of_unused } else { self.tolerance.of_behind };
+                let is_current = is_tolerated || !self.is_stale.get();
+                self.status.send_modify(|status| {
+                    let as_of = if is_current { as_of } else { status.as_of };
+                    *status = Status { as_of, revision, complete_until, ..*status };
+                });
                 if self.failure_reported_at.take().is_some() {
                     note(&format!("the backup is up to date, at revision {revision}"));
                 }
-                self.warn_once_if_stale(complete_until);
             }
             Followed::Expired(first) => note(&format!("deleted the points before {first}")),
             Followed::Failed(error) => self.failed(&error),

@@ -19,7 +19,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 pub struct Status {
-    /// The backup has everything that the source had then. The start of the process until the first pass.
+    /// The backup has everything that the source had then, and the source was not stale. The start of the process until the first pass.
     pub as_of: Instant,
     pub revision: Revision,
     pub complete_until: UnixMillis,

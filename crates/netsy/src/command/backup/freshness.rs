@@ -9,6 +9,15 @@ use std::time::Duration;
 /// An idle cluster confirms every five minutes that its bucket is complete.
 pub const STALE_AFTER: Duration = Duration::from_secs(15 * 60);
 
+/// Which stale sources of a backup the operator accepts.
+#[derive(Clone, Copy)]
+pub struct Tolerance {
+    /// No cluster uses the bucket.
+    pub of_unused: bool,
+    /// The bucket may lack writes of its cluster.
+    pub of_behind: bool,
+}
+
 fn age(time: UnixMillis) -> Duration {
     Duration::from_millis(now().0.saturating_sub(time.0).max(0).unsigned_abs())
 }
@@ -63,6 +72,10 @@ pub fn warn_if_behind(timeline: &Timeline, end: Moment) {
 
 /// `end` is the latest state. A backup is expected to be old.
 pub fn warning(timeline: &Timeline, end: Moment) -> Option<String> {
+    if let Some(moved) = moved(timeline) {
+        return Some(moved);
+    }
+
     let is_stale = |time| timeline.age_of(time) > STALE_AFTER && !timeline.is_backup();
     match Freshness::of(timeline, end) {
         Freshness::CompleteUntil(time) if is_stale(time) => Some(behind(timeline, time)),
@@ -71,7 +84,12 @@ pub fn warning(timeline: &Timeline, end: Moment) -> Option<String> {
     }
 }
 
-/// A follower keeps up with a bucket that nobody writes to, so its lag does not show this.
+pub fn moved(timeline: &Timeline) -> Option<String> {
+    let url = timeline.moved_to()?;
+    Some(format!("{} lacks the latest writes, because its cluster has moved to {url}", timeline.name()))
+}
+
+/// `None` unless the follower's source is stale.
 pub fn follower_warning(complete_until: UnixMillis) -> Option<String> {
     let is_stale = complete_until.0 > 0 && age(complete_until) > STALE_AFTER;
     is_stale.then(|| {

@@ -32,7 +32,8 @@ pub struct GetArgs {
     output: Option<Format>,
     #[command(flatten)]
     subject: SubjectArgs,
-    /// Use the bucket's last state if it is not known to be complete up to the requested time.
+    /// Use the bucket's last state if it is not known to be complete up to the requested time, or if its
+    /// cluster has moved to another bucket.
     #[arg(long)]
     allow_stale: bool,
     #[command(flatten)]
@@ -57,6 +58,7 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
         if args.allow_stale {
             timeline.allow_stale();
         }
+        timeline.require_current(requested)?;
 
         let scopes = args.subject.resolve_one(&timeline, Some(&args.name), None).await?.named_scopes();
         let key = scopes.first().context("no key is named")?.bytes();
@@ -76,7 +78,7 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
     })?;
 
     let name = output::text(&key);
-    ensure!(!args.view.hides(&key, &value), "{name} is a Kubernetes Secret: pass --show-secrets to print it");
+    ensure!(!args.view.secrets.hides(&key, &value), "{name} is a Kubernetes Secret: pass --show-secrets to print it");
     let mut value = args.view.decoded(&key, &value)?;
 
     let mut out = std::io::stdout().lock();

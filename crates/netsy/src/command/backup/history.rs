@@ -129,7 +129,7 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::
 
     if args.json {
         let kind = if is_put { "PUT" } else { "DELETE" };
-        let mut object = json!({ "revision": revision, "time": time, "type": kind, "kv": output::json(&kv) });
+        let mut object = json!({ "revision": revision, "time": time, "type": kind, "kv": args.view.json(&kv) });
         if let Some(lease) = ended_lease {
             object["ended_lease"] = lease.into();
         }

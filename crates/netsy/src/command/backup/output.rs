@@ -1,9 +1,7 @@
 //! Prints keys and values for people and as JSON.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use netsy_api::mvccpb::KeyValue;
 use netsy_api::writer::Writer;
-use serde_json::{Value, json};
 use std::io;
 
 /// Of a longer value, people see only the start.
@@ -66,18 +64,6 @@ pub fn writer(writer: &Writer) -> Option<(&'static str, String)> {
 
 pub fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
-}
-
-/// With the field names and encoding of `etcdctl -w json`.
-pub fn json(kv: &KeyValue) -> Value {
-    json!({
-        "key": base64(&kv.key),
-        "create_revision": kv.create_revision,
-        "mod_revision": kv.mod_revision,
-        "version": kv.version,
-        "value": base64(&kv.value),
-        "lease": kv.lease,
-    })
 }
 
 pub fn size(bytes: u64) -> String {

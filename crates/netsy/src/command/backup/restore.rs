@@ -3,10 +3,13 @@
 use super::freshness::Freshness;
 use super::location::Location;
 use super::output::{count, size};
+use super::restore_replication::{self, Wanted};
+use super::running_source::RunningSource;
 use super::{freshness, location, point, progress};
 use crate::command::cluster_args::{ClusterArgs, NewCluster};
 use crate::command::node_client::NodeArgs;
 use crate::command::terminal::say;
+use crate::config::ClusterConfig;
 use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
@@ -53,12 +56,16 @@ pub struct RestoreArgs {
     /// Restore what is readable from a bucket or backup with missing objects. Acknowledged writes are lost.
     #[arg(long)]
     allow_incomplete: bool,
-    /// Use the bucket's last state if it is not known to be complete up to the requested time.
+    /// Use the bucket's last state if it is not known to be complete up to the requested time, or if its
+    /// cluster has moved to another bucket.
     #[arg(long)]
     allow_stale: bool,
     /// Write the target unencrypted, although the source is encrypted or wrapping keys are configured.
     #[arg(long)]
     decrypt: bool,
+    /// Leave authentication off if it was enabled only after --at. Otherwise the latest users and roles are restored.
+    #[arg(long)]
+    without_auth: bool,
     #[command(flatten, next_help_heading = "For a running etcd")]
     etcd: NodeArgs,
 }
@@ -72,11 +79,16 @@ enum Origin {
 
 pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let NewCluster { loaded, is_named, has_file } = args.cluster.load_target(args.to.as_deref())?;
+    let wanted = Wanted::of(&loaded);
     let config = location::prepared(loaded)?;
     let mut origin = origin(&args)?;
     let mut target = Location::new(config.storage.clone(), config.encryption.clone());
-    if args.to.is_some() && !has_file {
-        add_member_settings(&args.from, &mut origin, &mut target);
+    if !has_file && let Some(member) = location::member() {
+        // A configured key applies wherever the target is.
+        target.keys.add(&member.encryption);
+        if args.to.is_some() {
+            add_member_settings(&member, &args.from, &mut origin, &mut target);
+        }
     }
     if let Origin::Bucket(source) = &mut origin {
         source.keys.add(&target.keys);
@@ -88,7 +100,11 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         !args.skip_hash_check || matches!(origin, Origin::EtcdFile(_)),
         "--skip-hash-check applies only to an etcd database file: leave it out"
     );
-    for (flag, is_set) in [("--allow-incomplete", args.allow_incomplete), ("--allow-stale", args.allow_stale)] {
+    for (flag, is_set) in [
+        ("--allow-incomplete", args.allow_incomplete),
+        ("--allow-stale", args.allow_stale),
+        ("--without-auth", args.without_auth),
+    ] {
         ensure!(
             !is_set || matches!(origin, Origin::Bucket(_)),
             "{flag} applies only to a bucket or backup: leave it out"
@@ -101,10 +117,13 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     };
     let options = RestoreOptions { point: args.at, bump_revision: args.bump_revision };
     let (restored, target, when, cluster_id) = progress::run(async |progress| {
-        ensure!(
-            args.decrypt || !target.keys.is_empty() || !is_encrypted(&origin).await?,
-            "the source is encrypted, and the target has no wrapping key: set storage.encryption_keys, or pass --decrypt"
-        );
+        let running = match &origin {
+            Origin::RunningEtcd(node) => RunningSource::read(node).await,
+            _ => RunningSource::default(),
+        };
+        if target.keys.is_empty() && !args.decrypt {
+            check_plaintext_is_intended(&origin, &running).await?;
+        }
         let bucket = target.open_existing().await?;
         let target_keys = &target.keys;
         let name = bucket.describe();
@@ -112,6 +131,10 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
         let source = open(origin, &args, progress).await?;
         source.check_point(args.at)?;
         let target = if is_named { target } else { target.named_after(&source) };
+        let target = if args.without_auth { target.allowing_no_auth() } else { target };
+        let inherited = source.replication().or(running.replication);
+        let replication = wanted.inheriting(inherited);
+        let target = target.with_replication(replication);
         let cluster_id = target.cluster_id().to_owned();
         let restored = target.restore(&source, options, progress).await?;
         warn_if_renamed(&source, &cluster_id);
@@ -126,6 +149,10 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
             Source::Etcd(_) => when = "An etcd snapshot does not record its time.\n".to_owned(),
             _ => {}
         }
+        if let Some(later) = restored.auth_from {
+            when += &format!("Authentication was enabled later, so it has the users and roles of {later}.\n");
+        }
+        when += &restore_replication::sentence(replication, inherited);
         let wrapping_keys: Vec<_> = target_keys.wrapping_keys.iter().map(|key| key.name()).collect();
         if !wrapping_keys.is_empty() {
             when += &format!("It is encrypted: the nodes need the wrapping key {}.\n", wrapping_keys.join(" or "));
@@ -152,16 +179,18 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
 }
 
 /// A restore into the bucket of the node in this environment reaches that bucket as the node does.
-fn add_member_settings(from: &str, origin: &mut Origin, target: &mut Location) {
-    let Some(member) = location::member().filter(|member| target.is_in_bucket_of(member)) else { return };
-    target.add_settings_of(&member);
+fn add_member_settings(member: &ClusterConfig, from: &str, origin: &mut Origin, target: &mut Location) {
+    if !target.is_in_bucket_of(member) {
+        return;
+    }
+    target.add_settings_of(member);
 
     let has_own_file = location::local_path(from).is_some_and(Path::is_file);
     if let Origin::Bucket(source) = origin
         && !has_own_file
-        && source.is_in_bucket_of(&member)
+        && source.is_in_bucket_of(member)
     {
-        source.add_settings_of(&member);
+        source.add_settings_of(member);
     }
 }
 
@@ -175,17 +204,27 @@ fn warn_if_renamed(source: &Source, cluster_id: &str) {
     }
 }
 
-/// Whether the source belongs to a cluster that encrypts. Without a wrapping key, reading a bucket shows that.
-async fn is_encrypted(origin: &Origin) -> anyhow::Result<bool> {
-    Ok(match origin {
-        Origin::Bucket(source) if !source.keys.is_empty() => {
-            !KeyObject::list(&*source.open_read_only().await?).await?.is_empty()
-        }
-        Origin::DataDirectory(path) => {
-            ClusterCache::read(path).is_some_and(|cache| cache.manifest.encryption().is_some())
-        }
-        _ => false,
-    })
+/// For a target without a wrapping key. The point does not matter: a cluster that encrypts protects its past too.
+async fn check_plaintext_is_intended(origin: &Origin, running: &RunningSource) -> anyhow::Result<()> {
+    let cause = match origin {
+        Origin::Bucket(source) if !source.keys.is_empty() => "the source has a wrapping key",
+        Origin::Bucket(source) if has_data_keys(source).await? => "the source is encrypted",
+        Origin::DataDirectory(path) if encrypts(path) => "the source's cluster encrypts",
+        Origin::RunningEtcd(_) if running.encrypts => "the source's cluster encrypts",
+        _ => return Ok(()),
+    };
+    bail!(
+        "{cause}, and the target has no wrapping key: set NETSY_ENCRYPTION_KEYS or the target's storage.encryption_keys, \
+         or pass --decrypt"
+    )
+}
+
+async fn has_data_keys(source: &Location) -> anyhow::Result<bool> {
+    Ok(!KeyObject::list(&*source.open_read_only().await?).await?.is_empty())
+}
+
+fn encrypts(data_directory: &Path) -> bool {
+    ClusterCache::read(data_directory).is_some_and(|cache| cache.manifest.encryption().is_some())
 }
 
 fn warn_of_source(timeline: &Timeline, args: &RestoreArgs, restored: &Restored) {
@@ -280,6 +319,7 @@ async fn open_bucket(location: &Location, args: &RestoreArgs, progress: &Progres
         if args.allow_stale {
             timeline.allow_stale();
         }
+        timeline.require_current(args.at)?;
     }
     Ok(source)
 }

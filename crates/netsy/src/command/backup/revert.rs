@@ -88,6 +88,7 @@ async fn plan(
     subject: &Subject,
     progress: &Progress,
 ) -> anyhow::Result<Planned> {
+    timeline.require_current(args.to)?;
     let (past, earlier) = Past::at(timeline, args.to, subject.outer_scopes().common_prefix()).await?;
     if let Point::Revision(revision) = args.to {
         // Rounding down would delete a key that `netsy history` shows at that revision.

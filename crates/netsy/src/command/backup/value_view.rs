@@ -1,9 +1,12 @@
 //! Prints values, and what differs between them, for people.
 
 use super::output::{self, escaped};
+use super::secrets::Secrets;
 use crate::logs;
 use clap::Args;
+use netsy_api::mvccpb::KeyValue;
 use netsy_backup::undo::{self, Difference, Object, Part};
+use serde_json::Value;
 use std::io::{self, IsTerminal, Seek, Write};
 use std::process::Command;
 
@@ -19,9 +22,8 @@ pub struct ViewArgs {
     /// Pipe each value through this shell command, such as "auger decode", and use its output.
     #[arg(long, value_name = "COMMAND")]
     pub decoder: Option<String>,
-    /// Show the data of Kubernetes Secrets.
-    #[arg(long)]
-    show_secrets: bool,
+    #[command(flatten)]
+    pub secrets: Secrets,
 }
 
 /// For the commands that compare values.
@@ -35,10 +37,6 @@ pub struct ChangeViewArgs {
 }
 
 impl ViewArgs {
-    pub fn hides(&self, key: &[u8], value: &[u8]) -> bool {
-        !self.show_secrets && undo::is_secret(key, value)
-    }
-
     /// The decoder's output. Without a decoder, and for a value that it rejects, the value itself.
     pub fn decoded(&self, key: &[u8], value: &[u8]) -> io::Result<Vec<u8>> {
         let Some(decoder) = &self.decoder else { return Ok(value.to_vec()) };
@@ -64,12 +62,16 @@ impl ViewArgs {
 }
 
 impl ChangeViewArgs {
+    pub fn json(&self, kv: &KeyValue) -> Value {
+        self.view.secrets.json(kv)
+    }
+
     /// The value in one line.
     pub fn summary(&self, key: &[u8], value: &[u8], lease: i64, manager: Option<String>) -> String {
         let what = match Object::of(value) {
             Some(object) => object.kind + &manager.map(|name| format!(", manager {name}")).unwrap_or_default(),
             None if undo::is_encrypted(value) => "encrypted by Kubernetes".to_owned(),
-            None if self.view.hides(key, value) => "hidden".to_owned(),
+            None if self.view.secrets.hides(key, value) => "hidden".to_owned(),
             None => return output::value(value, lease),
         };
         format!("{} ({} bytes){}", escaped(what.as_bytes()), value.len(), output::lease(lease))
@@ -79,7 +81,7 @@ impl ChangeViewArgs {
     /// so only a terminal or a decoder gets more lines.
     pub fn details(&self, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) -> io::Result<String> {
         let is_expanded = self.view.decoder.is_some() || io::stdout().is_terminal();
-        let hide = before.into_iter().chain(after).any(|value| self.view.hides(key, value));
+        let hide = before.into_iter().chain(after).any(|value| self.view.secrets.hides(key, value));
         let is_whole = |value: &[u8]| value.len() <= output::PRINTED_BYTES_MAX && Object::of(value).is_none();
         let (mut found, is_legible) = match (before, after) {
             _ if self.view.decoder.is_some() && !hide => {
@@ -140,7 +142,7 @@ mod tests {
         let before = secret("first");
         let after = secret("second");
         let details = |decoder: &str, show_secrets: bool| {
-            let view = ViewArgs { decoder: Some(decoder.to_owned()), show_secrets };
+            let view = ViewArgs { decoder: Some(decoder.to_owned()), secrets: Secrets { show_secrets } };
             ChangeViewArgs { view, all_fields: false }.details(b"k", Some(before.as_bytes()), Some(after.as_bytes()))
         };
         assert_eq!(details("tr a-z A-Z", false).unwrap(), "\n    data: changed (hidden; pass --show-secrets)");

@@ -37,6 +37,9 @@ pub fn run(args: &VerifyArgs) -> anyhow::Result<()> {
     if let (Some(range), Some(_)) = (verified.ranges.last(), verified.keys) {
         say(&freshness::Freshness::of(&timeline, range.last).sentence())?;
     }
+    if let Some(moved) = freshness::moved(&timeline) {
+        logs::on_stderr(&format!("warning: {moved}"));
+    }
     // A data key that is stored intact, but not for these wrapping keys, is no damage.
     let is_unopened = |found: &&ReadError| matches!(found, ReadError::Store(error) if error.op == "unwrap");
     let (unopened, damage): (Vec<&ReadError>, Vec<&ReadError>) = verified.damage.iter().partition(is_unopened);

@@ -5,6 +5,7 @@ use crate::api::Node;
 use crate::cluster::convert::elections_of;
 use crate::cluster::founding::has_formed;
 use netsy_objects::elections;
+use netsy_objects::manifest::ClusterManifest;
 use netsy_protocol::delegation::Elections;
 use std::time::Duration;
 
@@ -12,8 +13,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether this node must run [`let_voters_elect`]. Warns if its user chose a setting that cannot apply.
 pub(super) fn check(opened: &Opened) -> bool {
-    let wanted = opened.settings.initial_elections();
     let manifest = opened.current.as_ref();
+    let restored = manifest.and_then(ClusterManifest::restored_voters_elect);
+    let restored = restored.map(|voters_elect| if voters_elect { Elections::Voters } else { Elections::Bucket });
+    let wanted = opened.settings.elections.or(restored).unwrap_or(opened.settings.initial_elections());
     let has_had_primary = has_formed(manifest);
 
     // Only a new cluster takes this node's setting, and only at a feature level that lets the voters elect.

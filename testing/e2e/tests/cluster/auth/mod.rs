@@ -1,6 +1,7 @@
 //! Authentication and authorization on real nodes.
 
 mod commands;
+mod copies;
 mod permissions;
 mod replication;
 mod secrets;

@@ -3,7 +3,9 @@
 use super::*;
 use crate::cluster::etcd_mode::members::Members;
 use netsy_e2e::eventually;
+use netsy_e2e::ports::free_address;
 use netsy_harness::{Process, Shim};
+use std::io::{Read, Write};
 
 const UNUSED: &str = "no cluster has used file://";
 
@@ -39,7 +41,10 @@ impl Later {
 
 /// What holds five hours after the last use of `bucket`.
 fn assert_abandoned(later: &Later, bucket: &str) {
-    let output = later.backup(5, bucket, &[]).unwrap();
+    let refused = later.backup(5, bucket, &[]).unwrap_err();
+    assert!(refused.contains(UNUSED) && refused.contains("--allow-stopped"), "{refused}");
+
+    let output = later.backup(5, bucket, &["--allow-stopped"]).unwrap();
     assert!(output.contains(&format!("warning: {UNUSED}")), "{output}");
     assert_eq!(output.matches("(5h ago)").count(), 2, "{output}");
     later.backup(5, bucket, &["--stale-after", "6h"]).unwrap();
@@ -100,7 +105,7 @@ async fn the_bucket_of_a_killed_lone_server_is_abandoned() {
 }
 
 #[tokio::test]
-async fn an_unused_restore_and_an_outdated_backup_fail_only_with_the_flag() {
+async fn an_unused_restore_is_abandoned_and_an_outdated_backup_fails_only_with_the_flag() {
     let (source, client) = started(1, "").await;
     client.put("key", "").await;
     let [restored, first] = ["restored", "first"].map(|name| source.directory().join(name));
@@ -129,4 +134,39 @@ async fn a_follower_and_a_restore_warn_of_an_abandoned_bucket() {
     let to = later.backup_directory();
     follower.start(&mut later.command(5, &["backup", "--bucket", &bucket, "--to", &to, "--follow"])).unwrap();
     eventually("the warning", || follower.log_since_start().contains("warning: the backup may lack writes")).await;
+}
+
+/// The follower's lag in seconds, once it has finished a run.
+fn lag(address: &str) -> Option<f64> {
+    let mut stream = std::net::TcpStream::connect(address).ok()?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").ok()?;
+    let mut metrics = String::new();
+    stream.read_to_string(&mut metrics).ok()?;
+
+    let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.parse::<f64>().ok());
+    let has_run = value("netsy_backup_revision ")? > 0.0;
+    has_run.then_some(value("netsy_backup_lag_seconds ")?)
+}
+
+#[tokio::test]
+async fn the_follower_of_an_abandoned_bucket_lags_unless_that_is_allowed() {
+    let (mut source, client) = started(1, "").await;
+    client.put("key", "").await;
+    source.node(1).stop().await;
+    let later = Later::new();
+    let follow = |name: &str, flags: &[&str]| {
+        let address = free_address();
+        let to = source.directory().join(name);
+        let mut follower = Process::new(name, to.with_extension("log"));
+        let args =
+            ["backup", "--follow", "--bucket", &text(source.store()), "--to", &text(to), "--listen-metrics", &address];
+        follower.start(&mut later.command(5, &[&args, flags].concat())).unwrap();
+        (follower, address)
+    };
+    let (_strict, strict) = follow("strict", &[]);
+    let (_tolerant, tolerant) = follow("tolerant", &["--allow-stopped"]);
+
+    // Passes are 2 s apart.
+    eventually("the lag to grow", || lag(&strict).is_some_and(|lag| lag > 6.0)).await;
+    eventually("no lag", || lag(&tolerant).is_some_and(|lag| lag < 3.0)).await;
 }

@@ -14,11 +14,26 @@ async fn take_snapshot(source: &Nodes, client: &Client) -> i64 {
 }
 
 #[tokio::test]
+async fn only_a_new_backup_gets_thirty_days() {
+    let (source, client) = started(1, "").await;
+    client.put("key", "").await;
+    let [to, copy] = ["backup", "copy"].map(|name| source.directory().join(name));
+    assert!(backup(&source, &to).unwrap().contains("It keeps points for 720h"));
+
+    // As an earlier release leaves a backup by default.
+    netsy_e2e::nodes::edit_object(&to.join("cluster.json"), |placeholder| {
+        placeholder["holds"]["backup"].as_object_mut().unwrap().remove("retention_ms");
+    });
+    assert!(backup(&source, &to).unwrap().contains("It keeps every point"));
+    assert!(run(&["backup", "--bucket", &text(&to), "--to", &text(copy)]).unwrap().contains("It keeps every point"));
+}
+
+#[tokio::test]
 async fn a_retention_deletes_old_points_and_is_remembered() {
     let (source, client) = started_with_snapshots_held(FREQUENT_SNAPSHOTS).await;
     let to = source.directory().join("backup");
     let first = client.put("key", "first").await;
-    assert!(backup(&source, &to).unwrap().contains("It keeps every point"));
+    backup(&source, &to).unwrap();
     assert!(backup_with(&source, &to, &["--retention", "0"]).unwrap_err().contains("write forever"));
     take_snapshot(&source, &client).await;
     assert!(!backup_with(&source, &to, &["--retention", "1h"]).unwrap().contains("Deleted"));

@@ -27,6 +27,7 @@ async fn a_bucket_that_is_behind_vouches_for_no_later_time() {
         refused.contains("may lack writes") && refused.contains(&format!("reaches revision {early}.")),
         "{refused}"
     );
+    assert!(backup_with(&source, &to, &["--stale-after", "2s", "--allow-stopped"]).is_err());
     assert!(backup_with(&source, &to, &["--allow-stale"]).unwrap().contains("every write acknowledged until 20"));
     for refused in [
         restore_into(&target, &bucket, &["--at", "1s ago"]),

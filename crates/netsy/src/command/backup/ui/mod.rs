@@ -5,6 +5,7 @@ mod routes;
 mod server;
 mod window;
 
+use super::secrets::Secrets;
 use super::shell::Commands;
 use super::source::SourceArgs;
 use super::{freshness, point, progress};
@@ -33,9 +34,8 @@ pub struct UiArgs {
     /// The --etcd-prefix of Kubernetes' API server.
     #[arg(long, value_name = "PREFIX", default_value = Layout::DEFAULT_PREFIX)]
     etcd_prefix: String,
-    /// Show the data of Kubernetes Secrets.
-    #[arg(long)]
-    show_secrets: bool,
+    #[command(flatten)]
+    secrets: Secrets,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -119,7 +119,7 @@ async fn load(opened: anyhow::Result<Timeline>, args: &UiArgs, window: Window) -
         has_older,
         cluster: timeline.cluster_id().to_owned(),
         warnings,
-        show_secrets: args.show_secrets,
+        secrets: args.secrets,
         layout: everything.layout,
         commands: Commands::new(&args.source, &args.etcd_prefix),
         last_plan: std::sync::Mutex::new(None),

@@ -4,6 +4,7 @@
 
 use super::query::{self, Query};
 use crate::command::backup::output::{self, escaped};
+use crate::command::backup::secrets::Secrets;
 use crate::command::backup::shell::Commands;
 use crate::command::backup::{deleted, get, undo_report, yaml};
 use anyhow::{Context, bail};
@@ -59,7 +60,7 @@ pub struct History {
     pub deletions: Vec<Deletion>,
     pub cluster: String,
     pub warnings: Vec<String>,
-    pub show_secrets: bool,
+    pub secrets: Secrets,
     pub layout: Layout,
     pub commands: Commands,
     /// Kept for its further pages.
@@ -215,7 +216,8 @@ impl History {
         if let Some(previous) = previous.filter(|previous| previous.is_put() && record.is_put()) {
             let before = self.index.value(previous)?;
             manager = undo::manager(Some(&before), &value);
-            found = undo::differences(&before, &value, self.hides(key, &before) || self.hides(key, &value));
+            let hide = self.secrets.hides(key, &before) || self.secrets.hides(key, &value);
+            found = undo::differences(&before, &value, hide);
         }
 
         let differences: Vec<Value> = found.iter().take(DIFFERENCES_MAX).map(difference).collect();
@@ -235,7 +237,7 @@ impl History {
             "kind": kind,
             "manager": manager,
             "is_encrypted": undo::is_encrypted(&value),
-            "is_hidden": self.hides(key, &value),
+            "is_hidden": self.secrets.hides(key, &value),
             "differences": differences,
             "more_differences": found.len().saturating_sub(DIFFERENCES_MAX),
         }))
@@ -245,7 +247,7 @@ impl History {
         let key = query.bytes("key");
         let record = self.index.versions(key, until(query)?, 1)?.pop().filter(Record::is_put);
         let value = self.index.value(&record.context("the key has no value at that revision")?)?;
-        if self.hides(key, &value) {
+        if self.secrets.hides(key, &value) {
             bail!("this is a Kubernetes Secret: start netsy ui with --show-secrets to see it");
         }
         let mut object = Object::of(&value).and_then(|_| undo::decode(&value));
@@ -255,10 +257,6 @@ impl History {
         let text = object.map_or_else(|| get::legible(&value), |object| yaml::document(&object));
         let (start, rest) = text.split_at(text.floor_char_boundary(VALUE_BYTES_MAX));
         Ok(json!({ "text": start, "is_cut": !rest.is_empty() }))
-    }
-
-    fn hides(&self, key: &[u8], value: &[u8]) -> bool {
-        !self.show_secrets && undo::is_secret(key, value)
     }
 
     pub fn plan(&self, query: &Query, progress: &Progress) -> anyhow::Result<Value> {

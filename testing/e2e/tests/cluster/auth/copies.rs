@@ -1,0 +1,49 @@
+//! A cluster that is made from another's keys has its users and roles, unless the operator gives them up.
+
+use super::user::User;
+use super::{ALICE_PASSWORD, ALLOWED, Cluster, NO_USER, ROOT_PASSWORD};
+use netsy_e2e::nodes::Nodes;
+use netsy_e2e::retry;
+
+#[tokio::test]
+async fn an_export_refuses_to_drop_users() {
+    let Some(cluster) = Cluster::start("", &[]).await else { return };
+    cluster.anonymous[0].put("rw/key").await;
+    cluster.enable().await;
+    let file = cluster.nodes.directory().join("export.netsy");
+    let export = |flags: &[&str]| {
+        cluster.nodes.command(cluster.numbers[0], &[&["export", file.to_str().unwrap()], flags].concat())
+    };
+
+    let refused = export(&["--user=root", "--password", ROOT_PASSWORD]).unwrap_err();
+    assert!(refused.contains("has 2 users and 1 role") && refused.contains("netsy restore"), "{refused}");
+    let refused = export(&["--user=alice", "--password", ALICE_PASSWORD]).unwrap_err();
+    assert!(refused.contains("cannot list the users"), "{refused}");
+    assert!(!file.exists());
+
+    export(&["--user=root", "--password", ROOT_PASSWORD, "--without-auth"]).unwrap();
+}
+
+#[tokio::test]
+async fn a_restore_to_an_earlier_point_does_not_turn_authentication_off() {
+    let Some(cluster) = Cluster::start("", &[]).await else { return };
+    cluster.anonymous[0].put("rw/first").await;
+    cluster.anonymous[0].put("rw/second").await;
+    let (root, _) = cluster.enable().await;
+    root[0].put("rw/third").await;
+    let from = cluster.nodes.store().display().to_string();
+    retry(60, async || cluster.nodes.run_netsy(&["get", "rw/third", "--at=latest", "--bucket", &from])).await;
+
+    for (flags, expected) in [(&[][..], NO_USER), (&["--without-auth"], ALLOWED)] {
+        let mut target = Nodes::new(1, "");
+        let to = target.store().display().to_string();
+        let restore = [&["restore", "--from", &from, "--at=2", "--to", &to], flags].concat();
+        let output = target.run_netsy(&restore).unwrap();
+        assert!(output.contains("Restored 1 key "), "{output}");
+
+        target.start().await;
+        let anonymous = User::anonymous(target.node(1).client().await);
+        assert_eq!(anonymous.get("rw/first", false).await, expected);
+        assert_eq!(anonymous.login("alice", ALICE_PASSWORD).await.is_ok(), flags.is_empty());
+    }
+}
