@@ -34,6 +34,7 @@ const NAMES: &[&str] = &[
     "import.claimed",
     "import.copied",
     "import.moved",
+    "lock.leaving",
     "restore.claimed",
     "restore.sealed",
     "restore.snapshot-written",
@@ -42,6 +43,7 @@ const NAMES: &[&str] = &[
     "undelete.written",
     // Time limits.
     "member-copy-timeout",
+    "revision-wait",
 ];
 
 /// Whether this build has holds and failpoints. If not, the optimizer removes them.
