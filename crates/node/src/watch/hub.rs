@@ -2,11 +2,11 @@
 
 use super::events::{Awaited, CommittedEvents, RevisionEvents};
 use super::history::History;
-use super::item::{StreamEnd, WatchItem};
+use super::item::StreamEnd;
 use super::options::WatchOptions;
 use super::resolve::Resolver;
 use super::state::State;
-use super::stream::{NewWatch, OnReplayEnd, StreamQueue, WatchStream, header_revision};
+use super::stream::{NewWatch, OnReplayEnd, StreamQueue, WatchStream};
 use crate::host::Host;
 use crate::host::fail_stop::guarded;
 use netsy_api::ids::Revision;
@@ -234,15 +234,8 @@ impl Shared {
     pub(super) fn cancel(&self, slot: u32, watch_id: i64) {
         let visible = self.history.visible_revision();
         let mut state = self.state.lock();
-        if !state.remove(slot, watch_id) {
-            return;
-        }
-        let revision = header_revision(visible, state.published);
-        let Some(stream) = state.stream(slot) else { return };
-        let mut queue = stream.queue.append();
-        queue.push(WatchItem::Canceled { watch_id, revision, compacted: None }, 0);
-        let waker = queue.waker();
-        drop(queue);
+        state.cancel(slot, watch_id, visible);
+        let waker = state.stream(slot).and_then(|s| s.queue.append().waker());
         drop(state);
         waker.into_iter().for_each(Waker::wake);
     }

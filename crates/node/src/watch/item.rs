@@ -77,8 +77,6 @@ pub struct Replayed {
     pub prev_kv: bool,
     /// Whether large responses may be fragmented.
     pub fragment: bool,
-    /// The store's revision when the events were queued. No event is above it.
-    pub revision: Revision,
     /// The events by ascending revision; never empty.
     pub parts: Vec<(Arc<RevisionEvents>, Selection)>,
 }
@@ -89,21 +87,21 @@ pub enum WatchItem {
     Created {
         /// The watcher's id.
         watch_id: i64,
-        /// The store's revision.
+        /// The store's revision, or the one before the watcher's start if that is lower (W7).
         revision: Revision,
     },
     /// A create request was rejected.
     CreateFailed {
         /// The reason.
         error: CreateError,
-        /// The store's revision.
+        /// As for [`Created`](Self::Created).
         revision: Revision,
     },
     /// A watcher was canceled. It receives no further events.
     Canceled {
         /// The watcher's id.
         watch_id: i64,
-        /// The store's revision.
+        /// Every event through this revision has been delivered (W7). 0 once a compaction has passed the watcher.
         revision: Revision,
         /// The compact revision, if the watcher was canceled because the history that it needs was compacted.
         compacted: Option<Revision>,

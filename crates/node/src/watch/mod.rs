@@ -24,6 +24,8 @@
 //!   *after* the rows, so a batch that a compaction may have thinned is discarded. So is a batch read while a snapshot
 //!   has replaced the database but is not applied yet, because its compact revision is still unknown. Watchers wait
 //!   meanwhile.
+//! - **W7** The revision of an item is a point after which its watcher can resume: every matching event from `first`
+//!   through that revision precedes the item in the queue, or is part of it. So it may be below the store's revision.
 //!
 //! A stream's queue holds at most `watch_backlog_bytes_max` plus one item. Events that do not fit are replayed from the
 //! database (W3) once the queue has drained to half.

@@ -363,12 +363,10 @@ fn append(state: &mut State, at: u32, parts: Vec<(Arc<RevisionEvents>, Selection
         return true;
     }
 
-    let revision = state.published;
     let Some(watcher) = state.watchers[at as usize].as_mut() else { return true };
     watcher.idle = false;
     let reported_bytes = watcher.first_replay.as_ref().map_or(0, |_| selected_bytes(&parts, watcher.prev_kv));
-    let replayed =
-        Replayed { watch_id: watcher.id, prev_kv: watcher.prev_kv, fragment: watcher.fragment, revision, parts };
+    let replayed = Replayed { watch_id: watcher.id, prev_kv: watcher.prev_kv, fragment: watcher.fragment, parts };
 
     let slot = watcher.stream;
     let Some(stream) = state.stream(slot) else { return true };

@@ -5,7 +5,7 @@ use super::item::{CreateError, Deliveries, StreamEnd, WatchItem};
 use super::options::WatchOptions;
 use super::range::watched;
 use super::recent::Recent;
-use super::stream::{NewWatch, OnReplayEnd, ReplayEnd, StreamQueue, header_revision};
+use super::stream::{NewWatch, OnReplayEnd, ReplayEnd, StreamQueue};
 use super::ticks::Ticks;
 use netsy_api::ids::Revision;
 use netsy_mvcc::watch_match::{MatchId, Matcher};
@@ -87,6 +87,18 @@ pub(super) struct Watcher {
     /// The last publish that matched this watcher, and the index of its delivery.
     pub(super) mark: u64,
     pub(super) mark_at: u32,
+}
+
+impl Watcher {
+    /// The revision through which all its events have been queued (W1, W2), or 0 if that is no longer known.
+    fn queued_through(&self, published: Revision) -> Revision {
+        let next = match self.phase {
+            Phase::Synced => self.first.max(published.next()),
+            Phase::Waiting { next, .. } | Phase::Reading { next, .. } | Phase::Parked { next, .. } => next,
+            Phase::Dead => return Revision(0),
+        };
+        Revision(next.0 - 1)
+    }
 }
 
 pub(super) struct Pending {
@@ -238,8 +250,14 @@ impl State {
         compacted: Revision,
         now: Instant,
     ) -> bool {
-        let revision = header_revision(visible, self.published);
-        let created = self.try_create(slot, new, revision, now);
+        // Reads may be ahead of the published revision.
+        let current = visible.max(self.published);
+        let created = self.try_create(slot, new, current, now);
+
+        let start = Revision(new.start_revision);
+        let next = start.max(FIRST_CHANGE);
+        // W7
+        let revision = if start.0 > 0 { current.min(Revision(next.0 - 1)) } else { current };
         let Some(stream) = self.stream(slot) else { return false };
         let at = match created {
             Ok(at) => at,
@@ -252,12 +270,10 @@ impl State {
         if let Some(stream) = self.stream(slot) {
             stream.queue.append().push(WatchItem::Created { watch_id, revision }, 0);
         }
-        let start = Revision(new.start_revision);
         if start.0 > 0 && start < compacted {
             self.cancel_compacted(at, compacted);
             return false;
         }
-        let next = start.max(FIRST_CHANGE);
         if start.0 > 0 && next <= self.published {
             if let Some(watcher) = self.watchers[at as usize].as_mut() {
                 watcher.first_replay = on_end.map(|on_end| (on_end, 0));
@@ -330,10 +346,21 @@ impl State {
         Ok(at)
     }
 
-    /// Removes a watcher. Returns false if the stream has none with this id.
-    pub(super) fn remove(&mut self, slot: u32, id: i64) -> bool {
-        let Some(stream) = self.stream(slot) else { return false };
-        let Some(at) = stream.ids.remove(&id) else { return false };
+    /// Cancels a watcher at its client's request. An unknown id is ignored.
+    pub(super) fn cancel(&mut self, slot: u32, watch_id: i64, visible: Revision) {
+        let Some(&at) = self.stream(slot).and_then(|stream| stream.ids.get(&watch_id)) else { return };
+        let Some(watcher) = &self.watchers[at as usize] else { return };
+        let current = visible.max(self.published);
+        let revision = watcher.queued_through(self.published).min(current);
+
+        self.remove(slot, watch_id);
+        if let Some(stream) = self.stream(slot) {
+            stream.queue.append().push(WatchItem::Canceled { watch_id, revision, compacted: None }, 0);
+        }
+    }
+
+    fn remove(&mut self, slot: u32, id: i64) {
+        let Some(at) = self.stream(slot).and_then(|stream| stream.ids.remove(&id)) else { return };
         self.set_phase(at, Phase::Dead);
         self.watchers[at as usize] = None;
         self.free_watchers.push(at);
@@ -341,7 +368,6 @@ impl State {
         if self.watcher_count == 0 {
             self.recent.clear();
         }
-        true
     }
 
     // Phase transitions.
@@ -417,9 +443,8 @@ impl State {
     pub(super) fn cancel_compacted(&mut self, at: u32, compacted: Revision) {
         self.set_phase(at, Phase::Dead);
         let Some((slot, watch_id)) = self.watchers[at as usize].as_ref().map(|w| (w.stream, w.id)) else { return };
-        let revision = header_revision(compacted, self.published);
         if let Some(stream) = self.stream(slot) {
-            let canceled = WatchItem::Canceled { watch_id, revision, compacted: Some(compacted) };
+            let canceled = WatchItem::Canceled { watch_id, revision: Revision(0), compacted: Some(compacted) };
             stream.queue.append().push(canceled, 0);
         }
     }

@@ -5,7 +5,6 @@ use super::history::HistoryError;
 use super::hub::Shared;
 use super::item::{StreamEnd, WatchItem};
 use bytes::Bytes;
-use netsy_api::ids::Revision;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -275,14 +274,10 @@ impl Drop for WatchStream {
     }
 }
 
-/// The revision for response headers. Reads may be ahead of the published revision.
-pub(super) fn header_revision(visible: Revision, published: Revision) -> Revision {
-    visible.max(published)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use netsy_api::ids::Revision;
 
     #[test]
     fn parking_on_a_drained_queue_is_refused() {

@@ -137,9 +137,15 @@ impl Observer {
 
     fn check(&mut self, item: WatchItem) {
         match item {
-            WatchItem::Created { watch_id, revision } => self.created(watch_id, revision),
+            WatchItem::Created { watch_id, revision } => {
+                self.created(watch_id, revision);
+                self.may_resume_after(watch_id, revision);
+            }
             WatchItem::CreateFailed { error, revision: _ } => self.refused(error),
-            WatchItem::Canceled { watch_id, compacted, revision: _ } => self.canceled(watch_id, compacted),
+            WatchItem::Canceled { watch_id, compacted, revision } => {
+                self.may_resume_after(watch_id, revision);
+                self.canceled(watch_id, compacted);
+            }
             WatchItem::Progress { watch_id: ALL_WATCHES, revision } => {
                 self.progress_responses += 1;
                 assert!(revision >= self.last_progress, "manual progress goes back");
@@ -163,11 +169,15 @@ impl Observer {
                 self.flags(replayed.watch_id, replayed.prev_kv, replayed.fragment);
                 assert!(!replayed.parts.is_empty());
                 for (events, selection) in &replayed.parts {
-                    assert!(events.revision() <= replayed.revision);
                     self.events(replayed.watch_id, events, selection);
                 }
             }
         }
+    }
+
+    fn may_resume_after(&self, id: i64, revision: Revision) {
+        let due = self.next_due(&self.watched[&id]);
+        assert!(due.is_none_or(|due| due > revision), "watcher {id} would resume after {revision}, without {due:?}");
     }
 
     fn flags(&self, id: i64, prev_kv: bool, fragment: bool) {

@@ -13,6 +13,7 @@ use netsy_mvcc::{Event, EventKind};
 use netsy_node::watch::{Encoded, RevisionEvents, Selection};
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
+use std::ops::RangeInclusive;
 
 /// Field numbers and wire types of WatchResponse, as tag bytes.
 const HEADER_TAG: u8 = 0x0a;
@@ -69,30 +70,36 @@ impl Encoder {
 
     /// Encodes all events of `parts` as one response, or as fragments. Returns the number of messages, or fails if one
     /// is too large to send.
+    ///
+    /// Clients resume after the revision in a header, so it comes from the events and never from the store.
     pub(super) fn put_events<'a>(
         &mut self,
         to: Recipient,
-        revision: Revision,
         parts: impl Iterator<Item = Part<'a>> + Clone,
         out: &mut BytesMut,
     ) -> Result<u64, Status> {
+        let mut revisions = parts.clone().map(|(events, _)| events.revision());
+        let Some(first) = revisions.next() else { return Ok(0) };
+        let last = revisions.last().unwrap_or(first);
+
         let slices = parts.flat_map(move |(events, selection)| {
             let encoded = events.encoded(to.prev_kv, encode_events);
             selection.runs().map(move |(first, end)| encoded.slice(first, end))
         });
         let length: usize = slices.clone().map(<[u8]>::len).sum();
         if to.fragment && length >= self.fragment_bytes {
-            return self.put_fragments(to, revision, slices, out);
+            return self.put_fragments(to, first..=last, slices, out);
         }
-        self.put(to.watch_id, revision, false, length, slices, out)?;
+        self.put(to.watch_id, last, false, length, slices, out)?;
         Ok(1)
     }
 
-    /// Splits at event boundaries. Each fragment is below the limit, or holds a single event.
+    /// Splits at event boundaries. Each fragment is below the limit, or holds a single event. Only the last one completes
+    /// `revisions`, so the others carry the revision before them.
     fn put_fragments<'a>(
         &mut self,
         to: Recipient,
-        revision: Revision,
+        revisions: RangeInclusive<Revision>,
         slices: impl Iterator<Item = &'a [u8]>,
         out: &mut BytesMut,
     ) -> Result<u64, Status> {
@@ -107,6 +114,7 @@ impl Encoder {
                 end += 1;
             }
             let fragment = end < events.len();
+            let revision = if fragment { Revision(revisions.start().0 - 1) } else { *revisions.end() };
             self.put(to.watch_id, revision, fragment, length, events[first..end].iter().copied(), out)?;
             count += 1;
             first = end;

@@ -8,6 +8,8 @@ mod encode;
 mod gate;
 mod guard;
 mod session;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use session::ended;
 

@@ -150,7 +150,9 @@ impl<'a> Session<'a> {
         self.creates.0 += 1;
         if let Err(refusal) = verdict {
             self.refusals.push_back((self.creates.0, refusal));
-            *create = WatchCreateRequest { start_revision: -1, ..WatchCreateRequest::default() };
+            // The hub rejects an empty range.
+            create.key = Bytes::from_static(b"refused");
+            create.range_end = create.key.clone();
         }
         Poll::Ready(Ok(()))
     }
@@ -191,7 +193,6 @@ impl<'a> Session<'a> {
         match item {
             WatchItem::Live { events, deliveries: Deliveries::One(delivery) } => self.put_one(events, delivery),
             WatchItem::Live { events, deliveries: Deliveries::Many(deliveries) } => {
-                let revision = events.revision();
                 while let Some(delivery) = deliveries.get(self.done) {
                     if self.out.len() >= OUT_BYTES {
                         self.items.push_front(WatchItem::Live { events, deliveries: Deliveries::Many(deliveries) });
@@ -199,7 +200,7 @@ impl<'a> Session<'a> {
                     }
                     let part = std::iter::once((&*events, &delivery.selection));
                     let before = self.out.len();
-                    self.sent += self.encoder.put_events(recipient(delivery), revision, part, &mut self.out)?;
+                    self.sent += self.encoder.put_events(recipient(delivery), part, &mut self.out)?;
                     self.done += 1;
                     if before == 0 {
                         // The other watchers' responses will have about the same size.
@@ -240,10 +241,9 @@ impl<'a> Session<'a> {
                 more.push((events, next.selection));
             }
         }
-        let revision = more.last().map_or(events.revision(), |(last, _)| last.revision());
         let first = std::iter::once((&*events, &delivery.selection));
         let parts = first.chain(more.iter().map(|(events, selection)| (&**events, selection)));
-        self.sent += self.encoder.put_events(to, revision, parts, &mut self.out)?;
+        self.sent += self.encoder.put_events(to, parts, &mut self.out)?;
         Ok(())
     }
 
@@ -262,7 +262,7 @@ impl<'a> Session<'a> {
             });
             let count = fits.count().max(1);
             let parts = rest[..count].iter().map(|(events, selection)| (&**events, selection));
-            self.sent += self.encoder.put_events(to, replayed.revision, parts, &mut self.out)?;
+            self.sent += self.encoder.put_events(to, parts, &mut self.out)?;
             self.done += count;
         }
         self.done = 0;
@@ -303,17 +303,13 @@ fn plain_response(item: WatchItem) -> (WatchResponse, Revision) {
             let cancel_reason = cancel_reason.to_string();
             (WatchResponse { watch_id: -1, created: true, canceled: true, cancel_reason, ..response }, revision)
         }
-        WatchItem::Canceled { watch_id, revision, compacted: None } => {
-            (WatchResponse { watch_id, canceled: true, ..response }, revision)
-        }
-        // This response has neither a header revision nor a cancel reason.
-        WatchItem::Canceled { watch_id, compacted: Some(compacted), .. } => {
-            (WatchResponse { watch_id, canceled: true, compact_revision: compacted.0, ..response }, Revision(0))
+        WatchItem::Canceled { watch_id, revision, compacted } => {
+            let compact_revision = compacted.map_or(0, |compacted| compacted.0);
+            (WatchResponse { watch_id, canceled: true, compact_revision, ..response }, revision)
         }
         WatchItem::Progress { watch_id, revision } => (WatchResponse { watch_id, ..response }, revision),
         // Items with events go through the encoder instead.
-        WatchItem::Live { events, .. } => (response, events.revision()),
-        WatchItem::Replayed(replayed) => (response, replayed.revision),
+        WatchItem::Live { .. } | WatchItem::Replayed(_) => (response, Revision(0)),
     }
 }
 

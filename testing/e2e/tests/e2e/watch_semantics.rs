@@ -8,6 +8,11 @@ use netsy_e2e::ops::{watch_all, watch_key, watch_prefix};
 use netsy_e2e::watch::all_short;
 use std::time::Duration;
 
+/// The header of the `created` response of a watch from the past. etcd's runs ahead of the events.
+fn created_revision(start: i64, current: i64) -> i64 {
+    if netsy_e2e::Kind::under_test() == netsy_e2e::Kind::Netsy { start - 1 } else { current }
+}
+
 #[tokio::test]
 async fn created_precedes_events_and_ids_start_at_zero() {
     let server = Server::start().await;
@@ -46,7 +51,7 @@ async fn created_precedes_events_and_ids_start_at_zero() {
             }
             assert_eq!(created.watch_id, expected_id, "ids count from 0 on each stream");
             assert!(created.events.is_empty(), "a created answer carries no events");
-            assert_eq!(revision(&created.header), 51);
+            assert_eq!(revision(&created.header), created_revision(2, 51));
         }
         let mut counted = count(&pb::WatchResponse::default());
         while counted < 150 {
@@ -106,7 +111,7 @@ async fn cancel_by_compaction() {
     let mut stream = client.watch().await;
     let created = stream.create(pb::WatchCreateRequest { start_revision: 2, ..watch_key("a") }).await;
     assert!(created.created && !created.canceled, "first a usual created answer: {created:?}");
-    assert_eq!(revision(&created.header), 6);
+    assert_eq!(revision(&created.header), created_revision(2, 6));
     let canceled = stream.next().await;
     assert_eq!((canceled.created, canceled.canceled, canceled.watch_id), (false, true, created.watch_id));
     assert_eq!(canceled.compact_revision, 4);
