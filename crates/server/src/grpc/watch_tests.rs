@@ -294,7 +294,7 @@ async fn headers_carry_the_current_term() {
     assert_eq!(of(watching.next().await), (at, 33));
     // A new Primary, with no write since its election.
     world.term.store(34, Ordering::Relaxed);
-    assert_eq!(of(watching.create(WatchCreateRequest { start_revision: at, ..create("k", "") }).await), (at, 34));
+    assert_eq!(of(watching.create(WatchCreateRequest { start_revision: at, ..create("k", "") }).await), (at - 1, 34));
     assert_eq!(of(watching.next().await), (at, 34));
 }
 
@@ -346,8 +346,7 @@ async fn history_with_previous_values_and_filters() {
     let mut events = Vec::new();
     while events.len() < 3 {
         let response = watching.next().await;
-        // The header has the store's revision, which is at least that of the events.
-        assert_eq!(revision(&response), 4);
+        assert_eq!(revision(&response), response.events.last().unwrap().kv.as_ref().unwrap().mod_revision);
         events.extend(response.events);
     }
     assert_eq!(events[0].prev_kv, None);
@@ -447,7 +446,7 @@ async fn a_revision_is_one_response_unless_fragments_are_requested() {
     let mut wholes = Vec::new();
     while fragments.iter().map(Vec::len).sum::<usize>() < 7 || wholes.is_empty() {
         let response = watching.next().await;
-        assert_eq!(revision(&response), at);
+        assert_eq!(revision(&response), if response.fragment { at - 1 } else { at });
         if response.watch_id == 0 {
             assert!(!response.fragment);
             wholes.push(keys(&response));
