@@ -58,11 +58,14 @@ impl Clients {
         for prefix in everything.iter().copied().chain(some) {
             all.push(Watcher::roaming(Arc::clone(shared), prefix, random.fork()));
         }
-        for watcher in all {
-            this.reached.push((watcher.name().to_owned(), watcher.reached()));
-            this.watchers.spawn(watcher.run(Arc::clone(&this.last)));
-        }
+        all.into_iter().for_each(|watcher| this.add_watcher(watcher));
         this
+    }
+
+    /// Starts another watcher.
+    pub fn add_watcher(&mut self, watcher: Watcher) {
+        self.reached.push((watcher.name().to_owned(), watcher.reached()));
+        self.watchers.spawn(watcher.run(Arc::clone(&self.last)));
     }
 
     /// Stops all clients but the watchers, and returns the statistics of the multi-endpoint clients.

@@ -9,7 +9,7 @@ use crate::migration::Source;
 use crate::record::{Recorder, Shared, UNITS_PER_SECOND};
 use crate::scenario::{Fault, Scenario, ServerKind};
 use crate::setup::{self, Programs};
-use crate::watcher::covers_all_keys;
+use crate::watcher::{Watcher, covers_all_keys};
 use crate::workload::read_all;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use netsy_api::etcdserverpb::{HashKvRequest, LeaseLeasesRequest};
@@ -135,6 +135,10 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
         kept::grant(&mut reader, if scenario.from_etcd { scenario.nodes } else { *node }).await?;
     }
     let mut clients = Clients::start(&shared, &scenario.workload, scenario.nodes, &mut random);
+    let watch_headers_run_ahead = plan.kind == ServerKind::Etcd || scenario.runs_a_release();
+    if !watch_headers_run_ahead {
+        clients.add_watcher(Watcher::following_headers(shared.clone(), "k/", random.fork()));
+    }
 
     let began = Instant::now();
     let broken = inject_faults(scenario, cluster, &mut faults, &mut random, &shared).await;
@@ -167,6 +171,7 @@ async fn attempt(scenario: &Scenario, plan: &Plan, cluster: &mut Cluster) -> Res
 
     let mut history = assemble(&shared, records, states, head, scenario.auto_compacts(), &mut report);
     history.rules.compactions_wait_for_watches = scenario.expect.watches_whole;
+    history.rules.watch_headers_run_ahead = watch_headers_run_ahead;
     if let Some(recovered_at) = faults.recovered_at {
         history
             .remove_bump(logs::revision_bump(cluster).context("the recovery did not bump the revision")?, recovered_at);

@@ -403,6 +403,12 @@ impl Scenario {
         self.config.get("compaction_interval").and_then(|every| every.as_str()).is_some_and(|every| every != "0s")
     }
 
+    /// Whether any node runs an earlier release of netsy at some time.
+    pub fn runs_a_release(&self) -> bool {
+        let rolls_back = |fault: &Fault| matches!(fault, Fault::Roll { to, .. } if *to != Build::Current);
+        self.build != Build::Current || self.all_faults().any(rolls_back)
+    }
+
     /// Every fault that may happen.
     pub fn all_faults(&self) -> impl Iterator<Item = &Fault> {
         self.faults

@@ -20,6 +20,8 @@ const SILENT_MAX: Duration = Duration::from_secs(4);
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 /// The mean time that a roaming watcher stays on one node.
 const STAY_MS: u64 = 3_000;
+/// The most responses that a watcher reads from a stream that it cuts short.
+const CUT_RESPONSES_MAX: u64 = 3;
 
 /// One watcher and its records.
 pub struct Watcher {
@@ -27,6 +29,8 @@ pub struct Watcher {
     /// Its fixed node, or `None` if it roams.
     home: Option<usize>,
     prefix: Vec<u8>,
+    /// It resumes after the last header, instead of the last event or progress notification.
+    follows_headers: bool,
     random: Random,
     /// Every event up to this revision has been received.
     reached: Arc<AtomicI64>,
@@ -47,9 +51,17 @@ impl Watcher {
         Self::new(shared, None, prefix.as_bytes().to_vec(), random, name)
     }
 
+    /// A roaming watcher that resumes after the last header, as Node's etcd3 does. It cuts many of its streams short,
+    /// while they are still catching up.
+    pub fn following_headers(shared: Arc<Shared>, prefix: &str, random: Random) -> Self {
+        let name = format!("watcher of {prefix:?} that resumes by the header");
+        Self { follows_headers: true, ..Self::new(shared, None, prefix.as_bytes().to_vec(), random, name) }
+    }
+
     fn new(shared: Arc<Shared>, home: Option<usize>, prefix: Vec<u8>, random: Random, name: String) -> Self {
         let record = WatchRecord { name: name.clone(), sessions: Vec::new(), complete_through: None };
-        Self { shared, home, prefix, random, reached: Arc::new(AtomicI64::new(1)), records: vec![record], name }
+        let reached = Arc::new(AtomicI64::new(1));
+        Self { shared, home, prefix, follows_headers: false, random, reached, records: vec![record], name }
     }
 
     /// Its label in reports.
@@ -116,11 +128,14 @@ impl Watcher {
         let mut heard = Instant::now();
         // A fragmented response counts only once its last fragment has arrived.
         let mut parts = false;
+        let cuts_short = self.follows_headers && self.random.chance(70);
+        let responses_max = if cuts_short { 1 + self.random.below(CUT_RESPONSES_MAX) as usize } else { usize::MAX };
         loop {
             let end = last.load(Ordering::SeqCst);
             let done = end < 0 || end > 0 && self.reached.load(Ordering::SeqCst) >= end;
             let roams = self.home.is_none() && start.elapsed() > leave_at && end == 0;
-            if done || roams || heard.elapsed() > SILENT_MAX {
+            let is_cut = session.messages.len() >= responses_max && end == 0;
+            if done || roams || is_cut || heard.elapsed() > SILENT_MAX {
                 return;
             }
             match tokio::time::timeout(PROGRESS_INTERVAL, stream.try_next()).await {
@@ -162,6 +177,7 @@ impl Watcher {
 
     fn follow(&self, message: &WatchMessage) {
         let revision = match &message.told {
+            _ if self.follows_headers => message.revision,
             WatchContent::Events { events, .. } => {
                 events.iter().filter_map(|event| event.kv.as_ref()).map(|kv| kv.mod_revision).max().unwrap_or(0)
             }

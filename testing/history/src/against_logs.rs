@@ -33,7 +33,11 @@ pub fn check_against_logs(ops: &[Op], watches: &[WatchRecord], logs: &[Log], rul
                 complete_through: record.complete_through.filter(|_| number + 1 == record.sessions.len()),
             };
             report.extend(check_any(&known, |(log, timeline, order), report| {
-                watch_check::check(&alone, &Expected { log, timeline, order, compactions: &compactions }, report);
+                watch_check::check(
+                    &alone,
+                    &Expected { log, timeline, order, compactions: &compactions, rules },
+                    report,
+                );
             }));
         }
     }

@@ -45,8 +45,14 @@ impl History {
                         true
                     }
                 });
+                let before_start = session.request.start_revision - 1;
                 bump.next_event(&mut session.request.start_revision);
                 for message in &mut session.messages {
+                    // This header repeats the request, whose revision the bump may have skipped.
+                    if message.told == WatchContent::Created && message.revision == before_start {
+                        message.revision = session.request.start_revision - 1;
+                        continue;
+                    }
                     bump.observed(&mut message.revision);
                     match &mut message.told {
                         WatchContent::Events { events, .. } => bump.events(events),

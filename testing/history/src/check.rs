@@ -24,6 +24,8 @@ pub struct Rules {
     /// Automatic compaction keeps the events that an active watch needs, so only a client's compaction may overtake a
     /// watch. Holds only for runs in which no node was down or disconnected.
     pub compactions_wait_for_watches: bool,
+    /// The header of a watch response may run ahead of its events, as in etcd and in netsy 0.5.0 and earlier.
+    pub watch_headers_run_ahead: bool,
     /// A node's response revisions never decrease, even across its restarts.
     pub monotonic_across_restarts: bool,
     /// How long a node waits to apply a forwarded write before it responds anyway, in time units. Also covers
@@ -73,7 +75,7 @@ impl History {
         reads::check_attached(ops, log, &causes, &timeline, &leases, &mut report);
         leases.check_responses(&order, &timeline, &mut report);
         refusals::check(ops, &order, &timeline, &leases, &compactions, &mut report);
-        let truth = watch_check::Expected { log, timeline: &timeline, order: &order, compactions: &compactions };
+        let truth = watch_check::Expected { log, timeline: &timeline, order: &order, compactions: &compactions, rules };
         for record in watches {
             watch_check::check(record, &truth, &mut report);
         }

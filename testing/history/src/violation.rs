@@ -40,6 +40,8 @@ pub enum Kind {
     WatchSplit,
     /// A progress notification came too early or went backwards.
     WatchProgress,
+    /// The header of a watch response claimed a revision whose events had not been sent.
+    WatchHeader,
     /// A watch response contradicts the log.
     WatchWrong,
     /// A watch was wrongly cancelled, or received events from before its start revision.

@@ -1,6 +1,7 @@
 //! Checks one watcher against the log for etcd's watch guarantees: ordered, unique, reliable, atomic, resumable and
-//! bookmarkable.
+//! bookmarkable. In netsy, a watcher can also resume after the revision in any header.
 
+use crate::check::Rules;
 use crate::log::{Log, Step, revision_of, same_events, steps};
 use crate::order::Order;
 use crate::refusals::Compactions;
@@ -18,6 +19,7 @@ pub struct Expected<'a> {
     pub timeline: &'a Timeline,
     pub order: &'a Order,
     pub compactions: &'a Compactions,
+    pub rules: &'a Rules,
 }
 
 /// Checks one watcher over all its streams.
@@ -59,8 +61,12 @@ pub fn check(record: &WatchRecord, truth: &Expected<'_>, report: &mut Report) {
 
 /// The events that a watch must receive from revision `from` on.
 fn due<'a>(log: &'a Log, request: &'a WatchCreateRequest, from: i64) -> impl Iterator<Item = Step> + 'a {
-    let first = log.steps.partition_point(|step| step.revision < from);
-    log.steps[first..].iter().filter_map(|step| {
+    due_in(&log.steps, request, from)
+}
+
+fn due_in<'a>(steps: &'a [Step], request: &'a WatchCreateRequest, from: i64) -> impl Iterator<Item = Step> + 'a {
+    let first = steps.partition_point(|step| step.revision < from);
+    steps[first..].iter().filter_map(|step| {
         let events: Vec<Event> = step.events.iter().filter(|event| wants(request, event)).cloned().collect();
         (!events.is_empty()).then_some(Step { revision: step.revision, events })
     })
@@ -124,6 +130,22 @@ impl Session<'_> {
                     self.cancelled(*compact_revision, reason, message)
                 }
             }
+            // A progress notification has its own check.
+            if !self.truth.rules.watch_headers_run_ahead && message.told != WatchContent::Progress {
+                self.header(message.revision);
+            }
+        }
+    }
+
+    /// A watcher that resumes after `revision` must miss nothing.
+    fn header(&mut self, revision: i64) {
+        let in_fragments = |at: i64| self.fragments.iter().filter(|event| revision_of(event) == at).count();
+        let claimed = self.truth.log.steps.partition_point(|step| step.revision <= revision);
+        let missed = due_in(&self.truth.log.steps[..claimed], &self.session.request, self.next)
+            .find(|step| in_fragments(step.revision) < step.events.len());
+        if let Some(missed) = missed {
+            let text = format!("a header has revision {revision}, but revision {} was not sent", missed.revision);
+            self.violation(Kind::WatchHeader, text);
         }
     }
 

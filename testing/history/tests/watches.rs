@@ -105,7 +105,7 @@ fn atomic() {
     let swapped = vec![both[1].clone(), both[0].clone()];
     assert_eq!(violations(vec![created(11, 5), events(12, swapped)]), [Kind::WatchWrong]);
     // A revision may be split across responses that are marked as fragments.
-    let first = WatchMessage { at: 12, revision: 6, told: WatchContent::Events { events: c, fragment: true } };
+    let first = WatchMessage { at: 12, revision: 5, told: WatchContent::Events { events: c, fragment: true } };
     assert_eq!(violations(vec![created(11, 5), first.clone(), events(13, d)]), []);
     assert_eq!(violations(vec![created(11, 5), first, progress(13, 6)]), [Kind::WatchProgress]);
 }
@@ -159,7 +159,7 @@ fn compacted() {
 #[test]
 fn automatic_compaction_waits_for_watches_on_connected_nodes() {
     let told = WatchContent::Cancelled { compact_revision: 5, reason: String::new() };
-    let ended = WatchMessage { at: 12, revision: 5, told };
+    let ended = WatchMessage { at: 12, revision: 0, told };
     let check = |waits: bool, told: &[i64], asked_for: Option<i64>| {
         let mut history = base();
         (history.rules.auto_compaction, history.rules.compactions_wait_for_watches) = (true, waits);
@@ -195,6 +195,27 @@ fn bookmarkable() {
         kinds(vec![session(of_z, vec![created(3, 2), progress(9, 5), progress(10, 3)])], Some(5)),
         [Kind::WatchProgress]
     );
+}
+
+#[test]
+fn a_header_claims_only_what_was_sent() {
+    let check = |messages: Vec<WatchMessage>, watch_headers_run_ahead| {
+        let mut history = base();
+        history.rules.watch_headers_run_ahead = watch_headers_run_ahead;
+        history.watches = vec![record(vec![WatchSession { node: 1, request: watch_all(2), messages }])];
+        history.check().kinds()
+    };
+    let response = |revision, revisions: &[i64], fragment| {
+        let told = WatchContent::Events { events: of(revisions), fragment };
+        vec![created(10, 1), WatchMessage { at: 11, revision, told }]
+    };
+    assert_eq!(check(response(3, &[2, 3], false), false), []);
+    assert_eq!(check(response(1, &[2], true), false), []);
+    assert_eq!(check(response(2, &[2], true), false), []);
+    for ahead in [vec![created(10, 2)], response(4, &[2, 3], false), response(3, &[2], true)] {
+        assert_eq!(check(ahead.clone(), false), [Kind::WatchHeader]);
+        assert_eq!(check(ahead, true), []);
+    }
 }
 
 #[test]

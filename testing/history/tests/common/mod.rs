@@ -162,7 +162,13 @@ pub fn events(at: u64, events: Vec<Event>) -> WatchMessage {
     WatchMessage { at, revision, told: WatchContent::Events { events, fragment: false } }
 }
 
-pub fn session(request: WatchCreateRequest, messages: Vec<WatchMessage>) -> WatchSession {
+/// The header of a `created` message is lowered to the revision before the start, as a node does it.
+pub fn session(request: WatchCreateRequest, mut messages: Vec<WatchMessage>) -> WatchSession {
+    for message in &mut messages {
+        if message.told == WatchContent::Created && request.start_revision > 0 {
+            message.revision = message.revision.min(request.start_revision - 1);
+        }
+    }
     WatchSession { node: 1, request, messages }
 }
 
