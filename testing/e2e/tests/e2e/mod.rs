@@ -12,7 +12,7 @@ mod http;
 mod kv_semantics;
 mod lease;
 mod limits;
-mod locks;
+pub(crate) mod locks;
 mod other_semantics;
 mod release_archive;
 mod restart;
