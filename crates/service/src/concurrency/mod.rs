@@ -29,17 +29,22 @@ fn queue_end(name: &[u8], order: SortOrder) -> RangeRequest {
 
 /// A transaction that depends on whether `key` was created at `revision`; 0 means that it does not exist.
 fn if_created_at(key: &Bytes, revision: i64, then: Operation, otherwise: Option<Operation>) -> Request {
-    Request::Txn(txn_if_created_at(key, revision, then, otherwise))
+    txn(equals(key, CompareTarget::Create, TargetUnion::CreateRevision(revision)), [then], otherwise)
 }
 
-fn txn_if_created_at(key: &Bytes, revision: i64, then: Operation, otherwise: Option<Operation>) -> TxnRequest {
-    let compare = Compare {
+fn equals(key: &Bytes, target: CompareTarget, operand: TargetUnion) -> Compare {
+    Compare {
         result: CompareResult::Equal as i32,
-        target: CompareTarget::Create as i32,
+        target: target as i32,
         key: key.clone(),
-        target_union: Some(TargetUnion::CreateRevision(revision)),
+        target_union: Some(operand),
         range_end: Bytes::new(),
-    };
+    }
+}
+
+fn txn(compare: Compare, then: impl IntoIterator<Item = Operation>, otherwise: Option<Operation>) -> Request {
     let op = |request| RequestOp { request: Some(request) };
-    TxnRequest { compare: vec![compare], success: vec![op(then)], failure: otherwise.map(op).into_iter().collect() }
+    let success = then.into_iter().map(op).collect();
+    let failure = otherwise.into_iter().map(op).collect();
+    Request::Txn(TxnRequest { compare: vec![compare], success, failure })
 }

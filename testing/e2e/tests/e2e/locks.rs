@@ -5,12 +5,13 @@ use netsy_api::v3electionpb::election_client::ElectionClient;
 use netsy_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use netsy_api::v3lockpb::lock_client::LockClient;
 use netsy_api::v3lockpb::{LockRequest, UnlockRequest};
-use netsy_e2e::{Client, Server, netsy_only, ops, retry};
+use netsy_e2e::{Client, Kind, Options, Server, netsy_only, ops, retry, served, wait_for};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+const LEAVING: &str = "lock.leaving";
 
 /// A server with the leases `1..=leases`.
 async fn start(leases: i64) -> (Server, Client) {
@@ -49,6 +50,11 @@ pub async fn await_queue(client: &Client, expected: &[&str]) {
     .await;
 }
 
+/// Waits until a call has claimed a key that was already queued, which raises the key's version.
+async fn await_claim(client: &Client, key: &str, version: i64) {
+    wait_for("the claim", async || client.get(key).await.is_some_and(|kv| kv.version == version)).await;
+}
+
 /// Asserts that a request still waits after a later request has taken and released another lock.
 async fn assert_waiting<T>(client: &Client, task: &JoinHandle<T>) {
     let other = LockClient::new(client.channel()).lock(LockRequest { name: "other".into(), lease: 0 }).await;
@@ -69,8 +75,8 @@ async fn a_lock_is_reentrant_and_granted_in_request_order() {
     await_queue(&client, &["l/a", "l/3"]).await;
     let first = lock(&client, 1);
     await_queue(&client, &["l/a", "l/3", "l/1"]).await;
-    let revision = client.revision().await;
     assert_eq!(finish(lock(&client, 10)).await.expect("reentry"), "l/a");
+    let revision = client.revision().await;
     unlock(&client, "l/missing").await;
     assert_eq!(client.revision().await, revision);
     assert_waiting(&client, &third).await;
@@ -99,6 +105,9 @@ async fn an_abandoned_or_expired_waiter_leaves_the_queue() {
     client.try_put(netsy_api::etcdserverpb::PutRequest { lease: 2, ..ops::put("l/2", "") }).await.expect("put");
     let (retried, abandoned) = (lock(&client, 2), lock(&client, 3));
     await_queue(&client, &["l/1", "l/2", "l/3"]).await;
+    if Kind::under_test() == Kind::Netsy {
+        await_claim(&client, "l/2", 2).await;
+    }
     let expired = lock(&client, 4);
     await_queue(&client, &["l/1", "l/2", "l/3", "l/4"]).await;
     let last = lock(&client, 5);
@@ -126,7 +135,101 @@ async fn an_abandoned_reentry_keeps_the_lock() {
         let _ = LockClient::new(client.channel()).lock(request).await;
     }
     assert_waiting(&client, &lock(&client, 0)).await;
-    assert_eq!(client.get("l/1").await.expect("the holder's key").version, 1);
+    assert_eq!(client.get("l/1").await.expect("the holder's key").create_revision, 2);
+}
+
+/// Lease 1 holds the lock, and a call of lease 2 waits for it. The clean-up of abandoned calls is held.
+async fn start_with_waiter() -> (Server, Client, JoinHandle<Result<Bytes, Status>>) {
+    let mut server = Server::new(Options::default());
+    server.process.hold(LEAVING);
+    server.start_again().await;
+    let client = server.client().await;
+    for id in 1..=3 {
+        client.grant(600, id).await;
+    }
+
+    finish(lock(&client, 1)).await.expect("lock");
+    let waiter = lock(&client, 2);
+    await_queue(&client, &["l/1", "l/2"]).await;
+    (server, client, waiter)
+}
+
+async fn abandon<T>(server: &Server, call: JoinHandle<T>) {
+    call.abort();
+    server.process.await_held(LEAVING).await;
+}
+
+/// Releases the held clean-up, and waits for its transaction. No other call may be writing.
+async fn clean_up(server: &Server) {
+    const TRANSACTIONS: &str = "\netcd_server_request_duration_seconds_count{success=\"true\",type=\"Txn\"} ";
+    let count = async || {
+        let metrics = served(server, 60, "/metrics", TRANSACTIONS).await;
+        metrics.split_once(TRANSACTIONS).and_then(|(_, rest)| rest.lines().next()).map(str::to_owned)
+    };
+    let before = count().await;
+    server.process.release(LEAVING);
+    wait_for("the clean-up", async || count().await != before).await;
+}
+
+#[tokio::test]
+async fn a_late_clean_up_spares_the_key_of_a_retry() {
+    // etcd deletes it.
+    netsy_only!();
+    for retry_holds in [true, false] {
+        let (server, client, first) = start_with_waiter().await;
+        abandon(&server, first).await;
+        let retried = lock(&client, 2);
+        await_claim(&client, "l/2", 2).await;
+
+        if retry_holds {
+            unlock(&client, "l/1").await;
+            finish(retried).await.expect("lock");
+            clean_up(&server).await;
+        } else {
+            clean_up(&server).await;
+            unlock(&client, "l/1").await;
+            finish(retried).await.expect("lock");
+        }
+        let rival = lock(&client, 3);
+        await_queue(&client, &["l/2", "l/3"]).await;
+        assert_waiting(&client, &rival).await;
+    }
+}
+
+#[tokio::test]
+async fn a_late_clean_up_of_a_second_call_spares_the_lock_of_the_first() {
+    netsy_only!();
+    let (server, client, first) = start_with_waiter().await;
+    let second = lock(&client, 2);
+    await_claim(&client, "l/2", 2).await;
+    abandon(&server, second).await;
+
+    unlock(&client, "l/1").await;
+    finish(first).await.expect("lock");
+    clean_up(&server).await;
+    await_queue(&client, &["l/2"]).await;
+}
+
+#[tokio::test]
+async fn an_abandoned_key_that_has_become_first_is_still_deleted() {
+    netsy_only!();
+    for is_retried in [false, true] {
+        let (server, client, mut call) = start_with_waiter().await;
+        if is_retried {
+            abandon(&server, call).await;
+            call = lock(&client, 2);
+            await_claim(&client, "l/2", 2).await;
+            clean_up(&server).await;
+            server.process.hold(LEAVING);
+        }
+        abandon(&server, call).await;
+
+        unlock(&client, "l/1").await;
+        let next = lock(&client, 3);
+        await_queue(&client, &["l/2", "l/3"]).await;
+        server.process.release(LEAVING);
+        assert_eq!(finish(next).await.expect("lock"), "l/3");
+    }
 }
 
 #[tokio::test]
