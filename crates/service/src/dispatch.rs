@@ -72,20 +72,22 @@ impl Service {
         if rpc == Rpc::Watch {
             return watch::watch(self, addr, metadata, requests, responses).await;
         }
+        let token = metadata.token.clone();
         let cx = self.admit(Origin::of(addr), metadata, rpc).await?;
-        self.run_stream(&cx, addr, rpc, requests, responses).await
+        self.run_stream(&cx, token.as_deref(), addr, rpc, requests, responses).await
     }
 
     fn run_stream<'a>(
         &'a self,
         cx: &'a RequestContext,
+        token: Option<&'a [u8]>,
         addr: Option<SocketAddr>,
         rpc: Rpc,
         requests: &'a mut dyn Requests,
         responses: &'a mut dyn Responses,
     ) -> BoxFuture<'a, Result<(), Status>> {
         match rpc {
-            Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive::keep_alive(self, cx, requests, responses)),
+            Rpc::LeaseKeepAlive => Box::pin(lease::keep_alive::keep_alive(self, cx, token, requests, responses)),
             Rpc::RangeStream => Box::pin(kv::range_stream::range_stream(self, cx, addr, requests, responses)),
             Rpc::Observe => Box::pin(election::observe(self, cx, requests, responses)),
             Rpc::HealthWatch => Box::pin(health::watch(self, requests, responses)),

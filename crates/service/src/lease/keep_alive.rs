@@ -27,6 +27,7 @@ const RENEWALS_MAX: usize = 256;
 pub(crate) async fn keep_alive(
     service: &Service,
     context: &RequestContext,
+    token: Option<&[u8]>,
     requests: &mut dyn Requests,
     sink: &mut dyn Responses,
 ) -> Result<(), Status> {
@@ -63,7 +64,7 @@ pub(crate) async fn keep_alive(
             request = requests.next(), if end.is_none() && renewals.len() < RENEWALS_MAX => match request {
                 Ok(Some(request)) => {
                     service.metrics.received(Rpc::LeaseKeepAlive);
-                    renewals.push_back(route_renewal(service, context, request));
+                    renewals.push_back(route_renewal(service, context, token, request));
                 }
                 Ok(None) => end = Some(Ok(())),
                 Err(status) if sending.is_empty() => return Err(status),
@@ -80,10 +81,12 @@ pub(crate) async fn keep_alive(
 async fn route_renewal(
     service: &Service,
     context: &RequestContext,
+    token: Option<&[u8]>,
     request: LeaseKeepAliveRequest,
 ) -> Result<Body, Status> {
+    let cx = service.admit_on_stream(context, token).await?;
     // Each renewal waits for a Primary; the stream itself ends if there is none for long.
-    service.route(&context.nested(service.request_timeout), Request::LeaseKeepAlive(request).into()).await
+    service.route(&cx, Request::LeaseKeepAlive(request).into()).await
 }
 
 /// Renews one lease, on the Primary.
