@@ -1,8 +1,12 @@
 //! The public keys that verify simple tokens. Nodes exchange them over their peer connections and never store them, so
 //! that a token outlives the process that signed it.
+//!
+//! Each key has its own clock, on which the key and its tokens expire. That clock travels with the key, and each node
+//! advances it by its monotonic clock. So no wall clock affects a token's lifetime.
 
 use super::peers::PeerLinks;
 use crate::cluster::peer_call::PeerCall;
+use crate::host::clock::{boot_millis, unix_millis};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -37,14 +41,24 @@ impl TokenKeys {
         Self { peers, known: Mutex::default(), searched: Default::default() }
     }
 
-    /// Whether a node of this cluster has published `key`, and it has not expired.
-    pub fn contains(&self, key: &TokenKey) -> bool {
-        self.known.lock().0.get(key).is_some_and(|expires| now() <= *expires)
+    /// The time on the clock of `key`, in seconds. `None` unless a node of this cluster has published the key, and it
+    /// has not expired.
+    pub fn clock(&self, key: &TokenKey) -> Option<u64> {
+        let now = Now::read();
+        let lifetime = *self.known.lock().0.get(key)?;
+        lifetime.seconds_left(now).map(|left| lifetime.expires - left)
     }
 
-    /// Adds a key that is valid through `expires`, in Unix seconds, and sends it to the connected peers.
-    pub async fn publish(&self, key: TokenKey, expires: u64) {
-        self.known.lock().add([(key, expires)], now());
+    fn contains(&self, key: &TokenKey) -> bool {
+        self.clock(key).is_some()
+    }
+
+    /// Adds a key whose clock shows `clock` now and which is valid through `expires`, both in seconds, and sends it to
+    /// the connected peers.
+    pub async fn publish(&self, key: TokenKey, clock: u64, expires: u64) {
+        let now = Now::read();
+        let lifetime = Lifetime::new(expires, Some(clock.saturating_mul(1_000)), now);
+        self.known.lock().add([(key, lifetime)], now);
         self.exchange_until(|| false).await;
     }
 
@@ -98,56 +112,146 @@ impl TokenKeys {
     }
 
     fn encode(&self) -> Bytes {
-        let key = |(key, expires): (&TokenKey, &u64)| Key { public_key: key.to_vec().into(), expires: *expires };
-        let known = self.known.lock();
-        let keys = known.0.iter().map(key).collect();
-        peer::TokenKeys { keys }.encode_to_vec().into()
+        self.known.lock().message(Now::read()).encode_to_vec().into()
     }
 
-    /// Adds the keys in a peer's message. Ignores a message that cannot be decoded, and keys of the wrong length.
+    /// Ignores a message that cannot be decoded.
     fn merge(&self, message: Bytes) {
         let received = peer::TokenKeys::decode(message).unwrap_or_default();
-        let keys = received.keys.into_iter().filter_map(|key| {
-            let public_key = TokenKey::try_from(key.public_key.as_ref()).ok()?;
-            Some((public_key, key.expires))
-        });
-        self.known.lock().add(keys, now());
+        self.known.lock().merge(received, Now::read());
     }
 }
 
-/// Each key's expiry.
+/// This node's clocks.
+#[derive(Clone, Copy)]
+struct Now {
+    boot_ms: u64,
+    unix_ms: u64,
+}
+
+impl Now {
+    fn read() -> Self {
+        Self { boot_ms: boot_millis(), unix_ms: unix_millis().0.unsigned_abs() }
+    }
+}
+
+/// When a key expires.
+#[derive(Clone, Copy)]
+struct Lifetime {
+    /// The last valid second on the key's clock.
+    expires: u64,
+    /// How far the key's clock is ahead of this node's monotonic clock. `None` if only an earlier release has sent the
+    /// key; this node's wall clock then stands in.
+    ahead_ms: Option<i64>,
+}
+
+impl Lifetime {
+    fn new(expires: u64, clock_ms: Option<u64>, now: Now) -> Self {
+        Self { expires, ahead_ms: clock_ms.and_then(|clock_ms| clock_ms.checked_signed_diff(now.boot_ms)) }
+    }
+
+    fn clock_ms(self, now: Now) -> Option<u64> {
+        self.ahead_ms.map(|ahead_ms| now.boot_ms.saturating_add_signed(ahead_ms))
+    }
+
+    /// `None` once the key has expired.
+    fn seconds_left(self, now: Now) -> Option<u64> {
+        self.expires.checked_sub(self.clock_ms(now).unwrap_or(now.unix_ms) / 1_000)
+    }
+}
+
 #[derive(Default)]
-struct Known(BTreeMap<TokenKey, u64>);
+struct Known(BTreeMap<TokenKey, Lifetime>);
 
 impl Known {
+    fn message(&self, now: Now) -> peer::TokenKeys {
+        let key = |(key, lifetime): (&TokenKey, &Lifetime)| Key {
+            public_key: key.to_vec().into(),
+            expires: lifetime.expires,
+            clock_ms: lifetime.clock_ms(now),
+        };
+        peer::TokenKeys { keys: self.0.iter().map(key).collect() }
+    }
+
+    /// Adds the keys in a peer's message, except those of the wrong length.
+    fn merge(&mut self, received: peer::TokenKeys, now: Now) {
+        let keys = received.keys.into_iter().filter_map(|key| {
+            let public_key = TokenKey::try_from(key.public_key.as_ref()).ok()?;
+            Some((public_key, Lifetime::new(key.expires, key.clock_ms, now)))
+        });
+        self.add(keys, now);
+    }
+
     /// Adds `keys` and drops the expired keys. Beyond [`KEYS_MAX`], keeps the keys that expire last.
-    fn add(&mut self, keys: impl IntoIterator<Item = (TokenKey, u64)>, now: u64) {
-        self.0.extend(keys);
-        self.0.retain(|_, expires| now <= *expires);
+    fn add(&mut self, keys: impl IntoIterator<Item = (TokenKey, Lifetime)>, now: Now) {
+        for (key, lifetime) in keys {
+            let known = self.0.entry(key).or_insert(lifetime);
+            // A message's delay makes the clock in it late, so the latest reading is the best.
+            known.ahead_ms = known.ahead_ms.max(lifetime.ahead_ms);
+        }
+        self.0.retain(|_, lifetime| lifetime.seconds_left(now).is_some());
 
         if self.0.len() > KEYS_MAX {
             let mut newest_first: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
-            newest_first.sort_by_key(|(_, expires)| std::cmp::Reverse(*expires));
+            newest_first.sort_by_key(|(_, lifetime)| std::cmp::Reverse(lifetime.seconds_left(now)));
             self.0.extend(newest_first.into_iter().take(KEYS_MAX));
         }
     }
-}
-
-fn now() -> u64 {
-    netsy_runtime::unix_time().as_secs()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const KEY: TokenKey = [7; 32];
+
+    fn at(boot: u64, unix: u64) -> Now {
+        Now { boot_ms: boot * 1_000, unix_ms: unix * 1_000 }
+    }
+
+    /// A message with a key that expires at 10,600.
+    fn message(clock: Option<u64>) -> peer::TokenKeys {
+        let clock_ms = clock.map(|seconds| seconds * 1_000);
+        peer::TokenKeys { keys: vec![Key { public_key: KEY.to_vec().into(), expires: 10_600, clock_ms }] }
+    }
+
     #[test]
     fn expired_keys_are_dropped_and_the_others_are_bounded() {
-        let key = |number: u64| (std::array::from_fn(|at| number.to_le_bytes()[at % 8]), number);
+        let key = |number: u64| {
+            (std::array::from_fn(|at| number.to_le_bytes()[at % 8]), Lifetime { expires: number, ahead_ms: Some(0) })
+        };
+        let expiries = |known: &Known| known.0.values().map(|lifetime| lifetime.expires).collect::<Vec<_>>();
         let mut known = Known::default();
-        known.add((1..=10).map(key), 8);
-        assert_eq!(known.0.values().collect::<Vec<_>>(), [&8, &9, &10]);
-        known.add((11..=2_000).map(key), 8);
-        assert_eq!((known.0.len(), known.0.values().min()), (KEYS_MAX, Some(&(2_001 - KEYS_MAX as u64))));
+        known.add((1..=10).map(key), at(8, 0));
+        assert_eq!(expiries(&known), [8, 9, 10]);
+        known.add((11..=2_000).map(key), at(8, 0));
+        assert_eq!((known.0.len(), expiries(&known).into_iter().min()), (KEYS_MAX, Some(2_001 - KEYS_MAX as u64)));
+    }
+
+    #[test]
+    fn no_wall_clock_affects_a_key() {
+        for unix in [0, 10_000, 99_000] {
+            let mut relay = Known::default();
+            relay.merge(message(Some(10_000)), at(50, unix));
+            let mut known = Known::default();
+            known.merge(relay.message(at(150, unix)), at(70_000, 99_000 - unix));
+
+            let left = [70_000, 70_500, 70_501].map(|boot| known.0[&KEY].seconds_left(at(boot, unix)));
+            assert_eq!(left, [Some(500), Some(0), None]);
+        }
+    }
+
+    #[test]
+    fn neither_a_delayed_message_nor_an_earlier_release_extends_a_key() {
+        let now = at(50, 9_000);
+        let mut known = Known::default();
+        known.merge(message(None), now);
+        assert_eq!(known.message(now), message(None));
+        assert_eq!(known.0[&KEY].seconds_left(now), Some(1_600));
+
+        for clock in [Some(10_100), Some(10_000), None] {
+            known.merge(message(clock), now);
+            assert_eq!(known.0[&KEY].seconds_left(now), Some(500));
+        }
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct Claims {
     /// The auth revision when it was issued.
     #[serde(deserialize_with = "whole_number")]
     pub(super) revision: u64,
-    /// Unix seconds.
+    /// Unix seconds. For a simple token, seconds on the clock of its key.
     #[serde(default, deserialize_with = "whole_seconds")]
     pub(super) exp: Option<u64>,
     /// Makes a simple token unique, so that using one extends no other. It is never read.

@@ -90,6 +90,21 @@ impl Authenticator {
 }
 
 impl Service {
+    /// The context of the next request on a stream. The stream's token may have expired since the last one.
+    pub(crate) async fn admit_on_stream(
+        &self,
+        stream: &RequestContext,
+        token: Option<&[u8]>,
+    ) -> Result<RequestContext, Status> {
+        let mut cx = stream.nested(self.request_timeout);
+        if let Some(token) = token
+            && self.node.is_auth_enabled()
+        {
+            cx.caller = self.authenticate(&cx, token).await?;
+        }
+        Ok(cx)
+    }
+
     /// The caller that `token` names. While authentication is disabled, a token is ignored.
     pub(crate) async fn authenticate(&self, cx: &RequestContext, token: &[u8]) -> Result<Caller, Status> {
         let tokens = &self.authenticator.tokens;

@@ -18,26 +18,34 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x
 pub(super) struct Signer(Mutex<Option<SigningKey>>);
 
 impl Signer {
+    /// Signs a token that expires after `ttl` on the key's clock.
+    ///
     /// A key signs for one `ttl` and verifies for another, so the keys of a removed member soon expire.
-    pub(super) async fn sign(&self, claims: &Claims, ttl: Duration, keys: &TokenKeys) -> Result<String, Status> {
-        let expires = claims.exp.unwrap_or(u64::MAX);
+    pub(super) async fn sign(&self, claims: Claims, ttl: Duration, keys: &TokenKeys) -> Result<String, Status> {
+        let after_ttl = |time: u64| time.saturating_add(ttl.as_secs());
         let mut current = self.0.lock().await;
-        let key = match current.take().filter(|key| expires <= key.expires && keys.contains(&key.public)) {
-            Some(key) => key,
+        let usable = current.take().and_then(|key| {
+            let now = keys.clock(&key.public)?;
+            (after_ttl(now) <= key.expires).then_some((key, now))
+        });
+        let (key, now) = match usable {
+            Some(usable) => usable,
             None => {
-                let key = SigningKey::generate(expires.saturating_add(ttl.as_secs()))?;
-                keys.publish(key.public, key.expires).await;
-                key
+                // Earlier releases take the key's clock for Unix time.
+                let now = netsy_runtime::unix_time().as_secs();
+                let key = SigningKey::generate(after_ttl(after_ttl(now)))?;
+                keys.publish(key.public, now, key.expires).await;
+                (key, now)
             }
         };
-        current.insert(key).sign(claims)
+        current.insert(key).sign(&Claims { exp: Some(after_ttl(now)), ..claims })
     }
 }
 
 pub(super) struct SigningKey {
     private: EncodingKey,
     pub(super) public: TokenKey,
-    /// Unix seconds.
+    /// Seconds on its clock.
     expires: u64,
 }
 

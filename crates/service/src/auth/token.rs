@@ -22,13 +22,14 @@ const TOKEN_BYTES_MAX: usize = 4_096;
 
 /// Which keys may have signed a simple token.
 pub(super) trait Trust {
-    fn is_published(&self, key: &TokenKey) -> bool;
+    /// The seconds on the clock of a published key.
+    fn clock(&self, key: &TokenKey) -> Option<u64>;
     fn uses_stored_key(&self) -> bool;
 }
 
 impl Trust for Node {
-    fn is_published(&self, key: &TokenKey) -> bool {
-        self.token_keys().contains(key)
+    fn clock(&self, key: &TokenKey) -> Option<u64> {
+        self.token_keys().clock(key)
     }
 
     fn uses_stored_key(&self) -> bool {
@@ -38,7 +39,7 @@ impl Trust for Node {
 
 struct Verified {
     caller: Caller,
-    /// Unix seconds.
+    /// On the clock of [`Tokens::now`].
     expires: u64,
     by_stored_key: bool,
 }
@@ -63,7 +64,7 @@ impl Tokens {
         let signed = match &self.jwt {
             Some(jwt) => jwt.sign(&claims),
             None if node.uses_stored_key() => self.stored_key(auth).and_then(|key| key.sign(&claims)),
-            None => return self.signer.sign(&claims, ttl, node.token_keys()).await,
+            None => return self.signer.sign(claims, ttl, node.token_keys()).await,
         };
         signed.ok_or_else(|| Status::new(Code::Unknown, "auth: token signing attempted with verify-only key"))
     }
@@ -83,13 +84,18 @@ impl Tokens {
     /// The key that a simple token names, if this node does not know it.
     pub(super) fn unknown_key(&self, token: &[u8], trust: &impl Trust) -> Option<TokenKey> {
         let named = signer::named_key(text(without_scheme(token))?);
-        named.filter(|key| self.jwt.is_none() && !trust.is_published(key))
+        named.filter(|key| self.jwt.is_none() && trust.clock(key).is_none())
     }
 
     /// The caller that `token` names. `auth` must be enabled.
     pub(super) fn verify(&self, token: &[u8], auth: &AuthState, trust: &impl Trust) -> Result<Caller, AuthError> {
-        let caller = self.verify_at(without_scheme(token), auth, trust, now()).ok_or(AuthError::InvalidToken)?;
+        let caller = self.verify_at(without_scheme(token), auth, trust, self.now()).ok_or(AuthError::InvalidToken)?;
         auth.require_user(&caller).map(|()| caller)
+    }
+
+    /// In seconds. A JWT expires at a Unix time, and a simple token after a time without use.
+    fn now(&self) -> u64 {
+        if self.jwt.is_some() { unix_seconds() } else { netsy_runtime::boot_time().as_secs() }
     }
 
     fn verify_at(&self, token: &[u8], auth: &AuthState, trust: &impl Trust, now: u64) -> Option<Caller> {
@@ -114,14 +120,17 @@ impl Tokens {
         }
 
         let text = text(token)?;
-        let (claims, by_stored_key) = match (&self.jwt, signer::named_key(text)) {
-            (Some(jwt), _) => (jwt.verify(text)?, false),
-            (None, Some(key)) if trust.is_published(&key) => (signer::verify(text, &key)?, false),
-            (None, None) if trust.uses_stored_key() => (self.stored_key(auth)?.verify(text)?, true),
-            (None, _) => return None,
+        let (claims, issuer_now, by_stored_key) = match (&self.jwt, signer::named_key(text)) {
+            (Some(jwt), _) => (jwt.verify(text)?, now, false),
+            (None, Some(key)) => {
+                let clock = trust.clock(&key)?;
+                (signer::verify(text, &key)?, clock, false)
+            }
+            (None, None) if trust.uses_stored_key() => (self.stored_key(auth)?.verify(text)?, unix_seconds(), true),
+            (None, None) => return None,
         };
         let expires = claims.exp.unwrap_or(u64::MAX);
-        if now > expires {
+        if issuer_now > expires {
             return None;
         }
 
@@ -146,7 +155,7 @@ fn text(token: &[u8]) -> Option<&str> {
     std::str::from_utf8(token).ok().filter(|text| text.len() <= TOKEN_BYTES_MAX)
 }
 
-fn now() -> u64 {
+fn unix_seconds() -> u64 {
     netsy_runtime::unix_time().as_secs()
 }
 
@@ -160,15 +169,21 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(300);
 
-    /// The published key, if any, and whether the stored key is in use.
-    impl Trust for (Option<TokenKey>, bool) {
-        fn is_published(&self, key: &TokenKey) -> bool {
-            self.0.as_ref() == Some(key)
+    /// The published key with the time on its clock, and whether the stored key is in use.
+    impl Trust for (Option<(TokenKey, u64)>, bool) {
+        fn clock(&self, key: &TokenKey) -> Option<u64> {
+            self.0.filter(|(published, _)| published == key).map(|(_, clock)| clock)
         }
 
         fn uses_stored_key(&self) -> bool {
             self.1
         }
+    }
+
+    /// Whether `token` is valid `after` seconds from now.
+    fn is_valid(tokens: &Tokens, token: &str, auth: &AuthState, key: &SigningKey, after: u64) -> bool {
+        let trust = (Some((key.public, unix_seconds() + after)), false);
+        tokens.verify_at(token.as_bytes(), auth, &trust, tokens.now() + after).is_some()
     }
 
     fn enabled(token_key: &'static str) -> Arc<AuthState> {
@@ -185,7 +200,12 @@ mod tests {
     }
 
     fn root(auth: &AuthState) -> Claims {
-        Claims { username: "root".into(), revision: auth.revision(), exp: Some(now() + TTL.as_secs()), jti: None }
+        Claims {
+            username: "root".into(),
+            revision: auth.revision(),
+            exp: Some(unix_seconds() + TTL.as_secs()),
+            jti: None,
+        }
     }
 
     #[test]
@@ -198,9 +218,7 @@ mod tests {
         for (keys, token, extended) in [(None, simple, true), (Some(jwt), signed, false)] {
             let tokens = Tokens::new(keys.clone(), TTL);
             let other_node = Tokens::new(keys, TTL);
-            let valid = |tokens: &Tokens, after| {
-                tokens.verify_at(token.as_bytes(), &auth, &(Some(key.public), false), now() + after).is_some()
-            };
+            let valid = |tokens: &Tokens, after| is_valid(tokens, &token, &auth, &key, after);
             assert!(valid(&tokens, 200));
             assert_eq!(valid(&tokens, 400), extended);
             assert!(!valid(&tokens, 800) && !valid(&other_node, 400) && valid(&other_node, 0));
@@ -213,9 +231,7 @@ mod tests {
         let tokens = Tokens::new(None, TTL);
         let key = SigningKey::generate(u64::MAX).expect("a key");
         let [used, unused] = [(); 2].map(|()| key.sign(&tokens.claims("root".into(), &auth, TTL)).expect("signed"));
-        let valid = |token: &str, after: u64| {
-            tokens.verify_at(token.as_bytes(), &auth, &(Some(key.public), false), now() + after).is_some()
-        };
+        let valid = |token: &str, after: u64| is_valid(&tokens, token, &auth, &key, after);
         assert!(valid(&used, 200) && valid(&used, 400));
         assert!(!valid(&unused, 400));
     }
@@ -236,7 +252,7 @@ mod tests {
         let auth = enabled("key");
         let tokens = Tokens::new(None, TTL);
         let [own, foreign] = [(); 2].map(|()| SigningKey::generate(u64::MAX).expect("a key"));
-        let trust = (Some(own.public), true);
+        let trust = (Some((own.public, 0)), true);
         let token = foreign.sign(&root(&auth)).expect("signed");
         assert_eq!(tokens.verify(token.as_bytes(), &auth, &trust), Err(AuthError::InvalidToken));
         assert_eq!(tokens.unknown_key(token.as_bytes(), &trust), Some(foreign.public));
@@ -250,7 +266,7 @@ mod tests {
         let stored = tokens.stored_key(&auth).expect("a key").sign(&root(&auth)).expect("signed");
         let valid = [key.sign(&root(&auth)).expect("signed").into_bytes(), stored.into_bytes()];
         netsy_fuzz::run("tokens", &valid, 20_000, |input| {
-            let accepted = tokens.verify(input, &auth, &(Some(key.public), true)).is_ok();
+            let accepted = tokens.verify(input, &auth, &(Some((key.public, 0)), true)).is_ok();
             assert_eq!(accepted, valid.iter().any(|token| token == input));
             if accepted { netsy_fuzz::Verdict::Accepted } else { netsy_fuzz::Verdict::Refused }
         });

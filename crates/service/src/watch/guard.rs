@@ -21,7 +21,7 @@ pub(super) struct Guard<'a> {
     service: &'a Service,
     cx: RequestContext,
     addr: Option<SocketAddr>,
-    /// Until it has been verified. A stream then outlives its token, but not a change of the password.
+    /// Verified for each create request. A running watch outlives its token, but not a change of the password.
     token: Option<Bytes>,
     checking: Option<BoxFuture<'a, Result<Caller, Status>>>,
     /// The state under which all of the stream's watches are permitted, and its generation.
@@ -56,12 +56,10 @@ impl<'a> Guard<'a> {
 
         if service.node.is_auth_enabled() || self.checking.is_some() {
             let checking = self.checking.get_or_insert_with(|| {
-                let mut request = self.cx.nested(service.request_timeout);
+                let stream = self.cx.clone();
                 let token = self.token.clone();
                 let identify = async move {
-                    if let Some(token) = token {
-                        request.caller = service.authenticate(&request, &token).await?;
-                    }
+                    let request = service.admit_on_stream(&stream, token.as_deref()).await?;
                     service.current_auth(&request).await.map(|_| request.caller)
                 };
                 identify.boxed()
@@ -70,11 +68,7 @@ impl<'a> Guard<'a> {
             let identified = ready!(checking.poll_unpin(cx));
             self.checking = None;
             match identified {
-                Ok(caller @ Caller::Token { .. }) => {
-                    self.cx.caller = caller;
-                    self.token = None;
-                }
-                Ok(_) => {}
+                Ok(caller) => self.cx.caller = caller,
                 // The client tries another node.
                 Err(status) if status.code == Code::Unavailable => return Poll::Ready(Err(status)),
                 Err(status) => return Poll::Ready(Ok(Err(status))),

@@ -4,6 +4,7 @@ mod commands;
 mod permissions;
 mod replication;
 mod secrets;
+mod tokens;
 mod user;
 mod writers;
 
@@ -39,9 +40,15 @@ struct Cluster {
 impl Cluster {
     /// `None` if the server under test is not netsy.
     async fn start(settings: &str, arguments: &[&str]) -> Option<Self> {
+        Self::start_after(settings, arguments, |_| ()).await
+    }
+
+    /// Calls `prepare` before the nodes start.
+    async fn start_after(settings: &str, arguments: &[&str], prepare: impl FnOnce(&mut Nodes)) -> Option<Self> {
         (Kind::under_test() == Kind::Netsy).then_some(())?;
         let arguments = [&["--insecure-loopback-only", "--bcrypt-cost=4"], arguments].concat();
         let mut nodes = Nodes::with(3, settings, |_| arguments.iter().map(ToString::to_string).collect());
+        prepare(&mut nodes);
         nodes.start().await;
         nodes.await_voters(3).await;
         let primary = nodes.primary().await;

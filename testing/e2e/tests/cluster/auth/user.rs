@@ -1,12 +1,14 @@
 //! A client that calls any method by name, with or without a token.
 
 use bytes::{Buf, BufMut, Bytes};
+use netsy_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use netsy_e2e::{Client, WatchStream};
 use prost::Message;
 use std::time::Duration;
+use tokio::sync::mpsc::Sender;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Status};
+use tonic::{Request, Status, Streaming};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -35,6 +37,14 @@ impl User {
 
     pub fn watch(&self) -> WatchStream {
         self.client.watch_with(self.metadata())
+    }
+
+    /// Opens a keep-alive stream.
+    pub async fn keep_alive(&self) -> (Sender<LeaseKeepAliveRequest>, Streaming<LeaseKeepAliveResponse>) {
+        let (renewals, incoming) = tokio::sync::mpsc::channel(1);
+        let mut request = Request::new(tokio_stream::wrappers::ReceiverStream::new(incoming));
+        *request.metadata_mut() = self.metadata();
+        (renewals, self.client.lease().lease_keep_alive(request).await.expect("a stream").into_inner())
     }
 
     /// Sends one message and returns the first response. `method` is `Service/Method`; the package defaults to etcd's.
