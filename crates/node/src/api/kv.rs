@@ -3,6 +3,7 @@
 use crate::api::Node;
 use crate::error::NodeError;
 use crate::read::budget::{Reservation, ResponseBudget};
+use crate::read::catch_up::{self, requested_by_txn, requested_revision};
 use crate::read::linearized;
 use crate::read::pages::RangePages;
 use crate::telemetry::trace;
@@ -102,6 +103,7 @@ impl Node {
         request: &RangeRequest,
         serializable: bool,
     ) -> Result<(RangeResult, Reservation), NodeError> {
+        self.catch_up_to(requested_revision(request)).await;
         linearized(&self.0.driver, serializable, || self.0.reader.range(request)).await
     }
 
@@ -113,6 +115,7 @@ impl Node {
 
     /// Reads a range in pages of one revision. The first step is linearizable unless the request is serializable.
     pub async fn range_pages(&self, request: RangeRequest, first_keys: usize) -> Result<RangePages, NodeError> {
+        self.catch_up_to(requested_revision(&request)).await;
         let begin = || std::future::ready(RangePages::begin(&self.0.reader, &request, first_keys));
         linearized(&self.0.driver, request.serializable, begin).await
     }
@@ -134,7 +137,18 @@ impl Node {
         request: &TxnRequest,
         serializable: bool,
     ) -> Result<((TxnResult, Revision), Reservation), NodeError> {
+        self.catch_up_to(requested_by_txn(request)).await;
         linearized(&self.0.driver, serializable, || self.0.reader.txn(request)).await
+    }
+
+    /// Waits briefly for a revision that a serializable read names, unless it is applied.
+    async fn catch_up_to(&self, revision: Option<Revision>) {
+        if let Some(revision) = revision
+            && revision > self.revision()
+        {
+            // Boxed to keep this rare path out of every read's future.
+            Box::pin(catch_up::wait(&self.0.driver, &self.0.state, revision, self.is_migrating())).await;
+        }
     }
 
     /// The memory budget of this node's responses.

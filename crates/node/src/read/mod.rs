@@ -2,6 +2,7 @@
 //! lock.
 
 pub(crate) mod budget;
+pub(crate) mod catch_up;
 mod memory;
 pub(crate) mod pages;
 pub(crate) mod retry;
