@@ -36,6 +36,41 @@ async fn conforms_below_a_prefix() {
     assert!(dir.path().join("new/folder/team/one/s/one").exists());
 }
 
+#[tokio::test]
+async fn an_emptied_directory_takes_writes_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("store");
+    let config = StorageConfig { key_prefix: "prod".into(), ..StorageConfig::file(&path) };
+    let bucket = open(&config).await.unwrap().data;
+    let deletions: [&[&str]; 4] = [&[], &["prod", ".netsy"], &["prod", ".netsy/locks"], &[""]];
+    for deleted in deletions {
+        deleted.iter().for_each(|name| std::fs::remove_dir_all(path.join(name)).unwrap());
+        std::fs::create_dir_all(&path).unwrap();
+
+        let CreateOutcome::Created(version) = bucket.create("log/1", "first".into()).await.unwrap() else { panic!() };
+        let swapped = bucket.swap("log/1", Some(&version), "second".into()).await.unwrap();
+        assert!(matches!(swapped, SwapOutcome::Swapped(_)));
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_written_where_the_directory_has_been() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("store");
+    let elsewhere = dir.path().join("elsewhere");
+    let bucket = bucket(&path).await;
+
+    // As after an unmount, the store still exists, and its path leads to nothing or to an empty directory.
+    std::fs::rename(&path, &elsewhere).unwrap();
+    assert!(bucket.create("log/1", "x".into()).await.unwrap_err().is_retryable());
+    std::fs::create_dir(&path).unwrap();
+    assert!(bucket.create("log/1", "x".into()).await.unwrap_err().reason.contains("mount it again"));
+    assert_eq!(path.read_dir().unwrap().count(), 0);
+
+    std::fs::rename(&elsewhere, &path).unwrap();
+    bucket.create("log/1", "x".into()).await.unwrap();
+}
+
 /// Does nothing unless another test runs it as a child process.
 #[tokio::test]
 async fn child_counts() {

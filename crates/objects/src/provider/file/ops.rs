@@ -193,6 +193,7 @@ fn discard(root: &Root, temporary: &Path) {
 pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutcome> {
     let path = root.path_of(key);
     let plain = |e: io::Error| unchanged_error("create", key, &e);
+    root.prepare_write().map_err(plain)?;
     // Fast path that avoids the write. The rename below is authoritative.
     if exists_durably(root, key, &path)? {
         return Ok(CreateOutcome::Exists);
@@ -256,6 +257,7 @@ pub(crate) fn swap(
         Err(e) if absent(&e) => Ok(None),
         Err(e) => Err(plain(e)),
     };
+    root.prepare_write().map_err(plain)?;
     let _lock = root.lock(key, lock_timeout).map_err(plain)?;
     let Some(before) = current(root)?.filter(|s| s.is_file && version_of(s) == *expected) else {
         return Ok(SwapOutcome::Conflict);
@@ -273,6 +275,7 @@ pub(crate) fn swap(
 pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Result<()> {
     let mut dirs: HashSet<PathBuf> = HashSet::new();
     for key in keys {
+        root.prepare_write().map_err(|e| StoreError::outcome_unknown("delete", key, e))?;
         let path = root.path_of(key);
         // Without the lock, a swap that has passed its comparison could recreate the deleted object.
         let _lock = root.lock(key, lock_timeout).map_err(|e| StoreError::outcome_unknown("delete", key, e))?;
@@ -368,6 +371,7 @@ pub(crate) struct UploadFile {
 }
 
 pub(crate) fn start_upload(root: &Root) -> Result<UploadFile> {
+    root.prepare_write().map_err(|e| unchanged_error("upload", "", &e))?;
     let path = root.new_temporary();
     let file = root.fs.create_new(&path).map_err(|e| unchanged_error("upload", "", &e))?;
     Ok(UploadFile { path, file, unsynced: 0 })
@@ -418,6 +422,7 @@ impl Upload for FileUpload {
         run_blocking(&self.ops, self.timeout, "upload", &self.key, ErrorKind::Unclear, move || {
             let path = root.path_of(&key);
             let plain = |e: io::Error| unchanged_error("upload", &key, &e);
+            root.prepare_write().map_err(plain)?;
             root.ensure_dir_of(&path).map_err(plain)?;
             let _lock = root.lock(&key, lock_timeout).map_err(plain)?;
             let before = root.fs.stat(&path).ok().map(|s| s.modified_ns);

@@ -9,8 +9,9 @@
 //! ```
 
 use std::collections::HashMap;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, Metadata, OpenOptions, TryLockError};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,8 +37,8 @@ pub(crate) struct Root {
     key_prefix: PathBuf,
     locks: PathBuf,
     temporary: PathBuf,
-    /// Held for as long as this process uses `temporary`. `None`: the store is only read.
-    alive: Option<File>,
+    /// `None`: the store is only read.
+    claim: Option<Mutex<Claim>>,
     next_temporary: AtomicU64,
     /// The file system's timestamp resolution, in nanoseconds.
     resolution_ns: i64,
@@ -46,6 +47,15 @@ pub(crate) struct Root {
     /// Directories under `objects` that are known to be durable. The inode reveals one that another process removed and
     /// recreated.
     known_dirs: Mutex<HashMap<PathBuf, u64>>,
+}
+
+/// What a process holds open for as long as it may write.
+struct Claim {
+    /// `storage.path`, and the directory that it led to.
+    path: PathBuf,
+    directory: File,
+    /// The lock that keeps other processes from removing [`Root::temporary`].
+    alive: File,
 }
 
 impl Root {
@@ -101,13 +111,14 @@ impl Root {
         let mut seed = [0u8; 8];
         getrandom::fill(&mut seed).map_err(|e| refuse(format!("cannot generate random bytes: {e}")))?;
         let objects = if key_prefix.is_empty() { path.clone() } else { path.join(key_prefix) };
+        let directory = File::open(&path).map_err(|e| fail("cannot be opened", e))?;
         let root = Root {
             fs,
             objects: objects.clone(),
             key_prefix: key_prefix.into(),
             locks,
             temporary,
-            alive: Some(alive),
+            claim: Some(Mutex::new(Claim { path, directory, alive })),
             next_temporary: AtomicU64::new(0),
             resolution_ns,
             spread: AtomicU64::new(u64::from_le_bytes(seed)),
@@ -127,7 +138,7 @@ impl Root {
             key_prefix: key_prefix.into(),
             locks: "/dev/null".into(),
             temporary: "/dev/null".into(),
-            alive: None,
+            claim: None,
             next_temporary: AtomicU64::new(0),
             resolution_ns: 1,
             spread: AtomicU64::new(0),
@@ -136,7 +147,44 @@ impl Root {
     }
 
     pub fn is_read_only(&self) -> bool {
-        self.alive.is_none()
+        self.claim.is_none()
+    }
+
+    /// Precedes every write. Creates the locks and temporary files again if someone has emptied the directory.
+    ///
+    /// Fails if `storage.path` is gone or leads elsewhere, as after an unmount: objects must not end up on the disk below.
+    pub fn prepare_write(&self) -> io::Result<()> {
+        let Some(claim) = &self.claim else { return Ok(()) };
+        let lock = self.temporary.join(".lock");
+        let is_intact = || lock.exists() && self.locks.exists();
+        if is_intact() {
+            return Ok(());
+        }
+        let mut claim = claim.lock();
+        if is_intact() {
+            return Ok(());
+        }
+
+        let path = claim.path.clone();
+        let gone = |why: &dyn std::fmt::Display| {
+            let remedy = "mount it again, or restart to use what is there";
+            io::Error::other(format!("storage.path {} is no longer the store ({why}): {remedy}", path.display()))
+        };
+        let directory = File::open(&path).map_err(|error| gone(&error))?;
+        if !is_same_place(&claim.directory.metadata()?, &directory.metadata()?) {
+            return Err(gone(&"it leads to another directory"));
+        }
+
+        self.known_dirs.lock().clear();
+        make_dirs(&*self.fs, &self.objects)?;
+        std::fs::create_dir_all(&self.locks)?;
+        std::fs::create_dir_all(&self.temporary)?;
+        // The earlier lock may still be on this file, so it is released first.
+        claim.alive.unlock()?;
+        let alive = open_lock(&lock)?;
+        alive.try_lock()?;
+        *claim = Claim { path, directory, alive };
+        Ok(())
     }
 
     pub fn objects(&self) -> &Path {
@@ -284,6 +332,12 @@ impl Drop for Root {
             tracing::debug!(path = %self.temporary.display(), error = %e, "temporary files not removed");
         }
     }
+}
+
+/// Whether `found` is the directory that was `opened`, or replaces it on the same file system after its deletion.
+fn is_same_place(opened: &Metadata, found: &Metadata) -> bool {
+    let was_deleted = opened.nlink() == 0;
+    opened.dev() == found.dev() && (opened.ino() == found.ino() || was_deleted)
 }
 
 /// Like `create_dir_all`, but the new directories are durable.
