@@ -82,6 +82,7 @@ pub fn run(args: DevArgs) -> anyhow::Result<()> {
 }
 
 fn serve(args: DevArgs) -> anyhow::Result<()> {
+    crate::input::refuse_comment("--data-dir", &args.data_dir.to_string_lossy())?;
     logs::config_warnings(crate::input::path_warning("--data-dir", &args.data_dir).as_slice());
     for address in std::iter::once(args.listen_client).chain(args.listen_health) {
         ensure!(

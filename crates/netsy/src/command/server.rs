@@ -217,6 +217,7 @@ fn settings_reader(
 pub fn run(args: ServerArgs) -> anyhow::Result<()> {
     let mut loaded = args.cluster.load()?;
     loaded.warnings.extend(set_on_creation(&mut loaded.config, args.copies_min, args.quorum)?);
+    input::refuse_comment("--data-dir (NETSY_DATA_DIR)", &args.data_dir.to_string_lossy())?;
     loaded.warnings.extend(input::path_warning("--data-dir (NETSY_DATA_DIR)", &args.data_dir));
     logs::config_warnings(&loaded.warnings);
     let node_id = NodeId::new(input::node_name(&args.node_id)).context("--node-id (NETSY_NODE_ID)")?;

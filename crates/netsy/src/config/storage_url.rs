@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 /// The `storage` section that `url` stands for. `what` names its flag or variable in errors.
 pub fn location(what: &str, url: &str) -> anyhow::Result<Value> {
     const FORMS: &str = "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///PATH";
+    crate::input::refuse_comment(what, url)?;
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let provider = match scheme.to_ascii_lowercase().as_str() {
         "file" if rest.starts_with('/') => return Ok(json!({ "provider": "file", "path": rest })),

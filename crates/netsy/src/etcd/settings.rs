@@ -42,6 +42,7 @@ impl Settings {
         check_server_variables(warnings)?;
 
         let member = Member::new(&flags)?;
+        input::refuse_comment("--data-dir", &member.data_dir.to_string_lossy())?;
         let mut cluster = Cluster::new(&flags, &member, sources, warnings)?;
         cluster.config.storage.extra_latency = run_node::store_latency_from_environment()?;
 

@@ -62,6 +62,28 @@ pub fn path_warning(name: &str, path: &Path) -> Option<String> {
     suspect.then(|| format!("{name} {text:?} is used literally: netsy does not interpret ~, variables, quotes or URLs"))
 }
 
+/// Refuses a location that ends in a comment. systemd's and Docker's environment files keep one as part of the value, which
+/// then names another place.
+pub fn refuse_comment(name: &str, location: &str) -> anyhow::Result<()> {
+    let mut hashes = location.match_indices('#').map(|(at, _)| &location[..at]);
+    let Some(before) = hashes.find(|before| before.ends_with(char::is_whitespace)) else { return Ok(()) };
+    let problem = format!("{name} ends in a # comment, which an environment file passes on as part of the value");
+
+    // Only a local path is echoed, since a URL may hold a secret.
+    let path = match location.split_once("://") {
+        Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") => path,
+        _ => location,
+    };
+    if holds_data(Path::new(path)) {
+        let meant = trim(before.get(location.len() - path.len()..).unwrap_or_default());
+        anyhow::bail!(
+            "{problem}, and the data is in {path:?}: stop whatever uses that directory, rename it to {meant:?} or another \
+             free name, and set that name without a comment"
+        );
+    }
+    anyhow::bail!("{problem}: put the comment on a line of its own")
+}
+
 /// Normalizes every argument after the binary's name.
 pub fn normalize_arguments(arguments: &mut [OsString], warnings: &mut Vec<String>) -> anyhow::Result<()> {
     let mut previous = String::new();

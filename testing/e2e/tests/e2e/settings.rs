@@ -174,3 +174,35 @@ fn completions_cover_subcommands_and_flags() {
         assert!(succeeded && script.contains("move-primary") && script.contains("advertise-peer"), "{shell}");
     }
 }
+
+#[test]
+fn a_location_that_ends_in_a_comment_is_refused_with_the_remedy() {
+    netsy_only!();
+    let directory = tempfile::tempdir().unwrap();
+    let meant = directory.path().join("store").display().to_string();
+    let path = format!("{meant} # production");
+    let url = format!("file://{path}");
+    let data_dir = format!("--data-dir={}/data", directory.path().display());
+    let refusals = || {
+        [
+            netsy(&["config", "check", "--etcd", "--", &data_dir], &[("NETSY_STORAGE_URL", &url)]),
+            netsy(&["config", "check", "--etcd"], &[("ETCD_DATA_DIR", &path)]),
+            netsy(&["config", "check", "--config", &url], &[]),
+            netsy(&["get", "key", "--at", "latest"], &[("ETCD_NETSY_STORAGE_URL", &url)]),
+            netsy(&["backup", "--bucket", &directory.path().display().to_string(), "--to", &path], &[]),
+        ]
+    };
+
+    for (succeeded, printed) in refusals() {
+        assert!(!succeeded && printed.contains("put the comment on a line of its own"), "{printed}");
+    }
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+
+    std::fs::create_dir_all(format!("{path}/log")).unwrap();
+    for (succeeded, printed) in refusals() {
+        assert!(!succeeded && printed.contains(&format!("rename it to {meant:?}")), "{printed}");
+    }
+
+    let (_, printed) = netsy(&["config", "check", "--config", "s3://user:SECRET@bucket # production"], &[]);
+    assert!(printed.contains("# comment") && !printed.contains("SECRET"), "{printed}");
+}
