@@ -18,7 +18,7 @@ fails_with() {
 # start_follower USER [QUERY]: waits for /health with that query.
 start_follower() {
   printf '%s\r\n' "$1-password" >"$dir/password" && mkdir -p "$dir/bucket" &&
-    NETSY_MIGRATE_USER="$1" NETSY_MIGRATE_PASSWORD_FILE="$dir/password" health_query="${2:-}" start new
+    NETSY_MIGRATE_URLS="$(url old),$(url new)" NETSY_MIGRATE_USER="$1" NETSY_MIGRATE_PASSWORD_FILE="$dir/password" health_query="${2:-}" start new
 }
 
 # alarm ACTIVATE|DEACTIVATE [TYPE]

@@ -46,7 +46,11 @@ impl Source {
         let variables =
             [("CACERT", ca), ("CERT", cert), ("KEY", key), ("USER", "root".into()), ("PASSWORD_FILE", password)];
         let variables = variables.map(|(name, value)| (format!("NETSY_MIGRATE_{name}"), value.display().to_string()));
-        cluster.nodes.iter_mut().for_each(|node| node.options_mut().env.extend(variables.clone()));
+        let urls = etcd.nodes.iter().map(|node| node.url()).collect::<Vec<_>>().join(",");
+        for node in &mut cluster.nodes {
+            node.options_mut().env.extend(variables.clone());
+            node.options_mut().env.push(("NETSY_MIGRATE_URLS".to_owned(), urls.clone()));
+        }
         Ok(Self { etcd, netsy: programs.netsy.clone() })
     }
 

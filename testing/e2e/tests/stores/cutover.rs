@@ -8,6 +8,28 @@ use netsy_fakestore::{Calls, Dialect, FakeStore, Fault, FaultKind, Op};
 
 const VALUE_BYTES: usize = 100_000;
 
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_does_not_connect_to_a_url_that_the_nodes_settings_lack() {
+    netsy_only!();
+    let store = FakeStore::start(Dialect::S3).await.unwrap();
+    let url = format!("http://{}", free_address());
+    let mut netsy = member(&store, "netsy", &url, &format!("netsy={url}"));
+    let password = tempfile::NamedTempFile::new().unwrap();
+    netsy.options_mut().env.extend([
+        ("NETSY_MIGRATE_URLS".into(), format!("http://{}", free_address())),
+        ("NETSY_MIGRATE_USER".into(), "root".into()),
+        ("NETSY_MIGRATE_PASSWORD_FILE".into(), password.path().display().to_string()),
+    ]);
+    netsy.start_again().await;
+
+    let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let from = format!("--from=http://{}", other.local_addr().unwrap());
+    let refusal = netsy.command(&["migrate", "follow", &from, "--endpoints", netsy.address()]).unwrap_err();
+    assert!(refusal.contains("only to the URLs in its NETSY_MIGRATE_URLS"), "{refusal}");
+    other.set_nonblocking(true).unwrap();
+    assert!(other.accept().is_err(), "the node has connected");
+}
+
 struct Migration {
     etcd: Server,
     netsy: Server,
