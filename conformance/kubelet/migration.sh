@@ -7,7 +7,8 @@ stage_init-etcd() {
     check "the API server stores objects" writes cp1 initial
 }
 
-etcd_files() { on "$1" sh -c 'find /var/lib/etcd/member -type f -exec sha256sum {} + | sort'; }
+# netsy renames the directory.
+etcd_files() { on "$1" sh -c 'cd /var/lib/etcd && { cd member.etcd 2>/dev/null || cd member; } && find . -type f -exec sha256sum {} + | sort'; }
 
 # The earlier stages have used the manual's prefix.
 start_netsy() { types_edited "$1" s:/prod:/migrated: "Migrate from etcd" 3; }

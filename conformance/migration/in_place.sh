@@ -6,6 +6,11 @@ terminate() { kill "${pids[$1]}" && { wait "${pids[$1]}" || true; } && unset "pi
 
 etcd_files() { find "$dir/new/member" -type f -exec sha256sum {} + | sort; }
 
+stops_etcd() {
+  terminate new && as_etcd=1 launch new &&
+    within 60 grep 'member: file exists' "$dir/new.log" && ! wait "${pids[new]}" && unset 'pids[new]'
+}
+
 # With this interval, the last write is acknowledged but only in the WAL.
 fill_and_kill() {
   ETCD_BACKEND_BATCH_INTERVAL=1h as_etcd=1 start new && fill new && ctl new put last unflushed && stop new
@@ -27,7 +32,10 @@ keeps_own_writes() {
   ctl new put last netsy && terminate new && start new && prints netsy ctl new get last --print-value-only
 }
 
-roll_back() { terminate new && etcd_files | diff "$dir/etcd_files" - && as_etcd=1 start new; }
+roll_back() {
+  rm "$dir/new/member" && mv "$dir/new/member.etcd" "$dir/new/member" &&
+    etcd_files | diff "$dir/etcd_files" - && as_etcd=1 start new
+}
 
 suite_in_place() {
   check "$name: etcd is filled and killed" fill_and_kill || return
@@ -36,6 +44,7 @@ suite_in_place() {
   check "$name: netsy starts on its data directory" start new || return
   compare new "on netsy"
   check "$name: a restart keeps netsy's writes" keeps_own_writes || return
+  check "$name: etcd exits on netsy's data directory" stops_etcd || return
   check "$name: etcd's files are unchanged, and etcd starts on them" roll_back || return
   compare new "after the rollback"
 }

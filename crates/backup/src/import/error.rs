@@ -33,6 +33,12 @@ pub enum ImportError {
     Encoding(#[from] ManifestError),
     #[error("cannot check {} for etcd's data: make it readable", member.display())]
     Unreadable { member: PathBuf, source: io::Error },
+    #[error(
+        "cannot replace {} by a link that keeps etcd from starting on outdated files: make the data directory writable, \
+         and do not mount anything on that path",
+        member.display()
+    )]
+    Fence { member: PathBuf, source: io::Error },
     #[error("{doing} {}", path.display())]
     Marker { doing: &'static str, path: PathBuf, source: io::Error },
     /// A member's report, in the bucket or in its marker.

@@ -1,17 +1,20 @@
 //! Starts a member from etcd's data directory (docs/migration.md, docs/decisions/0032-etcd-data-directories.md).
 //!
 //! One member fills the bucket from its directory, and records that in the manifest. Every member whose directory is part
-//! of that record then starts with an empty database, as after `netsy restore`. etcd's files are never changed.
+//! of that record then starts with an empty database, as after `netsy restore`. etcd's files are never changed, but
+//! each member renames their directory before it serves.
 
 mod agreement;
 mod archive;
 mod comparison;
 mod error;
+mod fence;
 mod lock;
 mod marker;
 
 pub use crate::source::{EtcdDirectory, EtcdPaths};
 pub use error::{HostError, ImportError};
+pub use fence::etcd_paths;
 
 use crate::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Target};
 use agreement::{Choice, Relation, Reports};
@@ -98,19 +101,32 @@ enum Verdict {
 impl Import<'_> {
     /// Returns the cluster's founders if the member is to start with an empty database. Returns `None` if there is no
     /// etcd data, or netsy's database descends from it. `has_data` is whether netsy's database has joined a cluster.
+    ///
+    /// Afterwards, etcd cannot start on the data directory.
     pub fn run(&self, has_data: bool) -> LocalBoxFuture<'_, Result<Option<Founders>>> {
         // Boxed, so that the caller's crate does not compile it again.
-        Box::pin(self.start_if_needed(has_data))
+        Box::pin(async move {
+            let founders = self.start_if_needed(has_data).await?;
+            fence::raise(self.data_dir)?;
+            Ok(founders)
+        })
     }
 
     async fn start_if_needed(&self, has_data: bool) -> Result<Option<Founders>> {
         let data_dir = self.data_dir;
         let progress = Progress::default();
-        let paths = EtcdPaths::new(data_dir, self.wal_dir);
+        let paths = etcd_paths(data_dir, self.wal_dir);
         let unreadable = |source| ImportError::Unreadable { member: paths.member.clone(), source };
         if !paths.has_data().map_err(unreadable)? {
             return marker::remove(data_dir).map(|()| None);
         }
+
+        // Behind the fence, etcd's files only tell a member without a database which members the cluster began with.
+        let is_fenced = fence::is_raised(data_dir);
+        if is_fenced && (has_data || !paths.member.exists()) {
+            return Ok(None);
+        }
+
         let marked = marker::read(data_dir)?.map(|report| report.directory);
         let written_at = paths.written_at().map_err(unreadable)?;
         if has_data && marked.as_ref().is_some_and(|marked| marked.written_at == written_at) {
@@ -120,7 +136,7 @@ impl Import<'_> {
             let paths = paths.clone();
             let reading = progress.clone();
             let directory = tokio::task::spawn_blocking(move || EtcdDirectory::open(&paths, &reading)).await??;
-            let is_imported = marker::compare(marked.as_ref(), &directory.summary, data_dir)?;
+            let is_imported = is_fenced || marker::compare(marked.as_ref(), &directory.summary, data_dir)?;
             if is_imported && has_data {
                 return Ok(None);
             }
@@ -297,7 +313,7 @@ impl Import<'_> {
             revision = restored.revision.0,
             keys = restored.keys,
             leases = restored.leases,
-            "imported etcd's data from {}, which is unchanged",
+            "imported etcd's data from {}",
             self.data_dir.join("member").display()
         );
         self.host.imported(&restored);

@@ -43,7 +43,11 @@ pub struct EtcdPaths {
 impl EtcdPaths {
     /// The paths for these values of etcd's flags.
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        let member = data_dir.join("member");
+        Self::at(data_dir.join("member"), wal_dir)
+    }
+
+    /// For a `member` directory that may have been renamed.
+    pub(crate) fn at(member: PathBuf, wal_dir: Option<&Path>) -> Self {
         Self { wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned), member }
     }
 

@@ -114,9 +114,7 @@ async fn a_restored_member_directory_beside_netsys_database_replaces_it_once() {
     let swap_in = |server: &mut Server| {
         let scratch = data_dir.with_file_name("restored");
         restore_to(server, snapshot.path(), &scratch);
-        if data_dir.join("member").exists() {
-            std::fs::remove_dir_all(data_dir.join("member")).unwrap();
-        }
+        std::fs::remove_file(data_dir.join("member")).unwrap();
         std::fs::rename(scratch.join("member"), data_dir.join("member")).unwrap();
     };
     servers[0].kill();

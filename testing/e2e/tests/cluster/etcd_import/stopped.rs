@@ -2,6 +2,43 @@
 
 use super::*;
 
+async fn assert_etcd_exits(server: &mut Server) {
+    use_etcd(server);
+    assert_refused(server, "/member").await;
+}
+
+/// The step in docs/replace-etcd.md. It also leaves the directory as netsy 0.5 does.
+fn go_back(server: &Server) {
+    let member = server.data_dir().join("member");
+    std::fs::remove_file(&member).unwrap();
+    std::fs::rename(member.with_extension("etcd"), member).unwrap();
+}
+
+#[tokio::test]
+async fn etcd_starts_neither_from_a_separate_wal_nor_after_an_earlier_release_took_over() {
+    let wal = tempfile::tempdir().unwrap();
+    let mut members = Members::new(1, "http", &[format!("--wal-dir={}/wal", wal.path().display())]);
+    let servers = &mut members.servers[..];
+    start(servers, use_etcd).await;
+    etcdctl(&servers[0], "put key etcd");
+    stop(servers).await;
+
+    start(servers, use_netsy).await;
+    etcdctl(&servers[0], "put key netsy");
+    stop(servers).await;
+    assert_etcd_exits(&mut servers[0]).await;
+
+    go_back(&servers[0]);
+    start(servers, use_netsy).await;
+    stop(servers).await;
+    assert_etcd_exits(&mut servers[0]).await;
+
+    std::fs::remove_dir_all(servers[0].data_dir().join("member.etcd")).unwrap();
+    assert_etcd_exits(&mut servers[0]).await;
+    start(servers, use_netsy).await;
+    assert_eq!(value(&servers[0]), "netsy");
+}
+
 #[tokio::test]
 async fn a_single_member_is_imported_once_and_can_roll_back() {
     let mut members = Members::new(1, "http", &[]);
@@ -33,8 +70,10 @@ async fn a_single_member_is_imported_once_and_can_roll_back() {
         assert_eq!(value(&servers[0]), "netsy");
         servers[0].stop().await;
     }
-    assert_eq!(checksums(&directory), files);
+    assert_etcd_exits(&mut servers[0]).await;
 
+    go_back(&servers[0]);
+    assert_eq!(checksums(&directory), files);
     start(servers, use_etcd).await;
     assert_eq!(contents(&servers[0]), expected);
     stop(servers).await;
@@ -125,7 +164,10 @@ async fn a_used_prefix_is_neither_joined_nor_replaced() {
     let servers = &mut members.servers[..];
     start(servers, use_netsy).await;
     stop(servers).await;
-    // etcd ignores netsy's files, and starts empty.
+    assert_etcd_exits(&mut servers[0]).await;
+
+    // Without the link, etcd ignores netsy's files, and starts empty.
+    std::fs::remove_file(servers[0].data_dir().join("member")).unwrap();
     start(servers, use_etcd).await;
     stop(servers).await;
     use_netsy(&mut servers[0]);
