@@ -35,7 +35,7 @@ if [ "${1:-}" = etcd ]; then
     shift
     need_etcd
 else
-    tools=$(scripts/tools.sh seaweedfs)
+    tools=$(scripts/tools.sh seaweedfs453)
     # A scenario that needs etcd is skipped if it is not installed there.
     export ETCD_BIN=${ETCD_BIN:-$tools/etcd37/bin/etcd}
 fi

@@ -275,6 +275,11 @@ pub trait Bucket: Send + Sync + fmt::Debug {
         true
     }
 
+    /// Why the store is unsafe, if its responses have named a version with a known defect.
+    fn known_defect(&self) -> Option<String> {
+        None
+    }
+
     /// Sends `If-Match` ETags without quotes from now on, as some Ceph versions require. Returns false if that
     /// changes nothing. Only for [`crate::probe`], which then verifies that the store enforces this form.
     fn use_unquoted_etags(&self) -> bool {

@@ -19,18 +19,23 @@ pub struct BucketTraits {
 }
 
 impl BucketTraits {
-    pub(crate) fn observe(&mut self, headers: &HeaderMap) {
-        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        if let Some(server) = header("server") {
+    /// Any response will do, so that a running node notices an upgrade of the store.
+    pub(crate) fn observe_server(&mut self, headers: &HeaderMap) {
+        if let Some(server) = headers.get("server").and_then(|value| value.to_str().ok()) {
             server.clone_into(&mut self.server);
         }
+    }
+
+    pub(crate) fn observe(&mut self, headers: &HeaderMap) {
+        self.observe_server(headers);
+        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         self.is_versioned |= header("x-amz-version-id").or(header("x-ms-version-id")).is_some_and(|id| id != "null");
         self.has_object_lock |= header("x-amz-object-lock-mode").is_some();
         self.calls_kms |= header("x-amz-server-side-encryption").is_some_and(|kind| kind.starts_with("aws:kms"))
             && header("x-amz-server-side-encryption-bucket-key-enabled") != Some("true");
     }
 
-    /// Why the store is unsafe although it passes the probe, if that is known.
+    /// Why the store is unsafe although it passes the probe's races, if that is known.
     pub fn known_defect(&self) -> Option<String> {
         let version = self.server.strip_prefix("SeaweedFS")?.split_whitespace().find_map(|word| {
             let mut numbers = word.split('.').map(|number| number.parse::<u32>().ok());
@@ -39,7 +44,7 @@ impl BucketTraits {
         let (major, minor) = SEAWEEDFS_SAFE;
         (version < SEAWEEDFS_SAFE).then(|| {
             format!(
-                "the store is {}, which can let two competing writers win: upgrade it to {major}.{minor}",
+                "the store is {}, and versions before {major}.{minor} can let two competing writers win",
                 self.server
             )
         })

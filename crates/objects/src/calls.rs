@@ -413,6 +413,10 @@ impl Bucket for CountedBucket {
         self.inner.needs_probe()
     }
 
+    fn known_defect(&self) -> Option<String> {
+        self.metrics.bucket_traits().known_defect()
+    }
+
     fn use_unquoted_etags(&self) -> bool {
         self.inner.use_unquoted_etags()
     }

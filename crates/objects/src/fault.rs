@@ -239,6 +239,10 @@ impl Bucket for FaultBucket {
         self.inner.needs_probe()
     }
 
+    fn known_defect(&self) -> Option<String> {
+        self.inner.known_defect()
+    }
+
     fn keyring(&self) -> Option<&Arc<Keyring>> {
         self.inner.keyring()
     }

@@ -10,7 +10,7 @@ mod conditions;
 pub mod live;
 
 #[doc(hidden)]
-pub use conditions::{ConditionCheck, probe_conditions};
+pub use conditions::{ConditionCheck, probe_conditions, probe_for_restart};
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -47,10 +47,18 @@ pub struct ProbeFailed {
 
 /// Tests every operation that netsy relies on, and deletes what it wrote.
 pub async fn probe(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
-    probe_with(bucket, true).await
+    probe_with(bucket, Scope::Everything).await
 }
 
-fn probe_with(bucket: &dyn Bucket, with_races: bool) -> BoxFuture<'_, Result<(), ProbeFailed>> {
+/// Which checks run. Each includes the write conditions, one request at a time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Everything,
+    WithoutRaces,
+    OnlyConditions,
+}
+
+fn probe_with(bucket: &dyn Bucket, scope: Scope) -> BoxFuture<'_, Result<(), ProbeFailed>> {
     Box::pin(async move {
         if !bucket.needs_probe() {
             return Ok(());
@@ -59,7 +67,7 @@ fn probe_with(bucket: &dyn Bucket, with_races: bool) -> BoxFuture<'_, Result<(),
         let dir =
             unique_dir(now).map_err(|why| fail(bucket, "random numbers", why.to_string(), String::new(), true))?;
         let probe = Probe { bucket, dir, is_versioned: AtomicBool::new(false) };
-        let outcome = probe.run(with_races).await;
+        let outcome = probe.run(scope).await;
         probe.clean_up(now).await;
         outcome
     })
@@ -96,12 +104,15 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    async fn run(&self, with_races: bool) -> Result<(), ProbeFailed> {
+    async fn run(&self, scope: Scope) -> Result<(), ProbeFailed> {
         let (key, first) = self.create().await?;
+        if scope != Scope::OnlyConditions {
+            self.version()?;
+        }
         let second = self.swap(&key, &first).await?;
         self.stale_swap(&key, &first).await?;
         self.swap_of_missing_object(&second).await?;
-        if !with_races {
+        if scope != Scope::Everything {
             return Ok(());
         }
         self.create_races().await?;
@@ -153,6 +164,14 @@ impl Probe<'_> {
             Ok(_) => Err(self.unsuitable(check, "the store ignored the condition and replaced the object")),
             Err(e) => Err(self.error(check, &e)),
         }
+    }
+
+    /// Some defects show too rarely for the races to find them. Only a response reveals the version.
+    fn version(&self) -> Result<(), ProbeFailed> {
+        let Some(defect) = self.bucket.known_defect() else { return Ok(()) };
+        let remedy = "Upgrade the store, or use another. To get a cluster or a backup out of it, pass it to `netsy restore \
+                      --from`. See docs/object-stores.md";
+        Err(fail(self.bucket, "the store's version", defect, remedy.into(), false))
     }
 
     /// Checks that a swap succeeds both from a version that a write returned and from one that a read returned.

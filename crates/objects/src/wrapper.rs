@@ -94,6 +94,10 @@ macro_rules! forward_requests {
                     self.inner().needs_probe()
                 }
 
+                fn known_defect(&self) -> Option<String> {
+                    self.inner().known_defect()
+                }
+
                 fn use_unquoted_etags(&self) -> bool {
                     self.inner().use_unquoted_etags()
                 }

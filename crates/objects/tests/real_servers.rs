@@ -62,12 +62,11 @@ async fn the_404s_of_seaweedfs_and_other_real_servers_are_believed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn seaweedfs_conforms_and_passes_the_probe() {
+async fn old_seaweedfs_conforms_but_is_refused_for_its_version() {
     let server = Server::seaweedfs();
     let buckets = open(&config(&server)).await.unwrap();
-    probed(&server).await.unwrap();
+    assert_eq!(probed(&server).await.unwrap_err().check, "the store's version");
     assert_empty(&*buckets.data).await;
-    probe(&*buckets.control).await.unwrap();
     common::conforms(buckets.data, FEW, Versions::OfContent).await;
 }
 

@@ -122,6 +122,11 @@ impl FakeStore {
         *self.state.versioning.lock() = true;
     }
 
+    /// Sends this `Server` header, in which some stores give their version.
+    pub fn set_server_header(&self, server: &'static str) {
+        *self.state.server_header.lock() = Some(server);
+    }
+
     /// The stored object, bypassing faults.
     pub fn object(&self, key: &str) -> Option<Bytes> {
         self.state.objects.lock().get(key).map(|o| o.bytes.clone())

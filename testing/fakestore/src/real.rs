@@ -138,25 +138,25 @@ impl RealServer {
         format!("http://127.0.0.1:{}{}", self.port, self.path)
     }
 
-    /// SeaweedFS, which enforces conditional writes.
+    /// SeaweedFS 4.18, which needs no build. netsy refuses that version.
     pub fn seaweedfs() -> RealServer {
-        Self::seaweedfs_with(tempfile::tempdir().unwrap())
+        Self::seaweedfs_with(&tool("seaweedfs", "bin/weed"), tempfile::tempdir().unwrap())
     }
 
-    /// SeaweedFS, with data and a log that stay in `directory`.
+    /// SeaweedFS 4.53, with data and a log that stay in `directory`.
     pub fn seaweedfs_in(directory: &Path) -> RealServer {
         let mut dir = tempfile::tempdir_in(directory).unwrap();
         dir.disable_cleanup(true);
-        Self::seaweedfs_with(dir)
+        Self::seaweedfs_with(&tool("seaweedfs453", "seaweedfs453/bin/weed"), dir)
     }
 
-    fn seaweedfs_with(dir: tempfile::TempDir) -> RealServer {
+    fn seaweedfs_with(weed: &Path, dir: tempfile::TempDir) -> RealServer {
         // Set every port, because concurrent tests would collide on the defaults.
         let services = ["s3", "master", "volume", "filer", "admin"];
         let flags = services.iter().flat_map(|name| [format!("{name}.port"), format!("{name}.port.grpc")]);
         let flags: Vec<String> = flags.chain(["s3.port.iceberg".to_owned()]).collect();
         let first = free_ports(flags.len() as u16);
-        let mut command = Command::new(tool("seaweedfs", "bin/weed"));
+        let mut command = Command::new(weed);
         command.args(["mini", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-admin.ui=false", "-webdav=false"]);
         command.arg(format!("-dir={}", dir.path().display()));
         command.args(flags.iter().zip(first..).map(|(flag, port)| format!("-{flag}={port}")));

@@ -50,6 +50,7 @@ pub(crate) struct State {
     pub page_size: Mutex<usize>,
     pub conditions: Mutex<Conditions>,
     pub versioning: Mutex<bool>,
+    pub server_header: Mutex<Option<&'static str>>,
     pub seen: Mutex<Vec<(Op, String)>>,
     /// The credentials of the last call.
     pub authorization: Mutex<String>,
@@ -68,6 +69,7 @@ impl State {
             page_size: Mutex::new(1_000),
             conditions: Mutex::new(Conditions::Enforced),
             versioning: Mutex::new(false),
+            server_header: Mutex::new(None),
             seen: Mutex::default(),
             authorization: Mutex::default(),
             last_headers: Mutex::default(),
@@ -203,6 +205,9 @@ impl PendingCall {
             && let Some(generation) = response.headers().get("x-goog-generation").cloned()
         {
             response.headers_mut().insert("x-amz-version-id", generation);
+        }
+        if let Some(server) = *self.state.server_header.lock() {
+            response.headers_mut().insert("server", http::HeaderValue::from_static(server));
         }
         response
     }

@@ -64,10 +64,6 @@ async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
     live::check(&*buckets.data, &mut on_step).await;
 
     let traits = buckets.metrics.bucket_traits();
-    if let Some(defect) = traits.known_defect() {
-        failed += 1;
-        say(&line("the store's version", Duration::ZERO, Some(&defect), None))?;
-    }
     if is_named && failed == 0 {
         let began = Instant::now();
         let problem = check_cluster(config, &buckets).await.err().map(|error| format!("{error:#}"));

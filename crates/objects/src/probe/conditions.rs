@@ -1,13 +1,19 @@
 //! Cheaper checks of a store's write conditions than the whole probe.
 
-use super::{PROBE_PREFIX, ProbeFailed, probe_with, settled_create, unfit_remedy, unique_dir};
+use super::{PROBE_PREFIX, ProbeFailed, Scope, probe_with, settled_create, unfit_remedy, unique_dir};
 use crate::bucket::{Bucket, StoreError};
 use crate::settle::Settled;
 
 /// Checks each write condition and finds the store's ETag format, but runs no races, which take seconds on some stores.
 /// For a store that has passed [`probe`](super::probe), or will before a node registers.
 pub async fn probe_conditions(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
-    probe_with(bucket, false).await
+    probe_with(bucket, Scope::WithoutRaces).await
+}
+
+/// Like [`probe_conditions`], but passes a version with a known defect. For a node that already runs on the store: refusing
+/// it would save no write, and its cluster must run to move elsewhere. The node reports the defect instead.
+pub async fn probe_for_restart(bucket: &dyn Bucket) -> Result<(), ProbeFailed> {
+    probe_with(bucket, Scope::OnlyConditions).await
 }
 
 /// Repeats the probe's create-only check under a running cluster, because a bucket's settings can change.

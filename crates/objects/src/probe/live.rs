@@ -128,6 +128,7 @@ async fn permissions(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
 /// The startup probe's checks, and an object as large as a snapshot's part.
 async fn behaviour(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
     let (key, first) = report.check("create-only writes", probe.create().await)?;
+    report.check("the store's version", probe.version())?;
     let second = report.check("compare-and-swaps", probe.swap(&key, &first).await)?;
     report.check("swap from a stale version", probe.stale_swap(&key, &first).await)?;
     report.check("swap of a missing object", probe.swap_of_missing_object(&second).await)?;

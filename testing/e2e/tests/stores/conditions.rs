@@ -116,3 +116,38 @@ async fn the_bucket_check_reports_conditions_that_versioning_has_disabled() {
     logged(&server, 60, &["bucket_conditions_enforced"]).await;
     assert_eq!(metric(&server, "netsy_bucket_conditions_ignored").await, 0.0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_with_a_known_defect_keeps_only_the_members_that_run_on_it() {
+    netsy_only!();
+    let store = FakeStore::start(Dialect::S3).await.unwrap();
+    let url = format!("http://{}", free_address());
+    let mut server = member(&store, "first", &url, &format!("first={url}"));
+    server.start_again().await;
+    server.client().await.put("key", "value").await;
+    server.stop().await;
+
+    store.set_server_header("SeaweedFS 30GB 4.18");
+    server.start_again().await;
+    served(&server, 60, "/status", "store_unsafe").await;
+    server.command(&["status", "--check", "--endpoints", server.address()]).unwrap_err();
+
+    let source = format!("s3://{BUCKET}/members");
+    let target = format!("s3://{BUCKET}/target");
+    for command in ["backup", "restore"] {
+        let refusal = server.command(&[command, "--from", &source, "--to", &target]).unwrap_err();
+        assert!(refusal.contains("two competing writers"), "{refusal}");
+    }
+    server.stop().await;
+    let elsewhere = tempfile::tempdir().unwrap();
+    server.command(&["restore", "--from", &source, "--to", &format!("file://{}", elsewhere.path().display())]).unwrap();
+
+    std::fs::remove_dir_all(server.data_dir()).unwrap();
+    server.spawn();
+    let status = server.wait_for_exit(Duration::from_secs(60)).await.expect("it exits");
+    assert!(!status.success() && server.log_since_start().contains("two competing writers"), "{}", server.log_tail());
+
+    store.set_server_header("SeaweedFS 30GB 4.48");
+    server.start_again().await;
+    assert_eq!(server.client().await.get("key").await.expect("the key").value, "value");
+}

@@ -114,14 +114,6 @@ mod suite_stores {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn seaweedfs() {
-        if Kind::under_test() == Kind::Netsy {
-            let store = RealServer::seaweedfs();
-            assert_restores_with_each_setting(Dialect::S3, &store.endpoint()).await;
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
     async fn moto() {
         if Kind::under_test() == Kind::Netsy {
             let store = RealServer::moto();

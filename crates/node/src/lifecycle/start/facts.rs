@@ -147,7 +147,7 @@ impl Inquiry<'_> {
         // once.
         let data = &**self.log.bucket();
         if self.last_registered_in_this_bucket() {
-            probe::probe_conditions(data).await?;
+            probe::probe_for_restart(data).await?;
         } else {
             probe::probe(data).await?;
         }

@@ -241,8 +241,13 @@ impl HttpService for Wire {
         if plain {
             record(parts_back.status, "");
             let is_probe = parts.extensions.get::<OfProbe>().is_some();
-            if is_probe && let Some(metrics) = &self.metrics {
-                metrics.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).observe(&parts_back.headers);
+            if let Some(metrics) = &self.metrics {
+                let mut traits = metrics.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                if is_probe {
+                    traits.observe(&parts_back.headers);
+                } else {
+                    traits.observe_server(&parts_back.headers);
+                }
             }
         }
 
