@@ -2,6 +2,7 @@
 
 use crate::admission::{Admission, Flow, Gate, Permit, Ticket};
 use crate::apply::fetched::Fetched;
+use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
 use crate::read::Reader;
@@ -28,6 +29,7 @@ pub(crate) struct Proposer {
     driver: Arc<Driver>,
     log_thread: Arc<LogThread>,
     reader: Arc<Reader>,
+    registry: Arc<Registry>,
     metrics: Arc<Metrics>,
     txn_ops_max: usize,
     gate: Arc<Gate>,
@@ -38,15 +40,19 @@ impl Proposer {
         driver: Arc<Driver>,
         log_thread: Arc<LogThread>,
         reader: Arc<Reader>,
+        registry: Arc<Registry>,
         metrics: Arc<Metrics>,
         txn_ops_max: usize,
     ) -> Self {
-        Self { driver, log_thread, reader, metrics, txn_ops_max, gate: Gate::new(WAITING_BYTES_MAX) }
+        Self { driver, log_thread, reader, registry, metrics, txn_ops_max, gate: Gate::new(WAITING_BYTES_MAX) }
     }
 
     /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
     /// afterwards.
     pub(crate) async fn propose(&self, request: Proposal, reservation: &mut Reservation) -> Result<Written, NodeError> {
+        if self.registry.awaits_conversion() && self.driver.role().is_primary() {
+            Box::pin(self.registry.wait_for_conversion()).await;
+        }
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         if primary.publisher.waiting() > WAITING_RESPONSES_MAX {
             return Err(Unavailable::TooManyRequests.into());

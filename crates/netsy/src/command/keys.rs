@@ -37,7 +37,7 @@ pub enum KeysCommand {
     },
     /// List the data keys of a bucket or backup, their wrapping keys, and the objects that need them.
     List(BucketArgs),
-    /// Encrypt a running cluster's new objects with a new data key. The first rotation turns encryption on.
+    /// Encrypt a running cluster's new objects with a new data key.
     Rotate(Box<RotateArgs>),
     /// Wrap the data keys of a bucket or backup with the configured wrapping keys. No data is rewritten.
     Rewrap(RewrapArgs),
@@ -190,7 +190,11 @@ fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
     progress::run(async |_| {
         let bucket = location.open_existing().await?;
         let ids = manage::list_with_replaced(&*bucket).await?;
-        ensure!(!ids.is_empty(), "{} has no data key: check the bucket, or run `netsy keys rotate`", bucket.describe());
+        ensure!(
+            !ids.is_empty(),
+            "{} has no data key: check the bucket, or give every node a wrapping key",
+            bucket.describe()
+        );
         if args.drop_others
             && !force
             && let Err(error) = manage::check_nodes_keep_access(&*bucket, &location.keys).await

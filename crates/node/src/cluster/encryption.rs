@@ -60,11 +60,6 @@ pub(crate) async fn admit(keyring: &Keyring, current: Option<&ClusterManifest>) 
     // Although the manifest names no key, the node goes on encrypting if it recalls a key from an earlier manifest.
     if let Some(recalled) = keyring.current() {
         keyring.key(recalled).await?;
-    } else if !settings.is_empty() {
-        tracing::warn!(
-            event = "encryption_not_enabled",
-            "wrapping keys are configured, but the cluster does not encrypt yet: run `netsy keys rotate`"
-        );
     }
     Ok(())
 }
@@ -76,7 +71,7 @@ pub(crate) fn check_requirement(settings: &KeySettings, manifest: &ClusterManife
     }
 
     let problem = match manifest.encryption() {
-        None => "the cluster does not encrypt: unset it, and run `netsy keys rotate`",
+        None => "the cluster does not encrypt yet: unset it until `netsy status` reports that no plaintext remains",
         Some(state) if state.plaintext_remains => {
             "the bucket still holds plaintext: unset it until `netsy status` reports that none is left"
         }

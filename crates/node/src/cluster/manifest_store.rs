@@ -243,12 +243,19 @@ impl ManifestStore {
         let mut newest = self.newest.lock();
         let is_newer = newest.as_ref().is_none_or(|cached| position(cached) < position(manifest));
         if !is_newer {
+            // A refill of a rolled-back bucket keeps the manifest's position.
+            let is_as_new = newest.as_ref().is_some_and(|cached| position(cached) == position(manifest));
+            drop(newest);
+            if is_as_new && manifest.allows_plaintext() {
+                self.expect_plaintext();
+            }
             return;
         }
 
         let is_first_seen = newest.is_none();
         if let Some(state) = manifest.encryption() {
             self.keyring.set_current(state.key);
+            self.keyring.expect(state);
         } else if is_first_seen {
             // This node may have chosen a key for a new cluster, which another node then created without encryption.
             self.keyring.abandon();
@@ -260,6 +267,17 @@ impl ManifestStore {
             self.keep_encrypting(&mut manifest, earlier);
         }
         *newest = Some(manifest);
+    }
+
+    /// Records that the bucket may hold plaintext again, because it was rolled back to a time when it did.
+    pub(crate) fn expect_plaintext(&self) {
+        let mut newest = self.newest.lock();
+        let Some(manifest) = newest.as_mut() else { return };
+        let Some(earlier) = manifest.encryption() else { return };
+
+        let state = EncryptionState { plaintext_remains: true, ..earlier };
+        manifest.set_encryption(state);
+        self.keyring.expect(state);
     }
 
     /// Applies what an earlier process knew of the encryption to the newest manifest.
@@ -277,7 +295,9 @@ impl ManifestStore {
         }
 
         // Other nodes may have written plaintext meanwhile.
-        manifest.set_encryption(EncryptionState { plaintext_remains: true, ..earlier });
+        let state = EncryptionState { plaintext_remains: true, ..earlier };
+        manifest.set_encryption(state);
+        self.keyring.expect(state);
         self.level_seen.fetch_max(manifest.feature_level().0, Ordering::Relaxed);
         self.keyring.set_current(earlier.key);
         tracing::warn!(

@@ -5,6 +5,7 @@ pub(crate) mod broadcast;
 pub(crate) mod cache;
 pub(crate) mod clock_skew;
 pub(crate) mod control;
+pub(crate) mod conversion;
 pub(crate) mod convert;
 pub(crate) mod description;
 pub(crate) mod encryption;
@@ -60,6 +61,7 @@ pub(crate) struct Registry {
     pub(crate) boot: AtomicU64,
     pub(crate) identity: Identity,
     pub(crate) store: ManifestStore,
+    pub(crate) conversion: conversion::Conversion,
     /// What the next write of the elector lock records.
     pub(crate) complete_until: Mutex<Option<CompleteUntil>>,
     /// The version of the manifest from which this node may resume a stopped cluster without the bucket (R21).
@@ -92,6 +94,7 @@ impl Registry {
             boot: AtomicU64::new(boot),
             identity: Identity::new(config),
             store,
+            conversion: Default::default(),
             complete_until: Mutex::default(),
             resumes_from: Mutex::default(),
             changed: Notify::new(),

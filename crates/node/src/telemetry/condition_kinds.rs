@@ -15,6 +15,7 @@ pub(crate) enum Kind {
     BucketMetadataDamaged,
     BucketMoved,
     BucketIgnoresConditions,
+    StoreUnsafe,
     DataKeyUnusable,
     BucketUnchecked,
     UploadsLate,
@@ -82,11 +83,12 @@ pub(super) struct Definition {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 45] = [
+    pub(crate) const ALL: [Self; 46] = [
         Self::BucketDamaged,
         Self::BucketMetadataDamaged,
         Self::BucketMoved,
         Self::BucketIgnoresConditions,
+        Self::StoreUnsafe,
         Self::DataKeyUnusable,
         Self::BucketUnchecked,
         Self::UploadsLate,
@@ -133,7 +135,7 @@ impl Kind {
     /// How long a finding must last to become a condition. A healthy cluster passes through some of these states.
     pub(crate) fn grace_period(self) -> Duration {
         match self {
-            Self::EncryptionOff | Self::NodeUnregistered => GRACE_PERIOD,
+            Self::NodeUnregistered => GRACE_PERIOD,
 
             // A retry often ends these.
             Self::BucketUpkeepFailing
@@ -184,6 +186,12 @@ impl Kind {
                 severity: PROBLEM,
                 origin: Origin::Derived,
                 remedy: "keep the nodes running, and move to another bucket",
+            },
+            Self::StoreUnsafe => Definition {
+                name: "store_unsafe",
+                severity: PROBLEM,
+                origin: Origin::Derived,
+                remedy: "keep all data directories, and upgrade the store or move the cluster to another",
             },
             Self::DataKeyUnusable => Definition {
                 name: "data_key_unusable",
@@ -260,9 +268,9 @@ impl Kind {
             },
             Self::EncryptionOff => Definition {
                 name: "encryption_off",
-                severity: WARNING,
+                severity: PROBLEM,
                 origin: Origin::Derived,
-                remedy: "run `netsy keys rotate`, or remove the wrapping keys from the settings",
+                remedy: "upgrade every node, and restart each with the same wrapping key",
             },
             Self::NodeStalled => Definition {
                 name: "node_stalled",

@@ -4,7 +4,7 @@ use super::key_object::WRAPPINGS_MAX;
 use super::keyed_bucket::KeyedBucket;
 use super::manage::{self, Others};
 use super::wrapping::{self, InvalidKeyName, WrappingKey};
-use super::{DataKey, KeyId, KeyObject, Wrapping};
+use super::{DataKey, EncryptionState, KeyId, KeyObject, Wrapping};
 use crate::bucket::{Bucket, ErrorKind, Result, StoreError};
 use crate::format::encrypted::Protection;
 use crate::keys;
@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ const SETTING: &str = "storage.encryption_keys or NETSY_ENCRYPTION_KEYS";
 pub struct KeySettings {
     /// The only wrapping keys that this process uses.
     pub wrapping_keys: Vec<Arc<dyn WrappingKey>>,
-    /// Unencrypted content is neither read nor written.
+    /// Unencrypted content is neither read nor written, whatever the manifest says.
     pub required: bool,
 }
 
@@ -165,13 +166,15 @@ pub struct Keyring {
     /// The last failure, which those who waited for that attempt share. Held during an attempt.
     loading: tokio::sync::Mutex<Option<(KeyId, Instant, StoreError)>>,
     current: watch::Sender<Option<KeyId>>,
+    /// The manifest says that no plaintext remains, so the cluster has not written any that turns up.
+    refuses_plaintext: AtomicBool,
 }
 
 impl Keyring {
     /// For the data keys in `bucket`.
     pub fn new(settings: KeySettings, bucket: Arc<dyn Bucket>) -> Arc<Self> {
-        let (unwrapped, recalled, loading, current) = Default::default();
-        Arc::new(Self { settings, bucket, unwrapped, recalled, loading, current })
+        let (unwrapped, recalled, loading, current, refuses_plaintext) = Default::default();
+        Arc::new(Self { settings, bucket, unwrapped, recalled, loading, current, refuses_plaintext })
     }
 
     /// Makes the readers and writers of `bucket` use this keyring.
@@ -192,6 +195,11 @@ impl Keyring {
     /// Encrypts new objects with this key.
     pub fn set_current(&self, id: KeyId) {
         self.current.send_if_modified(|current| current.replace(id) != Some(id));
+    }
+
+    /// Refuses to read plaintext from now on, unless the manifest's `state` says that some may remain.
+    pub fn expect(&self, state: EncryptionState) {
+        self.refuses_plaintext.store(!state.plaintext_remains, Ordering::Relaxed);
     }
 
     /// Undoes [`begin`](Self::begin), because another node has created the cluster without encryption.
@@ -338,7 +346,8 @@ pub(crate) async fn key_to_write(bucket: &dyn Bucket, name: &str) -> Result<Opti
     match keyring.current() {
         Some(id) => keyring.key(id).await.map(Some),
         None if keyring.settings.required => {
-            let reason = "storage.encryption_required is set, but the cluster has no data key: run `netsy keys rotate`";
+            let reason =
+                "storage.encryption_required is set, but the cluster has no data key: unset it until it has one";
             Err(StoreError::refused("create", name, reason))
         }
         None => Ok(None),
@@ -349,7 +358,7 @@ pub(crate) async fn key_to_write(bucket: &dyn Bucket, name: &str) -> Result<Opti
 pub(crate) async fn key_to_read(bucket: &dyn Bucket, name: &str, file: &Bytes) -> Result<Option<Arc<DataKey>>> {
     match Protection::of(file) {
         Ok(Protection::Encrypted(id)) => key_by_id(bucket, name, id).await.map(Some),
-        Ok(Protection::Plaintext) => refuse_if_required(bucket, name).map(|()| None),
+        Ok(Protection::Plaintext) => check_plaintext_allowed(bucket, name).map(|()| None),
         Ok(Protection::Empty) | Err(_) => Ok(None),
     }
 }
@@ -364,11 +373,15 @@ pub(super) async fn key_by_id(bucket: &dyn Bucket, name: &str, id: KeyId) -> Res
     }
 }
 
-pub(super) fn refuse_if_required(bucket: &dyn Bucket, name: &str) -> Result<()> {
-    if bucket.keyring().is_some_and(|keyring| keyring.settings.required) {
-        let reason =
-            "it is not encrypted, and storage.encryption_required is set: find out who wrote it, or unset that";
-        return Err(StoreError::refused("get", name, reason));
-    }
-    Ok(())
+pub(super) fn check_plaintext_allowed(bucket: &dyn Bucket, name: &str) -> Result<()> {
+    let Some(keyring) = bucket.keyring() else { return Ok(()) };
+    let reason = if keyring.settings.required {
+        "it is not encrypted, and storage.encryption_required is set: find out who wrote it, or unset that"
+    } else if keyring.refuses_plaintext.load(Ordering::Relaxed) {
+        "it is not encrypted, although the cluster encrypts every object: find out who wrote it, and delete it or put \
+         the original back from a backup"
+    } else {
+        return Ok(());
+    };
+    Err(StoreError::refused("get", name, reason))
 }

@@ -3,7 +3,7 @@
 //! Its CRCs are linear in the rows, so they are zero in the readable copy and encrypted beside it. That encryption also
 //! authenticates the readable copy.
 
-use super::keyring::{key_by_id, refuse_if_required};
+use super::keyring::{check_plaintext_allowed, key_by_id};
 use super::{DataKey, KeyId, stream};
 use crate::bucket::Bucket;
 use crate::format::crc;
@@ -100,7 +100,7 @@ pub(crate) async fn decode_snapshot_manifest(
     let invalid = |error| ReadError::manifest(name, &error);
     if named_key(bytes).is_none() {
         let manifest = SnapshotManifest::from_json(bytes).map_err(invalid)?;
-        refuse_if_required(bucket, name)?;
+        check_plaintext_allowed(bucket, name)?;
         return Ok(manifest);
     }
     let stored = EncryptedSnapshotManifest::from_json(bytes).map_err(invalid)?;

@@ -25,6 +25,11 @@ impl ClusterManifest {
         extras::ENCRYPTION.get(&self.extra)
     }
 
+    /// Whether the bucket may hold unencrypted content.
+    pub fn allows_plaintext(&self) -> bool {
+        self.encryption().is_none_or(|state| state.plaintext_remains)
+    }
+
     /// Also raises the feature level, so that no older binary starts.
     pub fn set_encryption(&mut self, state: EncryptionState) {
         self.raise_feature_level(LEVEL);

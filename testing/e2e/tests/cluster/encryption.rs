@@ -221,12 +221,13 @@ async fn a_cluster_converts_and_rotates_under_load_and_across_a_crash() {
     retry(60, async || files_with_marker(&nodes.store()).pop().ok_or("no plaintext".to_owned())).await;
     for number in 1..=3 {
         assert!(rotate(&nodes, &key).unwrap_err().contains(&format!("node n{number}: data key")));
+        assert!(encryption(&nodes, 1).is_null());
         nodes.node(number).stop().await;
         configure(&mut nodes, number, &key);
         nodes.start().await;
         nodes.await_voters(3).await;
     }
-    assert!(encryption(&nodes, 1).is_null() && nodes.node(1).whole_log().contains("encryption_not_enabled"));
+    eventually("the cluster to encrypt", || encryption(&nodes, 1).is_object()).await;
 
     let (primary, done) = (nodes.primary().await, AtomicBool::new(false));
     let (survivor, mut acknowledged) = (primary % 3 + 1, vec![]);
@@ -310,6 +311,84 @@ async fn a_bucket_that_lost_its_keys_or_its_manifest_stays_encrypted_and_readabl
 }
 
 #[tokio::test]
+async fn the_first_write_after_a_start_with_a_key_is_encrypted() {
+    netsy_only!();
+    let [mut existing, restored] = [(); 2].map(|()| Nodes::new(1, r#""replication": { "quorum": 0 },"#));
+    existing.start().await;
+    existing.node(1).client().await.put("first", "plain").await;
+    existing.node(1).stop().await;
+    let target = format!("file://{}", text(restored.store()));
+    run("", &["restore", "--from", &text(existing.store()), "--to", &target, "--cluster-id", "e2e"]).unwrap();
+
+    for mut nodes in [existing, restored] {
+        let key = generate(&nodes, "key");
+        configure(&mut nodes, 1, &key);
+        nodes.start().await;
+        nodes.node(1).client().await.put("second", MARKER).await;
+        nodes.node(1).stop().await;
+
+        let get = ["get", "second", "--at", "latest", "--bucket", &text(nodes.store())];
+        assert!(run(&key, &get).unwrap().contains(MARKER));
+        assert!(run("", &get).unwrap_err().contains("needs the wrapping key"));
+        assert_eq!(files_with_marker(&nodes.store()), [] as [PathBuf; 0]);
+    }
+}
+
+#[tokio::test]
+async fn the_check_fails_until_every_node_has_the_same_key() {
+    netsy_only!();
+    let mut nodes = Nodes::new(3, "");
+    let key = generate(&nodes, "key");
+    let other = generate(&nodes, "other");
+    nodes.start().await;
+    nodes.await_voters(3).await;
+
+    for (number, keys) in [(1, &key), (2, &key), (3, &other), (3, &key)] {
+        assert!(encryption(&nodes, 1).is_null() && !nodes.store().join("keys").exists());
+        nodes.node(number).stop().await;
+        configure(&mut nodes, number, keys);
+        nodes.start().await;
+        nodes.await_voters(3).await;
+
+        let is_last = number == 3 && *keys == key;
+        if !is_last {
+            let names_lacking_node = |status: &str| status.contains("n3 started without a wrapping key of n1");
+            eventually("the problem", || names_lacking_node(&nodes.command(1, &["status"]).unwrap_or_default())).await;
+            nodes.command(1, &["status", "--check"]).unwrap_err();
+        }
+    }
+
+    retry(60, async || nodes.command(1, &["status", "--check"])).await;
+    assert!(encryption(&nodes, 1).is_object());
+    assert_eq!(files(&nodes.store().join("keys"), ".json").len(), 1);
+}
+
+#[tokio::test]
+async fn plaintext_in_the_bucket_of_an_encrypted_cluster_is_refused() {
+    netsy_only!();
+    let mut plain = Nodes::new(1, "");
+    let mut nodes = Nodes::new(1, "");
+    let key = generate(&nodes, "key");
+    configure(&mut nodes, 1, &key);
+    for cluster in [&mut plain, &mut nodes] {
+        cluster.hold("snapshots");
+        cluster.start().await;
+        cluster.node(1).client().await.put("key", MARKER).await;
+        cluster.node(1).stop().await;
+    }
+    let planted = files_with_marker(&plain.store().join("log")).remove(0);
+    let replaced = nodes.store().join("log").join(planted.file_name().unwrap());
+    std::fs::copy(planted, replaced).unwrap();
+
+    let refusal = run(&key, &["get", "key", "--at", "latest", "--bucket", &text(nodes.store())]).unwrap_err();
+    assert!(refusal.contains("it is not encrypted, although"), "{refusal}");
+
+    nodes.node(1).wipe_local_database();
+    nodes.node(1).spawn();
+    eventually("the refusal", || nodes.node(1).log_since_start().contains("it is not encrypted, although")).await;
+}
+
+#[tokio::test]
 async fn plaintext_also_leaves_the_bucket_of_an_idle_cluster() {
     netsy_only!();
     let mut nodes = Nodes::new(1, r#""snapshot": { "retention": "1s" },"#);
@@ -321,7 +400,7 @@ async fn plaintext_also_leaves_the_bucket_of_an_idle_cluster() {
     nodes.hold("garbage-collection");
     nodes.start().await;
 
-    assert!(rotate(&nodes, &key).unwrap().contains("Plaintext will leave"));
+    eventually("the cluster to encrypt", || encryption(&nodes, 1)["plaintext_remains"] == true).await;
     assert!(!files_with_marker(&nodes.store()).is_empty());
 
     nodes.release("garbage-collection");
@@ -337,13 +416,11 @@ async fn a_node_continues_to_encrypt_under_a_manifest_from_before_the_conversion
     nodes.start().await;
     nodes.node(1).client().await.put("first", "plain").await;
     nodes.node(1).stop().await;
+    let manifest = nodes.store().join("cluster.json");
+    let cache = nodes.node(1).database_dir().join("cluster-cache.json");
+    let earlier = std::fs::read(&manifest).unwrap();
     configure(&mut nodes, 1, &key);
     nodes.start().await;
-    nodes.node(1).client().await.put("second", "plain").await;
-    let (manifest, cache) =
-        (nodes.store().join("cluster.json"), nodes.node(1).database_dir().join("cluster-cache.json"));
-    let earlier = std::fs::read(&manifest).unwrap();
-    rotate(&nodes, &key).unwrap();
     let encrypts = |path: &Path| std::fs::read_to_string(path).is_ok_and(|json| json.contains("plaintext_remains"));
     eventually("the data directory to record the key", || encrypts(&cache)).await;
     nodes.node(1).kill();

@@ -57,11 +57,17 @@ fn of_bucket(node: &Components) -> Found {
     }
 
     // A cluster that is still forming may have no data key yet.
-    let keyring = &node.registry.store.keyring;
-    let writes_plaintext = node.driver.role().has_leader() && keyring.current().is_none();
-    if writes_plaintext && !keyring.settings().is_empty() {
-        let message = "wrapping keys are configured, but the cluster does not encrypt";
+    let registry = &node.registry;
+    if node.driver.role().has_leader() && registry.awaits_conversion() {
+        let cause = registry.conversion_obstacle().or_else(|| registry.conversion.failure.lock().clone());
+        let cause = cause.unwrap_or_else(|| "the Primary has yet to turn encryption on".to_owned());
+        let message = format!("wrapping keys are configured, but the cluster does not encrypt: {cause}");
         found.push((Kind::EncryptionOff, Finding::new("bucket", message)));
+    }
+
+    if let Some(defect) = node.object_log.bucket().known_defect() {
+        let message = format!("{defect}, so a failover can lose writes, and no node can start without its disk");
+        found.push((Kind::StoreUnsafe, Finding::new("bucket", message)));
     }
     found
 }

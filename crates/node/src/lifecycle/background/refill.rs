@@ -230,6 +230,9 @@ impl Refiller {
         }
         let Some(uid) = store.cluster_uid() else { return Ok(false) };
 
+        if replaced.intact().is_some_and(ClusterManifest::allows_plaintext) {
+            store.expect_plaintext();
+        }
         let log = ObjectLog::new(store.keyring.attach(self.buckets.data.clone()), &node.config.cluster_id);
         let term_at = |index| driver.term_at(index);
         let remains = Remains::read(&log, &node.local.readers, (term, node.registry.me.session), &term_at).await?;

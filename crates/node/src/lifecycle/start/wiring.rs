@@ -107,6 +107,7 @@ impl Node {
 
         let has_encryption_keys = !registry.store.keyring.settings().is_empty();
         if has_encryption_keys {
+            host.spawn_until_stop("conversion", node.clone().convert_when_possible());
             host.spawn_until_stop("plaintext check", node.clone().check_plaintext_repeatedly());
             host.spawn_until_stop("wrapping key check", node.0.bucket_checker.clone().check_keys_repeatedly());
         }
@@ -210,6 +211,7 @@ fn assemble(opened: Opened) -> Result<Components, StartError> {
         driver.clone(),
         log_thread.clone(),
         reader.clone(),
+        registry.clone(),
         metrics.clone(),
         config.txn_ops_max,
     ));
