@@ -105,6 +105,11 @@ impl Timeline {
         let Some(cluster_id) = cluster_id else {
             return unusable("it holds no netsy cluster or backup: check the bucket and the key prefix");
         };
+        if let Some(ClusterObject::Manifest(manifest)) = &found
+            && let Some((keyring, state)) = bucket.keyring().zip(manifest.encryption())
+        {
+            keyring.expect(state);
+        }
         let claims = Claims::read(&*bucket, found.as_ref(), opened_at).await?;
         let timeline = Self::of(ObjectLog::new(bucket, &cluster_id), backup, progress);
         let moved_to = match found {

@@ -214,6 +214,7 @@ pub fn local_path(location: &str) -> Option<&Path> {
 /// For a URL, the endpoint, region and credentials come from the provider's variables.
 pub fn parse(location: &str) -> anyhow::Result<Location> {
     let location = input::trim(location);
+    input::refuse_comment("the location", location)?;
     match local_path(location) {
         Some(path) if path.as_os_str().is_empty() => bail!("the location is empty: {FORMS}"),
         Some(path) if path.is_file() => return cluster_file(path),
