@@ -50,6 +50,9 @@ impl Proposer {
     /// Proposes a client's change and waits for it to commit. `reservation` starts empty and covers the result
     /// afterwards.
     pub(crate) async fn propose(&self, request: Proposal, reservation: &mut Reservation) -> Result<Written, NodeError> {
+        if self.registry.awaits_conversion() && self.driver.role().is_primary() {
+            Box::pin(self.registry.wait_for_conversion()).await;
+        }
         let primary = self.driver.role().primary().ok_or(Unavailable::NotPrimary)?;
         if primary.publisher.waiting() > WAITING_RESPONSES_MAX {
             return Err(Unavailable::TooManyRequests.into());
