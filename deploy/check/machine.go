@@ -221,7 +221,7 @@ journalctl --unit=netsy | grep --quiet event=drain_store_kept
 `)
 }
 
-// The recipe makes a node of a machine; only the cloud's own program is a stand-in.
+// The recipe makes a node of a machine; a password stands in for the cloud's login to Vault.
 func (at places) userData() error {
 	install, err := at.installation()
 	if err != nil {
@@ -238,21 +238,36 @@ func (at places) userData() error {
 	if err := yaml.UnmarshalStrict(text, &recipe); err != nil {
 		return err
 	}
-	files := map[string]string{
-		"/var/lib/cloud/data/instance-id": "i-0123456789abcdef0\n",
-		// Writes out the parameter that it is asked for.
-		"/usr/local/bin/aws": "#!/bin/sh\nfor word in \"$@\"; do\n  case $word in /netsy/*) cat /parameters$word ;; esac\ndone\n",
+	vault, err := exec.LookPath("vault")
+	if err != nil {
+		return err
 	}
+	files, err := homeFiles(vault)
+	if err != nil {
+		return err
+	}
+	files["/var/lib/cloud/data/instance-id"] = "i-0123456789abcdef0
+"
+	ownVault := strings.NewReplacer("https://vault.example.org", "http://127.0.0.1",
+		"-method=aws role=netsy-node", "-method=userpass username=node password=dummy")
 	// The program, the unit and the user are in the machine's image.
 	script := strings.Join(install[:3], "\n") + `
-netsy certs ca --cluster-id prod-1 --dir /parameters/netsy/prod-1
-chmod 755 /usr/local/bin/aws
+chmod 755 vault
+ln -s /root/vault /usr/local/bin/vault
+export HOME=/root VAULT_ADDR=http://127.0.0.1:8200
+vault server -dev -dev-root-token-id=dummy -dev-no-store-token >vault.log 2>&1 &
+export VAULT_TOKEN=dummy
+until vault read sys/mounts/secret; do sleep 0.1; done
+` + strings.Join(commentedCommands(text), "\n") + `
+vault auth enable userpass
+vault write auth/userpass/users/node password=dummy policies=netsy-node
+unset VAULT_TOKEN
 ip link add eth0 type veth
 ip address add 192.0.2.7/24 dev eth0
 ip link set eth0 up
 `
 	for _, file := range recipe.WriteFiles {
-		files[file.Path] = file.Content
+		files[file.Path] = ownVault.Replace(file.Content)
 		if file.Permissions != "" {
 			script += "chmod " + file.Permissions + " " + file.Path + "\n"
 		}
@@ -269,11 +284,15 @@ ip link set eth0 up
 ready
 systemctl is-enabled netsy
 systemctl is-active netsy-certificate.timer
-certificate=/etc/netsy/tls/node-i-0123456789abcdef0.crt
+certificate=/etc/netsy/tls/node.pem
 cp $certificate first.crt
 systemctl start netsy-certificate
 test "$(cat $certificate)" != "$(cat first.crt)"
 test "$(stat --format=%U $certificate)" = netsy
+netsy member list --endpoints https://192.0.2.7:2379 --cacert /etc/netsy/tls/ca.crt --cert $certificate --key $certificate
+VAULT_TOKEN=$(vault login -token-only -method=userpass username=node password=dummy)
+export VAULT_TOKEN
+(vault write netsy/issue/node common_name=me uri_sans=netsy://prod-1/operator/me 2>&1 || true) | grep 'URI Subject Alternative Names'
 `)
 }
 
@@ -283,14 +302,20 @@ func (at places) installation() ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	var commands []string
-	for _, found := range regexp.MustCompile(`(?m)^#   (.*)$`).FindAllStringSubmatch(string(text), -1) {
-		commands = append(commands, found[1])
-	}
+	commands := commentedCommands(text)
 	if len(commands) < 4 {
 		return nil, errors.New("netsy.service does not say how it is installed")
 	}
 	return commands, nil
+}
+
+// The indented lines of a file's comments.
+func commentedCommands(text []byte) []string {
+	var commands []string
+	for _, found := range regexp.MustCompile(`(?m)^#   (.*)$`).FindAllSubmatch(text, -1) {
+		commands = append(commands, string(found[1]))
+	}
+	return commands
 }
 
 // Runs as root by systemd, in /root, where netsy and its unit are.
