@@ -163,7 +163,6 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         r.refuse("cluster_id", e);
     }
     let storage = storage::read(r);
-    let is_file = storage.provider == Provider::File;
     let quorum = r.number("replication.quorum", -1, -1, 100) as i32;
     let copies_min = r.number("replication.copies_min", 2, 1, 100) as usize;
     let config = ClusterConfig {
@@ -176,7 +175,8 @@ fn read(r: &mut Reader<'_>) -> ClusterConfig {
         },
         chunk_bytes: (r.number("replication.chunk_buffer.threshold_size_mb", 4, 1, 64) as usize) << 20,
         chunk_age: read_chunk_age(r),
-        read_lease: r.duration("replication.read_lease", if is_file { Duration::ZERO } else { Duration::from_secs(2) }),
+        // A lease serves stale reads after a hypervisor has frozen the Primary together with its clock.
+        read_lease: r.duration("replication.read_lease", Duration::ZERO),
         snapshot_records: r.number("snapshot.threshold_records", 10_000, 1, i64::MAX) as u64,
         snapshot_bytes: (r.number("snapshot.threshold_size_mb", 256, 1, 1 << 20) as u64) << 20,
         snapshot_age: match r.number("snapshot.threshold_age_minutes", 60, 0, 525_600) {

@@ -37,7 +37,7 @@ fn defaults_are_those_of_the_documentation() {
     let c = &loaded.config;
     assert_eq!(c.quorum, -1);
     assert_eq!(c.copies_min, 2);
-    assert_eq!(c.read_lease, Duration::from_secs(2));
+    assert_eq!(c.read_lease, Duration::ZERO);
     assert_eq!(c.chunk_bytes, 4 << 20);
     assert_eq!(c.request_bytes_max, 1_572_864);
     assert_eq!(c.storage.provider, Provider::S3);
@@ -51,7 +51,7 @@ fn defaults_are_those_of_the_documentation() {
 fn comments_and_trailing_commas_are_allowed() {
     let loaded =
         parse("{ // name\n \"cluster_id\": \"a\", /* x */ \"storage\": {\"provider\": \"file\", \"path\": \"/d\",},}");
-    assert_eq!(loaded.expect("valid").config.read_lease, Duration::ZERO);
+    assert_eq!(loaded.expect("valid").config.storage.provider, Provider::File);
 }
 
 #[test]
