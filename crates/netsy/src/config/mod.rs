@@ -21,9 +21,9 @@ pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
 
 use netsy_node::{Elections, NodeSettings};
+use netsy_objects::StorageConfig;
 use netsy_objects::durability::StatedDurability;
 use netsy_objects::encryption::KeySettings;
-use netsy_objects::{Provider, StorageConfig};
 use reader::Reader;
 use serde_json::Value;
 use std::fmt;

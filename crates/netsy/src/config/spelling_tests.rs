@@ -1,6 +1,7 @@
 //! Equivalent spellings of a cluster file give the same settings, and impossible ones are reported by key.
 
 use super::*;
+use netsy_objects::Provider;
 use serde_json::{Value, json};
 
 fn with(key: &str, value: impl Into<Value>) -> Result<Loaded, Vec<String>> {

@@ -1,4 +1,5 @@
 use super::*;
+use netsy_objects::Provider;
 use std::collections::BTreeMap;
 
 const MINIMAL: &str = r#"{ "cluster_id": "prod-1", "storage": { "bucket_name": "b" } }"#;

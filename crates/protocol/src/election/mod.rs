@@ -222,7 +222,7 @@ mod tests {
         let mut engine = Engine::new(1_000, start("n1"));
         let manifest = manifest(&promises.map(|(name, ..)| name), -1);
         let state = ClusterState { manifest, elections: Elections::Bucket, moved_here: None };
-        engine.manifest.update(engine.now, state, &engine.config.settings, &mut engine.outbox);
+        engine.manifest.update(engine.now, state);
         engine.election_handler().start("a test", None, None);
         let (id, term) = engine.failover.election.as_ref().map(|e| (e.id, e.term)).expect("it began");
         for (name, last, building) in promises {
