@@ -89,11 +89,12 @@ impl Engine {
         let now = self.now;
         let interval = self.config.settings.heartbeat_interval;
         let (full, stalled) = self.disk.check(now, self.log.first_pending(), interval, &mut self.outbox);
+        let Some(primary) = &mut self.primary else { return };
+        primary.delegating.cannot_promise = stalled && primary.manifest.voters.len() == 2;
         if !full && !stalled {
             return;
         }
 
-        let Some(primary) = &self.primary else { return };
         if primary.phase != Phase::Ready {
             // Loading the object log stores large batches, so a slow operation then is not a stall.
             let stuck = full || primary.replicates();
@@ -105,8 +106,14 @@ impl Engine {
             return;
         }
 
+        // One of two voters is enough for an election through the bucket, so the delegation is revoked first.
+        if primary.delegating.cannot_promise && primary.delegating.authority.voters_may_elect() {
+            return;
+        }
+
+        let is_changing_manifest = primary.change.is_some();
         let is_being_replaced = self.lifecycle.is_stepping_down() || self.promised_later_term();
-        if primary.change.is_some() || is_being_replaced {
+        if is_changing_manifest || is_being_replaced {
             return;
         }
 

@@ -65,6 +65,8 @@ enum BucketTest {
 /// A Primary's state for R15 and R16.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Delegating {
+    /// This Primary's disk has stalled, and the voters could elect no successor without a promise on that disk.
+    pub(crate) cannot_promise: bool,
     /// The setting in the Primary's manifest.
     pub(crate) elections: Elections,
     pub(crate) authority: Authority,
@@ -171,6 +173,7 @@ impl AuthorityHandler<'_> {
             && self.primary.manifest.kept.is_none()
             && rules::voters_are_settled(self.primary.change.is_some(), self.config.mutant)
             && !self.primary.late
+            && !self.primary.delegating.cannot_promise
             && self.lifecycle.transfer.is_none()
             && !self.lifecycle.writes_paused()
     }
@@ -246,7 +249,8 @@ impl AuthorityHandler<'_> {
         let rule = self.primary.manifest.rule();
         let timeout = self.config.settings.quorum_timeout;
         let is_missing = self.primary.delegating.no_quorum_since.is_some_and(|since| self.now >= since + timeout);
-        Some(revocations_needed(rule, None)) < rule.commit && (is_missing || self.primary.is_overdue(self.now, timeout))
+        let is_late = self.primary.is_overdue(self.now, timeout) || self.primary.delegating.cannot_promise;
+        Some(revocations_needed(rule, None)) < rule.commit && (is_missing || is_late)
     }
 
     /// Revokes if that is likely to complete and to be of use. The caller repeats the request while it needs one.
