@@ -7,7 +7,7 @@ use crate::config::Stored;
 use crate::election::stop::{Stop, StopPhase, Vote};
 use crate::election::transfer::Transfer;
 use crate::engine::Engine;
-use netsy_api::ids::{Session, Term};
+use netsy_api::ids::{LogIndex, Session, Term};
 
 #[derive(Default)]
 pub(crate) struct Lifecycle {
@@ -15,6 +15,8 @@ pub(crate) struct Lifecycle {
     pub(crate) lease_waited_by: Option<Session>,
     /// The greatest term that this process led or stepped down from.
     pub(crate) last_led: Term,
+    /// Where the object log ended when this process stepped down from `last_led`, if it lacked committed entries.
+    pub(crate) unuploaded_after: Option<LogIndex>,
     pub(crate) transfer: Option<Transfer>,
     pub(crate) stop: Option<Stop>,
     /// The engine ignores all further events.

@@ -246,8 +246,8 @@ fn remedy_for_discarded_disks(manifest: &Manifest, lost: &[NodeId]) -> String {
     let token = confirmation_token(&manifest.cluster_id, manifest.term, &manifest.election_participants().collect());
     format!(
         "If their data directories still exist, start the nodes with those. Otherwise `netsy recover --lost {} --confirm \
-         {token}` continues from the bucket. It has every write if the cluster was stopped gracefully, but may lack the last \
-         writes before a crash",
+         {token}` continues from the bucket. It has every write if every node stopped gracefully with exit status 0, and \
+         may otherwise lack the last writes",
         names(lost).replace(", ", ",")
     )
 }

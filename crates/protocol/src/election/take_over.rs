@@ -400,6 +400,7 @@ impl Engine {
     pub(crate) fn step_down(&mut self) {
         let Some(primary) = self.primary.take() else { return };
         self.outbox.abandon_take_over();
+        self.lifecycle.unuploaded_after = primary.unuploaded_after();
 
         let term = primary.term;
         let shown = self.log.applied();

@@ -78,7 +78,7 @@ pub(super) async fn run(Node(node): Node, settings: NodeSettings) {
                 }
                 Err(obstacle) => obstacle.to_string(),
             }
-        } else if node.keeps_vote {
+        } else if is_allowed || !manifest.voters.is_empty() {
             "start the other members with their data directories".to_owned()
         } else {
             "if it was stopped gracefully and has not run on other disks since, set \

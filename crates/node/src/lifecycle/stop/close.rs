@@ -97,14 +97,14 @@ impl Node {
             return Exit::Incomplete(undone);
         }
 
-        if self.0.driver.stops_as_voter() {
-            tracing::info!(event = "drain_vote_kept", "stopped: this node keeps its vote, so keep its data directory");
-            return Exit::Stopped;
-        }
-
         // The bucket can be a local directory, which deleting the data directory would then destroy.
         if self.is_store_in_data_dir() {
             tracing::info!(event = "drain_store_kept", "stopped: the store is inside the data directory, so keep that");
+            return Exit::Stopped;
+        }
+
+        if self.0.driver.stops_as_voter() {
+            tracing::info!(event = "drain_vote_kept", "stopped: this node keeps its vote, so keep its data directory");
             return Exit::Stopped;
         }
 

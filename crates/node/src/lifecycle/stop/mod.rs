@@ -13,6 +13,7 @@ use std::time::Duration;
 
 /// Time allowed for shutdown in addition to `drain_timeout`, which the engine enforces.
 const STOP_GRACE: Duration = Duration::from_secs(5);
+const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Begins a graceful shutdown: a Primary transfers leadership, a replica leaves the voters, and the last node
@@ -24,21 +25,33 @@ impl Node {
         let deadline = tokio::time::Instant::now() + node.config.drain_timeout;
         self.leave().await?;
 
-        // The last node to leave verifies that the cluster can be restored from the bucket. A Primary has done so while
-        // it left.
-        if had_peers || node.driver.role().is_primary() {
-            return Ok(());
-        }
-
-        // A node that keeps its vote also keeps its disk, and a node that cannot reach the bucket cannot verify it.
-        if node.driver.stops_as_voter() || node.driver.lacks_bucket() {
+        // The last node verifies that the cluster can be restored from the bucket. A Primary that has emptied the voters
+        // did so while it left.
+        let is_last = if node.driver.role().is_primary() {
+            node.registry.manifest().is_some_and(|manifest| !manifest.voters.is_empty())
+        } else {
+            !had_peers
+        };
+        if !is_last {
             return Ok(());
         }
 
         // A replica can detect damage in the bucket, but cannot repair it.
-        let verified = tokio::time::timeout_at(deadline, node.bucket_checker.verify()).await;
         let undone = "the bucket could not be verified within drain_timeout: keep the data directory";
-        verified.map_err(|_| node.bucket_checker.explain(undone.to_owned()))?
+        tokio::select! {
+            biased;
+            () = self.wait_for_outage() => Ok(()),
+            verified = tokio::time::timeout_at(deadline, node.bucket_checker.verify()) => {
+                verified.map_err(|_| node.bucket_checker.explain(undone.to_owned()))?
+            }
+        }
+    }
+
+    /// Returns once this node cannot reach the bucket. A stop does not wait for the end of an outage.
+    async fn wait_for_outage(&self) {
+        while !self.0.driver.lacks_bucket() {
+            tokio::time::sleep(OUTAGE_POLL_INTERVAL).await;
+        }
     }
 
     /// Marks the node's registration as stopped. Call it after [`drain`](Self::drain), once no request is in flight.

@@ -30,6 +30,10 @@ const NOT_MARKED: &str = "the registration is not marked as stopped";
 const KEEPS_VOTE: &str =
     "this node could not leave the cluster, and the bucket may lack its writes: keep the data directory";
 
+fn not_uploaded(uploaded: LogIndex) -> String {
+    format!("entries after {uploaded} may not be in the object log: they are in the data directory")
+}
+
 /// A graceful shutdown in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Stop {
@@ -213,6 +217,11 @@ impl Primary {
         self.uploads_failing_since.is_some_and(|since| now >= since + FLUSH_MAX)
     }
 
+    /// The end of the object log, if that lacks committed entries.
+    pub(super) fn unuploaded_after(&self) -> Option<LogIndex> {
+        (self.uploaded < self.committed()).then_some(self.uploaded)
+    }
+
     /// R21: whether the members could commit on their disks, were they to resume this cluster without the bucket.
     fn can_resume_from_disks(&self) -> bool {
         let Manifest { members, quorum, copies_min, .. } = &self.manifest;
@@ -321,7 +330,7 @@ impl Engine {
     /// drained, because no successor may follow it.
     fn exit_as_voter(&mut self) {
         if !self.owes_upload() {
-            return self.stopped(String::new());
+            return self.stopped(self.unuploaded_as_last_primary().map(not_uploaded).unwrap_or_default());
         }
 
         // Setting `final_flush` pauses writes.
@@ -332,13 +341,22 @@ impl Engine {
         }
     }
 
+    /// The end of the object log, if that may lack committed entries and no later Primary is known to upload them.
+    fn unuploaded_as_last_primary(&self) -> Option<LogIndex> {
+        if let Some(primary) = &self.primary {
+            return primary.unuploaded_after();
+        }
+        let has_heard_successor = self.follower.primary_store_term > self.lifecycle.last_led;
+        self.lifecycle.unuploaded_after.filter(|_| !has_heard_successor)
+    }
+
     /// Whether this Primary stops with its vote, and can still upload committed entries that the object log lacks. The
     /// other voters may be stopping too, so it relies on no successor for that.
     pub(super) fn owes_upload(&self) -> bool {
         let Some(primary) = &self.primary else { return false };
         let stops_as_voter = self.lifecycle.is_stopping() && self.config.keeps_vote;
         let can_upload = !self.promised_later_term() && !self.lacks_bucket() && !primary.are_uploads_failing(self.now);
-        let is_behind = primary.uploaded < primary.committed();
+        let is_behind = primary.unuploaded_after().is_some();
         stops_as_voter && can_upload && is_behind && uploads_before_exit(self.config.mutant)
     }
 
@@ -613,7 +631,7 @@ impl Engine {
 
         let uploaded = primary.uploaded;
         if uploaded < self.log.end().last_index {
-            format!("entries after {uploaded} may not be in the object log: they are in the data directory")
+            not_uploaded(uploaded)
         } else if self.bucket_check_requested().is_some() {
             "the bucket could not be verified within drain_timeout: keep the data directory".to_owned()
         } else {
