@@ -16,6 +16,7 @@ use crate::write::rules::confirmation_rule;
 use netsy_api::writer::Writer;
 use netsy_mvcc::auth::Caller;
 use netsy_mvcc::{ResultEstimate, WriteRequest};
+use netsy_runtime::simulation::is_mutant;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -24,6 +25,12 @@ const WAITING_RESPONSES_MAX: usize = 100_000;
 /// Bytes of client writes that may wait for a commit. They may take twice as much memory, because the value cache has
 /// its own copy. On a replica, the same limit applies to writes that are forwarded to the Primary.
 pub const WAITING_BYTES_MAX: usize = 256 << 20;
+
+/// R10: no write is acknowledged with less durability than a member has stated. A delegation needs an empty entry, which no
+/// client sees.
+fn awaits_durability(change: &Change) -> bool {
+    !matches!(change, Change::NoOp) && !is_mutant("WritesBeforeStatedDurability")
+}
 
 pub(crate) struct Proposer {
     driver: Arc<Driver>,
@@ -62,7 +69,7 @@ impl Proposer {
             Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
         };
         let lacks_durability = self.registry.required_durability().borrow().is_some();
-        if lacks_durability && !matches!(request.change, Change::NoOp) {
+        if lacks_durability && awaits_durability(&request.change) {
             permit.leave_window();
             Box::pin(self.wait_for_durability(&primary)).await?;
         }

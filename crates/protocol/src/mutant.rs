@@ -193,6 +193,7 @@ mutants! {
     ResumesAfterLaterTerm "R21: a cluster resumes from its disks although a member has served since it stopped";
     ResumesAfterEmptyDisks "R21: a cluster resumes from its disks although empty disks may have resumed it from the bucket";
     KeptVoteSkipsUpload "section 4: a Primary that stops with its vote leaves acknowledged writes to a successor that may never serve";
+    WritesBeforeStatedDurability "R10: a Primary acknowledges writes before the cluster is as durable as a member has stated";
     ResumptionReusesRevisions "R32: a cluster that resumes without any of its disks does not bump the revision";
     ReusedTermTrusted "R22: entries of two elections with the same term count as the same";
     OlderDiskAdmitted "R11: a peer is admitted without the bucket although its boot counter is behind the known one";

@@ -320,6 +320,7 @@ impl World {
             }
             Fault::MoveBucket(how) => return self.move_bucket(how),
             Fault::KeepVotes { is_stated } => *self.keeps_votes.lock() = is_stated.then_some(true),
+            Fault::StateQuorum { node, quorum } => _ = self.stated_quorums.lock().insert(node, quorum),
             Fault::Recover => return self.recover(),
             Fault::Move
             | Fault::MoveTo { .. }

@@ -224,6 +224,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
     settings.claim_wait = Some(Duration::ZERO);
     settings.default_elections = world.scenario.elections;
     settings.keep_vote_on_stop = *world.keeps_votes.lock();
+    settings.stated_durability.quorum = world.stated_quorums.lock().get(&process.machine).copied();
     if world.scenario.checks_restart || !world.scenario.lasting_faults.is_empty() {
         // The restart check has no files to read here, but it dials.
         settings.start_files = Some(StartFiles { read_settings: None, certificates: vec![] });

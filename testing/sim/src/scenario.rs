@@ -214,6 +214,8 @@ pub enum Fault {
     EmptyDiskFirst { node: usize, lead: u64, moves: bool },
     /// Processes that start from now on state `keep_vote_on_stop`, or else leave it to etcd mode's default. In scripts.
     KeepVotes { is_stated: bool },
+    /// This node's settings state `quorum` from its next start. In scripts.
+    StateQuorum { node: usize, quorum: i32 },
 }
 
 /// Background latencies and failure rates of the network, threads, object storage and disks.

@@ -33,6 +33,8 @@ pub(crate) struct World {
     pub(crate) copies: Mutex<BTreeMap<usize, Arc<Process>>>,
     /// `replication.keep_vote_on_stop`, as the settings state it.
     pub(crate) keeps_votes: Mutex<Option<bool>>,
+    /// `replication.quorum`, by the machines whose settings state it.
+    pub(crate) stated_quorums: Mutex<BTreeMap<usize, i32>>,
     /// The machines that each mistake in progress concerns, as bits.
     pub(crate) mistakes: Mutex<Vec<u8>>,
     pub(crate) key_service_down_until: Mutex<u64>,
@@ -64,6 +66,7 @@ impl World {
             bucket_copy: Mutex::default(),
             copies: Mutex::default(),
             keeps_votes: Mutex::new(scenario.stated_keep_vote()),
+            stated_quorums: Mutex::default(),
             mistakes: Mutex::default(),
             key_service_down_until: Mutex::default(),
             log: Mutex::new(CommittedLog::new(journal.clone())),

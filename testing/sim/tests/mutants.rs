@@ -186,6 +186,7 @@ const SCRIPTED: &[Mutant] = &[
     Mutant::KeptVoteSkipsUpload,
     Mutant::ResumesAfterEmptyDisks,
     Mutant::ResumptionReusesRevisions,
+    Mutant::WritesBeforeStatedDurability,
     // In `health.rs`.
     Mutant::HidesUnreconnectablePeer,
     Mutant::RequestsNeedOwnConnection,

@@ -77,6 +77,27 @@ fn a_cluster_that_empty_disks_could_resume_does_not_start_from_its_disks_by_defa
     assert!(writes_between(&run(scenario, Some(Mutant::ResumesAfterEmptyDisks), false), RESTART_AT, END));
 }
 
+#[test]
+fn the_last_primary_reports_writes_that_it_could_not_upload() {
+    let outage = (STOP_AT - 1_500, Fault::StoreDown { length: FOR_GOOD });
+    for (nodes, first, gap) in [(1, 0, 0), (3, 0, 0), (3, 0, 30), (3, 0, 2_000), (3, 1, 5), (3, 1, 3_000)] {
+        let incomplete = |faults| clean(stopped(nodes, first, gap, faults)).count("drain_incomplete");
+        assert!(incomplete(std::slice::from_ref(&outage)) > 0, "{nodes} members, from {first}, {gap} ms apart");
+        assert_eq!(incomplete(&[]), 0, "{nodes} members, from {first}, {gap} ms apart");
+    }
+}
+
+#[test]
+fn no_write_is_acknowledged_from_disks_once_the_settings_state_quorum_0() {
+    let mut faults: Vec<_> = (0..3).map(|node| (STOP_AT, Fault::StateQuorum { node, quorum: 0 })).collect();
+    let lasting_outage = stopped(3, 0, 0, &[&faults[..], &[OUTAGE]].concat());
+    assert!(!writes_between(&clean(lasting_outage.clone()), RESTART_AT, END));
+    assert!(writes_between(&run(lasting_outage, Some(Mutant::WritesBeforeStatedDurability), false), RESTART_AT, END));
+
+    faults.push((RESTART_AT - 500, Fault::StoreDown { length: 3_000 }));
+    assert!(writes_between(&clean(stopped(3, 0, 0, &faults)), RESTART_AT, END));
+}
+
 /// Three nodes of `netsy server`, which give up their votes when they stop.
 fn scaled_to_zero(quorum: i32, more: &[(u64, Fault)]) -> Scenario {
     let mut scenario = Scenario { listed: false, keep_vote_on_stop: false, ..stopped(3, 1, 1_000, more) };

@@ -1,11 +1,16 @@
 //! Finding the Primary and forwarding requests to it.
 
 use crate::api::Node;
+use crate::cluster::peer_call::PeerCall;
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use netsy_api::ids::NodeId;
 use netsy_peer::{ForwardReply, ForwardRequest, Remote};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
+
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Executes requests that other nodes forward. The server implements it.
 pub trait Forwarded: Send + Sync + 'static {
@@ -63,6 +68,11 @@ impl Node {
         to: &NodeId,
         request: Box<ForwardRequest>,
     ) -> Result<netsy_peer::Outcome, netsy_peer::CallError> {
+        let lacks_durability = self.0.registry.required_durability().borrow().is_some();
+        if lacks_durability {
+            Box::pin(self.announce_durability(to)).await?;
+        }
+
         let began = Instant::now();
         let peer = self.0.peers.get().and_then(|peers| peers.peer(to));
         let outcome = match peer {
@@ -71,5 +81,23 @@ impl Node {
         };
         self.0.metrics.passed_on.ended(began, &outcome);
         outcome
+    }
+
+    /// Makes the Primary `to` read the registrations, once in each term, so that it knows of the durability that they
+    /// state before it evaluates a write from this node.
+    async fn announce_durability(&self, to: &NodeId) -> Result<(), netsy_peer::NotSent> {
+        let registry = &self.0.registry;
+        let term = self.term();
+        if *registry.durability_announced_in.lock() == Some(term) {
+            return Ok(());
+        }
+        if !registry.is_registered() {
+            return Err(netsy_peer::NotSent::NotConnected);
+        }
+
+        let refreshed = self.0.peers.call(to, PeerCall::RefreshMembership, Bytes::new(), ANNOUNCE_TIMEOUT).await;
+        refreshed.ok_or(netsy_peer::NotSent::NotConnected)?;
+        *registry.durability_announced_in.lock() = Some(term);
+        Ok(())
     }
 }

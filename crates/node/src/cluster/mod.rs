@@ -32,7 +32,7 @@ use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::member_list::MemberList;
 use crate::cluster::members::Members;
 use crate::config::NodeConfig;
-use netsy_api::ids::NodeId;
+use netsy_api::ids::{NodeId, Term};
 use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::durability::StatedDurability;
 use netsy_objects::manifest::Registration;
@@ -77,6 +77,8 @@ pub(crate) struct Registry {
     stated_durability: StatedDurability,
     /// The settings that the manifest must change to, while it is weaker than a member has stated.
     required_durability: watch::Sender<Option<Durability>>,
+    /// The last term whose Primary has read the registrations because this node found the cluster too weak.
+    pub(crate) durability_announced_in: Mutex<Option<Term>>,
     manifest: Mutex<Option<Arc<Manifest>>>,
     registrations: Mutex<Registrations>,
     /// Turns true when MemberRemove has removed this node.
@@ -115,6 +117,7 @@ impl Registry {
             changed: Notify::new(),
             stated_durability,
             required_durability: watch::Sender::default(),
+            durability_announced_in: Mutex::default(),
             manifest: Mutex::default(),
             registrations: Mutex::default(),
             removed: watch::Sender::default(),

@@ -22,6 +22,7 @@ pub(crate) fn check(world: &World, states: Vec<NodeState>) {
         )
     };
     let rules = Rules {
+        watch_headers_run_ahead: false,
         units_per_second: Some(1_000),
         lease_slack: 100 + world.scenario.drift_ppm / 100,
         auto_compaction: true,
