@@ -45,6 +45,8 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use transcode::Transcoder;
 
+/// After this long, a read whose client has closed its side of the connection counts as abandoned.
+const HALF_CLOSED_WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(10);
 /// Allows a compare and two operations with every field, and some nesting, for each operation of the transaction limit.
 const VALUES_PER_TXN_OP: usize = 128;
 
@@ -153,12 +155,16 @@ fn call(
             let metadata = metadata(&headers, started, timeout_of(&headers)?, &shared);
             execute(&site, shared.peer, metadata, rpc, &mut requests, &mut responses).await
         };
-        // Only calls that wait indefinitely end early, so that a client may half-close after any other request.
+        // A client may half-close after a request, unless the call waits indefinitely or has waited long for memory.
         let waits = rpc.flow() != Flow::Unary || matches!(rpc, Rpc::Lock | Rpc::Campaign);
-        let gone =
-            poll_fn(
-                |cx| if waits && ended.load(Ordering::Relaxed) { disconnected.poll_unpin(cx) } else { Poll::Pending },
-            );
+        let gone = async {
+            if matches!(rpc, Rpc::Range | Rpc::Txn) {
+                tokio::time::sleep(HALF_CLOSED_WAIT_MAX).await;
+            } else if !waits {
+                std::future::pending::<()>().await;
+            }
+            poll_fn(|cx| if ended.load(Ordering::Relaxed) { disconnected.poll_unpin(cx) } else { Poll::Pending }).await;
+        };
         let outcome = tokio::select! {
             biased;
             outcome = within(span.clone(), AssertUnwindSafe(execute).catch_unwind()) => {

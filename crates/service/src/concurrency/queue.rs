@@ -134,7 +134,8 @@ impl Call<'_> {
             }
 
             // A request that was delayed until its client gave up must not take the key from the client's retry.
-            if reply.is_closed() {
+            let is_overdue = self.cx.client_deadline.is_some_and(|deadline| Instant::now() >= deadline);
+            if reply.is_closed() || is_overdue {
                 return Err(cancelled());
             }
             let revision = found(&created, 0)?.ok_or_else(|| wrong_outcome("lock"))?.create_revision;
