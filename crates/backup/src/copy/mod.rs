@@ -209,10 +209,10 @@ impl Run<'_, '_> {
         if let Some(snapshot) = base {
             self.copier.copy_snapshot(snapshot).await?;
         }
+        self.done.copied.gap_after = before_gap.map(|previous| previous.revision);
         if has_plaintext && base.is_some() {
             self.done.copied.plaintext_before = Some(end.revision);
         } else {
-            self.done.copied.gap_after = before_gap.map(|previous| previous.revision);
             let skips_points = previous.is_none() && catalog.bases.first() != Some(base);
             self.done.copied.skipped_before = skips_points.then_some(end.revision);
         }

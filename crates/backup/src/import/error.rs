@@ -90,6 +90,13 @@ pub enum ImportError {
     )]
     ImportMissing { data_dir: PathBuf, store: String },
     #[error(
+        "netsy has replaced etcd in {}, but {store} does not hold the import of etcd's data: correct NETSY_STORAGE_URL. To \
+         import that data again, without the writes since, move everything but `member.etcd` out of the data directory, rename \
+         `member.etcd` to `member`, and set NETSY_STORAGE_URL to an empty prefix",
+        data_dir.display()
+    )]
+    Replaced { data_dir: PathBuf, store: String },
+    #[error(
         "{dir} holds etcd's data, and {store} holds a cluster that was not imported from it. To import etcd's data, set \
          NETSY_STORAGE_URL to an empty prefix on every member; to join the cluster in the bucket, move {dir}/member away",
         dir = data_dir.display()

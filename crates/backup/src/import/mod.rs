@@ -14,7 +14,7 @@ mod marker;
 
 pub use crate::source::{EtcdDirectory, EtcdPaths};
 pub use error::{HostError, ImportError};
-pub use fence::etcd_paths;
+pub use fence::{etcd_paths, raise as raise_fence};
 
 use crate::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Target};
 use agreement::{Choice, Relation, Reports};
@@ -29,6 +29,7 @@ use netsy_objects::import::{EtcdMember, ImportRecord, ImportReport};
 use netsy_objects::manifest::MemberId;
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::read::ReadError;
+use netsy_objects::replication::Replication;
 use netsy_objects::{Buckets, Version, keys, probe};
 use std::path::Path;
 use std::time::Duration;
@@ -90,7 +91,7 @@ enum Prefix {
     /// It is missing, or marks an unfinished restore.
     Unfilled { version: Option<Version> },
     /// `record` is `None` if the cluster was not imported, or its manifest is damaged.
-    Cluster { version: Version, record: Option<ImportRecord>, has_run: bool },
+    Cluster { version: Version, record: Option<ImportRecord>, has_run: bool, replication: Option<Replication> },
 }
 
 enum Verdict {
@@ -102,12 +103,14 @@ impl Import<'_> {
     /// Returns the cluster's founders if the member is to start with an empty database. Returns `None` if there is no
     /// etcd data, or netsy's database descends from it. `has_data` is whether netsy's database has joined a cluster.
     ///
-    /// Afterwards, etcd cannot start on the data directory.
+    /// After an import, etcd cannot start on the data directory.
     pub fn run(&self, has_data: bool) -> LocalBoxFuture<'_, Result<Option<Founders>>> {
         // Boxed, so that the caller's crate does not compile it again.
         Box::pin(async move {
             let founders = self.start_if_needed(has_data).await?;
-            fence::raise(self.data_dir)?;
+            if founders.is_some() {
+                fence::raise(self.data_dir)?;
+            }
             Ok(founders)
         })
     }
@@ -229,16 +232,19 @@ impl Import<'_> {
         let bucket = &self.buckets.data;
         Ok(match ClusterObject::read(&**bucket).await {
             Ok(None) => Prefix::Unfilled { version: None },
-            Ok(Some((ClusterObject::Manifest(manifest), version))) => {
-                Prefix::Cluster { version, record: ImportRecord::of(&manifest), has_run: manifest.term.0 > 1 }
-            }
+            Ok(Some((ClusterObject::Manifest(manifest), version))) => Prefix::Cluster {
+                version,
+                record: ImportRecord::of(&manifest),
+                has_run: manifest.term.0 > 1,
+                replication: Some(manifest.replication()),
+            },
             Ok(Some((ClusterObject::Placeholder(placeholder), version))) => match placeholder.holds {
                 Contents::UnfinishedRestore => Prefix::Unfilled { version: Some(version) },
                 Contents::Backup { .. } => return Err(ImportError::HoldsBackup { store: bucket.describe() }),
             },
             Err(error @ ReadError::Bad { .. }) => {
                 let version = bucket.get(keys::CLUSTER).await?.ok_or(error)?.version;
-                Prefix::Cluster { version, record: None, has_run: true }
+                Prefix::Cluster { version, record: None, has_run: true, replication: None }
             }
             Err(error) => return Err(error.into()),
         })
@@ -263,6 +269,9 @@ impl Import<'_> {
                 Relation::SameSnapshot | Relation::Unrelated => {}
             }
         }
+        if !may_import && fence::is_raised(self.data_dir) {
+            return Err(ImportError::Replaced { data_dir: self.data_dir.into(), store });
+        }
         if !may_import {
             return Err(ImportError::ImportMissing { data_dir: self.data_dir.into(), store });
         }
@@ -285,11 +294,19 @@ impl Import<'_> {
         let bucket = &self.buckets.data;
         // The lock's previous holder may have finished since the prefix was read.
         let Verdict::Import(prefix) = self.judge(reports, true).await? else { return Ok(()) };
+        let earlier = match prefix {
+            Prefix::Cluster { replication, .. } => replication,
+            Prefix::Unfilled { .. } => None,
+        };
         if directory.summary.restored {
             self.move_earlier_cluster(prefix, peer_urls, lock, progress).await?;
         }
-        let copies_min = self.copies_min.unwrap_or(record.members.len().min(2)) as u32;
-        let settings = ClusterSettings { cluster_id: self.cluster_id.to_owned(), quorum: self.quorum, copies_min };
+
+        // The cluster stays as durable as the one that it replaces. Up to two copies follow the number of members.
+        let chosen_copies = earlier.map(|earlier| earlier.copies_min as usize).filter(|copies| *copies > 2);
+        let copies_min = self.copies_min.or(chosen_copies).unwrap_or(record.members.len().min(2)) as u32;
+        let quorum = earlier.filter(|_| self.quorum < 0).map_or(self.quorum, |earlier| earlier.quorum);
+        let settings = ClusterSettings { cluster_id: self.cluster_id.to_owned(), quorum, copies_min };
         let target = Target::open(self.keys.attach(bucket.clone()), settings).await?.recording(record);
         let options = RestoreOptions { point: Point::Latest, bump_revision: None };
         let restored = target.restore(&directory.source, options, progress).await?;

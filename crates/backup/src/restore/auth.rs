@@ -17,19 +17,27 @@ fn is_enabled(state: &State) -> bool {
     settings.is_some_and(|value| AuthSettings::decode(&value[..]).is_ok_and(|settings| settings.enabled))
 }
 
+/// Damage after a point must not prevent its restore. Each attempt may find more damage, and with it an earlier end.
+async fn last_readable(source: &Timeline) -> Result<Option<State>> {
+    let mut end = source.ranges().await?.last().map(|range| range.last.revision);
+    while let Some(revision) = end {
+        match source.state(Point::Revision(revision), RARE_PREFIX).await {
+            Err(Error::Unavailable { ranges, .. }) => {
+                end = ranges.last().map(|range| range.last.revision).filter(|end| *end < revision);
+            }
+            state => return state.map(Some),
+        }
+    }
+    Ok(None)
+}
+
 /// Gives `state` the users and roles of the source's last readable state, if only that has authentication. Returns that
 /// state's point.
 pub(super) async fn adopt_later(state: &mut State, source: &Timeline) -> Result<Option<Moment>> {
     if is_enabled(state) {
         return Ok(None);
     }
-    let Some(last) = source.ranges().await?.last().map(|range| range.last) else { return Ok(None) };
-
-    let mut later = match source.state(Point::Revision(last.revision), RARE_PREFIX).await {
-        // Damage after the point must not prevent its restore.
-        Err(Error::Unavailable { .. }) => return Ok(None),
-        later => later?,
-    };
+    let Some(mut later) = last_readable(source).await? else { return Ok(None) };
     if !is_enabled(&later) {
         return Ok(None);
     }

@@ -111,7 +111,8 @@ impl Claims {
             reach,
             records_end: manifest.is_some() || reach.is_some(),
             complete_until: if has_every_write { Some(read_at) } else { recorded },
-            is_renewed: recorded.is_some(),
+            is_renewed: recorded.is_some()
+                || manifest.is_some_and(|manifest| manifest.feature_level() >= CompleteUntil::LEVEL),
             usage: manifest.map(|manifest| Usage::of(manifest, lock.as_ref(), recorded)).unwrap_or_default(),
         })
     }

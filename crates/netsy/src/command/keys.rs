@@ -163,7 +163,7 @@ async fn current_key(bucket: &dyn Bucket) -> anyhow::Result<Option<Option<KeyId>
 fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
     let location = args.wrap.location()?;
     let (key, done) = progress::run(async |progress| {
-        let bucket = location.open_existing().await?;
+        let bucket = location.open_in_use().await?;
         let Some(previous) = current_key(&*bucket).await? else {
             bail!("{} is a backup or an unfinished restore: name the running cluster's bucket", bucket.describe())
         };
@@ -188,7 +188,7 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
 fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
     let location = args.location()?;
     progress::run(async |_| {
-        let bucket = location.open_existing().await?;
+        let bucket = location.open_in_use().await?;
         let ids = manage::list_with_replaced(&*bucket).await?;
         ensure!(
             !ids.is_empty(),

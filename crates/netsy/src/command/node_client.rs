@@ -201,7 +201,7 @@ impl NodeArgs {
         let node = self.connect_anonymously().await?;
         let response = tokio::time::timeout(GET_TIMEOUT, node.get(path))
             .await
-            .map_err(|_| anyhow!("no response within {GET_TIMEOUT:?}"));
+            .with_context(|| format!("no response within {GET_TIMEOUT:?}"));
         let (status, body) = response.flatten().with_context(|| format!("node at {}", node.endpoint))?;
         Ok((node.endpoint, status, body))
     }

@@ -121,7 +121,7 @@ fn check_freshness(args: &BackupArgs, source: &Timeline, freshness: Freshness) -
             let behind = freshness::behind(source, time);
             ensure!(
                 tolerance.of_behind || !source.is_renewed(),
-                "{behind}. Check its nodes and their credentials, or pass --allow-stale"
+                "{behind}. Check its nodes and their credentials, or pass --allow-stale if they are stopped on purpose"
             );
             behind
         }

@@ -90,6 +90,13 @@ impl Location {
         netsy_objects::probe::probe_conditions(&*bucket).await?;
         Ok(self.keys.attach(bucket))
     }
+
+    /// Like [`Self::open_existing`], but accepts every store on which its cluster can restart.
+    pub async fn open_in_use(&self) -> anyhow::Result<Arc<dyn Bucket>> {
+        let bucket = netsy_objects::open(&self.storage).await?.data;
+        netsy_objects::probe::probe_for_restart(&*bucket).await?;
+        Ok(self.keys.attach(bucket))
+    }
 }
 
 pub fn has_dev_store() -> bool {

@@ -118,7 +118,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let options = RestoreOptions { point: args.at, bump_revision: args.bump_revision };
     let (restored, target, when, cluster_id) = progress::run(async |progress| {
         let running = match &origin {
-            Origin::RunningEtcd(node) => RunningSource::read(node).await,
+            Origin::RunningEtcd(node) => RunningSource::read(node).await?,
             _ => RunningSource::default(),
         };
         if target.keys.is_empty() && !args.decrypt {

@@ -1,9 +1,11 @@
 //! What a running netsy cluster reports of itself, and its snapshot does not record.
 
 use crate::command::node_client::NodeArgs;
+use anyhow::ensure;
 use netsy_node::Elections;
 use netsy_objects::replication::Replication;
 use serde_json::Value;
+use tokio::time::error::Elapsed;
 
 #[derive(Default)]
 pub struct RunningSource {
@@ -12,12 +14,23 @@ pub struct RunningSource {
 }
 
 impl RunningSource {
-    /// Nothing is known of etcd, which has no status, and whose 3.4 resets the request.
-    pub async fn read(node: &NodeArgs) -> Self {
-        let Ok((_, _, body)) = node.get("/status").await else { return Self::default() };
+    /// Nothing is known of etcd, which has no status, and whose 3.4 resets the request. A node that is only slow or
+    /// unavailable is an error, because it may encrypt.
+    pub async fn read(node: &NodeArgs) -> anyhow::Result<Self> {
+        const REMEDY: &str = "the source's status shows whether it encrypts, and how it replicates: try again";
+
+        let (endpoint, code, body) = match node.get("/status").await {
+            Err(error) if error.is::<Elapsed>() => return Err(error.context(REMEDY)),
+            Err(_) => return Ok(Self::default()),
+            Ok(response) => response,
+        };
         let status: Value = serde_json::from_slice(&body).unwrap_or_default();
         let cluster = &status["cluster"];
-        Self { replication: replication(cluster), encrypts: cluster["encryption"].is_object() }
+        ensure!(
+            cluster.is_object() || !code.is_server_error(),
+            "{endpoint} responded to /status with {code}, but {REMEDY}"
+        );
+        Ok(Self { replication: replication(cluster), encrypts: cluster["encryption"].is_object() })
     }
 }
 
