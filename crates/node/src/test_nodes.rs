@@ -10,6 +10,7 @@ use crate::config::NodeConfig;
 use crate::config::tests::config;
 use crate::error::LogStopped;
 use crate::lifecycle::peers::handler::PeerListen;
+use crate::{Elections, NodeSettings, Opened};
 use netsy_api::ids::{Incarnation, NodeId, Nonce};
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
@@ -31,6 +32,14 @@ pub(crate) async fn alone(directory: &Path, adjust: impl FnOnce(&mut NodeConfig)
     let mut config = config(&directory.join("node"));
     adjust(&mut config);
     serving(Node::start(config, buckets(directory).await, None).await.expect("starts")).await
+}
+
+/// Like [`alone`], in a cluster that elects through the bucket, and so depends on it.
+pub(crate) async fn alone_with_bucket_elections(directory: &Path, buckets: Buckets, copies_min: usize) -> Node {
+    let mut settings = NodeSettings::new(NodeConfig { copies_min, ..config(&directory.join("node")) });
+    settings.elections = Some(Elections::Bucket);
+    let opened = Opened::with_settings(&settings, buckets).await.expect("opens");
+    serving(Node::start_on(opened, None).expect("starts")).await
 }
 
 /// Starts one member of a cluster, and waits until it serves.

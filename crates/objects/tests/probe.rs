@@ -239,7 +239,7 @@ async fn the_live_check_passes_on_suitable_stores_and_removes_only_its_own_objec
         let other = "probe/000000000001-0000000000000000/object";
         fake.put_object(other, "another probe's");
         let steps = live_steps(&fake).await;
-        assert!(steps.len() == 15 && steps.iter().all(|step| step.problem.is_none()), "{steps:#?}");
+        assert!(steps.len() == 16 && steps.iter().all(|step| step.problem.is_none()), "{steps:#?}");
         assert_eq!(fake.keys(), [other]);
     }
 }

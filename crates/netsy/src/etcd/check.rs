@@ -119,6 +119,7 @@ fn after_flags(config: &ClusterConfig, key: &str) -> Option<(String, &'static [&
         "limits.db_bytes_max" => (bytes(config.db_bytes_max), &["--quota-backend-bytes"]),
         "limits.request_bytes_max" => (bytes(config.request_bytes_max as u64), &["--max-request-bytes"]),
         "limits.clear_nospace" => (config.clear_nospace.unwrap_or(false).to_string(), &[]),
+        "replication.keep_vote_on_stop" => (config.keep_vote_on_stop.unwrap_or(true).to_string(), &[]),
         "limits.txn_ops_max" => (config.txn_ops_max.to_string(), &["--max-txn-ops"]),
         "watch_progress_interval" => (duration(config.watch_progress_interval), &["--watch-progress-notify-interval"]),
         "slow_request_threshold" => (duration(config.slow_request_threshold), SLOW),

@@ -178,9 +178,7 @@ mod tests {
         let mut buckets = buckets(directory.path()).await;
         let bucket = Arc::new(FaultBucket::new(buckets.control));
         buckets.control = bucket.clone();
-        let node = Node::start(crate::config::tests::config(&directory.path().join("node")), buckets, None).await;
-        let node = node.expect("starts");
-        node.serving().await.expect("serves");
+        let node = crate::test_nodes::alone_with_bucket_elections(directory.path(), buckets, 2).await;
         let known = node.members_as_of(Duration::ZERO).await;
         assert_eq!(known.len(), 1);
         bucket.inject(BucketOp::List, netsy_objects::keys::NODES, 0, u64::MAX, BucketFault::Hang(HANGS));

@@ -578,7 +578,8 @@ mod tests {
     #[tokio::test]
     async fn a_lost_lock_is_created_again_only_beside_the_clusters_manifest() {
         let directory = tempfile::tempdir().expect("a directory");
-        let node = crate::test_nodes::alone(directory.path(), |config| config.copies_min = 1).await;
+        let buckets = crate::test_nodes::buckets(directory.path()).await;
+        let node = crate::test_nodes::alone_with_bucket_elections(directory.path(), buckets, 1).await;
         let [manifest, lock] = [keys::CLUSTER, keys::ELECTOR].map(|key| directory.path().join("store").join(key));
         let aside = directory.path().join("aside");
         std::fs::rename(&manifest, &aside).expect("moved");

@@ -190,7 +190,7 @@ impl Kind {
             Self::StoreUnsafe => Definition {
                 name: "store_unsafe",
                 severity: PROBLEM,
-                origin: Origin::Derived,
+                origin: Origin::Standalone,
                 remedy: "keep all data directories, and upgrade the store or move the cluster to another",
             },
             Self::DataKeyUnusable => Definition {
@@ -269,7 +269,7 @@ impl Kind {
             Self::EncryptionOff => Definition {
                 name: "encryption_off",
                 severity: PROBLEM,
-                origin: Origin::Derived,
+                origin: Origin::Standalone,
                 remedy: "upgrade every node, and restart each with the same wrapping key",
             },
             Self::NodeStalled => Definition {

@@ -51,7 +51,11 @@ async fn a_new_cluster_imports_the_keys_of_another() {
         }
         let client = new.node(2).client().await;
         // The import skips one revision and uses two for the keys.
-        assert_eq!(client.put("next", "x").await, revision + 4 + round, "revisions go on");
+        let next = client.put("next", "x").await;
+        assert!(
+            if round == 0 { next == revision + 4 } else { next > revision + 1_000_000_000 },
+            "{next} in round {round}"
+        );
         // Restarts from the bucket alone. The bootstrap file is now ignored.
         std::fs::write(new.store().join("bootstrap.netsy"), "of no use").expect("written over");
         for number in 1..=3 {

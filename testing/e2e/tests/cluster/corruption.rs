@@ -195,10 +195,18 @@ impl Cluster {
             .await;
         }
         self.nodes.await_voters(3).await;
+        self.set_quorum("-1").await;
+    }
+
+    async fn set_quorum(&self, quorum: &str) {
+        retry(RECOVERY_TIMEOUT.as_secs(), async || self.nodes.command(1, &["cluster", "set", "--quorum", quorum]))
+            .await;
     }
 
     /// Returns the Primary, which stops last.
     async fn stop_all(&mut self) -> usize {
+        // A start without the disks then keeps the history, which the model checks.
+        self.set_quorum("0").await;
         let primary = self.nodes.primary().await;
         for offset in 0..3 {
             self.nodes.node((primary + offset) % 3 + 1).stop().await;

@@ -8,7 +8,9 @@ use netsy_e2e::ops::get;
 async fn restart_with(nodes: &mut Nodes, number: usize, flags: &[&str]) {
     let node = nodes.node(number);
     node.stop().await;
-    node.options_mut().extra_args.splice(1.., flags.iter().map(ToString::to_string));
+    let arguments = &mut node.options_mut().extra_args;
+    arguments.retain(|flag| !flag.starts_with("--quorum") && !flag.starts_with("--copies-min"));
+    arguments.extend(flags.iter().map(ToString::to_string));
     node.start_again().await;
 }
 

@@ -12,7 +12,7 @@ mod dev;
 mod durability;
 mod encryption;
 mod etcd_import;
-mod etcd_mode;
+pub(crate) mod etcd_mode;
 mod etcd_snapshot;
 mod forwarding;
 mod growth;

@@ -1,6 +1,7 @@
 //! `netsy cluster move`: a running cluster changes its bucket (R31).
 
 use super::etcd_mode::members::{Members, assert_refused, member};
+use crate::cluster::etcd_mode::members::recover_without_disks;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::{prefix, put};
 use netsy_e2e::ports::free_address;
@@ -79,18 +80,22 @@ fn set_variable(server: &mut Server, name: &str, value: &str) {
     env.push((name.to_owned(), value.to_owned()));
 }
 
-/// Starts the stopped nodes with empty disks, and checks that the bucket alone has these keys.
-async fn assert_bucket_has(servers: &mut [Server], acknowledged: &[String]) {
-    for server in servers.iter_mut() {
+async fn discard_disks(servers: &mut [Server]) {
+    for server in servers {
         server.stop().await;
         std::fs::remove_dir_all(server.data_dir()).unwrap();
     }
-    servers.iter_mut().for_each(Server::spawn);
-    for server in servers.iter_mut() {
-        server.await_ready().await;
-    }
+}
 
-    let client = servers[0].client().await;
+/// Starts the members again with empty disks, and checks that the bucket alone has these keys.
+async fn assert_bucket_has(servers: &mut [Server], acknowledged: &[String]) {
+    discard_disks(servers).await;
+    recover_without_disks(servers).await;
+    assert_serves(&servers[0], acknowledged).await;
+}
+
+async fn assert_serves(server: &Server, acknowledged: &[String]) {
+    let client = server.client().await;
     let live = retry(60, async || client.range(prefix("load/")).await.map_err(|status| status.to_string())).await.kvs;
     for key in acknowledged {
         assert!(live.iter().any(|found| found.key == key.as_bytes()), "{key} is lost");
@@ -246,7 +251,7 @@ async fn three_members_move_from_a_bucket_that_they_cannot_repair() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_refuses_bad_targets_before_anything_changes_and_then_moves() {
-    let mut nodes = Nodes::new(1, r#""replication": { "copies_min": 1 },"#);
+    let mut nodes = Nodes::new(1, r#""replication": { "copies_min": 1, "elections": "bucket" },"#);
     nodes.start().await;
     nodes.node(1).client().await.put("load/1", "value").await;
     let [new, used, foreign] = ["new", "used", "foreign"].map(|name| nodes.directory().join(name));
@@ -285,5 +290,7 @@ async fn a_server_refuses_bad_targets_before_anything_changes_and_then_moves() {
     *config = config.replace(&old, new.to_str().unwrap());
     server.start_again().await;
     await_success(server, &["status", "--check"]).await;
-    assert_bucket_has(std::slice::from_mut(server), &["load/1".into(), "load/2".into()]).await;
+    discard_disks(std::slice::from_mut(server)).await;
+    server.start_again().await;
+    assert_serves(server, &["load/1".into(), "load/2".into()]).await;
 }

@@ -103,7 +103,7 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
         assert_eq!(client.get("uploaded").await.expect("kept").value, b"again"[..], "n{number}");
         assert!(client.get("on-disks-only-4").await.is_none(), "n{number}");
     }
-    assert!(output.contains(&format!("entry {kept}, revision {before},")), "{output}");
+    assert!(plan.contains(&format!("up to entry {kept}, revision {before},")), "{plan}\n{output}");
     nodes.await_voters(3).await;
     let after = nodes.node(2).client().await.put("after", "x").await;
     assert!(after > before + 1_000_000_000);
@@ -111,6 +111,7 @@ async fn a_cluster_that_lost_all_disks_resumes_only_after_a_recovery() {
     assert_eq!(resumed.next().await.compact_revision, after - 1);
 
     // The bump is not repeated, and nodes read it back from the bucket.
+    nodes.command(1, &["cluster", "set", "--quorum", "0"]).expect("set");
     for number in 1..=3 {
         nodes.node(number).stop().await;
         nodes.node(number).wipe_local_database();
@@ -203,7 +204,7 @@ async fn a_node_declared_lost_rejoins_with_the_new_history() {
 #[tokio::test]
 async fn the_node_with_the_kept_log_is_required_until_it_is_declared_lost() {
     netsy_only!();
-    let mut nodes = Nodes::new(3, "");
+    let mut nodes = Nodes::new(3, r#""replication": { "elections": "bucket" },"#);
     nodes.start().await;
     nodes.await_voters(3).await;
     nodes.node(1).client().await.put("k", "v").await;
@@ -220,9 +221,9 @@ async fn the_node_with_the_kept_log_is_required_until_it_is_declared_lost() {
     assert!(text.contains("n4 (does not respond, and has the log that a recovery kept)"), "{text}");
     assert!(text.contains("netsy recover --lost n4"), "{text}");
     let stranger = nodes.command(1, &["recover", "--lost", "n9"]).expect_err("refused");
-    assert!(stranger.contains("the last recovery kept the log of n4"), "{stranger}");
+    assert!(stranger.contains("the cluster needs the log of n4"), "{stranger}");
     let plan = plan(&nodes, 1, "n4").await;
-    assert!(plan.contains("The last recovery kept the log of this node"), "{plan}");
+    assert!(plan.contains("or a recovery kept its log"), "{plan}");
     assert!(plan.lines().any(|line| line.starts_with("  n4  ") && line.ends_with("lost; does not respond")), "{plan}");
     let output =
         nodes.command(2, &["recover", "--lost", "n4", "--confirm", &confirmation_token(&plan)]).expect("recovered");

@@ -131,7 +131,13 @@ async fn a_graceful_stop_uploads_everything() {
     server.stop().await;
     server.wipe_local_database();
     server.start_again().await;
-    assert_eq!(observe(&server.client().await, lease).await, before);
+
+    // Without its disk, the node bumps the revision and compacts the history.
+    let client = server.client().await;
+    let after = client.range(ops::range(ops::OPEN, ops::OPEN)).await.expect("range");
+    assert!(revision(&after.header) > before.revision + 1_000_000_000);
+    assert_eq!(after.kvs, before.now);
+    assert_eq!(client.time_to_live(lease).await.expect("ttl").keys, before.keys_of_lease);
 }
 
 #[tokio::test]

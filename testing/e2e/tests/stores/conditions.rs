@@ -1,5 +1,6 @@
 //! Stores whose conditional writes differ from Amazon's.
 
+use crate::cluster::etcd_mode::members::recover_without_disks;
 use crate::stores::setup::{Setting, environment, metric, server};
 use netsy_api::etcdserverpb::MemberAddRequest;
 use netsy_e2e::ports::free_address;
@@ -148,6 +149,6 @@ async fn a_store_with_a_known_defect_keeps_only_the_members_that_run_on_it() {
     assert!(!status.success() && server.log_since_start().contains("two competing writers"), "{}", server.log_tail());
 
     store.set_server_header("SeaweedFS 30GB 4.48");
-    server.start_again().await;
+    recover_without_disks(std::slice::from_mut(&mut server)).await;
     assert_eq!(server.client().await.get("key").await.expect("the key").value, "value");
 }

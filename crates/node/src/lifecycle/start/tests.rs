@@ -88,7 +88,9 @@ fn copy_files(from: &Path, to: &Path) {
 #[tokio::test]
 async fn a_voters_disk_returns_after_empty_starts_but_its_backup_does_not() {
     for empty_starts in [0, 1, 20] {
-        let machine = Machine::new().await;
+        let mut machine = Machine::new().await;
+        // Otherwise the voter starts from its disk, and registers later.
+        machine.settings.elections = Some(crate::Elections::Bucket);
         let voter = machine.run().await;
         copy_files(&machine.path("node"), &machine.path("backup"));
         assert_eq!(machine.register().await.expect("the second start"), (voter, 2));

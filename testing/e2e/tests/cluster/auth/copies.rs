@@ -2,6 +2,7 @@
 
 use super::user::User;
 use super::{ALICE_PASSWORD, ALLOWED, Cluster, NO_USER, ROOT_PASSWORD};
+use crate::cluster::etcd_mode::members::await_log;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::retry;
 
@@ -41,7 +42,8 @@ async fn a_restore_to_an_earlier_point_does_not_turn_authentication_off() {
         let output = target.run_netsy(&restore).unwrap();
         assert!(output.contains("Restored 1 key "), "{output}");
 
-        target.start().await;
+        target.spawn();
+        await_log(target.node(1), "ready to serve client requests").await;
         let anonymous = User::anonymous(target.node(1).client().await);
         assert_eq!(anonymous.get("rw/first", false).await, expected);
         assert_eq!(anonymous.login("alice", ALICE_PASSWORD).await.is_ok(), flags.is_empty());

@@ -216,7 +216,8 @@ async fn auth_changes_are_refused_at_feature_level_1() {
 
 #[tokio::test]
 async fn a_node_with_an_empty_database_lets_only_root_recover() {
-    let Some(mut cluster) = Cluster::start("", &["--quorum=0"]).await else { return };
+    let Some(mut cluster) = Cluster::start("", &[]).await else { return };
+    cluster.nodes.command(1, &["cluster", "set", "--quorum", "0"]).unwrap();
     cluster.enable().await;
     let nodes = &mut cluster.nodes;
     nodes.command(1, &["cluster", "set", "--quorum", "-1", &format!("--user=root:{ROOT_PASSWORD}")]).unwrap();

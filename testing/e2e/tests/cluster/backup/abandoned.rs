@@ -74,18 +74,26 @@ async fn the_bucket_of_stopped_servers_is_abandoned() {
 }
 
 #[tokio::test]
-async fn the_bucket_of_a_stopped_member_is_abandoned_until_it_starts_again() {
-    let mut members = Members::new(1, "http", &[]);
-    members.start().await;
-    members.servers[0].client().await.put("key", "").await;
-    members.servers[0].stop().await;
-    let (later, bucket) = (Later::new(), members.storage().1);
-    assert_abandoned(&later, &bucket);
+async fn the_bucket_of_stopped_members_is_stale_until_they_start_again() {
+    for count in [1, 3] {
+        let mut members = Members::new(count, "http", &[]);
+        members.start().await;
+        members.await_voters(count).await;
+        members.servers[0].client().await.put("key", "").await;
+        for server in &mut members.servers {
+            server.stop().await;
+        }
 
-    members.start().await;
-    members.servers[0].client().await.put("key", "").await;
-    let output = later.backup(0, &bucket, &["--stale-after", "1h"]).unwrap();
-    assert!(!output.contains("warning"), "{output}");
+        // They keep their votes, so the bucket cannot tell their stop from a crash.
+        let (later, bucket) = (Later::new(), members.storage().1);
+        let refused = later.backup(5, &bucket, &[]).unwrap_err();
+        assert!(refused.contains("--allow-stale if they are stopped on purpose"), "{refused}");
+        later.backup(5, &bucket, &["--allow-stale"]).unwrap();
+
+        members.start().await;
+        let output = later.backup(0, &bucket, &["--stale-after", "1h"]).unwrap();
+        assert!(!output.contains("warning"), "{output}");
+    }
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ async fn a_url_stands_for_a_cluster_file() {
     assert!(run(&["history", "key", "--config", &url]).unwrap().contains("1 change"));
     let checked = run(&["config", "check", "--config", "s3://bucket/prefix"]).unwrap();
     assert!(checked.contains("etcd-cluster") && checked.contains("prefix"), "{checked}");
-    assert!(checked.contains("\"voters\" with `netsy etcd`"), "{checked}");
+    assert!(checked.contains("\"voters\""), "{checked}");
     let both = run(&["config", "check", "--config", &cluster_file(&target), "--cluster-id", "other"]).unwrap_err();
     assert!(both.contains("--cluster-id applies only to a URL"), "{both}");
     assert!(run(&["restore", "--from", &from]).unwrap_err().contains("no cluster is named"));

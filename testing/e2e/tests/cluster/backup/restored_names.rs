@@ -2,6 +2,7 @@
 
 use super::sources::save_snapshot;
 use super::*;
+use crate::cluster::etcd_mode::members::recover_without_disks;
 use crate::cluster::etcd_mode::members::{Members, assert_refused, await_log, member, set_store};
 use netsy_e2e::{Options, Server};
 
@@ -107,11 +108,17 @@ async fn members_without_a_token_join_a_restored_cluster_that_has_run() {
     let mut members = Members::new(3, "http", &[]);
     run(&["restore", "--from", &text(source.store()), "--to", &members.storage().1]).unwrap();
 
-    for _ in ["first start", "after the loss of the disks"] {
-        members.start().await;
+    for has_run in [false, true] {
+        if has_run {
+            recover_without_disks(&mut members.servers).await;
+        } else {
+            members.start().await;
+        }
         members.await_voters(3).await;
         for server in &mut members.servers {
             assert_eq!(server.client().await.get("key").await.unwrap().value, "value");
+            let status = || server.command(&["status", "--json", "--endpoints", server.address()]).unwrap_or_default();
+            netsy_e2e::eventually("the voters to elect", || status().contains("\"elects_without_bucket\": true")).await;
         }
         for server in &mut members.servers {
             server.stop().await;

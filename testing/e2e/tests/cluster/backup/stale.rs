@@ -4,7 +4,8 @@ use super::*;
 use netsy_e2e::{eventually, retry};
 
 const LONE_VOTER: &str = r#""replication": { "copies_min": 1 },"#;
-const NO_UPLOADS: &str = r#""replication": { "copies_min": 1, "chunk_buffer": { "threshold_age": "10m" } },"#;
+const NO_UPLOADS: &str =
+    r#""replication": { "copies_min": 1, "elections": "bucket", "chunk_buffer": { "threshold_age": "10m" } },"#;
 
 #[tokio::test]
 async fn a_bucket_that_is_behind_vouches_for_no_later_time() {

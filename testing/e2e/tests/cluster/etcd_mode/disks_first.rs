@@ -1,6 +1,6 @@
 //! Where the voters elect, the disks say who is a member, and the bucket follows them (R19 to R21, R26 to R28).
 
-use super::members::{Members, assert_refused, printed_command};
+use super::members::{Members, assert_refused, recover_without_disks};
 use super::mistakes::use_store;
 use super::outages::{Cluster, cached_voters};
 use netsy_api::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRemoveRequest, MemberUpdateRequest};
@@ -287,16 +287,8 @@ async fn the_discarded_disks_of_a_stopped_cluster_cost_one_command_and_no_write(
             std::fs::remove_dir_all(server.data_dir()).unwrap();
         }
 
-        members.servers.iter_mut().for_each(Server::spawn);
-        let advises = |server: &&Server| has_logged(server, " --confirm ");
-        eventually("the command", || members.servers.iter().any(|server| advises(&server))).await;
-        let server = members.servers.iter().find(advises).unwrap();
-        let log = server.log_since_start();
-        let advice = log.lines().find(|line| line.contains(" --confirm ")).unwrap();
-        server
-            .command(&[&printed_command(advice, "recover")[..], &["--endpoints", server.address()]].concat())
-            .unwrap();
-        assert_eq!(keys(server, "key").await.len(), 1, "{count} members");
+        recover_without_disks(&mut members.servers).await;
+        assert_eq!(keys(&members.servers[0], "key").await.len(), 1, "{count} members");
     }
 }
 

@@ -123,3 +123,17 @@ pub fn printed_command<'a>(message: &'a str, command: &'a str) -> Vec<&'a str> {
     let arguments = printed_after(message, &format!("`netsy {command} "));
     [command].into_iter().chain(arguments.split(' ')).collect()
 }
+
+/// Starts a stopped cluster whose disks were discarded, and runs the command that its log prints.
+pub async fn recover_without_disks(servers: &mut [Server]) {
+    servers.iter_mut().for_each(Server::spawn);
+    let advice_of =
+        |server: &Server| server.log_since_start().lines().find(|line| line.contains(" --confirm ")).map(str::to_owned);
+    eventually("the command", || servers.iter().any(|server| advice_of(server).is_some())).await;
+
+    let (server, advice) = servers.iter().find_map(|server| Some((server, advice_of(server)?))).unwrap();
+    server.command(&[&printed_command(&advice, "recover")[..], &["--endpoints", server.address()]].concat()).unwrap();
+    for server in servers {
+        server.await_ready().await;
+    }
+}
