@@ -7,8 +7,8 @@ use netsy_sim::run::{RunResult, run};
 use netsy_sim::scenario::{Fault, Scenario};
 
 const STOP_AT: u64 = 5_000;
-const RESTART_AT: u64 = 16_000;
-const END: u64 = 25_000;
+const RESTART_AT: u64 = 20_000;
+const END: u64 = 38_000;
 const FOR_GOOD: u64 = 100_000;
 
 /// Members with etcd mode's defaults stop in turn, `gap` apart, and start again together. The Primary is member 0, and
@@ -20,7 +20,7 @@ fn stopped(nodes: usize, first: usize, gap: u64, more: &[(u64, Fault)]) -> Scena
         faults.push((at, Fault::Stop { node: (first + turn) % nodes, down: RESTART_AT - at }));
     }
     faults.extend(more);
-    Scenario { keep_vote_on_stop: true, ..scenario(nodes, &faults) }
+    Scenario { keep_vote_on_stop: true, calm_at: END, ..scenario(nodes, &faults) }
 }
 
 fn wipes(nodes: usize) -> Vec<(u64, Fault)> {

@@ -227,8 +227,17 @@ impl Node {
 
     /// Refuses settings that are weaker than a member's settings state, because the Primary would raise them again.
     async fn check_stated_durability(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), String> {
-        let Components { registry, driver, .. } = &*self.0;
-        driver.refresh_registrations().await;
+        if self.check_cached_durability(quorum, copies_min).is_ok() {
+            return Ok(());
+        }
+
+        // The member that objects may have stopped since.
+        self.0.driver.refresh_registrations().await;
+        self.check_cached_durability(quorum, copies_min)
+    }
+
+    fn check_cached_durability(&self, quorum: Option<i32>, copies_min: Option<usize>) -> Result<(), String> {
+        let registry = &self.0.registry;
         let Some(manifest) = registry.manifest() else { return Ok(()) };
 
         // A change that the members require may still be pending.

@@ -77,10 +77,13 @@ pub(super) fn must_ask_members() -> bool {
 /// R21: a `stopped` cluster may resume from its disks only if no empty disks can have resumed it from the bucket. Either its
 /// manifest makes every election need the last Primary's database, or an operator vouches by stating `keep_vote_on_stop`.
 pub(super) fn may_resume_from_disks(settings: &NodeSettings, stopped: &ClusterManifest) -> bool {
+    if is_mutant("ResumesAfterEmptyDisks") {
+        return settings.keeps_vote();
+    }
     let last_primary = stopped.primary.incarnation;
     let needs_last_disk = stopped.kept.as_ref().is_some_and(|kept| kept.incarnation == last_primary);
     let operator_vouches = stopped.kept.is_none() && settings.keep_vote_on_stop == Some(true);
-    settings.keeps_vote() && (needs_last_disk || operator_vouches || is_mutant("ResumesAfterEmptyDisks"))
+    settings.keeps_vote() && (needs_last_disk || operator_vouches)
 }
 
 /// R21: a cluster resumes from its disks only if no `member` has served after the term in which the cluster `stopped`.

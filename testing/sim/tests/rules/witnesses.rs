@@ -231,5 +231,5 @@ fn a_bucket_that_responds_only_briefly_revokes_no_witnesses() {
     bench.advance(5_000);
     assert!(bench.swaps.is_empty());
     bench.advance(6_000);
-    assert_eq!(bench.manifest.voters.len(), 2);
+    assert!(!bench.manifest.is_voter(&process(2).voter()));
 }

@@ -133,7 +133,11 @@ impl Node {
         let has_no_voters = || node.registry.manifest().is_some_and(|manifest| manifest.voters.is_empty());
         let cluster_is_stopping = node.driver.has_left() && (node.driver.role().is_primary() || has_no_voters());
 
-        cluster_is_stopping || node.driver.has_stopped() || node.host.is_ended()
+        // Members that keep their votes leave no such sign. Nobody may be left to elect a Primary.
+        let expects_no_election = node.driver.stops_as_voter() || !self.has_connected_peers();
+        let is_leaderless = expects_no_election && !node.driver.role().has_leader();
+
+        cluster_is_stopping || is_leaderless || node.driver.has_stopped() || node.host.is_ended()
     }
 
     /// Whether any peer is connected.
