@@ -4,19 +4,15 @@
 //!
 //! Start reading at [`log::Entry`].
 
-#[doc(hidden)]
 pub mod destination;
 pub mod ids;
 pub mod log;
 pub mod log_wire;
 mod migration;
-#[doc(hidden)]
 pub mod plan;
-#[doc(hidden)]
 pub mod printable;
 pub mod revision_bump;
 mod statistics;
-#[doc(hidden)]
 pub mod writer;
 
 /// Generated from `proto/`. The wire contract fixes the names.

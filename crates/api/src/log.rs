@@ -93,7 +93,6 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// The alarm's name on the wire.
-    #[doc(hidden)]
     pub fn name(self) -> &'static str {
         match self {
             Self::NoSpace => "NOSPACE",
@@ -127,11 +126,9 @@ impl Record<'_> {
     pub const VERSION: i64 = 0;
 
     /// Deletes a record that never exists, so that its entry changes nothing. Needs feature level 3.
-    #[doc(hidden)]
     pub const NO_OP: Record<'static> = Record { name: b"no-op", value: b"" };
 
     /// Precedes the node ID in the name of a member's record. Needs feature level 5.
-    #[doc(hidden)]
     pub const MEMBER_PREFIX: &'static str = "member/";
 }
 

@@ -3,7 +3,6 @@
 use crate::record::Migration;
 use crate::record::migration::State;
 
-#[doc(hidden)]
 impl Migration {
     /// The name of its system record. Needs feature level 3.
     pub const RECORD: &str = "migration";

@@ -12,11 +12,9 @@ pub const WRITES_MAX: usize = 100_000;
 pub const BYTES_MAX: usize = 64 << 20;
 
 /// etcd's cost of a put, in addition to its key and value.
-#[doc(hidden)]
 pub const PUT_OVERHEAD_BYTES: u64 = 256;
 
 /// What a put whose key and value have `payload` bytes costs of the database's quota.
-#[doc(hidden)]
 pub fn put_quota_bytes(payload: usize) -> u64 {
     /// The local database's page size. A row larger than half a page does not share one.
     const PAGE_BYTES: u64 = 4096;
@@ -25,13 +23,11 @@ pub fn put_quota_bytes(payload: usize) -> u64 {
     if bytes > PAGE_BYTES / 2 { bytes.next_multiple_of(PAGE_BYTES) } else { bytes }
 }
 
-#[doc(hidden)]
 impl Record<'_> {
     /// Deletes a record that never exists, like [`Record::NO_OP`].
     pub const PLAN: Record<'static> = Record { name: b"plan", value: b"" };
 }
 
-#[doc(hidden)]
 impl Entry {
     pub fn is_plan(&self) -> bool {
         self.mutations.first().and_then(Mutation::as_record) == Some(Record::PLAN)

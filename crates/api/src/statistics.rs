@@ -2,7 +2,6 @@
 
 use crate::operator::{PrefixSize, RequestLoad};
 
-#[doc(hidden)]
 impl PrefixSize {
     /// Live data and uncompacted history.
     pub fn all_bytes(&self) -> u64 {
@@ -10,7 +9,6 @@ impl PrefixSize {
     }
 }
 
-#[doc(hidden)]
 impl RequestLoad {
     /// Adds the counters of `load`.
     pub fn add_load(&mut self, load: &Self) {

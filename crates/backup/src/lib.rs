@@ -12,7 +12,6 @@ mod etcd_image;
 mod etcd_schema;
 mod etcd_snapshot;
 mod history;
-#[doc(hidden)]
 pub mod import;
 mod point;
 mod progress;
@@ -23,14 +22,12 @@ mod source;
 mod state;
 mod temporary;
 mod timeline;
-#[doc(hidden)]
 pub mod undo;
 mod verify;
 
 pub use copy::{BackedUp, Copied, Followed, Retention, Scrutiny, backup, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
-#[doc(hidden)]
 pub use etcd_image::EtcdImage;
 pub use etcd_snapshot::EtcdSnapshot;
 pub use history::history;

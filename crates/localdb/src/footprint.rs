@@ -31,7 +31,6 @@ impl Columns<'_> {
     }
 }
 
-#[doc(hidden)]
 impl Readers {
     /// The estimated bytes of all rows. Reads nothing.
     pub fn footprint(&self) -> u64 {

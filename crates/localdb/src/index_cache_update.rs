@@ -15,7 +15,6 @@ enum Update {
     Remove,
 }
 
-#[doc(hidden)]
 impl Readers {
     /// Whether [`update_index_cache`](Self::update_index_cache) may have work. Never blocks.
     pub fn is_index_cache_due(&self) -> bool {

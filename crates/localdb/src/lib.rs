@@ -17,7 +17,6 @@ mod checkpoint;
 mod checksum;
 mod coalesced_writes;
 mod commit_mark;
-mod compat;
 mod connection;
 #[cfg(feature = "crashfs")]
 pub mod crash_vfs;
@@ -57,6 +56,6 @@ pub use open::{LocalDb, OpenOptions};
 pub use progress::{LogEnd, Progress, TermRun, Uploaded};
 pub use readers::Readers;
 pub use restore::{Restore, RestoreEnd, Restored};
-pub use scan::{RowMeta, RowMutation, RowWhat, ScanEnd, ScanOptions};
+pub use scan::{RowMeta, RowMutation, ScanEnd, ScanOptions};
 pub use stable_scan::StableScan;
 pub use writer::{Batch, DELETE_ROWS_MAX, VacuumStep, Writer};

@@ -105,7 +105,6 @@ impl LocalDb {
     }
 
     /// The file that a process locks while it uses `dir`.
-    #[doc(hidden)]
     pub fn lock_file(dir: &Path) -> std::path::PathBuf {
         dir.join(crate::data_dir::LOCK_FILE)
     }

@@ -179,7 +179,6 @@ impl Readers {
     }
 
     /// The time of entry `index`, if any of its rows is left.
-    #[doc(hidden)]
     pub fn time_of(&self, index: LogIndex) -> Result<Option<UnixMillis>, Error> {
         let found = self.in_transaction(|conn, end| self.search_head(conn, end, |row| row.index >= index))?;
         Ok(found.filter(|row| row.index == index).map(|row| row.time))
@@ -191,7 +190,6 @@ impl Readers {
     }
 
     /// The length of the database file, which follows [`size_bytes`](Self::size_bytes) at each checkpoint.
-    #[doc(hidden)]
     pub fn file_bytes(&self) -> Result<u64, Error> {
         Ok(std::fs::metadata(self.path()).map_err(|e| Error::io(self.path(), "inspecting", e))?.len())
     }
@@ -348,19 +346,16 @@ impl Readers {
     }
 
     /// Bytes written to the write-ahead log since the database was opened.
-    #[doc(hidden)]
     pub fn wal_bytes_written(&self) -> u64 {
         self.shared().wal_bytes.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// The error of the last checkpoint, if it failed.
-    #[doc(hidden)]
     pub fn checkpoint_error(&self) -> Option<String> {
         self.shared().checkpoint_errors.failed.get()
     }
 
     /// Describes how a reader has kept the write-ahead log from being reset, until the next reset.
-    #[doc(hidden)]
     pub fn checkpoint_blockage(&self) -> Option<String> {
         self.shared().checkpoint_errors.blocked.get()
     }
@@ -370,7 +365,6 @@ impl Readers {
     }
 
     /// The database file.
-    #[doc(hidden)]
     pub fn path(&self) -> &Path {
         self.pool.shared.dir.database()
     }

@@ -72,9 +72,6 @@ pub enum RowMutation<'a> {
     Other(&'a Mutation),
 }
 
-/// Deprecated: the former name of [`RowMutation`].
-pub use self::RowMutation as RowWhat;
-
 /// The summary of a finished scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScanEnd {

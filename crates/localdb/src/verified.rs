@@ -18,7 +18,6 @@ impl Readers {
     }
 
     /// Resolves once there is [`damage`](Self::damage).
-    #[doc(hidden)]
     pub async fn wait_for_damage(&self) {
         let found = self.shared().damage_found.notified();
         if self.shared().damage.get().is_none() {

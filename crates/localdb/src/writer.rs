@@ -270,7 +270,6 @@ impl Writer {
     }
 
     /// Whether the file is as short as its content. If not, requests the checkpoint that truncates it.
-    #[doc(hidden)]
     pub fn is_truncated(&self) -> Result<bool, Error> {
         let pages = self.conn.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0));
         let pages = pages.map_err(|e| self.failed("counting the pages of", e))?;

@@ -72,7 +72,6 @@ impl Store {
     }
 
     /// Key versions, including tombstones, that [`Self::compact_index`] has removed from this store.
-    #[doc(hidden)]
     pub fn compacted_versions(&self) -> u64 {
         self.compaction.versions
     }

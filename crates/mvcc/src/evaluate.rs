@@ -32,7 +32,6 @@ impl Store {
 
     /// Like [`evaluate`](Self::evaluate). If the request changes keys and the last one that did had another writer, the
     /// entry starts with a record of `writer`. An unknown writer needs none until one was known.
-    #[doc(hidden)]
     pub fn evaluate_by(
         &mut self,
         writer: &Writer,

@@ -50,7 +50,6 @@ impl LastWriter {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     /// Whether the log has named a writer. Later key changes then count as that writer's, unless they name their own.
     pub fn has_writer(&self) -> bool {

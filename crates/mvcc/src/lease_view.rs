@@ -49,7 +49,6 @@ impl Store {
     }
 
     /// The handle through which most renewals bypass the store.
-    #[doc(hidden)]
     pub fn lease_timers(&self) -> LeaseTimers {
         self.lessor.timers.clone()
     }

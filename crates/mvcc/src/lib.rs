@@ -18,7 +18,6 @@ mod block;
 mod check;
 mod compaction;
 mod compare;
-mod compat;
 mod effects;
 mod error;
 mod evaluate;
@@ -31,10 +30,8 @@ mod lease_timers;
 mod lease_view;
 mod lessor;
 mod load;
-#[doc(hidden)]
 pub mod mirror;
 mod pins;
-#[doc(hidden)]
 pub mod plan;
 mod prefix_quota;
 mod prefix_usage;
@@ -44,7 +41,6 @@ mod result_size;
 mod rollback;
 mod store;
 mod superseded;
-#[doc(hidden)]
 pub mod system_records;
 mod txn;
 mod txn_reader;
@@ -58,12 +54,10 @@ pub use compaction::CompactStep;
 pub use error::{ApplyError, Error, ErrorKind};
 pub use hash_kv::HashKv;
 pub use key_range::KeyRange;
-#[doc(hidden)]
 pub use lease_timers::LeaseTimers;
 pub use lease_view::{LeaseInfo, Renewal};
-pub use load::{LoadEnd, RowMeta, RowMutation, RowWhat};
+pub use load::{LoadEnd, RowMeta, RowMutation};
 pub use pins::Pin;
-#[doc(hidden)]
 pub use prefix_quota::{PrefixQuota, QuotaUsage, RefusedPut};
 pub use prefix_usage::{PrefixScan, PrefixUsage};
 pub use range_reader::{RangeReader, RangeResult};

@@ -35,9 +35,6 @@ pub enum RowMutation<'a> {
     Other(&'a Mutation),
 }
 
-/// Deprecated: the former name of [`RowMutation`].
-pub use self::RowMutation as RowWhat;
-
 /// The end of the loaded log. The rows do not determine it, because compaction may have removed the last ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LoadEnd {

@@ -22,7 +22,6 @@ pub struct Plan {
 
 impl Store {
     /// Appends one entry with the plan's writes, and also returns their conflicts. An error leaves the state unchanged.
-    #[doc(hidden)]
     pub fn evaluate_plan(
         &mut self,
         writer: &Writer,

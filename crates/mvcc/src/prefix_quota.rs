@@ -146,7 +146,6 @@ impl Ledger {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     /// Sets the quotas of a store that is still empty.
     pub fn with_prefix_quotas(mut self, quotas: &[PrefixQuota]) -> Self {

@@ -196,7 +196,6 @@ impl Store {
     }
 
     /// The members that have a NOSPACE alarm at the head, by the row that raised it.
-    #[doc(hidden)]
     pub fn nospace_alarms(&self) -> BTreeMap<Position, u64> {
         self.alarms.rows(AlarmKind::NoSpace)
     }
@@ -253,7 +252,6 @@ impl Store {
     }
 
     /// The last position whose value may be evicted.
-    #[doc(hidden)]
     pub fn evictable_through(&self) -> Position {
         self.cache.written_through()
     }

@@ -17,7 +17,6 @@ pub(crate) struct Superseded {
     pub(crate) deleted_through: LogIndex,
 }
 
-#[doc(hidden)]
 impl Store {
     /// Whether at least `rows_min` rows are superseded, or fewer that may be large.
     pub fn has_superseded_rows(&self, rows_min: usize) -> bool {

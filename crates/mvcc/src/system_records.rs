@@ -77,7 +77,6 @@ pub(crate) fn decode<M: Message + Default>(value: &[u8]) -> Result<Option<M>, Re
     Ok((!value.is_empty()).then(|| M::decode(value)).transpose()?)
 }
 
-#[doc(hidden)]
 impl Store {
     /// The records that readers see.
     pub fn records(&self) -> &Arc<SystemRecords> {

@@ -103,7 +103,6 @@ impl TxnReader {
     }
 
     /// Like [`own_bytes`](Self::own_bytes), but for a large result the final size, before it is built.
-    #[doc(hidden)]
     pub fn needed_bytes(&self) -> usize {
         self.own_bytes().max(self.measured_bytes)
     }

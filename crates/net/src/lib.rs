@@ -6,7 +6,6 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-mod compat;
 pub mod framing;
 mod identity;
 mod log_rate_limit;
@@ -18,7 +17,7 @@ pub mod tls;
 mod write_buffer;
 
 pub use identity::{CLIENT_NAME_BYTES_MAX, Identity, InvalidIdentity, Role, SCHEME};
-pub use log_rate_limit::{LogRateLimit, Seldom};
+pub use log_rate_limit::LogRateLimit;
 pub use net::{Address, Connection, Listener, Listeners, Socket, Stream, Target, Url};
-pub use newcomers::{Newcomer, Newcomers, PendingHandshake, PendingHandshakes};
-pub use write_buffer::{Gathered, Gathering, WriteBuffer, WriteBufferSizes};
+pub use newcomers::{PendingHandshake, PendingHandshakes};
+pub use write_buffer::{WriteBuffer, WriteBufferSizes};

@@ -11,9 +11,6 @@ const EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct LogRateLimit(Mutex<State>);
 
-/// Deprecated: the former name of [`LogRateLimit`].
-pub use self::LogRateLimit as Seldom;
-
 #[derive(Debug, Default)]
 struct State {
     logged: Option<Instant>,

@@ -12,9 +12,6 @@ use tokio::sync::Notify;
 #[derive(Clone, Debug, Default)]
 pub struct PendingHandshakes(Arc<Mutex<Inner>>);
 
-/// Deprecated: the former name of [`PendingHandshakes`].
-pub use self::PendingHandshakes as Newcomers;
-
 #[derive(Debug, Default)]
 struct Inner {
     next: u64,
@@ -46,9 +43,6 @@ pub struct PendingHandshake {
     number: u64,
     dismissed: Arc<Notify>,
 }
-
-/// Deprecated: the former name of [`PendingHandshake`].
-pub use self::PendingHandshake as Newcomer;
 
 impl PendingHandshake {
     /// Completes when the connection is evicted. It must then close immediately.

@@ -32,7 +32,6 @@ impl PeerTls {
     }
 
     /// The cluster that every peer's certificate must name. `None` if certificates have no `netsy://` identity.
-    #[doc(hidden)]
     pub fn cluster_id(&self) -> Option<&str> {
         match &self.0 {
             Mode::Identities(store) => Some(store.cluster_id()),
@@ -55,7 +54,6 @@ impl PeerTls {
     }
 }
 
-#[doc(hidden)]
 impl PeerTls {
     /// Dials no peer without TLS, unless this node accepts such peers itself. Peer URLs come from the bucket, whose writer
     /// could otherwise pose as a peer and receive what encryption hides.

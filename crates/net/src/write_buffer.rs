@@ -16,9 +16,6 @@ pub struct WriteBufferSizes {
     pub kept_max: usize,
 }
 
-/// Deprecated: the former name of [`WriteBufferSizes`].
-pub use self::WriteBufferSizes as Gathering;
-
 /// A socket with a write buffer. Methods that write call `wrote` with the size of each write to the socket.
 #[derive(Debug)]
 pub struct WriteBuffer<S> {
@@ -30,9 +27,6 @@ pub struct WriteBuffer<S> {
     /// The socket may still be buffering written data, as TLS does while the underlying socket is blocked.
     unflushed: bool,
 }
-
-/// Deprecated: the former name of [`WriteBuffer`].
-pub use self::WriteBuffer as Gathered;
 
 impl<S> WriteBuffer<S> {
     /// Wraps `socket` with an empty buffer.

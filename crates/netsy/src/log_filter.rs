@@ -6,8 +6,8 @@
 use crate::input::trim;
 use tracing_subscriber::filter::LevelFilter;
 
-const CRATES: [&str; 10] =
-    ["api", "backup", "localdb", "mvcc", "node", "objects", "peer", "protocol", "server", "service"];
+const CRATES: &[&str] =
+    &["api", "backup", "localdb", "mvcc", "net", "node", "objects", "peer", "protocol", "runtime", "server", "service"];
 
 /// Returns directives that always include a default level: only an explicit `off` hides errors.
 pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {

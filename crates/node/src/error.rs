@@ -9,6 +9,7 @@ use netsy_objects::read::ReadError;
 use netsy_objects::restore::RestoreError;
 use netsy_objects::snapshot::WriteError;
 use netsy_objects::{StoreError, probe};
+use netsy_protocol::rejection::Rejection;
 use std::time::Duration;
 use thiserror::Error;
 
@@ -64,13 +65,24 @@ pub enum ChangeError {
     /// The problem of each node that did not accept it.
     #[error("{}", .0.join("; "))]
     Nodes(Vec<String>),
-    /// The engine or the state machine rejected it.
+    /// The node or the state machine rejected it.
     #[error("{0}")]
     Declined(String),
+    #[error(transparent)]
+    Request(#[from] RequestError),
     #[error(transparent)]
     Write(#[from] NodeError),
     #[error(transparent)]
     Stopping(#[from] Stopping),
+}
+
+/// Why the engine did not carry out an operator's request.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub enum RequestError {
+    #[error(transparent)]
+    Rejected(Rejection),
+    #[error("the node has stopped")]
+    Stopped,
 }
 
 /// Why a round of background work failed, such as a snapshot, a digest comparison or a row deletion. A later one may succeed.
@@ -219,7 +231,6 @@ impl StartError {
     }
 }
 
-#[doc(hidden)]
 impl StartError {
     /// Whether a request to the store or the key service failed, for a transient reason or not.
     pub fn is_failed_request(&self) -> bool {

@@ -27,20 +27,17 @@
 //! | `snapshot` | Snapshots, garbage collection, bucket checks and repair |
 //! | `api` | [`Node`] and its methods |
 //! | `lifecycle` | Startup, wiring, incoming peer traffic and shutdown |
-//! | `compat` | Wrappers that keep released methods working |
 //!
 //! A component above `driver` reports to it through a trait of its own, such as `write::LogEvents`.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
-#[doc(hidden)]
 pub mod admission;
 mod api;
 mod apply;
 mod archive;
 mod cluster;
 mod compaction;
-mod compat;
 mod config;
 mod driver;
 mod error;
@@ -77,7 +74,7 @@ pub use error::{Ended, ManifestStoreError, NodeError, StartError, Unavailable};
 pub use host::{failpoint, open_files};
 pub use integrity::IntegrityStatus;
 pub use lease::LeaseInfo;
-pub use lifecycle::peers::handler::{PeerEndpoint, PeerListen};
+pub use lifecycle::peers::handler::PeerEndpoint;
 pub use lifecycle::settings::NodeSettings;
 pub use lifecycle::start::Opened;
 pub use lifecycle::start::database::has_joined;
@@ -94,14 +91,13 @@ pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};
 pub use write::proposal::Written;
 
-#[doc(hidden)]
 pub use {
     api::bucket_move::MoveView,
     api::recover::RECOVERY_WARNING,
     api::status::{health::NodeHealth, tolerance::Tolerance},
     cluster::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name},
     cluster::token_keys::{TokenKey, TokenKeys},
-    error::ChangeError,
+    error::{ChangeError, RequestError},
     host::observation::Observation,
     lifecycle::settings::{NextStart, SettingsReader, StartFiles},
     lifecycle::start::ask_members::ask_members,
@@ -112,6 +108,3 @@ pub use {
     snapshot::verdict::{Restorability, RestoreState},
     telemetry::{conditions::Condition, probes::Probed},
 };
-
-/// Deprecated: the former name of [`stats`].
-pub use api::status::stats as figures;

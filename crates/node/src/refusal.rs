@@ -31,7 +31,7 @@ impl StartFailure {
         }
     }
 
-    /// The released error type, which has only the text of a refusal.
+    /// For callers that only report the failure: a refusal becomes its text.
     pub fn into_error(self) -> StartError {
         match self {
             Self::Refused(refusal) => StartError::Config(refusal.to_string()),

@@ -9,7 +9,7 @@ use crate::api::Node;
 use crate::config::NodeConfig;
 use crate::config::tests::config;
 use crate::error::LogStopped;
-use crate::lifecycle::peers::handler::PeerListen;
+use crate::lifecycle::peers::handler::PeerEndpoint;
 use crate::{Elections, NodeSettings, Opened};
 use netsy_api::ids::{Incarnation, NodeId, Nonce};
 use netsy_localdb as localdb;
@@ -27,11 +27,18 @@ pub(crate) async fn buckets(directory: &Path) -> Buckets {
     netsy_objects::open(&storage).await.expect("a bucket")
 }
 
+/// Starts a node with the default settings. With a `listener`, it accepts peers.
+pub(crate) async fn start(config: NodeConfig, buckets: Buckets, listener: Option<TcpListener>) -> Node {
+    let opened = Opened::with_settings(&NodeSettings::new(config), buckets).await.expect("opens");
+    let peers = listener.map(|listener| PeerEndpoint { listeners: listener.into(), tls: None });
+    Node::start_on(opened, peers).expect("starts")
+}
+
 /// Starts a node without peers, and waits until it serves.
 pub(crate) async fn alone(directory: &Path, adjust: impl FnOnce(&mut NodeConfig)) -> Node {
     let mut config = config(&directory.join("node"));
     adjust(&mut config);
-    serving(Node::start(config, buckets(directory).await, None).await.expect("starts")).await
+    serving(start(config, buckets(directory).await, None).await).await
 }
 
 /// Like [`alone`], in a cluster that elects through the bucket, and so depends on it.
@@ -54,8 +61,7 @@ pub(crate) async fn member(
     config.node_id = NodeId::new(name).expect("a name");
     config.advertise_peer = vec![format!("http://{}", listener.local_addr().expect("an address"))];
     adjust(&mut config);
-    let peers = PeerListen { listener, tls: None };
-    serving(Node::start(config, buckets, Some(peers)).await.expect("starts")).await
+    serving(start(config, buckets, Some(listener)).await).await
 }
 
 /// Simulates a hung disk by blocking the node's log thread.

@@ -33,9 +33,6 @@ pub struct InitialData {
     pub revision: Revision,
 }
 
-/// Deprecated: the former name of [`InitialData`].
-pub use self::InitialData as Begun;
-
 impl InitialData {
     fn with(entries: &[Arc<Entry>]) -> Self {
         Self { entries: entries.len() as u64, revision: entries.last().map_or(Revision(1), |entry| entry.revision) }
@@ -55,9 +52,6 @@ pub enum LogStart {
         file: bool,
     },
 }
-
-/// Deprecated: the former name of [`LogStart`].
-pub use self::LogStart as Beginning;
 
 /// Encodes a bootstrap file. The entries must start at index 1 and have the term [`TERM`].
 pub fn encode(entries: &[Arc<Entry>], created_at: UnixMillis) -> Result<Bytes, FormatError> {

@@ -76,7 +76,6 @@ pub struct Listed {
 }
 
 /// One entry of a listing, and a tag that changes whenever the object does. `None` if the store lists no such tag.
-#[doc(hidden)]
 pub type Tagged = (Listed, Option<String>);
 
 /// The result of a create-only write.
@@ -238,7 +237,6 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>>;
 
     /// Like [`list`](Self::list), with tags by which a caller can skip the objects that it has read before.
-    #[doc(hidden)]
     async fn list_tagged(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
         let listed = self.list(prefix, after, limit).await?;
         Ok(listed.into_iter().map(|object| (object, None)).collect())
@@ -287,7 +285,6 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     }
 
     /// The keys with which the bucket's objects are encrypted. A bucket that wraps another must forward this.
-    #[doc(hidden)]
     fn keyring(&self) -> Option<&Arc<Keyring>> {
         None
     }
@@ -296,7 +293,6 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     fn describe(&self) -> String;
 
     /// The URL of the service that has the bucket. Empty if [`describe`](Self::describe) implies it.
-    #[doc(hidden)]
     fn endpoint(&self) -> String {
         String::new()
     }

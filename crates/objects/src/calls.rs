@@ -95,9 +95,6 @@ pub enum CallOutcome {
     Abandoned,
 }
 
-/// Deprecated: the former name of [`CallOutcome`].
-pub use self::CallOutcome as CallEnd;
-
 impl CallOutcome {
     const COUNT: usize = 7;
     /// The possible outcomes of a read.
@@ -173,7 +170,6 @@ pub struct StoreMetrics {
     kinds: [KindCounts; ObjectKind::ALL.len()],
     /// HTTP requests.
     pub requests: Requests,
-    #[doc(hidden)]
     pub outage: Outage,
     pub(crate) traits: std::sync::Mutex<BucketTraits>,
     pub(crate) route: std::sync::OnceLock<String>,
@@ -182,25 +178,21 @@ pub struct StoreMetrics {
 
 impl StoreMetrics {
     /// What the responses for the probe's objects have revealed.
-    #[doc(hidden)]
     pub fn bucket_traits(&self) -> BucketTraits {
         self.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
     /// Whether a rewritten credentials file gives no working credentials, so that the old ones stay in use.
-    #[doc(hidden)]
     pub fn has_unusable_credentials_file(&self) -> bool {
         self.credential_errors.files.is_set()
     }
 
     /// Whether the last attempt to get or refresh the credentials failed.
-    #[doc(hidden)]
     pub fn is_credentials_renewal_failing(&self) -> bool {
         self.credential_errors.renewal.is_set()
     }
 
     /// The server and any proxy that the first request went to.
-    #[doc(hidden)]
     pub fn route(&self) -> Option<&str> {
         self.route.get().map(String::as_str)
     }

@@ -108,30 +108,25 @@ impl Claim {
 
 impl ClusterManifest {
     /// The move that brought the cluster to this bucket.
-    #[doc(hidden)]
     pub fn moved_here(&self) -> Option<Destination> {
         extras::MOVED_HERE.get(&self.extra)
     }
 
     /// Where the cluster went from this bucket, which it will never use again.
-    #[doc(hidden)]
     pub fn moved_to(&self) -> Option<Destination> {
         extras::MOVED_TO.get(&self.extra)
     }
 
     /// How often the cluster had moved when it began to use this bucket.
-    #[doc(hidden)]
     pub fn moves(&self) -> u64 {
         Destination::moves(self.moved_here().as_ref())
     }
 
-    #[doc(hidden)]
     pub fn set_moved_here(&mut self, destination: &Destination) {
         extras::MOVED_HERE.set(&mut self.extra, destination);
         self.raise_feature_level(LEVEL);
     }
 
-    #[doc(hidden)]
     pub fn set_moved_to(&mut self, destination: &Destination) {
         extras::MOVED_TO.set(&mut self.extra, destination);
         self.raise_feature_level(LEVEL);

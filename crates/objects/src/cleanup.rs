@@ -7,7 +7,6 @@
 
 mod size_limit;
 
-#[doc(hidden)]
 pub use size_limit::{HistorySize, SNAPSHOTS_PER_LIMIT};
 
 use crate::bucket::StoreError;
@@ -44,9 +43,6 @@ pub struct GcPolicy {
     pub now: UnixMillis,
 }
 
-/// Deprecated: the former name of [`GcPolicy`].
-pub use self::GcPolicy as CleanupPolicy;
-
 impl GcPolicy {
     /// The oldest time that must stay restorable.
     fn horizon(&self) -> UnixMillis {
@@ -68,9 +64,6 @@ pub struct GcReport {
     /// Invalid objects. What they should have covered was not deleted.
     pub bad: Vec<ReadError>,
 }
-
-/// Deprecated: the former name of [`GcReport`].
-pub use self::GcReport as CleanupReport;
 
 /// What garbage collection needs from a remaining snapshot's manifest.
 #[derive(Clone, Debug)]
@@ -103,9 +96,6 @@ pub struct GarbageCollector {
     history_bytes_max: Option<u64>,
     has_shortened: bool,
 }
-
-/// Deprecated: the former name of [`GarbageCollector`].
-pub use self::GarbageCollector as Cleaner;
 
 impl GarbageCollector {
     /// Creates a collector for this log and the snapshots in its bucket.

@@ -10,7 +10,6 @@ use crate::reach::LogReach;
 use netsy_api::ids::UnixMillis;
 
 /// Every write that was acknowledged until `time` is in the object log, at or before `reach`.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompleteUntil {
     /// On the Elector's clock.

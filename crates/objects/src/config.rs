@@ -78,7 +78,6 @@ impl StorageConfig {
     }
 
     /// A warning about an endpoint that comes from outside these settings and the variables.
-    #[doc(hidden)]
     pub fn endpoint_warning(&self) -> Option<String> {
         crate::provider::endpoint_note(self)
     }

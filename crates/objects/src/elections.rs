@@ -21,7 +21,6 @@ pub fn record(voters_elect: bool, fields: &mut Extra) {
 
 impl ClusterManifest {
     /// Whether `elections` is `"voters"`.
-    #[doc(hidden)]
     pub fn voters_elect(&self) -> bool {
         extras::ELECTIONS.get(&self.extra).is_some_and(|value| value == VOTERS)
     }

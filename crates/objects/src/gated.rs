@@ -2,13 +2,14 @@
 
 use crate::bucket::{Bucket, Result, StoreError};
 use crate::wrapper::{Wrapper, forward_requests};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// Keeps a node away from its bucket until it has checked that bucket and registered, and while the bucket is not as the node
 /// left it.
 #[derive(Debug)]
 pub struct Gate {
-    /// Why it is closed. The standard mutex keeps this released type `RefUnwindSafe`.
+    /// Why it is closed.
     closed: Mutex<Option<String>>,
 }
 
@@ -26,22 +27,15 @@ impl Gate {
 
     /// Lets all later requests through.
     pub fn open(&self) {
-        *self.closed() = None;
+        *self.closed.lock() = None;
     }
 
-    fn closed(&self) -> MutexGuard<'_, Option<String>> {
-        self.closed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[doc(hidden)]
-impl Gate {
     /// Why a new gate is closed.
     pub const UNCHECKED: &str = "this node has not reached the bucket since it started";
 
     /// Makes later requests fail with `reason`.
     pub fn close(&self, reason: String) {
-        *self.closed() = Some(reason);
+        *self.closed.lock() = Some(reason);
     }
 }
 
@@ -57,7 +51,7 @@ impl Wrapper for GatedBucket {
     }
 
     async fn before(&self, op: &'static str, key: &str) -> Result<()> {
-        self.gate.closed().as_ref().map_or(Ok(()), |reason| Err(StoreError::unavailable(op, key, reason)))
+        self.gate.closed.lock().as_ref().map_or(Ok(()), |reason| Err(StoreError::unavailable(op, key, reason)))
     }
 }
 

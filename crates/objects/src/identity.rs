@@ -6,7 +6,6 @@ use netsy_api::ids::{ClusterUid, Nonce};
 use serde::{Deserialize, Serialize};
 
 /// `identity.json`: created once, by the first node that finds none.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIdentity {
     schema_version: u32,
@@ -40,19 +39,16 @@ impl ClusterManifest {
     }
 
     /// Older releases keep the field when they rewrite the manifest.
-    #[doc(hidden)]
     pub fn set_cluster_uid(&mut self, uid: ClusterUid) {
         extras::CLUSTER_UID.set(&mut self.extra, &uid);
     }
 
     /// Identifies the restore or the import that created the cluster. Older releases recorded only imports.
-    #[doc(hidden)]
     pub fn restore_id(&self) -> Option<Nonce> {
         extras::RESTORED.get(&self.extra).or_else(|| Some(extras::ETCD_IMPORT.get(&self.extra)?.id))
     }
 
     /// Records that a restore writes this manifest, whose nonce becomes its [ID](Self::restore_id).
-    #[doc(hidden)]
     pub fn set_restored(&mut self) {
         extras::RESTORED.set(&mut self.extra, &self.nonce);
     }

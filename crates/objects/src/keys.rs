@@ -5,7 +5,6 @@
 
 mod internal;
 
-#[doc(hidden)]
 pub use internal::*;
 
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position};
@@ -67,12 +66,6 @@ pub fn parse_segment(key: &str) -> Option<(ChunkSeq, ChunkSeq)> {
 /// The key prefix of a snapshot, with its trailing slash.
 pub fn snapshot_prefix(index: LogIndex) -> String {
     format!("{SNAPSHOTS}{:020}/", index.0)
-}
-
-/// The former name of [`snapshot_prefix`].
-#[deprecated(note = "renamed to `snapshot_prefix`")]
-pub fn snapshot_folder(index: LogIndex) -> String {
-    snapshot_prefix(index)
 }
 
 /// A snapshot's manifest, written last.

@@ -12,21 +12,16 @@
 
 pub mod bootstrap;
 pub mod bucket;
-#[doc(hidden)]
 pub mod bucket_traits;
 pub mod calls;
-#[doc(hidden)]
 pub mod claim;
 pub mod cleanup;
-mod compat;
 pub mod complete_until;
 pub mod config;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod credentials;
 pub mod durability;
-#[doc(hidden)]
 pub mod elections;
-#[doc(hidden)]
 pub mod encryption;
 mod extras;
 pub mod fault;
@@ -34,7 +29,6 @@ pub mod feature_level;
 pub mod format;
 pub mod gated;
 pub mod identity;
-#[doc(hidden)]
 pub mod import;
 pub mod inspect;
 pub mod keys;
@@ -42,20 +36,16 @@ pub mod log_reader;
 pub mod manifest;
 pub mod member;
 pub mod object_log;
-#[doc(hidden)]
 pub mod outage;
 pub mod placeholder;
 pub mod probe;
-#[doc(hidden)]
 pub mod process;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod provider;
 pub mod reach;
 pub mod read;
-#[doc(hidden)]
 pub mod replaced;
 pub mod replication;
-#[doc(hidden)]
 pub mod responses;
 pub mod restore;
 mod resumption;
@@ -71,9 +61,5 @@ pub use bucket::{
     Version,
 };
 pub use config::{Encryption, Provider, StorageConfig};
-#[doc(hidden)]
 pub use provider::check_ca_bundle;
 pub use provider::{Buckets, LATENCY_VARIABLE, fs_ops, open, open_over, open_read_only};
-
-// Released paths of modules that `netsy_runtime` defines.
-pub use netsy_runtime::{histogram, low_priority};

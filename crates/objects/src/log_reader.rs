@@ -23,9 +23,6 @@ pub const READ_PARALLEL: usize = 32;
 pub const READ_BYTES_MAX: u64 = 64 << 20;
 /// Limit on the memory of decoded objects that have not been dropped, in bytes. A larger object is admitted alone.
 pub const DECODED_BYTES_MAX: u64 = 256 << 20;
-/// The former name of [`DECODED_BYTES_MAX`].
-#[deprecated(note = "renamed to `DECODED_BYTES_MAX`")]
-pub const UNPACKED_BYTES_MAX: u64 = DECODED_BYTES_MAX;
 /// Objects whose decoded size exceeds this many bytes are decoded off the async threads.
 const DECODE_INLINE_BYTES: u64 = 128 << 10;
 

@@ -78,7 +78,6 @@ fn verified_fields(what: &str, bytes: &[u8]) -> Result<Option<serde_json::Value>
 
 /// Whether `bytes` are no JSON object with a version, or do not match their checksum. An object that is intact but
 /// fails validation, or that has a newer format, is not corrupt.
-#[doc(hidden)]
 pub fn is_corrupt(bytes: &[u8]) -> bool {
     matches!(verified_fields("the object", bytes), Err(ManifestError::Invalid(_)))
 }

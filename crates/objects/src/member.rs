@@ -36,7 +36,6 @@ impl Registration {
     }
 }
 
-#[doc(hidden)]
 impl ClusterManifest {
     /// Whether netsy has raised `copies_min` for a second member, and no operator has set it since. It then follows the
     /// number of members.
@@ -54,7 +53,6 @@ impl ClusterManifest {
     }
 }
 
-#[doc(hidden)]
 impl Registration {
     /// Whether MemberRemove has removed the member. Nothing undoes that.
     pub fn is_removed(&self) -> bool {

@@ -210,7 +210,6 @@ impl ObjectLog {
     }
 
     /// Replaces [`DECODED_BYTES_MAX`] in later reads. Objects that are not decoded yet may take half as much again.
-    #[doc(hidden)]
     pub fn limit_read_ahead(&mut self, decoded_bytes_max: u64) {
         self.decoded_bytes_max = decoded_bytes_max;
     }

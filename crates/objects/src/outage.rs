@@ -21,10 +21,6 @@ pub struct Outage {
     pub responses: Responses,
 }
 
-// The released `StoreMetrics` is unwind safe. A panic cannot leave these times half written.
-impl std::panic::UnwindSafe for Outage {}
-impl std::panic::RefUnwindSafe for Outage {}
-
 impl Outage {
     /// `status` is that of the response, if there was one.
     pub(crate) fn record(&self, method: &Method, query: &str, status: Option<StatusCode>) {

@@ -27,7 +27,6 @@ pub struct Placeholder {
 }
 
 /// Stored among the fields of [`Contents::Backup`], the only place where older releases ignore unknown ones.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupDetails {
     /// The source's identity, once it has one.
@@ -137,7 +136,6 @@ impl Placeholder {
     }
 }
 
-#[doc(hidden)]
 impl Placeholder {
     pub fn details(&self) -> BackupDetails {
         self.details

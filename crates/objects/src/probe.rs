@@ -6,10 +6,8 @@
 //! trips.
 
 mod conditions;
-#[doc(hidden)]
 pub mod live;
 
-#[doc(hidden)]
 pub use conditions::{ConditionCheck, probe_conditions, probe_for_restart};
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -35,12 +35,10 @@ pub(crate) struct Place {
 }
 
 /// A store's URL and endpoint, for messages.
-#[doc(hidden)]
 pub fn store_location(url: String, endpoint: &str) -> String {
     if endpoint.is_empty() { url } else { format!("{url} (at {endpoint})") }
 }
 
-#[doc(hidden)]
 impl ElectorLock {
     /// Whether the holder had known no Primary for seconds when it wrote this renewal.
     pub fn is_leaderless(&self) -> bool {
@@ -72,7 +70,6 @@ impl Registration {
     }
 }
 
-#[doc(hidden)]
 impl Registration {
     /// Records a fingerprint of the machine's boot and the data directory's lock file.
     pub fn set_place(&mut self, place: u64) {

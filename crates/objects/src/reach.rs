@@ -10,7 +10,6 @@ use netsy_api::ids::{LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 /// An entry that was once in the object log.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LogReach {
     /// The entry's index.

@@ -34,9 +34,6 @@ pub struct MergePolicy {
     pub unpacked_bytes_max: u64,
 }
 
-/// Deprecated: the former name of [`MergePolicy`].
-pub use self::MergePolicy as FoldPolicy;
-
 impl Default for MergePolicy {
     fn default() -> Self {
         Self {
@@ -59,9 +56,6 @@ pub struct MergeRun {
     /// Their stored bytes.
     pub bytes: u64,
 }
-
-/// Deprecated: the former name of [`MergeRun`].
-pub use self::MergeRun as FoldRun;
 
 impl MergeRun {
     fn chunks(&self) -> usize {
@@ -125,12 +119,6 @@ pub fn plan_merges(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) 
     runs
 }
 
-/// The former name of [`plan_merges`].
-#[deprecated(note = "renamed to `plan_merges`")]
-pub fn plan_folds(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) -> Vec<MergeRun> {
-    plan_merges(listing, above, policy)
-}
-
 /// A merge that failed at least in part.
 #[derive(Debug)]
 pub struct MergeError {
@@ -139,9 +127,6 @@ pub struct MergeError {
     /// The first error.
     pub error: ReadError,
 }
-
-/// Deprecated: the former name of [`MergeError`].
-pub use self::MergeError as Unfolded;
 
 /// Merges every eligible run that it can.
 pub async fn merge_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<CheckedSegment>, MergeError> {
@@ -159,12 +144,6 @@ pub async fn merge_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<Chec
             Err(error) => return Err(MergeError { folded: merged, error }),
         }
     }
-}
-
-/// The former name of [`merge_all`].
-#[deprecated(note = "renamed to `merge_all`")]
-pub async fn fold_all(log: &ObjectLog, policy: &MergePolicy) -> Result<Vec<CheckedSegment>, MergeError> {
-    merge_all(log, policy).await
 }
 
 /// Lists the log and merges the eligible runs. Skips runs with a damaged chunk, and returns the first such error.
@@ -236,17 +215,6 @@ pub async fn merge(
         merged.push(write_segment(log, chunks, data_key).await?);
     }
     Ok(())
-}
-
-/// The former name of [`merge`].
-#[deprecated(note = "renamed to `merge`")]
-pub async fn fold(
-    log: &ObjectLog,
-    run: MergeRun,
-    policy: &MergePolicy,
-    merged: &mut Vec<CheckedSegment>,
-) -> Result<(), ReadError> {
-    merge(log, run, policy, merged).await
 }
 
 /// `data_key` is that of the newest encrypted chunk. It may be newer than the one that this node takes for current.

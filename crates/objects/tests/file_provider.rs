@@ -44,7 +44,9 @@ async fn an_emptied_directory_takes_writes_again() {
     let bucket = open(&config).await.unwrap().data;
     let deletions: [&[&str]; 4] = [&[], &["prod", ".netsy"], &["prod", ".netsy/locks"], &[""]];
     for deleted in deletions {
-        deleted.iter().for_each(|name| std::fs::remove_dir_all(path.join(name)).unwrap());
+        for name in deleted {
+            std::fs::remove_dir_all(path.join(name)).unwrap();
+        }
         std::fs::create_dir_all(&path).unwrap();
 
         let CreateOutcome::Created(version) = bucket.create("log/1", "first".into()).await.unwrap() else { panic!() };

@@ -13,13 +13,11 @@ const RESPONSE_BYTES_MAX: usize = 60 << 10;
 
 /// Returns what the node's [`Handler::describe`](crate::Handler::describe) returns, or `None` if its release lacks the
 /// request. The node admits nobody for it, so its cluster is not affected.
-#[doc(hidden)]
 pub async fn describe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Option<Bytes>, DialError> {
     request_at(tls, address, timeout, DESCRIBE_PATH).await
 }
 
 /// Like [`describe`], for a caller that only tests the connection. The node then has no reason to check its bucket.
-#[doc(hidden)]
 pub async fn probe(tls: Option<&PeerTls>, address: &str, timeout: Duration) -> Result<Option<Bytes>, DialError> {
     request_at(tls, address, timeout, PROBE_PATH).await
 }

@@ -150,9 +150,6 @@ pub enum NoResponse {
     Malformed,
 }
 
-/// Deprecated: the former name of [`NoResponse`].
-pub use self::NoResponse as Unanswered;
-
 /// Why a message cannot be queued.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SendError {

@@ -100,7 +100,7 @@ pub struct ForwardRequest {
     pub body: Bytes,
     /// The client's deadline.
     pub deadline: Instant,
-    /// The [`Identity`](crate::Identity) in the client's certificate, as a URI; empty without TLS.
+    /// The [`Identity`](netsy_net::Identity) in the client's certificate, as a URI; empty without TLS.
     pub client: String,
     /// etcd's `hasleader` metadata: fail instead of waiting for a Primary.
     pub require_leader: bool,
@@ -134,29 +134,24 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// The identity of this node's cluster. A caller that presents another one is refused.
-    #[doc(hidden)]
     fn cluster_uid(&self) -> Option<ClusterUid> {
         None
     }
 
     /// A node of another cluster with the same name expected a member with this node's ID here, and was refused.
-    #[doc(hidden)]
     fn claimed(&self, _by: &Remote, _cluster_uid: ClusterUid) {}
 
     /// The response to [`describe`](crate::describe). Whoever passes TLS can request it.
-    #[doc(hidden)]
     fn describe(&self) -> Bytes {
         Bytes::new()
     }
 
     /// The response to [`probe`](crate::probe).
-    #[doc(hidden)]
     fn describe_for_probe(&self) -> Bytes {
         self.describe()
     }
 
     /// The JSON of etcd's `GET /members`, or `None` while the node starts. Whoever passes TLS can request it.
-    #[doc(hidden)]
     fn members(&self) -> BoxFuture<'static, Option<Bytes>> {
         Box::pin(std::future::ready(None))
     }

@@ -11,7 +11,6 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod calls;
-mod compat;
 mod config;
 mod connection;
 mod delegation_wire;
@@ -25,7 +24,6 @@ mod inbox;
 mod link;
 mod listen;
 mod member_list;
-#[doc(hidden)]
 pub mod message_wire;
 mod outbox;
 mod peers;
@@ -41,7 +39,7 @@ pub mod witness_wire;
 
 pub use config::PeerConfig;
 pub use describe::{describe, probe};
-pub use error::{CallError, DialError, Lost, NoResponse, NotSent, Outcome, SendError, StartError, Unanswered};
+pub use error::{CallError, DialError, Lost, NoResponse, NotSent, Outcome, SendError, StartError};
 pub use handler::{Direction, ForwardReply, ForwardRequest, Handler, LocalNode, PeerEvent, Remote};
 pub use peers::{Peer, Peers};
 pub use replicate::{
@@ -50,14 +48,3 @@ pub use replicate::{
 };
 pub use traffic::Traffic;
 pub use version::{VERSION_MAX, VERSION_MIN, Versions};
-
-// Released paths of items that `netsy_net` defines.
-pub use netsy_net::{
-    CLIENT_NAME_BYTES_MAX, Gathered, Gathering, Identity, InvalidIdentity, LogRateLimit, Newcomer, Newcomers,
-    PendingHandshake, PendingHandshakes, Role, SCHEME, Seldom, WriteBuffer, WriteBufferSizes, framing, tls,
-};
-
-/// The socket types of [`netsy_net`].
-pub mod net {
-    pub use netsy_net::{Address, Connection, Listener, Listeners, Socket, Stream, Target, Url};
-}

@@ -91,7 +91,6 @@ impl Peers {
     }
 
     /// Like [`set_addresses`](Self::set_addresses), with several addresses for a peer. They are tried in turn.
-    #[doc(hidden)]
     pub fn set_address_lists(&self, nodes: impl IntoIterator<Item = (NodeId, Vec<String>)>) {
         let hub = &self.0.hub;
         let mut named: BTreeMap<NodeId, Vec<String>> = nodes.into_iter().collect();
@@ -130,7 +129,6 @@ impl Peers {
     }
 
     /// Whether the limit on distinct node IDs is reached, so that no further node can connect or be dialed.
-    #[doc(hidden)]
     pub fn is_full(&self) -> bool {
         self.0.hub.is_full()
     }
@@ -143,7 +141,6 @@ impl Peers {
     }
 
     /// The TLS settings of the peer connections.
-    #[doc(hidden)]
     pub fn tls(&self) -> Option<&PeerTls> {
         self.0.hub.tls.as_ref()
     }
@@ -188,25 +185,21 @@ impl Peer {
     }
 
     /// Whether the connection that this node opens is up.
-    #[doc(hidden)]
     pub fn has_outgoing(&self) -> bool {
         self.0.outgoing().is_some()
     }
 
     /// Whether the connection that the peer opens is up.
-    #[doc(hidden)]
     pub fn has_incoming(&self) -> bool {
         self.0.has_incoming()
     }
 
     /// The addresses at which it is dialed.
-    #[doc(hidden)]
     pub fn addresses(&self) -> Vec<String> {
         self.0.addresses.borrow().clone()
     }
 
     /// Connections that were closed because a message from it could not be decoded.
-    #[doc(hidden)]
     pub fn receive_failures(&self) -> u64 {
         self.0.traffic.undecodable.load(std::sync::atomic::Ordering::Relaxed)
     }

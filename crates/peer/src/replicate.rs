@@ -68,7 +68,6 @@ impl<Out: Message> FrameSender<Out> {
     }
 
     /// Like [`send`](Self::send), for a frame with `more` fields, which a release that does not know them ignores.
-    #[doc(hidden)]
     pub async fn send_with(&self, frame: &Out, more: &impl Message) -> Result<(), SendError> {
         self.send_parts(&frame.encode_to_vec(), &more.encode_to_vec().into()).await
     }
@@ -207,7 +206,6 @@ impl<In: Message + Default> FrameReceiver<In> {
     }
 
     /// Like [`next`](Self::next), with the fields of [`FrameSender::send_with`].
-    #[doc(hidden)]
     pub async fn next_with<More: Message + Default>(&mut self) -> Result<Option<(In, More)>, Lost> {
         poll_fn(|cx| self.poll_decoded(cx, |bytes| Ok((In::decode(bytes.clone())?, More::decode(bytes)?)))).await
     }

@@ -3,8 +3,8 @@
 //! With `ETCD_BIN` set to an etcd binary, the same clients are also tried on it as the control. It must be built with a
 //! current Go: earlier ones lack policy constraints, and let a wildcard pass an excluded name.
 
-use netsy_peer::net::{Socket, Stream};
-use netsy_peer::tls::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, OperatorTls, Presented, Side};
+use netsy_net::tls::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, OperatorTls, Presented, Side};
+use netsy_net::{Socket, Stream};
 use rcgen::{
     BasicConstraints, CertificateParams, CidrSubnet, CustomExtension, DnType, DnValue,
     ExtendedKeyUsagePurpose as Purpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,

@@ -2,11 +2,11 @@
 
 use crate::support;
 
-use netsy_peer::net::{Socket, Stream};
-use netsy_peer::tls::{
+use netsy_net::tls::{
     Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, OperatorTls, PeerTls, Presented, Protocols, Reload, Side, TlsStore,
     TlsVersion,
 };
+use netsy_net::{Socket, Stream};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SanType, date_time_ymd,

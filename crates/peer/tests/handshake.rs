@@ -6,7 +6,8 @@ use bytes::Bytes;
 use netsy_api::peer::{
     CallRequest, CallResponse, Forward, Hello, Refusal, SessionFrame, Welcome, call_request, refusal, session_frame,
 };
-use netsy_peer::{DialError, Direction, Identity, PeerConfig, PeerEvent, VERSION_MAX, Versions};
+use netsy_net::Identity;
+use netsy_peer::{DialError, Direction, PeerConfig, PeerEvent, VERSION_MAX, Versions};
 use rcgen::ExtendedKeyUsagePurpose;
 use support::pki::{Ca, Leaf};
 use support::raw::{RawClient, framed, framed_bytes, hello, hello_frame};

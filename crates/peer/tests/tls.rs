@@ -3,7 +3,7 @@
 use crate::support;
 
 use bytes::Bytes;
-use netsy_peer::tls::{CertificateFiles, Expiry, OperatorTls, Reload, TlsFiles, TlsStore};
+use netsy_net::tls::{CertificateFiles, Expiry, OperatorTls, Reload, TlsFiles, TlsStore};
 use netsy_peer::{Direction, PeerEvent};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::pki_types::pem::PemObject;
@@ -215,7 +215,7 @@ async fn an_expired_ca_in_the_bundle_is_reported_and_vouches_for_nobody() {
         let client = OperatorTls::load(&own.ca_cert, &own.client_cert, &own.client_key).expect("valid");
         let (outgoing, incoming) = tokio::net::UnixStream::pair().expect("sockets");
         let server = store.clients();
-        let stream = netsy_peer::net::Stream::Unix;
+        let stream = netsy_net::Stream::Unix;
         let (_client, accepted) =
             tokio::join!(client.handshake("a", stream(outgoing)), server.handshake(stream(incoming)));
         assert_eq!(accepted.is_ok(), admitted);

@@ -5,12 +5,8 @@ use crate::event::{CallId, LocalSeq, StreamId};
 use crate::manifest::{ElectorLock, Manifest, ProcessId};
 use crate::message::{Hello, Message, ToPrimary, ToReplica};
 use crate::read::ReadId;
+use crate::rejection::Rejection;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Revision, Session, Term};
-
-/// Why a leadership transfer is rejected when no successor has caught up. A retry may succeed.
-pub const NOT_CAUGHT_UP: &str = "no such voter has caught up";
-/// Why a leadership transfer is rejected when there is no Elector. A retry may succeed.
-pub const NO_ELECTOR: &str = "there is currently no Elector";
 
 /// An operation on the local database.
 ///
@@ -180,8 +176,8 @@ pub enum Report {
         /// of a later term than the entry at this index.
         index: LogIndex,
     },
-    /// An operator's request was rejected, with the reason.
-    Declined(String),
+    /// An operator's request was rejected.
+    Declined(Rejection),
     /// A replica holds less than it acknowledged. It is refused, and restarts with a new database (R11).
     Forgetful(NodeId),
     /// A replica is so far behind that it is directed to load the object log.
@@ -312,8 +308,8 @@ pub enum Command {
     Left,
     /// The graceful shutdown has ended, and the process may exit.
     Stopped {
-        /// What was left undone, or empty after a clean shutdown.
-        undone: String,
+        /// What was left undone. `None` after a clean shutdown.
+        undone: Option<String>,
     },
     /// Reports an occurrence for logs, metrics or status.
     Report(Report),

@@ -111,10 +111,6 @@ pub(crate) struct Config {
     pub(crate) keeps_vote: bool,
     /// This node stays a voter when it stops, if the others form a quorum.
     pub(crate) may_rest: bool,
-    /// A revocation waits for the driver's test of the bucket.
-    pub(crate) tests_bucket: bool,
-    /// A replica applies entries that are not durable yet.
-    pub(crate) applies_unstored: bool,
     pub(crate) mutant: Option<crate::mutant::Mutant>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A driver passes an input to `Engine::step`, or calls [`Engine::appended`] or [`Engine::read_begin`], which return a
 //! result. It then drains `Engine::next_output`. `docs/decisions/0006-protocol-engine.md` specifies how it must execute
-//! the outputs. [`Engine::handle`], [`Engine::next_command`] and the other released methods wrap these.
+//! the outputs.
 //!
 //! [`Engine`] is a set of sub-states. Logic that stays within one of them is a method of that sub-state and borrows
 //! what else it needs. Logic that spans several is a handler struct, such as `CommitHandler`, whose fields show what it
@@ -10,7 +10,6 @@
 //! process's role. Each is in the folder of its subject: `election` (R2, R4, R6, R12, section 4), `replication` (R5,
 //! R7, R8), `read` (R9), `membership` (R10, R11) and `delegation` (R15 to R18). `manifest_view` has those of R1.
 
-use crate::compat::ReleasedOutputs;
 use crate::config::{Config, Millis, Start};
 use crate::delegation::Delegations;
 use crate::disk::Disk;
@@ -75,7 +74,6 @@ pub struct Engine {
     pub(crate) witness: Witness,
     pub(crate) delegations: Delegations,
     pub(crate) watermarks: Watermarks,
-    pub(crate) released: ReleasedOutputs,
 }
 
 /// R9: a Primary that serves has waited for the read leases of its predecessors.
@@ -86,23 +84,11 @@ fn has_waited_out_leases(primary: &Primary, now: Millis, mutant: Option<Mutant>)
     true
 }
 
-#[doc(hidden)]
 impl Engine {
     /// Creates an engine from the stored state. The first outputs are available immediately.
     pub fn boot(now: Millis, boot: Boot) -> Self {
-        let Boot {
-            start,
-            stamps,
-            delegation,
-            initial_elections,
-            keeps_vote,
-            may_rest,
-            tests_bucket,
-            applies_unstored,
-            log_end,
-            unregistered,
-            mutant,
-        } = boot;
+        let Boot { start, stamps, delegation, initial_elections, keeps_vote, may_rest, log_end, unregistered, mutant } =
+            boot;
         let Start { cluster_id, me, address, settings, stored, seed, nodes } = start;
         let mut random = Random::new(seed);
         let reads = ReplicaReads::new(random.next() >> 1);
@@ -125,19 +111,7 @@ impl Engine {
             witness: Witness::new(stamps, unregistered, mutant),
             delegations: Delegations::new(delegation, log_end),
             watermarks: Watermarks::default(),
-            released: ReleasedOutputs::default(),
-            config: Config {
-                me,
-                cluster_id,
-                address,
-                settings,
-                initial_elections,
-                keeps_vote,
-                may_rest,
-                tests_bucket,
-                applies_unstored,
-                mutant,
-            },
+            config: Config { me, cluster_id, address, settings, initial_elections, keeps_vote, may_rest, mutant },
         };
         if engine.nodes.has_peers() {
             engine.nodes.publish(&mut engine.outbox);

@@ -29,9 +29,6 @@ pub struct ChunkMeta {
     pub last_index: LogIndex,
 }
 
-/// The former name of [`ChunkMeta`].
-pub use self::ChunkMeta as ChunkFact;
-
 /// A part of the object log that was read. Parts are reported in log order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogPiece {

@@ -75,6 +75,7 @@ mod tests {
     use crate::event::Event;
     use crate::fixtures::start;
     use crate::replication::local_log::LocalLog;
+    use crate::step::{Input, Output};
 
     fn marks(promised: u64, applied: u64, durable: u64, end: u64, commit: Option<(u64, u64)>) -> Watermarks {
         Watermarks {
@@ -112,9 +113,9 @@ mod tests {
 
     /// Runs one step, and returns the reason if it halted the engine.
     fn step(engine: &mut Engine) -> Option<String> {
-        engine.handle(1_000, Event::DiskTask(None));
-        std::iter::from_fn(|| engine.next_command()).find_map(|command| match command {
-            Command::Halt(why) => Some(why),
+        engine.step(1_000, Input::Event(Event::DiskTask(None)));
+        std::iter::from_fn(|| engine.next_output()).find_map(|output| match output {
+            Output::Command(Command::Halt(why)) => Some(why),
             _ => None,
         })
     }
@@ -127,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_breach_halts_the_engine_without_a_quarantine() {
-        let mut engine = Engine::new(1_000, start("a"));
+        let mut engine = Engine::boot(1_000, start("a").into());
         forget_a_promise(&mut engine);
         assert!(step(&mut engine).is_some_and(|why| why.contains("promised term fell")));
         assert!(engine.lifecycle.ended);

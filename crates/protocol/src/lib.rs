@@ -10,9 +10,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::unreachable))]
 
 pub mod command;
-mod compat;
 pub mod config;
-#[doc(hidden)]
 pub mod delegation;
 mod disk;
 mod election;
@@ -34,9 +32,9 @@ mod mutant_support;
 mod outbox;
 mod random;
 pub mod read;
+pub mod rejection;
 mod replication;
 pub mod status;
-#[doc(hidden)]
 pub mod step;
 mod store_health;
 

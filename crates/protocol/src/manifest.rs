@@ -122,9 +122,3 @@ pub fn default_member_id(cluster_id: &str, node_id: &NodeId) -> u64 {
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
     (hash >> 1).max(1)
 }
-
-/// The former name of [`default_member_id`].
-#[deprecated(note = "renamed to `default_member_id`")]
-pub fn usual_member_id(cluster_id: &str, node_id: &NodeId) -> u64 {
-    default_member_id(cluster_id, node_id)
-}

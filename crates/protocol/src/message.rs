@@ -46,9 +46,6 @@ pub struct ElectorHeartbeat {
     pub quorum_lost: Option<crate::status::QuorumLost>,
 }
 
-/// The former name of [`ElectorHeartbeat`].
-pub use self::ElectorHeartbeat as ElectorBeat;
-
 /// Why a Primary requests a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferReason {
@@ -59,9 +56,6 @@ pub enum TransferReason {
     /// An incomplete election left the Primary or another node with a promise for a later term.
     Refused,
 }
-
-/// The former name of [`TransferReason`].
-pub use self::TransferReason as HandOverReason;
 
 /// A message that is sent outside the replication streams.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -283,9 +277,6 @@ pub struct PrimaryHeartbeat {
     pub snapshots: bool,
 }
 
-/// The former name of [`PrimaryHeartbeat`].
-pub use self::PrimaryHeartbeat as Beat;
-
 /// A stream frame from the Primary to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ToReplica {
@@ -330,9 +321,6 @@ pub struct ReplicaHeartbeat {
     /// Its state is still being built from a snapshot.
     pub building: bool,
 }
-
-/// The former name of [`ReplicaHeartbeat`].
-pub use self::ReplicaHeartbeat as Alive;
 
 /// A replica's acknowledgment that entries are durable (R5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,4 @@
 //! The engine's start, its input and its output. See `docs/decisions/0006-protocol-engine.md`.
-//!
-//! These types wrap the released ones, which cannot grow. Add a new message, input or output here.
 
 use crate::command::Command;
 use crate::config::{Millis, Start};
@@ -27,10 +25,6 @@ pub struct Boot {
     pub keeps_vote: bool,
     /// A graceful stop keeps this node's vote if the other voters form a quorum.
     pub may_rest: bool,
-    /// The driver responds to [`Output::TestBucket`], which then precedes every revocation.
-    pub tests_bucket: bool,
-    /// The driver can apply entries that are not durable yet (R8).
-    pub applies_unstored: bool,
     /// An entry that the object log held when this process started. The voters' disks cannot lead without it (R25).
     pub log_end: LogIndex,
     /// The boot counter of a process that has not registered (R11). Every store call must then fail until
@@ -49,8 +43,6 @@ impl From<Start> for Boot {
             initial_elections: Elections::Bucket,
             keeps_vote: false,
             may_rest: false,
-            tests_bucket: false,
-            applies_unstored: false,
             log_end: LogIndex(0),
             unregistered: None,
             mutant: None,

@@ -29,7 +29,6 @@ fn simulated_boot_clock() -> Clock {
 }
 
 /// The CPU time that this process has used. A simulated one uses none.
-#[doc(hidden)]
 pub fn process_cpu_time() -> Duration {
     if simulation::is_active() {
         return Duration::ZERO;
@@ -38,7 +37,6 @@ pub fn process_cpu_time() -> Duration {
 }
 
 /// The CPU time that the calling thread has used, even in a simulation.
-#[doc(hidden)]
 pub fn thread_cpu_time() -> Duration {
     cpu_time(ClockId::ThreadCPUTime)
 }

@@ -5,28 +5,20 @@
 //!
 //! It also has the [throttling of background work](low_priority) and the [histograms](histogram) that several crates use.
 
-#[doc(hidden)]
 pub mod activity;
 mod clock;
-mod compat;
 pub mod histogram;
-#[doc(hidden)]
 pub mod hold;
-#[doc(hidden)]
 pub mod inline;
-#[doc(hidden)]
 pub mod last_error;
-#[doc(hidden)]
 pub mod log_output;
 pub mod low_priority;
-#[doc(hidden)]
 pub mod serving;
 pub mod simulation;
 mod tasks;
 mod threads;
 
 pub use clock::{boot_time, unix_time};
-#[doc(hidden)]
 pub use clock::{process_cpu_time, thread_cpu_time};
 pub use tasks::{schedulable, spawn, spawn_blocking, spawn_on};
 pub use threads::{Signal, sleep_thread, spawn_thread};

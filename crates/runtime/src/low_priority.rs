@@ -17,9 +17,6 @@ use std::thread::{available_parallelism, scope};
 use std::time::{Duration, Instant};
 use tokio::task::JoinError;
 
-/// The released target, which log filters name.
-const LOG_TARGET: &str = "netsy_objects::low_priority";
-
 /// Work is starved if it has run this long and received less than 1/[`STARVED_SHARE`] of that as CPU time. All work in
 /// this process then runs at normal priority for [`NORMAL_PRIORITY_FOR`].
 const STARVED_AFTER: Duration = Duration::from_secs(2);
@@ -33,10 +30,8 @@ const RUN_MAX: Duration = Duration::from_micros(250);
 /// queued on another one.
 const SLEEP: Duration = Duration::from_micros(150);
 /// The shortest sleep that timers allow, for work that others wait for.
-#[doc(hidden)]
 pub const SLEEP_MIN: Duration = Duration::from_micros(1);
 /// Bytes processed between two calls of [`yield_point`].
-#[doc(hidden)]
 pub const PIECE_BYTES: usize = 64 << 10;
 
 static SLOTS: LazyLock<Slots> =
@@ -63,7 +58,6 @@ pub fn never_throttle() {
     THROTTLED.store(false, Ordering::Relaxed);
 }
 
-#[doc(hidden)]
 pub fn is_throttled() -> bool {
     THROTTLED.load(Ordering::Relaxed) && !crate::simulation::is_active()
 }
@@ -71,9 +65,6 @@ pub fn is_throttled() -> bool {
 /// A guard that marks a restore as urgent, because others wait for it. While one exists, new work runs at normal
 /// priority.
 pub struct Urgent(());
-
-/// Deprecated: the former name of [`Urgent`].
-pub use self::Urgent as Awaited;
 
 impl Urgent {
     /// Creates the guard.
@@ -127,7 +118,6 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
 ///
 /// # Errors
 /// Fails if the work panics or the runtime shuts down.
-#[doc(hidden)]
 pub async fn spawn_low_priority<S: Send + 'static, T: Send + 'static>(
     mut on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
@@ -143,7 +133,6 @@ pub async fn spawn_low_priority<S: Send + 'static, T: Send + 'static>(
 ///
 /// # Errors
 /// As for [`spawn_low_priority`].
-#[doc(hidden)]
 pub async fn spawn_throttled<S: Send + 'static, T: Send + 'static>(
     on: S,
     work: impl Fn(&mut S) -> T + Send + Sync + 'static,
@@ -159,12 +148,6 @@ pub fn is_starved() -> bool {
     IDLE_SINCE.get().is_some_and(|since| is_starved_share(since.elapsed(), total_cpu_time()))
 }
 
-/// The former name of [`is_starved`].
-#[deprecated(note = "renamed to `is_starved`")]
-pub fn is_left_out() -> bool {
-    is_starved()
-}
-
 /// Runs `work` on this thread, sleeping half of the time in its calls of [`yield_point`]. Blocks.
 ///
 /// For maintenance on a serving node. A container's CPU quota counts low-priority work too, and a container that
@@ -173,14 +156,7 @@ pub fn throttled<T>(work: impl FnOnce() -> T) -> T {
     with_sleeps(RUN_MAX, work)
 }
 
-/// The former name of [`throttled`].
-#[deprecated(note = "renamed to `throttled`")]
-pub fn with_long_rests<T>(work: impl FnOnce() -> T) -> T {
-    throttled(work)
-}
-
 /// Runs `work` on this thread, sleeping for `rest` in [`yield_point`] after each run of work. Blocks.
-#[doc(hidden)]
 pub fn with_sleeps<T>(rest: Duration, work: impl FnOnce() -> T) -> T {
     struct Before(Option<Duration>);
     impl Drop for Before {
@@ -198,12 +174,6 @@ pub fn yield_point() {
     if let Some(rest) = SLEEP_TIME.get() {
         sleep_if_due(rest);
     }
-}
-
-/// The former name of [`yield_point`].
-#[deprecated(note = "renamed to `yield_point`")]
-pub fn give_way() {
-    yield_point();
 }
 
 fn sleep_if_due(rest: Duration) -> bool {
@@ -234,14 +204,7 @@ pub fn helper_yield_point() -> Option<impl Fn() + Send + Sync> {
     })
 }
 
-/// The former name of [`helper_yield_point`].
-#[deprecated(note = "renamed to `helper_yield_point`")]
-pub fn gives_way_alike() -> Option<impl Fn() + Send + Sync> {
-    helper_yield_point()
-}
-
 /// Splits `bytes` into pieces, with a yield point before each.
-#[doc(hidden)]
 pub fn in_pieces(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.chunks(PIECE_BYTES).inspect(|_| yield_point())
 }
@@ -272,7 +235,6 @@ impl Starvation {
         if is_starved_share(self.took, self.cpu_time) {
             self.until = Some(Instant::now() + NORMAL_PRIORITY_FOR);
             tracing::debug!(
-                target: LOG_TARGET,
                 took = ?self.took,
                 worked = ?self.cpu_time,
                 "low-priority work is starved of CPU time"

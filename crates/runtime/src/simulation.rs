@@ -22,12 +22,10 @@ pub trait Simulator: Send + Sync {
     /// Opens a connection to a peer's URL.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
     /// Changes when the machine restarts.
-    #[doc(hidden)]
     fn boot_id(&self) -> u64 {
         0
     }
     /// If a script holds this process at `point`, a future that resolves on its release.
-    #[doc(hidden)]
     fn hold(&self, _point: Point) -> Option<BoxFuture<'static, ()>> {
         None
     }
@@ -73,7 +71,6 @@ pub enum Work {
 }
 
 /// A step before which a script can hold a task.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Point {
     /// The apply thread executes the step that it has chosen.
@@ -147,7 +144,6 @@ pub async fn delay(work: Work) {
 }
 
 /// Waits while a script holds this process at `point`. Otherwise it does not yield, so a new point shifts no schedule.
-#[doc(hidden)]
 pub async fn hold_at(point: Point) {
     if let Some(released) = current().and_then(|simulator| simulator.hold(point)) {
         released.await;

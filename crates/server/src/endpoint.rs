@@ -9,7 +9,6 @@ use std::time::Duration;
 
 /// The certificates of a TLS listener.
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum Tls {
     /// Mutual TLS with netsy's identities.
     Netsy(ClientTls),
@@ -19,7 +18,6 @@ pub enum Tls {
 
 /// Whether a listener uses TLS.
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum Security {
     /// Never.
     Plain,
@@ -40,7 +38,6 @@ pub struct Endpoint {
 
 /// All listeners of a server.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Endpoints {
     /// Serve gRPC, and HTTP too if `http` is empty.
     pub clients: Vec<Endpoint>,
@@ -49,16 +46,13 @@ pub struct Endpoints {
     /// Serve only health checks, metrics and the status page.
     pub metrics: Vec<Endpoint>,
     /// Applies to `clients` and `http`.
-    #[doc(hidden)]
     pub http2: Http2Options,
     /// etcd's `--metrics`.
-    #[doc(hidden)]
     pub latencies: Latencies,
 }
 
 /// etcd's flags for client connections. `None` is etcd's default, and zero switches a limit off.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Http2Options {
     /// `--grpc-keepalive-min-time`
     pub client_ping_interval_min: Option<Duration>,

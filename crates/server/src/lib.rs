@@ -6,7 +6,6 @@
 //! which wraps every call.
 
 mod commit;
-mod compat;
 mod endpoint;
 mod gateway;
 pub mod grpc;
@@ -23,14 +22,10 @@ mod tls;
 pub(crate) mod transport;
 pub(crate) mod web;
 
-#[doc(hidden)]
 pub use commit::set_commit;
 pub use endpoint::{Endpoint, Endpoints, Security, Tls};
 pub use gateway::GatewayOptions;
 pub use netsy_service::Options;
 pub use server::{Server, ServerConfig, ServerError};
-pub use sockets::{ListenError, Ports, Sockets, Starting, Waiting};
-pub use tls::Mutual;
-pub use transport::listener::{Accepted, Acceptor, Plain};
-#[doc(hidden)]
+pub use sockets::{ListenError, Sockets, Starting};
 pub use {endpoint::Http2Options, netsy_service::metrics::Latencies};

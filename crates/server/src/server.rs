@@ -90,17 +90,9 @@ impl Server {
         gateway: GatewayOptions,
     ) -> Result<Self, ServerError> {
         let handshake = sockets.clients.handshake();
-        let identifies = handshake.identifies() && sockets.http.handshake().identifies();
-        Self::launch((config, options, gateway), node, sockets, handshake, identifies)
-    }
+        let require_certificates = handshake.identifies() && sockets.http.handshake().identifies();
+        let Sockets { clients, http, metrics: probes, http2, latencies } = sockets;
 
-    pub(crate) fn launch(
-        (config, options, gateway): (ServerConfig, Options, GatewayOptions),
-        node: Node,
-        Sockets { clients, http, metrics: probes, http2, latencies }: Sockets,
-        handshake: impl Handshake,
-        require_certificates: bool,
-    ) -> Result<Self, ServerError> {
         let metrics = Metrics::with_latencies(latencies)?;
         let (drain, draining) = watch::channel(false);
         let ServerConfig { request_bytes_max, request_timeout, connections_max, drain_timeout } = config;

@@ -22,7 +22,6 @@ const STARTING_DRAIN: Duration = Duration::from_millis(500);
 /// An address cannot be listened on.
 #[derive(Debug, Error)]
 #[error("cannot listen on {address}; choose another address or stop what uses it")]
-#[non_exhaustive]
 pub struct ListenError {
     /// The address.
     pub address: Address,
@@ -146,36 +145,5 @@ impl Starting {
         self.drain.send_replace(true);
         join(self.task).await;
         Ok(Sockets { clients, http, metrics: self.metrics, http2: self.http2, latencies: self.latencies })
-    }
-}
-
-/// [`Sockets`] with one TCP port for clients, whose TLS an [`Acceptor`](crate::Acceptor) decides later.
-pub struct Ports(pub(crate) Sockets);
-
-// As in the first release. `Ports` holds only plain listeners, but the TLS variant of `Security` blocks the automatic impls.
-impl std::panic::UnwindSafe for Ports {}
-impl std::panic::RefUnwindSafe for Ports {}
-
-impl Ports {
-    /// Listens for clients on `client` and, if given, for probes and scrapers on `health`.
-    pub async fn listen(client: SocketAddr, health: Option<SocketAddr>) -> Result<Self, ServerError> {
-        let plain = |addr| Endpoint { address: Address::Tcp(addr), security: Security::Plain };
-        let metrics = health.map(plain).into_iter().collect();
-        Ok(Self(Sockets::listen(&Endpoints { clients: vec![plain(client)], metrics, ..Endpoints::default() })?))
-    }
-
-    /// See [`Sockets::serve_probes`].
-    pub fn wait(self, why: watch::Receiver<String>) -> Result<Waiting, ServerError> {
-        self.0.serve_probes(why).map(Waiting)
-    }
-}
-
-/// [`Ports`] that respond to probes and refuse clients.
-pub struct Waiting(Starting);
-
-impl Waiting {
-    /// Listens for clients again. Connections that come from now on wait for the server.
-    pub async fn stop(self) -> Result<Ports, ServerError> {
-        Ok(Ports(self.0.resume().await?))
     }
 }

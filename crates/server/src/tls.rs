@@ -2,43 +2,15 @@
 
 use crate::endpoint::{Security, Tls};
 use crate::transport::handshake::Handshake;
-use crate::transport::listener::{Accepted, Acceptor};
-use netsy_net::tls::{ClientTls, Presented};
+use netsy_net::tls::Presented;
 use netsy_net::{Connection, LogRateLimit, Socket, Stream};
 use netsy_service::Certificate;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::TcpStream;
-use tokio_rustls::server::TlsStream;
 
 /// The first byte of a TLS connection. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
-
-/// Accepts clients with mutual TLS.
-#[derive(Clone)]
-pub struct Mutual {
-    tls: ClientTls,
-    refusals: Arc<LogRateLimit>,
-}
-
-impl Mutual {
-    /// Uses the certificates in `tls`.
-    pub fn new(tls: ClientTls) -> Self {
-        Self { tls, refusals: Arc::default() }
-    }
-}
-
-impl Acceptor for Mutual {
-    type Stream = TlsStream<TcpStream>;
-    const IDENTIFIES: bool = true;
-
-    async fn accept(&self, socket: TcpStream) -> io::Result<Accepted<Self::Stream>> {
-        let addr = socket.peer_addr().ok();
-        let (stream, identity) = self.tls.accept(socket).await.inspect_err(|e| log_refusal(&self.refusals, addr, e))?;
-        Ok(Accepted { stream, identity: Some(Arc::new(identity)) })
-    }
-}
 
 /// Applies to each connection the [`Security`] of the listener that accepted it.
 pub(crate) struct PerListener {

@@ -586,25 +586,3 @@ async fn renewals_of_one_stream_share_leadership_confirmations() {
     // Sequential confirmations would take 30 s.
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
 }
-
-#[tokio::test]
-async fn code_written_for_the_first_release_still_compiles() {
-    use netsy_api::operator::operator_server::Operator;
-    use netsy_api::operator::{ClusterRequest, ClusterView, PrefixesRequest};
-
-    struct WithoutPrefixes;
-    #[tonic::async_trait]
-    impl Operator for WithoutPrefixes {
-        async fn cluster(&self, _: Request<ClusterRequest>) -> Result<tonic::Response<ClusterView>, tonic::Status> {
-            Ok(tonic::Response::new(ClusterView::default()))
-        }
-    }
-    let refused = WithoutPrefixes.prefixes(Request::new(PrefixesRequest {})).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unimplemented);
-
-    let status = netsy_server::grpc::status::Status::from(netsy_net::framing::BadPrefix::TooLong { length: 2, max: 1 });
-    assert_eq!(status.code, Code::ResourceExhausted);
-
-    fn is_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
-    is_unwind_safe::<netsy_server::Ports>();
-}

@@ -120,7 +120,7 @@ async fn opened(change: impl FnOnce(&mut NodeConfig)) -> (Opened, Arc<FaultBucke
     let buckets = netsy_objects::open(&StorageConfig::file(data.path().join("bucket"))).await.unwrap();
     let bucket = Arc::new(FaultBucket::new(buckets.data));
     let buckets = Buckets { data: bucket.clone(), control: bucket.clone(), metrics: buckets.metrics };
-    (Opened::open(config, buckets).await.unwrap(), bucket, data)
+    (common::open(config, buckets).await, bucket, data)
 }
 
 /// Polls `path` until the response has this status code.
@@ -138,7 +138,7 @@ async fn told(server: &Running, path: &str, code: u16) -> String {
 async fn hanging_storage_is_reported_only_by_a_node_that_needs_it() {
     let started = async |quorum| {
         let (opened, bucket, data) = opened(|config| config.quorum = quorum).await;
-        let node = Node::start_opened(opened, None).await.unwrap();
+        let node = Node::start_on(opened, None).unwrap();
         node.serving().await.unwrap();
         (serve(node, ServerConfig::default(), data).await, bucket)
     };
@@ -167,7 +167,7 @@ async fn hanging_storage_is_reported_before_there_is_a_primary() {
     let (opened, bucket, data) = opened(|_| {}).await;
     bucket.inject(None, "", 0, u64::MAX, HANGS);
     let hasty = ServerConfig { request_timeout: Duration::from_secs(1), ..ServerConfig::default() };
-    let server = serve(Node::start_opened(opened, None).await.unwrap(), hasty, data).await;
+    let server = serve(Node::start_on(opened, None).unwrap(), hasty, data).await;
     told(&server, "/readyz/storage", 503).await;
     let (code, body) = server.get("/health").await;
     assert_eq!(code, 503);
@@ -187,7 +187,7 @@ async fn an_invalid_request_is_rejected_before_there_is_a_primary() {
     let (opened, bucket, data) = opened(|_| {}).await;
     bucket.inject(None, "", 0, u64::MAX, HANGS);
     let hasty = ServerConfig { request_timeout: Duration::from_secs(1), ..ServerConfig::default() };
-    let server = serve(Node::start_opened(opened, None).await.unwrap(), hasty, data).await;
+    let server = serve(Node::start_on(opened, None).unwrap(), hasty, data).await;
     let mut kv = server.kv().await;
     let txn = |request| TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() };
     for refused in [
@@ -269,7 +269,7 @@ async fn the_status_has_its_documented_fields_and_no_client_data() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_is_served_while_object_storage_hangs() {
     let (opened, bucket, data) = opened(|config| config.quorum = 0).await;
-    let node = Node::start_opened(opened, None).await.unwrap();
+    let node = Node::start_on(opened, None).unwrap();
     node.serving().await.unwrap();
     let server = serve(node, ServerConfig::default(), data).await;
     server.kv().await.put(put("a", "1")).await.unwrap();
@@ -336,7 +336,7 @@ async fn counted(server: &Running, line: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_wait_and_writes_that_fail_are_counted() {
     let (opened, bucket, data) = opened(|config| config.quorum = 0).await;
-    let node = Node::start_opened(opened, None).await.unwrap();
+    let node = Node::start_on(opened, None).unwrap();
     node.serving().await.unwrap();
     let patient = ServerConfig { request_timeout: Duration::from_secs(600), ..ServerConfig::default() };
     let server = serve(node, patient, data).await;

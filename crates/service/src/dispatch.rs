@@ -26,7 +26,6 @@ impl Service {
 
     /// Like [`call`](Self::call), for a client with an address.
     // Not an `async fn`, whose future would store the envelope twice.
-    #[doc(hidden)]
     pub fn call_from(
         &self,
         addr: Option<SocketAddr>,
@@ -59,7 +58,6 @@ impl Service {
     }
 
     /// Like [`stream`](Self::stream), for a client with an address.
-    #[doc(hidden)]
     pub async fn stream_from(
         &self,
         addr: Option<SocketAddr>,

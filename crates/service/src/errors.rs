@@ -21,7 +21,7 @@ pub(crate) enum Cause {
 
 impl Cause {
     /// The inverse of [`status`], and the only code that reads a status's text. A status has only a code and a text,
-    /// both in the released struct and between peers, and each of these causes shares its code with others.
+    /// and each of these causes shares its code with others.
     pub(crate) fn of(status: &Status) -> Self {
         match status.code {
             Code::Unavailable if status.message == NOT_PRIMARY => Self::NotPrimary,

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 impl Service {
     /// Takes every step of a linearizable read that can fail or wait, without reading a key.
-    #[doc(hidden)]
     pub async fn check_linearizable_read(&self) -> Result<(), Status> {
         // A probe has no credentials, so the node makes the request in its own name.
         let identity = self.node.identity();

@@ -11,7 +11,6 @@ pub mod auth;
 pub mod body;
 mod client;
 mod cluster;
-#[doc(hidden)]
 pub mod cluster_status;
 mod concurrency;
 mod context;
@@ -44,7 +43,6 @@ pub use auth::certificate::Certificate;
 pub use client::{Client, Watch};
 pub use context::{Connection, Metadata};
 pub use maintenance::alarm_name;
-#[doc(hidden)]
 pub use migration::MIGRATION_VARIABLES;
 pub use service::{Limits, Options, Service};
 pub use write_history::WriteSample;

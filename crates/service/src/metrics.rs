@@ -53,7 +53,6 @@ impl RequestType {
 }
 
 /// The procedures that `grpc_server_handling_seconds` covers.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Latencies {
     /// etcd's `--metrics=basic`.
@@ -188,7 +187,6 @@ impl Metrics {
     }
 }
 
-#[doc(hidden)]
 impl Metrics {
     pub fn with_latencies(latencies: Latencies) -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
@@ -281,7 +279,6 @@ impl Metrics {
 }
 
 /// A call in progress. The transport drops it with the connection.
-#[doc(hidden)]
 pub struct OpenCall<'a> {
     metrics: &'a Metrics,
     rpc: Rpc,

@@ -24,7 +24,6 @@ macro_rules! rpcs {
         /// A remote procedure.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         #[repr(u8)]
-        #[non_exhaustive]
         pub enum Rpc {
             $($name,)*
         }
@@ -137,7 +136,6 @@ rpcs! {
 
 impl Rpc {
     /// Whether a node that cannot apply refuses it. The others let an operator examine and repair the cluster.
-    #[doc(hidden)]
     pub fn is_refused_in_stall(self) -> bool {
         match self.service() {
             "etcdserverpb.Maintenance" => self == Self::Snapshot,

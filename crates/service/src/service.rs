@@ -132,13 +132,11 @@ impl Service {
     }
 
     /// Includes the client port's own certificates in [`Self::certificate_expiry`].
-    #[doc(hidden)]
     pub fn set_client_tls(&self, tls: Arc<EtcdTls>) {
         self.client_tls.get_or_init(|| tls);
     }
 
     /// The earliest expiries of the client port and of the peer port, whose expiries are `of_peers`.
-    #[doc(hidden)]
     pub fn certificate_expiry(&self, of_peers: Option<Expiry>) -> Option<Expiry> {
         match (of_peers, self.client_tls.get().map(|tls| tls.expiry())) {
             (Some(peers), Some(clients)) => {

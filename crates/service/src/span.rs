@@ -35,12 +35,6 @@ pub fn begin_forwarded(rpc: Rpc, node: &NodeId, headers: &HashMap<String, String
     Some(span)
 }
 
-/// The former name of [`begin_forwarded`].
-#[deprecated(note = "renamed to `begin_forwarded`")]
-pub fn begin_passed_on(rpc: Rpc, node: &NodeId, headers: &HashMap<String, String>) -> Option<Span> {
-    begin_forwarded(rpc, node, headers)
-}
-
 fn of_method(rpc: Rpc, headers: &dyn Extractor) -> Option<Span> {
     let method = rpc.path().trim_start_matches('/');
     let span = trace::begin(method, headers)?;
@@ -67,12 +61,6 @@ pub fn record_status(span: Option<&Span>, code: Code) {
         span.set("error.type", name);
         span.failed();
     }
-}
-
-/// The former name of [`record_status`].
-#[deprecated(note = "renamed to `record_status`")]
-pub fn answered(span: Option<&Span>, code: Code) {
-    record_status(span, code);
 }
 
 /// The code's name in gRPC's specification, such as `DEADLINE_EXCEEDED`.

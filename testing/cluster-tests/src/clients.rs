@@ -58,7 +58,9 @@ impl Clients {
         for prefix in everything.iter().copied().chain(some) {
             all.push(Watcher::roaming(Arc::clone(shared), prefix, random.fork()));
         }
-        all.into_iter().for_each(|watcher| this.add_watcher(watcher));
+        for watcher in all {
+            this.add_watcher(watcher);
+        }
         this
     }
 

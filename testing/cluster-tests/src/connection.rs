@@ -5,7 +5,7 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use netsy_harness::net::Host;
 use netsy_harness::{Client, Cluster, name};
-use netsy_peer::tls::OperatorTls;
+use netsy_net::tls::OperatorTls;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::net::SocketAddr;

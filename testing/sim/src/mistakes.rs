@@ -232,7 +232,10 @@ pub(crate) async fn run_other_cluster(world: &Arc<World>, config: NodeConfig) {
     process.state.lock().mistake = Some(Mistake::OtherStore);
     let buckets = bucket::buckets(&process);
     let exit = process.run(async move {
-        let node = Node::start_on(Opened::open_when_reachable(config, buckets).await?, None)?;
+        let settings = netsy_node::NodeSettings::new(config);
+        let open = || Opened::with_settings(&settings, buckets.clone());
+        let node =
+            Node::start_on(netsy_node::wait_for_storage(open, netsy_node::StartError::storage_is_out).await?, None)?;
         let put = PutRequest { key: "other".into(), ..PutRequest::default() };
         let written = node.serving().await.is_ok() && node.write(WriteRequest::Put(put)).await.is_ok();
         let exit = node.close(async {}).await;

@@ -1,19 +1,18 @@
 //! The main function of a simulated process: it runs a production node as the binary does, without the network server.
 
-use crate::environment::key_service;
 use crate::environment::process::Process;
-use crate::environment::{bucket, network};
+use crate::environment::{bucket, key_service, network};
 use crate::mistakes::{self, DEFAULT_PEER_URL, Mistake};
 use crate::operator;
 use crate::scenario::Encryption;
 use crate::world::{World, sleep, within};
 use netsy_api::ids::NodeId;
+use netsy_net::Listener;
 use netsy_node::membership::{Join, MemberFlags};
 use netsy_node::{
     Exit, Node, NodeConfig, NodeSettings, Opened, PeerEndpoint, REQUEST_TIMEOUT, Refusal, StartError, StartFailure,
     StartFiles, wait_for_storage,
 };
-use netsy_peer::net::Listener;
 use netsy_runtime::simulation::{self, Point, Simulator};
 use netsy_service::auth::AuthOptions;
 use netsy_service::metrics::Metrics;

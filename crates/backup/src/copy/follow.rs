@@ -32,7 +32,6 @@ const IDLE_SAVE_INTERVAL_MS: i64 = 60_000;
 
 /// What [`follow`] reports.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Followed {
     /// A full run has finished.
     CaughtUp(BackedUp),

@@ -48,14 +48,12 @@ pub struct Copied {
 
 impl Copied {
     /// What both a single run and a follower tell the operator after copying lost objects again.
-    #[doc(hidden)]
     pub const REPAIRED_WARNING: &str = "the backup had lost objects, and those that the source still has were copied \
                                         again: check it for lifecycle rules, and run `netsy verify` on it";
 }
 
 /// What a run of [`backup`] did.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct BackedUp {
     /// What was added.
     pub copied: Copied,
@@ -64,17 +62,14 @@ pub struct BackedUp {
     /// The backup holds every write that was acknowledged until then.
     pub complete_until: Option<UnixMillis>,
     /// See [`Timeline::unused_since`].
-    #[doc(hidden)]
     pub source_unused_since: Option<UnixMillis>,
     /// The retention that the backup records.
     pub retention: Retention,
     /// The points before this one were deleted.
     pub expired_before: Option<Moment>,
     /// Damaged objects of the backup that were copied again.
-    #[doc(hidden)]
     pub replaced_objects: usize,
     /// Damaged objects of the backup that the source no longer has.
-    #[doc(hidden)]
     pub damaged_objects: usize,
 }
 

@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 const READS_PARALLEL: usize = 8;
 
 /// Which of the backup's earlier objects a run reads.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrutiny {
     /// Those that are empty, or whose size differs from the source's or from that in their snapshot's manifest.

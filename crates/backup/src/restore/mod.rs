@@ -113,7 +113,6 @@ impl Target {
     }
 
     /// Names the new cluster as the `source` names its own, if it does.
-    #[doc(hidden)]
     pub fn named_after(mut self, source: &Source) -> Self {
         if let Some(name) = source.cluster_id() {
             self.settings.cluster_id = name.to_owned();
@@ -135,7 +134,6 @@ impl Target {
     }
 
     /// The new cluster's name.
-    #[doc(hidden)]
     pub fn cluster_id(&self) -> &str {
         &self.settings.cluster_id
     }

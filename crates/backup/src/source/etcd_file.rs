@@ -52,7 +52,6 @@ impl EtcdFile {
     }
 
     /// Like [`open`](Self::open), but leaves the hash to a restore, which checks it while it reads the keys.
-    #[doc(hidden)]
     pub fn open_for_restore(file: File, name: &str, progress: &Progress) -> Result<Self> {
         match Self::open(file.try_clone()?, name, true, progress) {
             Ok(opened) if file.metadata()?.len() % SECTOR_BYTES == HASH_BYTES => {

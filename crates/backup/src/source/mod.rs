@@ -23,7 +23,6 @@ use netsy_objects::replication::Replication;
 use std::sync::Arc;
 
 /// An opened source.
-#[non_exhaustive]
 pub enum Source {
     /// A netsy bucket or backup.
     Bucket(Box<Timeline>),
@@ -65,7 +64,6 @@ impl Source {
     }
 
     /// The name of the cluster that wrote it. etcd's snapshots and Go Netsy's data files record none.
-    #[doc(hidden)]
     pub fn cluster_id(&self) -> Option<&str> {
         match self {
             Self::Bucket(timeline) => Some(timeline.cluster_id()),

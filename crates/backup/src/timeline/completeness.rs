@@ -147,7 +147,6 @@ impl Timeline {
 
     /// When a cluster last used the bucket, if none does now; 0 if no time is recorded. Such a bucket has every write that
     /// was acknowledged in it, but its cluster may have continued in another bucket.
-    #[doc(hidden)]
     pub fn unused_since(&self, end: Moment) -> Option<UnixMillis> {
         match self.claims.usage {
             Usage::Unknown => None,

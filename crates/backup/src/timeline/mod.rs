@@ -163,7 +163,6 @@ impl Timeline {
 
     /// Suits a short command that may run in a member's container. It reads less far ahead, and reads each snapshot's
     /// manifest only once, although a repair can replace one.
-    #[doc(hidden)]
     pub fn tune_for_queries(&mut self) {
         self.log.limit_read_ahead(QUERY_READ_AHEAD_BYTES);
         self.manifests.get_or_insert_default();

@@ -11,7 +11,6 @@ impl Timeline {
     /// The starts of ever longer windows of the history, each of which reaches to its end. The first begins at the
     /// newest snapshot, and each further window reaches about twice as far back from there. The last begins before `since`, or with
     /// the history.
-    #[doc(hidden)]
     pub async fn windows(&self, since: Option<Point>) -> Result<Vec<Revision>> {
         let bases = self.catalog().await?.bases;
         let oldest = since.and_then(|since| last_before(&bases, since)).map_or(Revision(0), revision_of);

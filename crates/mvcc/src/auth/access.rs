@@ -171,7 +171,6 @@ impl Store {
     }
 
     /// Like [`authorize`](Self::authorize). A write's guard reads its key, as a compare does.
-    #[doc(hidden)]
     pub fn authorize_plan(&self, caller: &Caller, writes: &[PlannedWrite]) -> Result<(), AuthError> {
         let Some(limits) = self.head_records.auth.limits(caller)? else { return Ok(()) };
         writes.iter().try_for_each(|write| limits.write(&write.key, &[], true))?;

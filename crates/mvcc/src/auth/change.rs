@@ -13,7 +13,6 @@ use prost::Message;
 
 /// A change to the auth state. Passwords are already hashed.
 #[derive(Clone, PartialEq)]
-#[non_exhaustive]
 pub enum AuthChange {
     /// `token_key` must be random.
     Enable {

@@ -2,7 +2,6 @@
 
 /// Why a caller or an auth change is refused. The state is untouched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum AuthError {
     /// Also the response to an anonymous request while authentication is enabled.
     #[error("etcdserver: user name is empty")]

@@ -14,7 +14,6 @@ mod state;
 pub use access::Caller;
 pub use change::AuthChange;
 pub use error::AuthError;
-#[doc(hidden)]
 pub use records::{RecordFormat, inline_grants};
 pub use role::Role;
 pub use state::{AuthState, ROLE_PREFIX, SETTINGS, USER_PREFIX};

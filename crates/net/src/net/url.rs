@@ -60,7 +60,6 @@ impl Url {
     }
 
     /// Whether both have the same scheme and lead to one address, after resolving host names.
-    #[doc(hidden)]
     pub async fn is_equivalent(&self, other: &Self) -> bool {
         let resolve = async |url: &Self| match &url.target {
             Target::Tcp { host, port } => {

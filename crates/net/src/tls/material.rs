@@ -43,7 +43,6 @@ pub struct Expiry {
 }
 
 /// A certificate that has expired or soon will.
-#[doc(hidden)]
 pub struct ExpiryWarning {
     pub path: PathBuf,
     /// Includes the path and the remedy.

@@ -24,13 +24,10 @@ pub use crate::security::PeerTls;
 pub use etcd::{Allowed, EtcdTls, EtcdTlsConfig, KeyPairFiles, Protocols, Side, TlsVersion};
 pub use files::{TlsError, TlsFiles, normalize_pem};
 pub use material::Expiry;
-#[doc(hidden)]
 pub use material::ExpiryWarning;
 pub use operator::OperatorTls;
 pub use presented::Presented;
-#[doc(hidden)]
 pub use private_key::private_key;
-#[doc(hidden)]
 pub use reload::CertificateFiles;
 pub use reload::{RELOAD_INTERVAL, Reload};
 pub use store::{ClientTls, TlsStore};

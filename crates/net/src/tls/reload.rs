@@ -8,9 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The released target, which log filters name.
-const LOG_TARGET: &str = "netsy_peer::tls::reload";
-
 /// How often the files are checked for changes.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -53,17 +50,12 @@ impl<T> Reloadable<T> {
             Ok(None) => Reload::Unchanged,
             Ok(Some(value)) => {
                 *self.current.write() = Arc::new(value);
-                tracing::info!(
-                    target: LOG_TARGET,
-                    event = "certificates_reloaded",
-                    "certificates reloaded: new connections use them"
-                );
+                tracing::info!(event = "certificates_reloaded", "certificates reloaded: new connections use them");
                 Reload::Replaced
             }
             Err(error) => {
                 if previous.as_ref() != Some(&error) {
                     tracing::error!(
-                        target: LOG_TARGET,
                         event = "certificates_rejected",
                         %error,
                         "the changed certificates are unusable: the previous ones stay in use"
@@ -76,7 +68,6 @@ impl<T> Reloadable<T> {
 }
 
 /// Certificates that come from files.
-#[doc(hidden)]
 pub trait CertificateFiles: Send + Sync + 'static {
     fn reload(&self) -> Reload;
 
@@ -89,7 +80,7 @@ pub trait CertificateFiles: Send + Sync + 'static {
 
 pub(super) fn warn(source: &impl CertificateFiles) {
     for warning in source.warnings(UnixTime::now().as_secs() as i64) {
-        tracing::warn!(target: LOG_TARGET, event = "certificate_warning", "{}", warning.message);
+        tracing::warn!(event = "certificate_warning", "{}", warning.message);
     }
 }
 
@@ -100,11 +91,7 @@ pub(super) async fn watch(source: Arc<impl CertificateFiles>, interval: Duration
         tokio::time::sleep(interval).await;
         let reloading = source.clone();
         if tokio::task::spawn_blocking(move || reloading.reload()).await.is_err() {
-            tracing::error!(
-                target: LOG_TARGET,
-                event = "certificates_panicked",
-                "the certificate reload panicked: please report this"
-            );
+            tracing::error!(event = "certificates_panicked", "the certificate reload panicked: please report this");
         }
         if warned.elapsed() >= EXPIRY_WARNING_INTERVAL {
             warned = Instant::now();

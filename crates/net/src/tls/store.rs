@@ -20,9 +20,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
-/// The released target, which log filters name.
-const LOG_TARGET: &str = "netsy_peer::tls::store";
-
 /// The certificates of one node. New connections use the latest valid files, and open ones are unaffected.
 pub struct TlsStore {
     files: TlsFiles,
@@ -49,7 +46,6 @@ impl TlsStore {
         let contents = Contents::read(&files, owner.plain_ca.as_deref())?;
         if let Some(wait) = valid_in(&contents) {
             tracing::warn!(
-                target: LOG_TARGET,
                 event = "certificate_not_yet_valid",
                 seconds = wait.as_secs(),
                 "waiting for the node's certificate to become valid; this machine's clock may be behind"
@@ -113,7 +109,6 @@ impl TlsStore {
     }
 
     /// Identifies the trusted CAs by their keys.
-    #[doc(hidden)]
     pub fn ca_fingerprints(&self) -> Vec<String> {
         super::fingerprint::ca_fingerprints(&self.material.get().contents.ca_cert)
     }

@@ -101,12 +101,6 @@ pub fn format_duration(d: Duration) -> String {
     }
 }
 
-/// The former name of [`format_duration`].
-#[deprecated(note = "renamed to `format_duration`")]
-pub fn show_duration(d: Duration) -> String {
-    format_duration(d)
-}
-
 /// A size such as `1572864`, `1.5 MiB`, `8Gi` or `8GB`. Units with an `i` are binary, the others decimal.
 pub fn bytes(text: &str) -> Result<u64, ValueError> {
     let bad = || ValueError::SizeSyntax(text.to_owned());
@@ -138,12 +132,6 @@ pub fn format_bytes(n: u64) -> String {
         }
     }
     n.to_string()
-}
-
-/// The former name of [`format_bytes`].
-#[deprecated(note = "renamed to `format_bytes`")]
-pub fn show_bytes(n: u64) -> String {
-    format_bytes(n)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use netsy_net::tls::PeerTls;
 use netsy_net::{Address, Listener};
 use netsy_node::PeerEndpoint;
 use netsy_objects::encryption::KeySettings;
-use netsy_server::{Endpoint, Endpoints, Latencies, Security, Tls};
+use netsy_server::{Endpoint, Endpoints, Http2Options, Latencies, Security, Tls};
 use std::sync::Arc;
 
 /// Validates the client URLs, and returns the settings that all their listeners share.
@@ -17,8 +17,7 @@ pub fn without_listeners(flags: &Flags, member: &Member, warnings: &mut Vec<Stri
         check_unix_sockets(urls)?;
     }
 
-    let mut endpoints = Endpoints::default();
-    endpoints.latencies = match flags.text("metrics") {
+    let latencies = match flags.text("metrics") {
         None => Latencies::default(),
         Some("extensive") => Latencies::All,
         Some("basic") => Latencies::None,
@@ -28,12 +27,13 @@ pub fn without_listeners(flags: &Flags, member: &Member, warnings: &mut Vec<Stri
             Latencies::default()
         }
     };
-    let http2 = &mut endpoints.http2;
-    http2.client_ping_interval_min = flags.duration("grpc-keepalive-min-time");
-    http2.ping_after = flags.duration("grpc-keepalive-interval");
-    http2.ping_timeout = flags.duration("grpc-keepalive-timeout");
-    http2.streams_max = flags.number("max-concurrent-streams", 0..=u32::MAX.into())?.map(|streams| streams as u32);
-    Ok(endpoints)
+    let http2 = Http2Options {
+        client_ping_interval_min: flags.duration("grpc-keepalive-min-time"),
+        ping_after: flags.duration("grpc-keepalive-interval"),
+        ping_timeout: flags.duration("grpc-keepalive-timeout"),
+        streams_max: flags.number("max-concurrent-streams", 0..=u32::MAX.into())?.map(|streams| streams as u32),
+    };
+    Ok(Endpoints { latencies, http2, ..Endpoints::default() })
 }
 
 /// Unlike a port, a unix socket cannot serve both with and without TLS.

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use netsy_api::ids::NodeId;
 use netsy_net::Address;
 use netsy_net::tls::TlsStore;
-use netsy_node::{PeerListen, open_files};
+use netsy_node::{PeerEndpoint, open_files};
 use netsy_objects::Buckets;
 use netsy_server::{Endpoint, Endpoints, Security, Tls};
 use std::net::SocketAddr;
@@ -78,8 +78,8 @@ impl Mode for Listen {
         let listener = open_files::listen(addr).with_context(|| format!("cannot listen for other nodes on {addr}"))?;
         let bound = listener.local_addr().context("the peer port")?;
         settings.config.advertise_peer = vec![self.advertise_peer.clone().unwrap_or_else(|| self.url(bound))];
-        let peers = PeerListen { listener, tls: self.tls.as_ref().map(|tls| tls.peers()) };
-        Ok(Prepared { settings, peers: Some(peers.into()) })
+        let peers = PeerEndpoint { listeners: listener.into(), tls: self.tls.as_ref().map(|tls| tls.peers()) };
+        Ok(Prepared { settings, peers: Some(peers) })
     }
 }
 

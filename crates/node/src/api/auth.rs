@@ -24,7 +24,6 @@ use std::time::Duration;
 /// The level from which no member needs the token key in the auth state.
 const KEYS_IN_MEMORY: FeatureLevel = FeatureLevel(3);
 
-#[doc(hidden)]
 impl Node {
     /// The applied system records. [`auth_generation`](Self::auth_generation) changes after they do.
     pub fn system_records(&self) -> Arc<SystemRecords> {

@@ -31,7 +31,6 @@ pub struct MoveView {
     pub is_old_bucket_marked: bool,
 }
 
-#[doc(hidden)]
 impl Node {
     /// Fails unless the cluster can serve without a bucket until its members have restarted.
     pub fn check_move(&self) -> Result<(), ChangeError> {
@@ -67,7 +66,7 @@ impl Node {
             _ => Some(Err(ChangeError::Deposed)),
         };
         let request = OperatorRequest::MoveBucket { claim, url: url.clone() };
-        driver.operate(request, outcome).await.map_err(ChangeError::Declined)??;
+        driver.operate(request, outcome).await??;
         tracing::info!(event = "bucket_move_complete", to = url, "the cluster has left its bucket");
 
         self.0.registry.store.guard.suspected.notify_one();

@@ -18,7 +18,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
-#[doc(hidden)]
 impl Node {
     /// How the cluster encrypts, according to the newest manifest that this node has read.
     pub fn encryption(&self) -> Option<EncryptionState> {

@@ -18,7 +18,6 @@ const STEP_ROWS: usize = 4096;
 const STEP_BYTES: usize = 4 << 20;
 
 /// The state at one applied index. History that it needs is not deleted until it is dropped.
-#[non_exhaustive]
 pub struct StateExport {
     /// The last entry that it includes.
     pub index: LogIndex,
@@ -139,7 +138,6 @@ impl StateExport {
     }
 }
 
-#[doc(hidden)]
 impl StateExport {
     pub fn migration(&self) -> Option<&Arc<Migration>> {
         self.migration.as_ref()

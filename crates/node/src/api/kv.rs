@@ -56,7 +56,6 @@ impl Node {
     }
 
     /// Like [`Self::write_for`], with the writer that the log is to name.
-    #[doc(hidden)]
     pub fn write_by(
         &self,
         caller: Caller,
@@ -69,13 +68,11 @@ impl Node {
     }
 
     /// Whether the log may hold [plans](netsy_api::plan).
-    #[doc(hidden)]
     pub fn accepts_plans(&self) -> bool {
         self.feature_level() >= PLANS
     }
 
     /// Like [`Self::write_by`], for a plan. Check [`Self::accepts_plans`] first.
-    #[doc(hidden)]
     pub async fn write_plan(
         &self,
         caller: Caller,

@@ -47,7 +47,6 @@ impl Node {
 
     /// Like [`Self::lease_keep_alive`]. `confirmer` is the replica that forwarded the renewal, and the term that it will
     /// compare with its [`confirmed_term`](Self::confirmed_term) before it responds.
-    #[doc(hidden)]
     pub async fn lease_keep_alive_with(
         &self,
         id: LeaseId,
@@ -57,13 +56,11 @@ impl Node {
     }
 
     /// The term of the Primary whose leadership this replica would confirm now (R9).
-    #[doc(hidden)]
     pub fn confirmed_term(&self) -> Option<Term> {
         self.0.driver.confirmed_term()
     }
 
     /// The applied revision for a renewal's response. Unlike [`Self::revision`], it does not wait for a large write.
-    #[doc(hidden)]
     pub fn revision_now(&self) -> Revision {
         self.0.state.store.revision()
     }

@@ -33,20 +33,17 @@ impl Node {
     }
 
     /// For the simulator: see [`netsy_mvcc::Store::recount_quotas`].
-    #[doc(hidden)]
     pub fn recount_quotas(&self) -> Result<[Vec<u64>; 2], netsy_mvcc::Error> {
         self.0.state.store.read().recount_quotas(&StoredValues(&self.0.local.readers))
     }
 
     /// The state of each quota by prefix.
-    #[doc(hidden)]
     pub fn quota_usage(&self) -> Vec<QuotaUsage> {
         // Without quotas, a scrape need not wait for the lock.
         if self.0.has_prefix_quotas { self.0.state.store.read().quota_usage() } else { Vec::new() }
     }
 
     /// The patterns whose keys count against no quota by prefix.
-    #[doc(hidden)]
     pub fn exempt_prefixes(&self) -> Vec<String> {
         let quotas = if self.0.has_prefix_quotas { self.0.state.store.read().prefix_quotas() } else { Vec::new() };
         quotas.into_iter().filter(|quota| quota.bytes_max == 0).map(|quota| quota.pattern).collect()
@@ -104,7 +101,6 @@ impl Node {
     }
 
     /// Scans all rows for the prefixes with the most bytes. The caller must check that the client may read every key.
-    #[doc(hidden)]
     pub async fn usage(&self, request: &UsageRequest) -> Result<UsageResponse, String> {
         usage::measure(&self.0.state, &self.0.local, request).await
     }

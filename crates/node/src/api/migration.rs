@@ -19,7 +19,6 @@ use tokio::sync::watch;
 
 const LEVEL: FeatureLevel = FeatureLevel(3);
 
-#[doc(hidden)]
 impl Node {
     /// A peer request that [`Forwarded`](crate::Forwarded) receives on replicas too. The response is empty if the node
     /// can use etcd, and otherwise says why not.

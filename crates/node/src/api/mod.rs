@@ -125,26 +125,22 @@ impl Node {
     }
 
     /// Like [`survives`](Self::survives), for a caller that logs it. From then on the node logs each change.
-    #[doc(hidden)]
     pub fn first_durability(&self) -> String {
         self.0.bucket_checker.first_durability()
     }
 
     /// Why this node cannot apply what its cluster commits, if so. Its clients should use another node meanwhile.
-    #[doc(hidden)]
     pub fn stall(&self) -> Option<&'static str> {
         self.0.state.stall.reason()
     }
 
     /// Whether this is a Primary that cannot store writes, and that no other node has replaced. Its reads and watches
     /// are still current, because nothing else commits.
-    #[doc(hidden)]
     pub fn refuses_writes(&self) -> bool {
         self.0.state.stall.blocks_writes.load(std::sync::atomic::Ordering::Relaxed) && self.0.driver.role().is_primary()
     }
 
     /// Follows [`Self::stall`].
-    #[doc(hidden)]
     pub fn watch_stall(&self) -> watch::Receiver<Option<&'static str>> {
         self.0.state.stall.subscribe()
     }
@@ -190,7 +186,6 @@ impl Node {
     }
 
     /// A request that takes longer is logged. Zero disables that.
-    #[doc(hidden)]
     pub fn slow_request_threshold(&self) -> Duration {
         self.0.slow_request_threshold
     }

@@ -3,12 +3,14 @@
 use crate::api::{Components, Node};
 use crate::cluster::durability::Durability;
 use crate::cluster::members::{Member, Members};
-use crate::driver::requests::{OperatorRequest, Rejection};
+use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
+use crate::error::RequestError;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Position, Revision, Term, UnixMillis};
 use netsy_objects::elections;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::manifest::Manifest;
+use netsy_protocol::rejection::Rejection;
 use netsy_protocol::status::Status;
 use std::sync::Arc;
 use std::time::Duration;
@@ -190,13 +192,13 @@ impl Node {
                 Err(why) => why,
             };
             // The first two are transient: they occur just after an election or after nodes have started.
-            let passes = match Rejection::of(&why) {
-                Rejection::NoElector => true,
-                Rejection::NotCaughtUp => to.as_ref().is_none_or(|to| self.has_vote(to)),
-                Rejection::Other => false,
+            let is_transient = match why {
+                RequestError::Rejected(Rejection::NoElector) => true,
+                RequestError::Rejected(Rejection::NotCaughtUp) => to.as_ref().is_none_or(|to| self.has_vote(to)),
+                _ => false,
             };
-            if !passes || began.elapsed() >= TRANSFER_RETRY_TIMEOUT {
-                return Err(why);
+            if !is_transient || began.elapsed() >= TRANSFER_RETRY_TIMEOUT {
+                return Err(why.to_string());
             }
             tokio::time::sleep(TRANSFER_RETRY_PAUSE).await;
         }
@@ -282,34 +284,31 @@ impl Node {
                 self.0.registry.manifest().is_some_and(fits).then_some(())
             })
             .await
+            .map_err(|error| error.to_string())
     }
 
     /// Who elects the Primary, according to the manifest.
-    #[doc(hidden)]
     pub fn elections(&self) -> Elections {
         self.0.registry.elections()
     }
 
     /// Whether the voters could elect a Primary without object storage now.
-    #[doc(hidden)]
     pub fn elects_without_bucket(&self) -> bool {
         self.0.driver.is_delegated()
     }
 
     /// Who may elect a Primary now, as far as this node knows.
-    #[doc(hidden)]
     pub fn electorate(&self) -> netsy_protocol::delegation::Electorate {
         self.0.driver.electorate()
     }
 
     /// Changes who elects the Primary (R10), and waits for the change.
-    #[doc(hidden)]
     pub async fn set_elections(&self, wanted: Elections) -> Result<(), ChangeError> {
         if wanted == Elections::Voters {
             self.require_level("elections \"voters\"", elections::LEVEL)?;
         }
         let is_set = || (self.elections() == wanted).then_some(());
-        self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await.map_err(ChangeError::Declined)
+        Ok(self.0.driver.operate(OperatorRequest::SetElections(wanted), is_set).await?)
     }
 
     /// Removes a node that is not running from the voters and the member list, and waits until both are done.
@@ -327,7 +326,8 @@ impl Node {
             .operate(OperatorRequest::RemoveNode(gone), || {
                 self.0.registry.manifest().is_some_and(|m| m.voters.iter().all(|v| v.node_id != name)).then_some(())
             })
-            .await?;
+            .await
+            .map_err(|error| error.to_string())?;
         // The registration is marked as stopped separately. The caller's timeout bounds this wait.
         let lacks_mark = |member: &Member| !member.announced.is_stopped;
         while self.0.driver.refresh_registrations().await.get(&name).is_some_and(lacks_mark) {

@@ -96,7 +96,10 @@ impl Node {
             (recovered.is_some() && node.driver.role().has_leader()).then_some(())
         };
         let recovery = async {
-            node.driver.operate(OperatorRequest::Recover { lost: lost.clone() }, done).await?;
+            node.driver
+                .operate(OperatorRequest::Recover { lost: lost.clone() }, done)
+                .await
+                .map_err(|error| error.to_string())?;
             // Wait until this node serves, so that its own log determines what was kept.
             self.serving()
                 .await

@@ -547,7 +547,6 @@ pub(crate) async fn mark_stopped(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Node;
     use netsy_objects::calls::{CallOutcome, ObjectKind};
     use std::time::Duration;
 
@@ -561,7 +560,7 @@ mod tests {
         let metrics = buckets.metrics.clone();
         let reads = || metrics.of(ObjectKind::Other).reads.count_of(CallOutcome::Success);
         let config = crate::config::tests::config(&directory.path().join("node"));
-        let node = Node::start(config, buckets, None).await.expect("starts");
+        let node = crate::test_nodes::start(config, buckets, None).await;
         let began = std::time::Instant::now();
         let before = reads();
         crate::test_nodes::eventually("the first read", || reads() > before).await;

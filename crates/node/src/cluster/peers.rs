@@ -5,7 +5,7 @@ use super::members::Members;
 use super::peer_call::PeerCall;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
-use netsy_peer::tls::PeerTls;
+use netsy_net::tls::PeerTls;
 use netsy_peer::{ForwardRequest, Outcome, Peers, Remote};
 use netsy_protocol::config::RegisteredNode;
 use parking_lot::Mutex;

@@ -75,8 +75,7 @@ impl Driver {
                 self.refresh_role();
             }
             Command::Stopped { undone } => {
-                // The engine's released command has only a text, which is empty after a complete stop.
-                self.notices.stopped.send_replace(Some(if undone.is_empty() { Ok(()) } else { Err(undone) }));
+                self.notices.stopped.send_replace(Some(undone.map_or(Ok(()), Err)));
             }
             Command::Report(report) => self.report(report),
             Command::Wake(at) => self.timer.wake_by(at),

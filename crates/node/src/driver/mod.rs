@@ -46,6 +46,7 @@ use netsy_api::ids::{Revision, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{CallId, LocalSeq};
+use netsy_protocol::rejection::Rejection;
 use netsy_protocol::step::{self, Input};
 use netsy_runtime::simulation::{self, Point, Work};
 use parking_lot::Mutex;
@@ -135,7 +136,7 @@ struct Notices {
     /// The newest compaction that every node has agreed to.
     agreed_compaction: watch::Sender<Revision>,
     /// Why the last operator request was rejected.
-    rejection: Mutex<Option<String>>,
+    rejection: Mutex<Option<Rejection>>,
     /// Held during an operator request, so that a rejection belongs to it.
     operator: tokio::sync::Mutex<()>,
     /// The voters can elect without the bucket.

@@ -1,11 +1,10 @@
 //! Queries and requests from the rest of the node.
 
 use crate::driver::Driver;
-use crate::error::Stopping;
+use crate::error::{RequestError, Stopping};
 use crate::host::observation::Observation;
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Nonce, Revision, Term};
-use netsy_protocol::command::{NO_ELECTOR, NOT_CAUGHT_UP};
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::Event;
 use netsy_protocol::status::Status;
@@ -27,24 +26,6 @@ pub(crate) enum OperatorRequest {
     MoveBucket { claim: Nonce, url: String },
     RemoveNode(NodeId),
     Recover { lost: Vec<NodeId> },
-}
-
-/// Why the engine rejected a leadership transfer.
-pub(crate) enum Rejection {
-    NoElector,
-    NotCaughtUp,
-    Other,
-}
-
-impl Rejection {
-    /// The engine's released `Report::Declined` has only a text, so it exports the two that matter as constants.
-    pub(crate) fn of(why: &str) -> Self {
-        match why {
-            _ if why.ends_with(NO_ELECTOR) => Self::NoElector,
-            _ if why.ends_with(NOT_CAUGHT_UP) => Self::NotCaughtUp,
-            _ => Self::Other,
-        }
-    }
 }
 
 impl Driver {
@@ -186,7 +167,7 @@ impl Driver {
         &self,
         request: OperatorRequest,
         outcome: impl Fn() -> Option<T>,
-    ) -> Result<T, String> {
+    ) -> Result<T, RequestError> {
         let _one_at_a_time = self.notices.operator.lock().await;
         *self.notices.rejection.lock() = None;
         match request {
@@ -199,14 +180,14 @@ impl Driver {
         }
         loop {
             if let Some(why) = self.notices.rejection.lock().take() {
-                return Err(why);
+                return Err(RequestError::Rejected(why));
             }
             if let Some(outcome) = outcome() {
                 return Ok(outcome);
             }
             tokio::select! {
                 biased;
-                () = self.context.host.wait_ended() => return Err("the node has stopped".to_string()),
+                () = self.context.host.wait_ended() => return Err(RequestError::Stopped),
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }

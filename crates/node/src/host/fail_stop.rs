@@ -76,8 +76,10 @@ mod tests {
     async fn a_contained_panic_ends_only_the_node() {
         let directory = tempfile::tempdir().expect("a directory");
         let config = crate::config::tests::config(&directory.path().join("node"));
-        let opened = Opened::open(config, buckets(directory.path()).await).await.expect("opens");
-        let node = Node::start_opened(opened.contain_panics(), None).await.expect("starts");
+        let mut settings = crate::NodeSettings::new(config);
+        settings.contains_panics = true;
+        let opened = Opened::with_settings(&settings, buckets(directory.path()).await).await.expect("opens");
+        let node = Node::start_on(opened, None).expect("starts");
         node.serving().await.expect("serves");
         node.0.log_thread.with::<()>(|_| panic!("on purpose")).await.expect_err("the thread is gone");
         assert!(matches!(node.ended().await, Ended::Failed(why) if why.ends_with("the node's log")));

@@ -48,7 +48,6 @@ pub const NAMES: &[&str] = &[
 ];
 
 /// Fails if this build has no failpoints.
-#[doc(hidden)]
 pub fn require_built_in() -> Result<(), &'static str> {
     BUILT_IN.then_some(()).ok_or("this build has no failpoints: use a debug build, or build with --features failpoints")
 }

@@ -6,7 +6,6 @@ use netsy_localdb::TermRun;
 use std::sync::Arc;
 
 /// Passed to [`netsy_runtime::simulation::observe`].
-#[doc(hidden)]
 pub enum Observation {
     /// The node starts to lead, with the log that `runs` and `end` describe.
     Leads { term: Term, runs: Vec<TermRun>, end: LogIndex },

@@ -27,7 +27,6 @@ pub fn raise_limit() {
 
 /// The most connections that each port can afford.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConnectionCaps {
     /// The open-file limit from which the caps follow.
     pub open_files: usize,

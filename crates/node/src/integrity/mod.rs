@@ -31,7 +31,6 @@ pub(crate) static REBUILDS: AtomicU64 = AtomicU64::new(0);
 
 /// What a node knows about the integrity of its local database.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct IntegrityStatus {
     /// File names of the damage reports in the data directory.
     pub damage_reports: Vec<String>,

@@ -14,7 +14,8 @@ use crate::cluster::Registry;
 use crate::cluster::peer_call::PeerCall;
 use crate::cluster::peers::PeerLinks;
 use crate::driver::Driver;
-use crate::driver::requests::{OperatorRequest, Rejection};
+use crate::driver::requests::OperatorRequest;
+use crate::error::RequestError;
 use crate::write::LogThread;
 use bytes::Bytes;
 use compare::{Gain, Latencies, Voters};
@@ -22,6 +23,7 @@ use futures::future::join_all;
 use hold::Hold;
 use netsy_api::ids::NodeId;
 use netsy_peer::ForwardReply;
+use netsy_protocol::rejection::Rejection;
 use parking_lot::Mutex;
 use prost::Message;
 use report::{Report, Samples};
@@ -186,8 +188,7 @@ impl LatencyMonitor {
         let has_moved = || (!role.is_primary()).then_some(());
         let result = self.driver.operate(OperatorRequest::MovePrimary(Some(to.clone())), has_moved).await;
         // These refusals pause no write, so the next probe may try again.
-        if result.as_ref().is_err_and(|why| matches!(Rejection::of(why), Rejection::NotCaughtUp | Rejection::NoElector))
-        {
+        if matches!(result, Err(RequestError::Rejected(Rejection::NotCaughtUp | Rejection::NoElector))) {
             return;
         }
 

@@ -4,11 +4,11 @@ use crate::api::membership::MemberFlags;
 use crate::config::NodeConfig;
 use netsy_api::ids::ClusterUid;
 use netsy_mvcc::PrefixQuota;
+use netsy_net::Url;
+use netsy_net::tls::{CertificateFiles, PeerTls};
 use netsy_objects::durability::StatedDurability;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::feature_level::FeatureLevel;
-use netsy_peer::net::Url;
-use netsy_peer::tls::{CertificateFiles, PeerTls};
 use netsy_protocol::delegation::Elections;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,9 +46,7 @@ pub struct StartFiles {
 }
 
 /// A node's settings. New ones go here, because a field in [`NodeConfig`] would break the programs that build it.
-#[doc(hidden)]
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct NodeSettings {
     pub config: NodeConfig,
     /// The node keeps its cluster from rising above this level.

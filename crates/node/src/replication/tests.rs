@@ -1,14 +1,13 @@
 use super::wire;
 use crate::api::Node;
 use crate::lifecycle::peers::handler::PeerHandler;
-use crate::lifecycle::peers::handler::PeerListen;
-use crate::telemetry::metrics::ObjectKind;
 use crate::test_nodes::{HungDisk, alone, buckets, eventually, member, wait_for};
 use crate::write::window::{LARGE_BYTES, WINDOW_BYTES_MAX};
 use futures::FutureExt;
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::{Incarnation, LogIndex, NodeId, Session, Term};
 use netsy_mvcc::WriteRequest;
+use netsy_objects::calls::ObjectKind;
 use netsy_peer::{LocalNode, PeerConfig, Peers, PrimaryStream};
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::message::{Hello, ReplicaHeartbeat, ToPrimary, ToReplica};
@@ -237,7 +236,7 @@ async fn a_stream_ends_with_its_connection() {
     let config = crate::config::tests::config(&directory.path().join("node"));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let node = Node::start(config, buckets, Some(PeerListen { listener, tls: None })).await.expect("starts");
+    let node = crate::test_nodes::start(config, buckets, Some(listener)).await;
     let (peers, me, stream) = bare_peer(&node, address).await;
     // The engine rejects this handshake, and leaves it to the peer to close the stream.
     let hello = hello(me, Term(0), Session(0));

@@ -38,7 +38,6 @@ const REPAIRS_MAX: usize = 3;
 
 /// What a node knows about damage to the bucket and about lost commits.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ArchiveStatus {
     /// The missing or damaged object that is not repaired yet. Only the Primary reports it.
     pub damage: Option<String>,
@@ -57,10 +56,8 @@ pub struct ArchiveStatus {
     /// File names of the lost-commit reports in the data directory.
     pub lost_commit_reports: Vec<String>,
     /// This node's verdict. A replica's covers only its own keys.
-    #[doc(hidden)]
     pub verdict: Restorability,
     /// This node's wrapping keys that did not unwrap the current data key.
-    #[doc(hidden)]
     pub failing_wrapping_keys: usize,
 }
 

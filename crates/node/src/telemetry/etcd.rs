@@ -1,8 +1,8 @@
 //! Counters that exist for etcd's dashboards and alerts. Histograms have etcd's buckets.
 
-use super::metrics::{Histogram, Unit};
 use super::operations::Operations;
 use crate::host::clock::boot_millis;
+use netsy_runtime::histogram::{Histogram, Unit};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 

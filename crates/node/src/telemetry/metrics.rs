@@ -6,11 +6,10 @@ use crate::error::{NodeError, Unavailable};
 use crate::host::disk::Disk;
 use netsy_api::ids::NodeId;
 use netsy_mvcc::Outcome;
-pub use netsy_objects::calls::{CallCounts, CallEnd, CallOutcome, KindCounts, ObjectKind, StoreMetrics};
+use netsy_objects::calls::StoreMetrics;
 use netsy_peer::CallError;
 use netsy_protocol::command::ElectionEnd;
-pub use netsy_runtime::histogram::{Bytes, Calls, Histogram, Unit};
-use netsy_runtime::histogram::{Count, Work};
+use netsy_runtime::histogram::{Calls, Count, Histogram, Work};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -129,9 +128,6 @@ pub struct ForwardMetrics {
     pub unknown: Histogram<Calls>,
 }
 
-/// Deprecated: the former name of [`ForwardMetrics`].
-pub use self::ForwardMetrics as PassedOnMetrics;
-
 impl ForwardMetrics {
     pub(crate) fn ended<T>(&self, began: Instant, outcome: &Result<T, CallError>) {
         let which = match outcome {
@@ -153,14 +149,8 @@ pub struct QuarantineCounts {
     pub given_up: AtomicU64,
 }
 
-/// Deprecated: the former name of [`QuarantineCounts`].
-pub use self::QuarantineCounts as SetAside;
-
 /// This process's counts of quarantined databases.
 pub static QUARANTINED: QuarantineCounts = QuarantineCounts { backups: AtomicU64::new(0), given_up: AtomicU64::new(0) };
-
-/// Deprecated: the former name of [`QUARANTINED`].
-pub use self::QUARANTINED as SET_ASIDE;
 
 /// Counters and gauges of a node.
 #[derive(Debug, Default)]
@@ -226,16 +216,12 @@ pub struct Metrics {
     /// Local database: bytes of it in use, without the backlog.
     pub db_bytes_in_use: AtomicU64,
     /// Local database: bytes of compacted rows that wait for an upload or for their deletion.
-    #[doc(hidden)]
     pub compaction_backlog_bytes: AtomicU64,
     /// Stored bytes of the history in the bucket. `None`: it has no limit, or another node collects garbage.
-    #[doc(hidden)]
     pub history_bytes: Mutex<Option<u64>>,
     /// Its limit; 0: none.
-    #[doc(hidden)]
     pub history_bytes_max: AtomicU64,
     /// Garbage collections in which that limit deleted history within the retention.
-    #[doc(hidden)]
     pub history_shortenings: AtomicU64,
     /// The size of the local database's file system, in bytes.
     pub disk_bytes: AtomicU64,
@@ -248,7 +234,6 @@ pub struct Metrics {
     /// Writes that ended without a definite outcome.
     pub proposals_failed: AtomicU64,
     /// What only etcd's dashboards and alerts read.
-    #[doc(hidden)]
     pub etcd: EtcdMetrics,
     /// Round-trip times of pings, by peer.
     round_trips: Mutex<BTreeMap<NodeId, Arc<Histogram<Calls>>>>,

@@ -74,12 +74,6 @@ pub fn child_span(name: &'static str) -> Option<Span> {
     current().map(|span| span.child_span(name, []))
 }
 
-/// The former name of [`child_span`].
-#[deprecated(note = "renamed to `child_span`")]
-pub fn part(name: &'static str) -> Option<Span> {
-    child_span(name)
-}
-
 pub(crate) type Attribute = (&'static str, Value);
 
 fn key_values<const N: usize>(attributes: [Attribute; N]) -> Vec<KeyValue> {

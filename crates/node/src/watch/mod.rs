@@ -51,5 +51,4 @@ pub use hub::{WatchHub, WatchStats};
 pub use item::{ALL_WATCHES, CreateError, Deliveries, Delivery, Replayed, StreamEnd, WatchItem};
 pub use options::WatchOptions;
 pub use stream::{NewWatch, WatchStream};
-#[doc(hidden)]
 pub use stream::{OnReplayEnd, ReplayEnd};

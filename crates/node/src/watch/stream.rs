@@ -34,11 +34,9 @@ pub struct NewWatch {
 }
 
 /// Reports the end of the replay with which a watcher starts. It runs under the hub's lock, so it must not call the hub.
-#[doc(hidden)]
 pub type OnReplayEnd = Box<dyn FnOnce(ReplayEnd) + Send>;
 
 /// How a watcher's first replay went.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct ReplayEnd {
     /// False if the watcher was canceled first.
@@ -188,7 +186,6 @@ impl WatchStream {
     }
 
     /// Like [`create`](Self::create). `on_end` is not called unless the watcher starts in the past.
-    #[doc(hidden)]
     pub fn create_reporting(&self, new: NewWatch, on_end: Option<OnReplayEnd>) {
         self.shared.create(self.slot, new, on_end);
     }

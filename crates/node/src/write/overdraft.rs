@@ -7,7 +7,7 @@ use netsy_api::etcdserverpb::RequestOp;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::ids::Revision;
 use netsy_mvcc::{RefusedPut, WriteRequest};
-use netsy_peer::LogRateLimit;
+use netsy_net::LogRateLimit;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -22,7 +22,6 @@ pub struct HistorySize {
     pub tail_bytes: u64,
 }
 
-#[doc(hidden)]
 impl GarbageCollector {
     /// Deletes the oldest history beyond `bytes`, whatever its age. The newest [`SNAPSHOTS_MIN`] snapshots and the log after
     /// them always stay.

@@ -32,10 +32,6 @@ pub(crate) struct Errors {
     pub(crate) renewal: LastError,
 }
 
-// The released `StoreMetrics` is unwind safe. A panic cannot leave an error half written.
-impl std::panic::UnwindSafe for Errors {}
-impl std::panic::RefUnwindSafe for Errors {}
-
 /// Few retries, because these services either respond quickly or do not exist.
 fn retry() -> RetryConfig {
     RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() }

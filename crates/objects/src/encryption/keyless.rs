@@ -87,7 +87,6 @@ pub fn verify<'a>(
 }
 
 /// Checks the checksums of one chunk, segment or object of a snapshot, and that its header matches its name.
-#[doc(hidden)]
 pub async fn check_object(bucket: &dyn Bucket, key: &str) -> Result<(), ReadError> {
     twice(|| read_object(bucket, key, &|_| {})).await.map(drop)
 }

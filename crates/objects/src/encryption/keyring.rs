@@ -87,7 +87,6 @@ impl KeySettings {
     }
 
     /// Fails if these keys could not unwrap `object`. It sends no request, so it passes if a key service might unwrap it.
-    #[doc(hidden)]
     pub async fn check_offline(&self, object: &KeyObject) -> Result<()> {
         let mut in_services = self.wrapping_keys.iter().filter(|key| !key.name().starts_with("file:"));
         if in_services.any(|key| !wrapping::candidates(&**key, &object.wrappings).is_empty()) {
@@ -236,7 +235,6 @@ impl Keyring {
     }
 
     /// Makes `object` stand in for the bucket's if that cannot be read.
-    #[doc(hidden)]
     pub fn recall(&self, object: KeyObject) {
         *self.recalled.lock() = Some(object);
     }
@@ -246,7 +244,6 @@ impl Keyring {
     }
 
     /// The current key in its wrapped form, if this process has that.
-    #[doc(hidden)]
     pub fn current_object(&self) -> Option<KeyObject> {
         let id = self.current()?;
         let unwrapped = self.unwrapped.lock().get(&id).map(|(_, object)| object.clone());

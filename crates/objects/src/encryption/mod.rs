@@ -14,7 +14,6 @@ pub mod manage;
 mod snapshot_manifest;
 mod state;
 pub(crate) mod stream;
-#[doc(hidden)]
 pub mod unwrap_check;
 pub mod usage;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]

@@ -18,7 +18,6 @@ pub struct EncryptionState {
     pub plaintext_remains: bool,
 }
 
-#[doc(hidden)]
 impl ClusterManifest {
     /// `None` unless the cluster encrypts.
     pub fn encryption(&self) -> Option<EncryptionState> {

@@ -93,7 +93,6 @@ pub fn decode_chunk(bytes: &Bytes) -> Result<ChunkFile, FormatError> {
 }
 
 /// Like [`decode_chunk`], with the key that an encrypted chunk needs.
-#[doc(hidden)]
 pub fn decode_chunk_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<ChunkFile, FormatError> {
     let mut file = FileReader::open(bytes, Kind::Chunk, key, None)?;
     let meta = meta_of(&file.header)?;

@@ -182,7 +182,6 @@ pub fn decode_part(bytes: &Bytes) -> Result<PartFile, FormatError> {
 }
 
 /// Like [`decode_part`], with the key that an encrypted part needs.
-#[doc(hidden)]
 pub fn decode_part_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<PartFile, FormatError> {
     decode_opened(bytes, FileReader::open(bytes, Kind::SnapshotPart, key, None)?)
 }

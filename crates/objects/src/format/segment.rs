@@ -154,7 +154,6 @@ pub fn decode_segment(bytes: &Bytes) -> Result<SegmentFile, FormatError> {
 }
 
 /// Like [`decode_segment`], with the key that an encrypted segment needs.
-#[doc(hidden)]
 pub fn decode_segment_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<SegmentFile, FormatError> {
     let mut file = FileReader::open(bytes, Kind::Segment, key, None)?;
     let header = file.header.clone();

@@ -45,7 +45,6 @@ pub fn inspect(name: &str, bytes: &Bytes, format: InspectFormat, out: &mut dyn W
 }
 
 /// Like [`inspect`]. Of an encrypted object, it prints only the header unless it has the `key`.
-#[doc(hidden)]
 pub fn inspect_with(
     name: &str,
     bytes: &Bytes,

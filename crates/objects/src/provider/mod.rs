@@ -45,7 +45,6 @@ pub struct Buckets {
 
 impl Buckets {
     /// Wraps both buckets to count their calls.
-    #[doc(hidden)]
     pub fn counted(data: Arc<dyn Bucket>, control: Arc<dyn Bucket>, metrics: Arc<StoreMetrics>) -> Buckets {
         let counted = |bucket| Arc::new(CountedBucket::new(bucket, Arc::clone(&metrics)));
         Buckets { data: counted(data), control: counted(control), metrics }
@@ -71,7 +70,6 @@ pub async fn open(config: &StorageConfig) -> Result<Buckets> {
 }
 
 /// Fails if [`open`] could not use the file with the store's CAs. It sends no request. Blocks.
-#[doc(hidden)]
 pub fn check_ca_bundle(config: &StorageConfig) -> Result<()> {
     if config.provider == Provider::S3 { cloud::check_ca_bundle() } else { Ok(()) }
 }

@@ -98,7 +98,6 @@ pub fn load_snapshot(
 
 impl ObjectLog {
     /// Like [`load_snapshot`], within this log's [limit](Self::limit_read_ahead) on reading ahead.
-    #[doc(hidden)]
     pub fn load_snapshot(&self, manifest: &SnapshotManifest) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
         load_within(self.bucket().clone(), manifest, self.decoded_bytes_max.min(LOAD_BYTES_MAX))
     }
@@ -116,7 +115,6 @@ fn load_within(
 }
 
 /// Like [`load_snapshot`], but from the last part to the first. The rows within a part stay in order.
-#[doc(hidden)]
 pub fn load_snapshot_backwards(
     bucket: Arc<dyn Bucket>,
     manifest: Arc<SnapshotManifest>,

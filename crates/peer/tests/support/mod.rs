@@ -7,9 +7,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use netsy_api::ids::{Incarnation, NodeId, Session};
+use netsy_net::tls;
 use netsy_peer::{
     CallError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Outcome, Peer, PeerConfig, PeerEvent,
-    Peers, Remote, tls,
+    Peers, Remote,
 };
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -98,7 +99,7 @@ impl Setup {
         self.start_on(listener.into(), tls)
     }
 
-    pub fn start_on(self, listeners: netsy_peer::net::Listeners, tls: Option<tls::PeerTls>) -> TestNode {
+    pub fn start_on(self, listeners: netsy_net::Listeners, tls: Option<tls::PeerTls>) -> TestNode {
         let (engine_send, engine) = mpsc::unbounded_channel();
         let (events_send, events) = mpsc::unbounded_channel();
         let handler =

@@ -1,7 +1,7 @@
 //! Certificates for tests.
 
-use netsy_peer::Identity;
-use netsy_peer::tls::{TlsFiles, TlsStore};
+use netsy_net::Identity;
+use netsy_net::tls::{TlsFiles, TlsStore};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SanType, date_time_ymd,

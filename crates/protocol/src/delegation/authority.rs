@@ -278,7 +278,7 @@ impl AuthorityHandler<'_> {
     /// Starts a test unless there is a recent result. A store can serve reads while it refuses every write.
     fn has_passed_bucket_test(&mut self) -> bool {
         match self.primary.delegating.bucket_test {
-            _ if !rules::needs_bucket_test(self.config.tests_bucket, self.config.mutant) => true,
+            _ if !rules::needs_bucket_test(self.config.mutant) => true,
             BucketTest::Ended { passed, at } if self.now <= at + TEST_AGE_MAX => passed,
             BucketTest::Running => false,
             BucketTest::None | BucketTest::Ended { .. } => {

@@ -19,7 +19,6 @@ fn may_upload_uncommitted(primary: &Primary, mutant: Option<Mutant>) -> bool {
     primary.delegating.authority == Authority::Revoked
 }
 
-#[doc(hidden)]
 impl Engine {
     /// Whether the driver should write an entry, because a delegation needs one of this term (R15).
     pub fn needs_entry(&self) -> bool {

@@ -127,7 +127,6 @@ impl fmt::Display for NotElector {
     }
 }
 
-#[doc(hidden)]
 impl Engine {
     /// Who may elect a Primary now.
     pub fn electorate(&self) -> Electorate {

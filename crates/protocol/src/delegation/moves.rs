@@ -6,6 +6,7 @@ use super::{DelegationMessage, DelegationRecord, Delegations, Electorate, rules}
 use crate::command::Report;
 use crate::engine::Engine;
 use crate::manifest_view::ManifestView;
+use crate::rejection::Rejection;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{NodeId, Nonce, Term};
 
@@ -28,7 +29,6 @@ impl Delegations {
     }
 }
 
-#[doc(hidden)]
 impl Engine {
     /// The destination of the newest move that this node knows of. A later record may still undo that move.
     pub fn destination(&self) -> Option<&Destination> {
@@ -46,7 +46,7 @@ impl Engine {
     /// Handles an operator's request to move to the bucket that holds `claim`.
     pub(crate) fn on_move_bucket(&mut self, claim: Nonce, url: String) {
         if let Some(why) = self.move_rejection() {
-            return self.outbox.report(Report::Declined(why.to_owned()));
+            return self.outbox.report(Report::Declined(Rejection::Move(why)));
         }
         if self.destination().is_some_and(|current| current.claim == claim) {
             return;

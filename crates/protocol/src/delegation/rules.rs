@@ -60,8 +60,8 @@ pub(super) fn supersedes(record: &DelegationRecord, stored: &DelegationRecord, m
 }
 
 /// R16: a Primary revokes only once the bucket has passed a test, because elections then depend on it.
-pub(super) fn needs_bucket_test(is_offered: bool, mutant: Option<Mutant>) -> bool {
-    is_offered && !is_mutant!(mutant, RevokesUntested)
+pub(super) fn needs_bucket_test(mutant: Option<Mutant>) -> bool {
+    !is_mutant!(mutant, RevokesUntested)
 }
 
 /// Section 4: a voter stops with its vote only if the other running voters can commit and elect.

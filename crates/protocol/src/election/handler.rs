@@ -13,6 +13,7 @@ use crate::manifest::{Manifest, ProcessId};
 use crate::manifest_view::ManifestRead;
 use crate::message::Message;
 use crate::quorum::Voter;
+use crate::rejection::Rejection;
 use crate::step::ClusterState;
 use crate::witness::{Stamp, WitnessMessage};
 use netsy_api::ids::{LogIndex, NodeId, Term};
@@ -351,7 +352,7 @@ impl Engine {
         }
         if term_changed {
             // A regular election succeeded, or another node ran the same recovery.
-            self.outbox.report(Report::Declined(format!("the cluster has moved past term {term}")));
+            self.outbox.report(Report::Declined(Rejection::TermPassed(term)));
         } else {
             self.election_handler().begin(RECOVERY_REASON, None, None, election.declared_lost);
         }

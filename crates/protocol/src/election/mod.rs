@@ -219,7 +219,7 @@ mod tests {
 
     /// The node that n1 elects after all three voters promise, given each one's (name, last index, is building).
     fn elected(promises: [(&str, u64, bool); 3]) -> String {
-        let mut engine = Engine::new(1_000, start("n1"));
+        let mut engine = Engine::boot(1_000, start("n1").into());
         let manifest = manifest(&promises.map(|(name, ..)| name), -1);
         let state = ClusterState { manifest, elections: Elections::Bucket, moved_here: None };
         engine.manifest.update(engine.now, state);

@@ -5,6 +5,7 @@ use crate::command::{ElectionEnd, Report};
 use crate::config::Millis;
 use crate::engine::Engine;
 use crate::quorum::Voter;
+use crate::rejection::Rejection;
 use crate::status::QuorumLost;
 use netsy_api::ids::NodeId;
 use std::collections::BTreeSet;
@@ -75,7 +76,7 @@ impl ElectionHandler<'_> {
     /// Ends the running recovery, and reports `why` to the operator.
     pub(super) fn reject_recovery(&mut self, why: String) {
         self.failover.end_election(ElectionEnd::Declined, "the recovery was rejected", self.outbox);
-        self.outbox.report(Report::Declined(why));
+        self.outbox.report(Report::Declined(Rejection::Recovery(why)));
         // The promises already given may block a Primary's writes, and only a regular election ends that.
         self.manifest.refresh(self.now, self.outbox);
     }
@@ -86,7 +87,7 @@ impl Engine {
     /// concurrent recoveries are safe.
     pub(crate) fn on_recover(&mut self, lost: Vec<NodeId>) {
         match rules::declined_recovery(self.recovery_rejection(&lost), self.config.mutant) {
-            Some(why) => self.outbox.report(Report::Declined(why)),
+            Some(why) => self.outbox.report(Report::Declined(Rejection::Recovery(why))),
             None => self.election_handler().recover(&lost),
         }
     }

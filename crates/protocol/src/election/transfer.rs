@@ -1,6 +1,6 @@
 //! Leadership transfer (section 4).
 
-use crate::command::{Command, NO_ELECTOR, NOT_CAUGHT_UP, Report};
+use crate::command::{Command, Report};
 use crate::config::{Config, Millis};
 use crate::election::lock::Lock;
 use crate::election::steady::Steadiness;
@@ -9,6 +9,7 @@ use crate::message::{Message, TransferReason};
 use crate::outbox::Outbox;
 use crate::read::ReadLease;
 use crate::reconcile::Run;
+use crate::rejection::Rejection;
 use crate::replication::local_log::LocalLog;
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::streams::Replica;
@@ -208,20 +209,20 @@ impl Engine {
     /// Handles a request to transfer leadership to the node `to`, or else to the best replica.
     pub(crate) fn on_move_primary(&mut self, to: Option<NodeId>) {
         let Some(primary) = self.primary.as_ref().filter(|primary| primary.phase == Phase::Ready) else {
-            return self.decline_transfer("this node is not Primary");
+            return self.decline_transfer(Rejection::NotPrimary);
         };
         if to.as_ref() == Some(&self.config.me.node_id) {
             return; // This node is already the Primary.
         }
 
         if self.lifecycle.transfer.is_some() {
-            return self.decline_transfer("a leadership transfer is in progress");
+            return self.decline_transfer(Rejection::TransferInProgress);
         }
         if primary.successor(to.as_ref(), self.now, &self.config).is_none() {
-            return self.decline_transfer(NOT_CAUGHT_UP);
+            return self.decline_transfer(Rejection::NotCaughtUp);
         }
         if !self.can_transfer() {
-            return self.decline_transfer(NO_ELECTOR);
+            return self.decline_transfer(Rejection::NoElector);
         }
 
         self.start_transfer(to.as_ref(), false);
@@ -230,8 +231,8 @@ impl Engine {
         }
     }
 
-    fn decline_transfer(&mut self, why: &str) {
-        self.outbox.report(Report::Declined(why.into()));
+    fn decline_transfer(&mut self, why: Rejection) {
+        self.outbox.report(Report::Declined(why));
     }
 
     /// Whether anyone could elect a successor: the voters under this Primary's delegation, or a live Elector.
@@ -292,7 +293,7 @@ impl Engine {
         {
             stop.next_try = self.now + NEXT_TRY;
         } else if transfer.is_awaited {
-            self.decline_transfer("the leadership transfer timed out");
+            self.decline_transfer(Rejection::TransferTimedOut);
         }
     }
 

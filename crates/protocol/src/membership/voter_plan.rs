@@ -11,6 +11,7 @@ use crate::message::Message;
 use crate::outbox::{Outbox, Purpose};
 use crate::quorum::{QuorumRule, Voter};
 use crate::read::rules::has_released;
+use crate::rejection::Rejection;
 use crate::replication::primary::{Phase, Primary};
 use crate::replication::streams::Replica;
 use netsy_api::ids::{LogIndex, NodeId};
@@ -360,7 +361,7 @@ impl ChangeHandler<'_> {
         let running =
             node == self.config.me.node_id || self.primary.streams.values().any(|r| r.process.node_id == node);
         if running {
-            return self.outbox.report(Report::Declined(format!("node {node} is running: stop it first")));
+            return self.outbox.report(Report::Declined(Rejection::NodeRunning(node.clone())));
         }
         self.plan_removal(node);
         self.primary.next_plan = now;
@@ -409,12 +410,8 @@ impl Engine {
     pub(crate) fn on_set_cluster(&mut self, quorum: Option<i32>, copies_min: Option<usize>) {
         let bad = quorum.is_some_and(|q| q < -1) || copies_min == Some(0);
         let Some(mut handler) = self.change_handler().filter(|h| h.primary.phase == Phase::Ready && !bad) else {
-            let why = if bad {
-                "quorum must be -1, 0 or a number of replicas, and copies_min at least 1"
-            } else {
-                "this node is not Primary"
-            };
-            return self.outbox.report(Report::Declined(why.into()));
+            let why = if bad { Rejection::InvalidQuorum } else { Rejection::NotPrimary };
+            return self.outbox.report(Report::Declined(why));
         };
         let wanted = &mut handler.primary.wanted;
         wanted.quorum = quorum.or(wanted.quorum);
@@ -424,7 +421,7 @@ impl Engine {
 
     pub(crate) fn on_set_elections(&mut self, elections: Elections) {
         let Some(mut handler) = self.change_handler().filter(|h| h.primary.phase == Phase::Ready) else {
-            return self.outbox.report(Report::Declined("this node is not Primary".into()));
+            return self.outbox.report(Report::Declined(Rejection::NotPrimary));
         };
         handler.primary.wanted.elections = Some(elections);
         handler.plan_now();
@@ -438,7 +435,7 @@ impl Engine {
     pub(crate) fn on_remove_node(&mut self, node: NodeId) {
         match self.change_handler().filter(|h| h.primary.phase == Phase::Ready) {
             Some(mut handler) => handler.remove_node(node),
-            None => self.outbox.report(Report::Declined("this node is not Primary".into())),
+            None => self.outbox.report(Report::Declined(Rejection::NotPrimary)),
         }
     }
 

@@ -484,7 +484,6 @@ impl Engine {
     }
 
     /// The term of the Primary that this replica would confirm now (R9 i).
-    #[doc(hidden)]
     pub fn confirmed_term(&self) -> Option<Term> {
         if self.lifecycle.ended {
             return None;
@@ -496,7 +495,6 @@ impl Engine {
     }
 
     /// Whether this node serves `term`, and forms a quorum with the replica whose process is `session` (R9 i).
-    #[doc(hidden)]
     pub fn is_confirmed_with(&self, session: Session, term: Term) -> bool {
         let me = BTreeSet::from([self.config.me.voter()]);
         let primary = self.primary.as_ref().filter(|primary| primary.phase == Phase::Ready);

@@ -40,9 +40,6 @@ pub enum ReadConfirmation {
     Manifest,
 }
 
-/// The former name of [`ReadConfirmation`].
-pub use self::ReadConfirmation as ReadProof;
-
 impl ReadConfirmation {
     /// The confirmation that `me` needs under `rule`.
     pub fn needed(rule: QuorumRule, voters: &[Voter], me: &Voter) -> Self {

@@ -49,9 +49,6 @@ pub struct VoterConfig {
     pub voters: Vec<Voter>,
 }
 
-/// The former name of [`VoterConfig`].
-pub use self::VoterConfig as Electorate;
-
 impl VoterConfig {
     /// The voter configuration of `manifest`, in which this process is the Primary.
     pub(crate) fn of(manifest: &Manifest, config: &Config) -> Self {

@@ -440,7 +440,6 @@ impl Engine {
     }
 
     /// Whether this node is the Primary, and the other voters that follow it are a commit quorum.
-    #[doc(hidden)]
     pub fn commits_without_own_disk(&self) -> bool {
         let Some(primary) = self.primary.as_ref().filter(|primary| primary.serves()) else { return false };
         let follows = |voter: &Voter| primary.streams.values().any(|replica| replica.process.voter() == *voter);

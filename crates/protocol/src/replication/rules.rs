@@ -50,7 +50,7 @@ pub(super) fn applicable(log: &LocalLog, config: &Config) -> LogIndex {
     if is_mutant!(config.mutant, AppliesBeforeTruncation) {
         return log.end().last_index;
     }
-    if config.applies_unstored && !log.is_truncating() { log.end().last_index } else { log.durable() }
+    if log.is_truncating() { log.durable() } else { log.end().last_index }
 }
 
 /// R21: the last Primary may later resume the cluster from its disk alone, so that must hold its whole log.

@@ -123,7 +123,7 @@ fn chunked(items: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Uns
 fn pieces(mut long: Box<LongBody>, shared: Arc<ConnShared>) -> impl Stream<Item = io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(1);
     let produce = tokio::spawn(async move {
-        while let Some(piece) = long.pieces.next() {
+        for piece in long.pieces.by_ref() {
             tokio::select! {
                 biased;
                 sent = sender.send(piece) => sent.map_err(|_| io::ErrorKind::BrokenPipe)?,

@@ -7,15 +7,13 @@ use super::shared::Client;
 use super::wire::Wire;
 use super::{Routes, accept_queue};
 use crate::metrics::{ConnectionGauge, Traffic};
-use netsy_net::{Connection, Identity, Listener, Listeners, LogRateLimit, PendingHandshake, PendingHandshakes, Stream};
+use netsy_net::{Connection, Listener, Listeners, LogRateLimit, PendingHandshake, PendingHandshakes, Stream};
 use socket2::{SockRef, TcpKeepalive};
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
@@ -34,39 +32,6 @@ const TCP_KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
 
 /// The pause after an accept fails for lack of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Turns an accepted socket into the stream that carries requests, with or without TLS.
-pub trait Acceptor: Clone + Send + Sync + 'static {
-    /// The stream that carries requests.
-    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
-
-    /// Whether every client that completes the handshake has an identity.
-    const IDENTIFIES: bool;
-
-    /// Performs the handshake and returns the client's identity, if known. The caller applies a timeout.
-    fn accept(&self, socket: TcpStream) -> impl Future<Output = io::Result<Accepted<Self::Stream>>> + Send;
-}
-
-/// A client that has completed its handshake.
-pub struct Accepted<S> {
-    /// The stream that carries requests.
-    pub stream: S,
-    /// The identity in the client's certificate; `None` without TLS.
-    pub identity: Option<Arc<Identity>>,
-}
-
-/// No TLS.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Plain;
-
-impl Acceptor for Plain {
-    type Stream = TcpStream;
-    const IDENTIFIES: bool = false;
-
-    async fn accept(&self, socket: TcpStream) -> io::Result<Accepted<TcpStream>> {
-        Ok(Accepted { stream: socket, identity: None })
-    }
-}
 
 /// State shared by all connections of a listener.
 pub(crate) struct Listening<R, A> {

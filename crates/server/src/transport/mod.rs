@@ -14,6 +14,8 @@ pub(crate) mod request_budget;
 pub(crate) mod shared;
 pub(crate) mod stall;
 #[cfg(test)]
+pub(crate) mod test_acceptor;
+#[cfg(test)]
 mod tests;
 pub(crate) mod wire;
 

@@ -7,7 +7,8 @@ mod stalled;
 mod unfinished;
 
 use super::connection::ConnectionLimits;
-use super::listener::{Acceptor, Listening, Plain};
+use super::listener::Listening;
+use super::test_acceptor::{Acceptor, Plain};
 use super::{Incoming, Routes, Work};
 use crate::grpc::call::{Call, CallLimits, CallSite, unary};
 use crate::grpc::status::{Code, Status};

@@ -1,6 +1,6 @@
 //! Collects the values that are read at scrape time into metric families.
 
-use netsy_node::metrics::{Histogram, Unit};
+use netsy_runtime::histogram::{Histogram, Unit};
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Encoder, TextEncoder};
 use std::io::Write;
@@ -121,7 +121,7 @@ impl Page {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_node::metrics::Bytes;
+    use netsy_runtime::histogram::Bytes;
 
     #[test]
     fn encodes_the_prometheus_text_format() {

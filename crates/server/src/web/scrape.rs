@@ -10,11 +10,10 @@ use http::{Response, StatusCode};
 use netsy_api::log::AlarmKind;
 use netsy_api::record::Migration;
 use netsy_node::Elections;
-use netsy_node::metrics::{
-    CallCounts, CallOutcome, KindCounts, Metrics, ObjectKind, QUARANTINED, StoreMetrics, WritePath,
-};
+use netsy_node::metrics::{Metrics, QUARANTINED, WritePath};
 use netsy_node::stats::{ElectionEnd, Expiry, Health, NodeStats, Role};
 use netsy_node::trace::SPANS;
+use netsy_objects::calls::{CallCounts, CallOutcome, KindCounts, ObjectKind, StoreMetrics};
 use netsy_service::{Service, alarm_name, versions};
 use prometheus::proto::MetricType;
 use std::sync::atomic::Ordering;

@@ -8,9 +8,10 @@ use netsy_api::etcdserverpb::lease_client::LeaseClient;
 use netsy_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest, ResponseHeader};
 use netsy_api::ids::NodeId;
+use netsy_net::Address;
 use netsy_node::{Node, NodeConfig};
 use netsy_objects::StorageConfig;
-use netsy_server::{Server, ServerConfig};
+use netsy_server::{Endpoint, Endpoints, Security, Server, ServerConfig, Sockets};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
@@ -72,15 +73,20 @@ pub async fn start_with(change: impl FnOnce(&mut NodeConfig, &mut StorageConfig)
     let mut config = node_config(data.path());
     change(&mut config, &mut storage);
     let buckets = netsy_objects::open(&storage).await.unwrap();
-    let node = Node::start(config, buckets, None).await.unwrap();
+    let node = Node::start_on(open(config, buckets).await, None).unwrap();
     node.serving().await.unwrap();
     serve(node, server, data).await
 }
 
+pub async fn open(config: NodeConfig, buckets: netsy_objects::Buckets) -> netsy_node::Opened {
+    netsy_node::Opened::with_settings(&netsy_node::NodeSettings::new(config), buckets).await.unwrap()
+}
+
 /// Starts a server for `node`, without waiting for the node to be ready.
 pub async fn serve(node: Node, server: ServerConfig, data: TempDir) -> Running {
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let server = Server::start(server, node.clone(), any, Some(any)).await.unwrap();
+    let any = || vec![Endpoint { address: Address::Tcp(([127, 0, 0, 1], 0).into()), security: Security::Plain }];
+    let sockets = Sockets::listen(&Endpoints { clients: any(), metrics: any(), ..Endpoints::default() }).unwrap();
+    let server = Server::serve(server, node.clone(), sockets, Default::default(), Default::default()).unwrap();
     let addr = server.client_addr();
     Running { server, node, addr, _data: data }
 }

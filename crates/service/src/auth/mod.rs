@@ -64,7 +64,6 @@ impl AuthOptions {
     }
 
     /// The files that [`new`](Self::new) has read.
-    #[doc(hidden)]
     pub fn key_files(&self) -> &[PathBuf] {
         &self.key_files
     }

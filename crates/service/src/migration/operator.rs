@@ -26,7 +26,6 @@ const NOT_FOLLOWING: &str = "this cluster does not follow etcd: run `netsy migra
 
 impl Service {
     /// The migration as this node sees it. Only the Primary knows etcd's revision, the step and the problem.
-    #[doc(hidden)]
     pub fn migration_view(&self) -> MigrationView {
         let node = &self.node;
         let shared = &self.migrator;

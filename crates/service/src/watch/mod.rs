@@ -91,7 +91,6 @@ async fn caught_up(service: &Service, require_leader: bool, responses: &mut dyn 
 }
 
 /// Serves a stream of a hub that belongs to no node, and so has no permissions. For tests of a transport.
-#[doc(hidden)]
 pub async fn serve_unguarded(
     stream: WatchStream,
     origin: Origin,

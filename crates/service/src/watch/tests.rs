@@ -285,7 +285,9 @@ proptest! {
         streams in prop::collection::vec(prop::collection::vec(step(), 1..40), 1..6),
     ) {
         let mut world = World::new(&clients);
-        streams.into_iter().for_each(|steps| world.stream(steps));
+        for steps in streams {
+world.stream(steps);
+}
 
         let rounds = 20 * world.log.visible_revision().0 as usize;
         world.stream([Step::Publish, Step::Replay, Step::Read(usize::MAX)].into_iter().cycle().take(3 * rounds));

@@ -1,20 +1,16 @@
 //! R8 and R21: a node whose disk lags behind the entries that it has accepted.
 
-use crate::rules::bench::{Bench, holds, manifest, run, start, welcome};
+use crate::rules::bench::{Bench, holds, manifest, run, welcome};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::Command;
-use netsy_protocol::engine::Engine;
 use netsy_protocol::event::Event;
 use netsy_protocol::message::{Append, ToPrimary, ToReplica};
 use netsy_protocol::mutant::Mutant;
-use netsy_protocol::step::Boot;
 
 /// A replica with a stalled disk, whose log ends at `end`, gets the committed entries 11 to 13 of term 5.
 fn stalled_replica(end: u64, mutant: Option<Mutant>) -> Bench {
     let log = [(1, end)];
-    let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &log, 10, mutant, |bench| {
-        bench.engine = Engine::boot(bench.now, Boot { applies_unstored: true, mutant, ..start(&log, 10).into() });
-    });
+    let mut bench = Bench::new(manifest(5, 1, &[0, 1, 2], -1), &log, 10, mutant);
     bench.hold_disk = true;
     let followed = bench.seen.iter().find_map(|c| match c {
         Command::Follow { stream, .. } => Some(*stream),

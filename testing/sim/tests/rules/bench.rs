@@ -67,6 +67,13 @@ pub(crate) fn start(stored: &[(u64, u64)], visible: u64) -> Start {
     }
 }
 
+/// Starts an engine as a node does.
+pub(crate) fn boot(now: u64, boot: Boot) -> Engine {
+    let mut engine = Engine::boot(now, boot);
+    engine.step(now, Input::Level2 { steady_after: 40_000 });
+    engine
+}
+
 /// One engine, n0, with a disk and a bucket that respond immediately by default.
 pub(crate) struct Bench {
     pub(crate) engine: Engine,
@@ -125,7 +132,7 @@ impl Bench {
     ) -> Self {
         let uploaded = stored.last().map_or(0, |(_, i)| *i);
         let mut bench = Self {
-            engine: Engine::broken(1_000, start(stored, visible), mutant),
+            engine: boot(1_000, Boot { mutant, ..start(stored, visible).into() }),
             now: 1_000,
             manifest,
             elections: Elections::Bucket,
@@ -162,11 +169,11 @@ impl Bench {
 
     /// Replaces the engine with one whose database holds `delegation`.
     pub(crate) fn boot_with(&mut self, start: Start, delegation: DelegationRecord, mutant: Option<Mutant>) {
-        self.engine = Engine::boot(self.now, Boot { delegation, mutant, ..start.into() });
+        self.engine = boot(self.now, Boot { delegation, mutant, ..start.into() });
     }
 
     pub(crate) fn handle(&mut self, event: Event) {
-        self.engine.handle(self.now, event);
+        self.engine.step(self.now, Input::Event(event));
         self.pump();
     }
 
@@ -195,7 +202,10 @@ impl Bench {
                 self.notes.push(note);
                 return Some(Command::Local { seq, op: LocalOp::Promise(promised) });
             }
-            Output::TestBucket(_) => unreachable!("the bench offers no test of the bucket"),
+            Output::TestBucket(term) => {
+                let passed = !self.bucket_down && !self.read_only;
+                self.engine.step(self.now, Input::BucketTested { term, passed });
+            }
             Output::NoOp(no_op) => {
                 self.no_op = Some(no_op);
                 let op = LocalOp::Store { from: no_op.index, through: no_op.index };
@@ -214,7 +224,7 @@ impl Bench {
             self.seen.push(command.clone());
             match command {
                 Command::Local { seq, .. } if self.hold_disk => self.held.push(seq),
-                Command::Local { seq, .. } => self.engine.local_done(self.now, seq),
+                Command::Local { seq, .. } => self.engine.step(self.now, Input::Event(Event::LocalDone(seq))),
                 Command::Store { call, what } => self.respond(call, what),
                 Command::StartUploads { term, after, .. } => {
                     self.log_end = ChunkMeta { seq: after, term, ..self.log_end }
@@ -222,10 +232,13 @@ impl Bench {
                 Command::Flush(to) if !self.hold_uploads && to > self.log_end.last_index => {
                     self.log_end.seq = self.log_end.seq.next();
                     self.log_end.last_index = to;
-                    self.engine.chunk_uploaded(self.now, self.log_end.term, self.log_end.seq, to);
+                    self.engine.step(
+                        self.now,
+                        Input::ChunkUploaded { term: self.log_end.term, seq: self.log_end.seq, last: to },
+                    );
                 }
                 Command::Lead { term } if self.hold_disk => self.held_lead = Some(term),
-                Command::Lead { term } => self.engine.handle(self.now, Event::Leading(term)),
+                Command::Lead { term } => self.engine.step(self.now, Input::Event(Event::Leading(term))),
                 _ => {}
             }
         }
@@ -266,7 +279,7 @@ impl Bench {
             StoreCall::MarkStopped { .. } => StoreResult::Done,
             StoreCall::LoadLog => {
                 for piece in std::mem::take(&mut self.pieces) {
-                    self.engine.handle(self.now, Event::LogPiece { call, piece });
+                    self.engine.step(self.now, Input::Event(Event::LogPiece { call, piece }));
                     self.pump();
                 }
                 StoreResult::Loaded(Some(self.log_end))
@@ -281,7 +294,7 @@ impl Bench {
                 StoreResult::AnythingAfter(more)
             }
         };
-        self.engine.handle(self.now, Event::StoreDone { call, result });
+        self.engine.step(self.now, Input::Event(Event::StoreDone { call, result }));
     }
 
     pub(crate) fn leads(&self) -> bool {
@@ -329,7 +342,7 @@ impl Bench {
         if self.hold_disk {
             self.held.push(seq);
         } else {
-            self.engine.local_done(self.now, seq);
+            self.engine.step(self.now, Input::Event(Event::LocalDone(seq)));
         }
         self.pump();
         true
@@ -337,10 +350,10 @@ impl Bench {
 
     pub(crate) fn sync(&mut self) {
         for seq in std::mem::take(&mut self.held) {
-            self.engine.local_done(self.now, seq);
+            self.engine.step(self.now, Input::Event(Event::LocalDone(seq)));
         }
         if let Some(term) = self.held_lead.take() {
-            self.engine.handle(self.now, Event::Leading(term));
+            self.engine.step(self.now, Input::Event(Event::Leading(term)));
         }
         self.pump();
     }

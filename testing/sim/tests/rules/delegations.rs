@@ -1,15 +1,14 @@
 //! R15 to R18: elections by the voters.
 
-use crate::rules::bench::{Bench, holds, manifest, node, process, run, start, welcome};
+use crate::rules::bench::{Bench, boot, holds, manifest, node, process, run, start, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Term};
 use netsy_protocol::command::{Command, Report, StoreCall};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
-use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::message::{Message, NodeReport, PrimaryHeartbeat, ToReplica};
 use netsy_protocol::mutant::Mutant;
-use netsy_protocol::step::{Input, Note};
+use netsy_protocol::step::{Boot, Input, Note};
 
 pub(super) const LOG: &[(u64, u64)] = &[(1, 10)];
 
@@ -526,7 +525,7 @@ fn a_learner_without_the_delegation_reports_a_later_promise_of_the_same_epoch() 
         let mut bench = Bench::with(manifest(4, 1, &[1, 2, 3], -1), LOG, 10, mutant, |bench| {
             let mut start = start(LOG, 10);
             start.stored.promised = promised;
-            (bench.engine, bench.elections) = (Engine::broken(bench.now, start, mutant), Elections::Voters);
+            (bench.engine, bench.elections) = (boot(bench.now, Boot { mutant, ..start.into() }), Elections::Voters);
         });
         bench.message(1, Message::Elected { term: Term(4), primary: process(1) });
         let report = Message::HigherTerm { term: promised, exists: false };

@@ -1,8 +1,7 @@
 //! R9 (iii): read leases, used when an election needs no promises.
 
-use crate::rules::bench::{Bench, election_with, holds, manifest, process, run, start};
+use crate::rules::bench::{Bench, boot, election_with, holds, manifest, process, run, start};
 use netsy_api::ids::{Session, Term};
-use netsy_protocol::engine::Engine;
 use netsy_protocol::event::{Event, StoreResult};
 use netsy_protocol::manifest::{Manifest, ProcessId};
 use netsy_protocol::mutant::Mutant;
@@ -146,7 +145,7 @@ fn a_restart_skips_the_lease_wait_only_if_it_served_the_previous_term() {
         let bench = Bench::with(manifest, &[(1, 10)], 10, None, |bench| {
             let mut start = start(&[(1, 10)], 10);
             (start.stored.promised, start.stored.led) = (Term(4), Some((earlier.session, Term(led))));
-            bench.engine = Engine::new(bench.now, start);
+            bench.engine = boot(bench.now, start.into());
         });
         bench.leads()
     };

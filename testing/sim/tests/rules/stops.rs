@@ -35,7 +35,7 @@ fn a_node_that_has_left_follows_until_it_exits_but_joins_no_election() {
     assert_eq!(bench.promised(), None);
     assert!(!elects(&bench) && bench.swaps.is_empty());
     bench.handle(Event::Finish);
-    assert!(bench.seen.iter().any(|c| matches!(c, Command::Stopped { undone } if undone.is_empty())));
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Stopped { undone: None })));
     assert_eq!(left(&bench), 1);
 }
 
@@ -51,7 +51,7 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
     // Another node starts while the last entries are being uploaded.
     bench.follow(1, 1, &[(1, 10)], 10);
     let next = bench.log_end.seq.next();
-    bench.engine.chunk_uploaded(bench.now, Term(5), next, LogIndex(11));
+    bench.engine.step(bench.now, Input::ChunkUploaded { term: Term(5), seq: next, last: LogIndex(11) });
     bench.pump();
     bench.advance(500);
     assert!(bench.manifest.voters.is_empty());
@@ -61,7 +61,7 @@ fn the_last_primary_that_has_paused_writes_to_stop_waits_for_nobody() {
 /// What the stop has left undone.
 pub fn undone(bench: &Bench) -> &str {
     let stopped = bench.seen.iter().find_map(|c| if let Command::Stopped { undone } = c { Some(undone) } else { None });
-    stopped.expect("it has stopped")
+    stopped.expect("it has stopped").as_deref().unwrap_or_default()
 }
 
 #[test]
@@ -88,7 +88,9 @@ fn a_stop_that_has_begun_takes_up_a_later_request_for_the_bucket_check() {
     bench.engine.step(bench.now, Input::StopWithBucketCheck);
     // This one withdraws nothing.
     bench.handle(Event::Stop);
-    bench.engine.chunk_uploaded(bench.now, Term(5), bench.log_end.seq.next(), LogIndex(11));
+    bench
+        .engine
+        .step(bench.now, Input::ChunkUploaded { term: Term(5), seq: bench.log_end.seq.next(), last: LogIndex(11) });
     bench.advance(500);
     assert_eq!((bench.engine.bucket_check_requested(), bench.manifest.voters.len()), (Some(Term(5)), 1));
     bench.engine.step(bench.now, Input::BucketChecked(Term(5)));

@@ -8,6 +8,7 @@ use netsy_protocol::engine::Creating;
 use netsy_protocol::event::{Event, StoreResult, StreamId};
 use netsy_protocol::message::{Message, NodeReport, ReplicaHeartbeat, ToPrimary, TransferReason};
 use netsy_protocol::mutant::Mutant;
+use netsy_protocol::step::Input;
 
 /// The successor that the Primary named in its leadership transfer request.
 fn transfer_target(bench: &Bench) -> Option<NodeId> {
@@ -161,7 +162,7 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
-    bench.engine.chunk_failed(bench.now, Term(5));
+    bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
     bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::Yes);
 }
@@ -182,7 +183,7 @@ fn a_slow_read_beside_failing_uploads_deposes_no_primary_whose_quorum_commits() 
     (bench.hold_uploads, bench.hold_reads) = (true, true);
     assert!(bench.append(11));
     for _ in 0..25 {
-        bench.engine.chunk_failed(bench.now, Term(5));
+        bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
         bench.advance(100);
         bench.receipt(1, 1, 11);
     }
@@ -200,9 +201,11 @@ fn failing_uploads_cause_a_transfer_only_if_commits_depend_on_them() {
         bench.hold_uploads = true;
         assert!(bench.append(11));
         for tries in 0..120 {
-            bench.engine.chunk_failed(bench.now, Term(5));
+            bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
             if tries == lands_after {
-                bench.engine.chunk_uploaded(bench.now, Term(5), ChunkSeq(9), LogIndex(11));
+                bench
+                    .engine
+                    .step(bench.now, Input::ChunkUploaded { term: Term(5), seq: ChunkSeq(9), last: LogIndex(11) });
             }
             bench.advance(100);
             bench.receipt(1, 1, 11);
@@ -223,7 +226,7 @@ fn a_primary_whose_uploads_alone_fail_is_replaced_though_it_is_the_elector_too()
     bench.hold_uploads = true;
     assert!(bench.append(11));
     let replaced = (0..150).any(|_| {
-        bench.engine.chunk_failed(bench.now, Term(5));
+        bench.engine.step(bench.now, Input::ChunkFailed(Term(5)));
         bench.message(1, Message::Report(NodeReport { store_age: Some(0), ..report(1) }));
         bench.advance(100);
         bench.seen.iter().any(|c| matches!(c, Command::Report(Report::ElectionBegan { .. })))

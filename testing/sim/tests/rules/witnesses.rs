@@ -1,12 +1,14 @@
 //! R11: voters that start without the bucket.
 
-use crate::rules::bench::{Bench, election, holds, manifest, node, primary, process, replica, run, welcome};
+use crate::rules::bench::{
+    Bench, boot, election, holds, manifest, node, primary, process, replica, run, start, welcome,
+};
 use netsy_api::ids::{LogIndex, Session, Term};
 use netsy_protocol::command::Command;
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Message, ToPrimary};
 use netsy_protocol::mutant::Mutant;
-use netsy_protocol::step::Note;
+use netsy_protocol::step::{Boot, Input, Note};
 use netsy_protocol::witness::{Stamp, WitnessMessage};
 
 fn stamp(n: u8, number: u64) -> Stamp {
@@ -20,7 +22,7 @@ fn store(n: u8, number: u64, known: Vec<Stamp>) -> WitnessMessage {
 impl Bench {
     /// Delivers a message, and returns those that the engine has sent since the last call.
     fn witness(&mut self, from: u8, message: WitnessMessage) -> Vec<WitnessMessage> {
-        self.engine.witness_message(self.now, node(from), message);
+        self.engine.step(self.now, Input::Message(node(from), message.into()));
         self.pump();
         self.witness_messages.drain(..).map(|(_, message)| message).collect()
     }
@@ -57,7 +59,7 @@ impl Bench {
 /// n0 is unregistered and follows n1.
 fn unregistered(mutant: Option<Mutant>) -> Bench {
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-        bench.engine.start_unregistered(1);
+        bench.engine = boot(bench.now, Boot { unregistered: Some(1), mutant, ..start(&[(1, 10)], 10).into() });
         bench.bucket_down = true;
     });
     bench.message(1, Message::Elected { term: Term(5), primary: process(1) });
@@ -81,7 +83,7 @@ fn an_unregistered_voter_acknowledges_once_it_is_counted_and_promises_once_it_is
             sent.iter().filter(|m| matches!(m, WitnessMessage::Promised(_, stamps) if *stamps == [stamp(0, 1)])).count()
         };
         votes.extend([bench.votes(), promises(&mut bench)]);
-        bench.engine.registered();
+        bench.engine.step(bench.now, Input::Registered);
         bench.message(2, Message::PromiseAsk { election: 1, term: Term(6) });
         votes.push(promises(&mut bench));
         votes == [0, 2, 0, 1]
@@ -191,7 +193,9 @@ fn a_change_waits_for_the_upload_of_what_an_unregistered_voter_acknowledged() {
         bench.receipt(1, 1, 11);
         bench.message(2, Message::Leave { process: process(2) });
         let waited = bench.swaps.is_empty();
-        bench.engine.chunk_uploaded(bench.now, Term(5), bench.log_end.seq.next(), LogIndex(11));
+        bench
+            .engine
+            .step(bench.now, Input::ChunkUploaded { term: Term(5), seq: bench.log_end.seq.next(), last: LogIndex(11) });
         bench.pump();
         waited && bench.manifest.voters.len() == 2
     });

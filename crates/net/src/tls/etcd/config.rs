@@ -23,7 +23,6 @@ pub struct KeyPairFiles {
 
 impl KeyPairFiles {
     /// Whether both files exist. Otherwise a start generates a self-signed certificate.
-    #[doc(hidden)]
     pub fn exist(&self) -> std::io::Result<bool> {
         Ok(self.cert.try_exists()? && self.key.try_exists()?)
     }
@@ -43,7 +42,6 @@ pub enum Allowed {
 
 /// The TLS settings of one [`Side`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct EtcdTlsConfig {
     /// Which connections the settings are for.
     pub side: Side,

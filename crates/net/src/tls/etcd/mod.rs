@@ -72,7 +72,6 @@ impl EtcdTls {
     }
 
     /// Identifies the trusted CAs by their keys.
-    #[doc(hidden)]
     pub fn ca_fingerprints(&self) -> Vec<String> {
         self.loaded.get().contents.trusted_ca.as_deref().map(ca_fingerprints).unwrap_or_default()
     }

@@ -128,7 +128,6 @@ impl Reporter<'_> {
             }
             Followed::Expired(first) => note(&format!("deleted the points before {first}")),
             Followed::Failed(error) => self.failed(&error),
-            _ => {}
         }
     }
 

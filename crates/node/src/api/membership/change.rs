@@ -8,8 +8,8 @@ use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
 use netsy_api::ids::NodeId;
+use netsy_net::Url;
 use netsy_objects::member::Membership;
-use netsy_peer::net::Url;
 use std::time::Duration;
 
 /// How long a member call waits for a change of the voters.
@@ -20,7 +20,6 @@ const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a membership change was refused. The texts are etcd's.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum MemberError {
     #[error("etcdserver: member not found")]
     NotFound,
@@ -46,7 +45,6 @@ pub enum MemberError {
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
     /// The removal has changed nothing.
-    #[doc(hidden)]
     #[error("netsy: the member was not removed, because its vote cannot be taken now ({0}): fix that, and try again")]
     VoteStays(String),
 }

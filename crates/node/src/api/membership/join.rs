@@ -9,11 +9,11 @@ use crate::cluster::registrations::{Claim, add_lacking, publish};
 use crate::error::StartError;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::NodeId;
+use netsy_net::{Stream, Url};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::member::{Membership, UNSTARTED};
 use netsy_objects::probe::probe_conditions;
 use netsy_objects::{Buckets, keys};
-use netsy_peer::net::{Stream, Url};
 use netsy_runtime::simulation::{self, is_mutant};
 use std::time::Duration;
 

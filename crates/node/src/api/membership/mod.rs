@@ -21,7 +21,6 @@ use netsy_objects::member::{Membership, UNSTARTED};
 
 pub(crate) use crate::cluster::founding::share_a_url;
 pub use change::MemberError;
-#[doc(hidden)]
 pub use flags::MemberFlags;
 pub use join::{Join, Joined, cluster_id};
 
@@ -48,7 +47,6 @@ impl Node {
     }
 
     /// etcd's `--name` of a node. A member that was added has a generated node id, so this is what its operator knows.
-    #[doc(hidden)]
     pub fn member_name(&self, node_id: &NodeId) -> Option<String> {
         let members = self.0.registry.members();
         let member = members.get(node_id)?;

@@ -33,7 +33,6 @@ impl Node {
     /// Reports a condition for as long as `probe` returns a message, which the unauthenticated status shows.
     ///
     /// The node keeps `probe` and calls it at least once a second, so it must neither block nor hold the node.
-    #[doc(hidden)]
     pub fn probe_condition(&self, probed: Probed, probe: impl Fn() -> Option<String> + Send + 'static) {
         self.0.probes.set(probed, Box::new(probe));
     }

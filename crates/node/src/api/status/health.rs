@@ -58,7 +58,6 @@ pub(crate) struct Cache(tokio::sync::Mutex<Option<(Instant, Reports)>>);
 
 impl Node {
     /// The reports of this node and of every connected one, except those of a release that makes none.
-    #[doc(hidden)]
     pub async fn health_of_nodes(&self) -> BTreeMap<NodeId, NodeHealth> {
         let mut cache = self.0.status_cache.health.0.lock().await;
         if cache.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TIME) {
@@ -82,14 +81,12 @@ impl Node {
     }
 
     /// The name and the severity of every kind of condition, and how many of that kind this node has.
-    #[doc(hidden)]
     pub fn condition_counts(&self) -> Vec<(&'static str, &'static str, usize)> {
         self.refresh_conditions();
         self.0.conditions.counts()
     }
 
     /// Whether this node is clearly slower than the other voters, for each possible reason.
-    #[doc(hidden)]
     pub fn slow_by_reason(&self) -> [(&'static str, bool); 2] {
         let slowness = self.0.latency.slowness();
         [

@@ -110,13 +110,11 @@ impl Node {
     }
 
     /// Whether the bucket is a directory inside the data directory, and would be lost with it.
-    #[doc(hidden)]
     pub fn is_store_in_data_dir(&self) -> bool {
         is_inside(&self.0.object_log.bucket().describe(), &self.0.config.data_dir)
     }
 
     /// Reads, lists and writes the bucket now. An idle node may not have written for minutes, so it knows of no fault.
-    #[doc(hidden)]
     pub async fn test_bucket(&self) -> Result<(), String> {
         // A test fails if another one rewrites this node's registration meanwhile.
         for _ in 0..BUCKET_TESTS_MAX {

@@ -163,7 +163,6 @@ impl Node {
     }
 
     /// Whether a new node could restore the cluster now. A replica requests the Primary's verdict.
-    #[doc(hidden)]
     pub async fn restorability(&self) -> Restorability {
         let primary = PrimaryView::fetch(&self.0).await;
         verdict_of(&self.0, primary.as_ref())

@@ -22,19 +22,7 @@ const CACHE_TIME: Duration = Duration::from_secs(1);
 
 /// The Primary's response.
 #[derive(Clone)]
-pub(super) struct PrimaryView(Arc<Message>, Arc<VerdictFields>);
-
-/// Further fields of the same message, which earlier releases skip. The generated struct is public and cannot grow.
-#[derive(Clone, PartialEq, prost::Message)]
-struct VerdictFields {
-    /// Empty from an earlier release.
-    #[prost(string, tag = "100")]
-    state: String,
-    #[prost(string, repeated, tag = "101")]
-    problems: Vec<String>,
-    #[prost(uint64, optional, tag = "102")]
-    age_ms: Option<u64>,
-}
+pub(super) struct PrimaryView(Arc<Message>);
 
 /// The outcome of the last request, successful or not.
 #[derive(Default)]
@@ -86,17 +74,17 @@ impl PrimaryView {
     }
 
     pub(super) fn verdict(&self) -> Restorability {
-        let fields = &self.1;
-        match RestoreState::ALL.into_iter().find(|state| state.name() == fields.state) {
+        let view = &self.0;
+        match RestoreState::ALL.into_iter().find(|state| state.name() == view.restore_state) {
             Some(state) => Restorability {
                 state,
-                problems: fields.problems.clone(),
-                age: fields.age_ms.map(Duration::from_millis),
+                problems: view.restore_problems.clone(),
+                age: view.restore_age_ms.map(Duration::from_millis),
                 is_primary_too_old: false,
             },
             None => {
-                let evidence = Evidence { damage: self.0.bucket_damage.as_deref(), ..Evidence::default() };
-                Restorability { is_primary_too_old: fields.state.is_empty(), ..evidence.judge() }
+                let evidence = Evidence { damage: view.bucket_damage.as_deref(), ..Evidence::default() };
+                Restorability { is_primary_too_old: view.restore_state.is_empty(), ..evidence.judge() }
             }
         }
     }
@@ -108,8 +96,7 @@ impl PrimaryView {
 
 async fn request(node: &Components, primary: &NodeId) -> Option<PrimaryView> {
     let response = node.peers.call(primary, PeerCall::PrimaryView, Bytes::new(), REQUEST_TIMEOUT).await?;
-    let verdict = VerdictFields::decode(response.clone()).ok()?;
-    Some(PrimaryView(Arc::new(Message::decode(response).ok()?), Arc::new(verdict)))
+    Some(PrimaryView(Arc::new(Message::decode(response).ok()?)))
 }
 
 /// Responds to a replica's request.
@@ -134,6 +121,7 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
     });
     let elections = node.driver.elections().into_iter();
     let elections = elections.filter_map(|seen| Some(wire::Election { term: seen.term.0, cause: seen.why? }));
+    let verdict = node.bucket_checker.verdict();
     let view = Message {
         nodes: nodes.collect(),
         quorum_late: status.quorum_late,
@@ -144,11 +132,11 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
         }),
         bucket_damage: node.bucket_checker.status().damage,
         elections: elections.collect(),
+        restore_state: verdict.state.name().to_owned(),
+        restore_problems: verdict.problems,
+        restore_age_ms: verdict.age.map(|age| age.as_millis() as u64),
     };
-    let Restorability { state, problems, age, .. } = node.bucket_checker.verdict();
-    let verdict =
-        VerdictFields { state: state.name().to_owned(), problems, age_ms: age.map(|age| age.as_millis() as u64) };
-    ForwardReply::Answer([view.encode_to_vec(), verdict.encode_to_vec()].concat().into())
+    ForwardReply::Answer(view.encode_to_vec().into())
 }
 
 #[cfg(test)]
@@ -158,8 +146,8 @@ mod tests {
     #[test]
     fn a_primary_that_sends_no_verdict_is_too_old() {
         for (state, is_too_old) in [("", true), ("unknown", false), ("of a later release", false)] {
-            let fields = VerdictFields { state: state.to_owned(), problems: vec![], age_ms: None };
-            let verdict = PrimaryView(Arc::new(Message::default()), Arc::new(fields)).verdict();
+            let view = Message { restore_state: state.to_owned(), ..Message::default() };
+            let verdict = PrimaryView(Arc::new(view)).verdict();
             assert_eq!((verdict.state, verdict.is_primary_too_old), (RestoreState::Unknown, is_too_old));
         }
     }

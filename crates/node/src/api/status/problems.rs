@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 impl Overview {
     /// One sentence for each problem in the nodes' `reports`. A problem that this node sees too appears once.
-    #[doc(hidden)]
     pub fn problems(&self, verdict: &Restorability, reports: &BTreeMap<NodeId, NodeHealth>) -> Vec<String> {
         let mut lines = Vec::new();
         let own = reports.get(&self.cluster.seen_by).into_iter().flat_map(NodeHealth::lines);

@@ -2,14 +2,15 @@
 
 use crate::api::Node;
 use crate::host::clock::boot_millis;
-use crate::telemetry::metrics::{Calls, Histogram, WritePath};
+use crate::telemetry::metrics::WritePath;
 use netsy_api::ids::{NodeId, Revision};
 use netsy_peer::{Peers, Traffic};
+use netsy_runtime::histogram::{Calls, Histogram};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use crate::write::upload_buffer::Unarchived;
-pub use netsy_peer::tls::Expiry;
+pub use netsy_net::tls::Expiry;
 pub use netsy_protocol::command::ElectionEnd;
 pub use netsy_protocol::status::Role;
 
@@ -45,9 +46,6 @@ pub struct NodeStats {
     pub certificates: Option<Expiry>,
 }
 
-/// Deprecated: the former name of [`NodeStats`].
-pub use self::NodeStats as Figures;
-
 /// Connection statistics for one peer.
 #[derive(Clone, Debug)]
 pub struct PeerStats {
@@ -59,11 +57,7 @@ pub struct PeerStats {
     pub round_trips: Arc<Histogram<Calls>>,
 }
 
-/// Deprecated: the former name of [`PeerStats`].
-pub use self::PeerStats as PeerFigures;
-
 /// The state of the connections with a node that is or should be connected.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct LinkStats {
     /// Its member id.
@@ -93,9 +87,6 @@ pub struct PrimaryStats {
     pub archived: Revision,
 }
 
-/// Deprecated: the former name of [`PrimaryStats`].
-pub use self::PrimaryStats as PrimaryFigures;
-
 /// The Primary's statistics for one replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaStats {
@@ -108,9 +99,6 @@ pub struct ReplicaStats {
     /// Time since the last frame on its replication stream; `None` if it has no stream.
     pub silent_for: Option<Duration>,
 }
-
-/// Deprecated: the former name of [`ReplicaStats`].
-pub use self::ReplicaStats as ReplicaFigures;
 
 /// The entries that a replica has not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,9 +119,6 @@ pub struct ElectorStats {
     /// Those of them that have been heard from recently.
     pub healthy: usize,
 }
-
-/// Deprecated: the former name of [`ElectorStats`].
-pub use self::ElectorStats as ElectorFigures;
 
 impl Node {
     /// Returns the node's current statistics. Holds the engine's lock while it reads the engine's status.
@@ -192,7 +177,6 @@ impl Node {
     }
 
     /// Includes the stopped members of a cluster in etcd mode.
-    #[doc(hidden)]
     pub fn links(&self) -> Vec<LinkStats> {
         let peers = &self.0.peers;
         let registry = &self.0.registry;
@@ -210,7 +194,6 @@ impl Node {
     }
 
     /// Bytes written to the local database's write-ahead log since the node started.
-    #[doc(hidden)]
     pub fn wal_bytes_written(&self) -> u64 {
         self.0.local.readers.wal_bytes_written()
     }

@@ -108,7 +108,6 @@ fn needed(rule: QuorumRule, has_bucket: bool, is_delegated: bool, responding: Re
 
 impl Node {
     /// Judges an [`overview`](Self::overview) and the [reports](Self::health_of_nodes) of the nodes.
-    #[doc(hidden)]
     pub fn tolerance(&self, overview: &Overview, health: &BTreeMap<NodeId, NodeHealth>) -> Tolerance {
         let cluster = &overview.cluster;
         let elections = self.elections();

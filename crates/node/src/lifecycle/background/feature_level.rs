@@ -190,11 +190,13 @@ mod tests {
     async fn open(directory: &Path, name: &str, max: u32) -> Result<Opened, StartError> {
         let mut config = crate::config::tests::config(&directory.join(name));
         config.node_id = NodeId::new(name).expect("name");
-        Opened::open_with_feature_level_max(config, buckets(directory).await, FeatureLevel(max)).await
+        let mut settings = crate::NodeSettings::new(config);
+        settings.feature_level_max = FeatureLevel(max);
+        Opened::with_settings(&settings, buckets(directory).await).await
     }
 
     async fn start(directory: &Path, max: u32) -> Node {
-        let node = Node::start_opened(open(directory, "a", max).await.expect("open"), None).await.expect("start");
+        let node = Node::start_on(open(directory, "a", max).await.expect("open"), None).expect("start");
         node.serving().await.expect("serves");
         node
     }

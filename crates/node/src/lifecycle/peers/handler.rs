@@ -15,8 +15,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_api::peer::{NotRun, not_run};
-use netsy_peer::net::Listeners;
-use netsy_peer::tls::PeerTls;
+use netsy_net::Listeners;
+use netsy_net::tls::PeerTls;
 use netsy_peer::{
     DialError, FollowerStream, ForwardReply, ForwardRequest, Handler, LocalNode, Lost, PeerConfig, PeerEvent, Peers,
     Remote, message_wire,
@@ -25,28 +25,13 @@ use netsy_protocol::manifest::ProcessId;
 use std::future::ready;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::net::TcpListener;
 
-/// The endpoint on which a node accepts peer connections.
-pub struct PeerListen {
-    /// The bound listener.
-    pub listener: TcpListener,
-    /// May be `None` only on loopback.
-    pub tls: Option<PeerTls>,
-}
-
-/// Like [`PeerListen`], with any number of listeners of any kind.
+/// Where a node accepts peer connections.
 pub struct PeerEndpoint {
     /// The bound listeners.
     pub listeners: Listeners,
     /// May be `None` only on loopback.
     pub tls: Option<PeerTls>,
-}
-
-impl From<PeerListen> for PeerEndpoint {
-    fn from(PeerListen { listener, tls }: PeerListen) -> Self {
-        Self { listeners: listener.into(), tls }
-    }
 }
 
 #[derive(Default)]

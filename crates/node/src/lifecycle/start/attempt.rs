@@ -34,7 +34,6 @@ pub(super) struct Attempt {
     /// In etcd mode, the start fills in who the node is.
     settings: NodeSettings,
     buckets: Buckets,
-    may_run_unregistered: bool,
     /// `cluster-cache.json`, if the database that it describes is there too.
     cache: Option<ClusterCache>,
     /// The manifest in `cluster-cache.json`. It outlives a quarantine, so that the node continues to encrypt.
@@ -62,26 +61,19 @@ struct Access {
 impl Attempt {
     /// Reads the data directory, and asks the running members whether this process is a copy or uses the wrong bucket
     /// (R20).
-    ///
-    /// Unless it `may_run_unregistered`, the attempt asks no member and never starts from the disk alone.
-    pub(super) async fn new(
-        settings: &NodeSettings,
-        buckets: Buckets,
-        may_run_unregistered: bool,
-    ) -> Result<Self, StartFailure> {
+    pub(super) async fn new(settings: &NodeSettings, buckets: Buckets) -> Result<Self, StartFailure> {
         let (file, has_database) = CacheFile::load(&settings.config.data_dir).await?;
         let (cache, data_key) = file.map(|file| (file.cache, file.data_key)).unzip();
         let recalled = cache.as_ref().map(|cache| cache.manifest.clone());
         let cache = if has_database { cache } else { None };
 
-        if may_run_unregistered && !settings.has_asked_members {
+        if !settings.has_asked_members {
             Newcomer { settings, is_listening: true }.ask_members(cache.as_ref(), &buckets).await?;
         }
 
         let mut attempt = Self {
             settings: settings.clone(),
             buckets,
-            may_run_unregistered,
             recalled,
             cache,
             data_key: data_key.flatten(),
@@ -200,7 +192,7 @@ impl Attempt {
         };
 
         let cache_describes_database = cache.own().is_some_and(|cached| cached.incarnation == identity.incarnation);
-        if !self.may_run_unregistered || !cache_describes_database {
+        if !cache_describes_database {
             return Disk::Dependent;
         }
 

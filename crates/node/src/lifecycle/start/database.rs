@@ -172,7 +172,6 @@ pub(crate) async fn quarantine_database(config: &NodeConfig, incarnation: Incarn
 
 /// Whether the data directory holds a database that has been part of a cluster. One that a refused or waiting start left
 /// behind does not count. Blocks.
-#[doc(hidden)]
 pub fn has_joined(data_dir: &Path, cluster_id: &str) -> bool {
     if !localdb::LocalDb::is_in(data_dir) {
         return false;

@@ -6,15 +6,14 @@ use crate::cluster::description::survey;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::lifecycle::rules;
+use netsy_net::tls::PeerTls;
 use netsy_objects::Buckets;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::UNSTARTED;
-use netsy_peer::tls::PeerTls;
 use std::time::Duration;
 
 /// Fails unless the cluster has a member with this name or peer URL, and none of its nodes shows life. The caller must
 /// not be listening for peers.
-#[doc(hidden)]
 pub async fn check_replaceable(
     buckets: &Buckets,
     name: &str,
@@ -65,7 +64,6 @@ pub async fn check_replaceable(
 }
 
 /// The error that [`check_replaceable`] would return because a member responds at its peer URL. Writes nothing.
-#[doc(hidden)]
 pub async fn refusal_if_running(buckets: &Buckets, tls: Option<&PeerTls>) -> Result<Option<StartError>, StartError> {
     let store = ManifestStore::new(buckets.control.clone());
     Ok(survey_members(&store, &store.registrations().await?, tls).await)

@@ -60,15 +60,13 @@ pub struct Opened {
     log_end: LogIndex,
 }
 
-#[doc(hidden)]
 impl Opened {
     /// Makes one attempt to open. If the failure is [`StartFailure::storage_is_out`], it is safe to retry.
     pub fn attempt(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartFailure>> {
-        let may_run_unregistered = true;
-        Box::pin(async move { Attempt::new(settings, buckets, may_run_unregistered).await?.run().await })
+        Box::pin(async move { Attempt::new(settings, buckets).await?.run().await })
     }
 
-    /// Like [`attempt`](Self::attempt), with the released error type, whose text is for the operator.
+    /// Like [`attempt`](Self::attempt), with an error whose text is for the operator.
     pub fn with_settings(settings: &NodeSettings, buckets: Buckets) -> BoxFuture<'_, Result<Self, StartError>> {
         let bucket = buckets.control.clone();
         Box::pin(Self::attempt(settings, buckets).or_else(move |failure| async move {
@@ -79,16 +77,6 @@ impl Opened {
     /// False if the node starts from its disk alone.
     pub fn is_registered(&self) -> bool {
         self.manifest.guard.is_admitted()
-    }
-
-    /// Asks no member first, and never starts from the disk alone.
-    pub(crate) fn open_registered(
-        settings: &NodeSettings,
-        buckets: Buckets,
-    ) -> BoxFuture<'_, Result<Self, StartError>> {
-        let may_run_unregistered = false;
-        let opening = async move { Attempt::new(settings, buckets, may_run_unregistered).await?.run().await };
-        Box::pin(opening.map_err(StartFailure::into_error))
     }
 }
 

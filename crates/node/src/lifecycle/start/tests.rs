@@ -5,7 +5,7 @@ use super::*;
 use crate::api::Node;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::control::mark_stopped;
-use crate::lifecycle::peers::handler::{self, PeerListen};
+use crate::lifecycle::peers::handler::{self, PeerEndpoint};
 use crate::refusal::Refusal;
 use crate::test_nodes::{alone, buckets, eventually, wait_for};
 use netsy_api::etcdserverpb::PutRequest;
@@ -291,7 +291,7 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
         wait_for("the second registration", async || stored_boot().await != Some(1)).await;
         machine.buckets.control.delete(&keys::node(me)).await.expect("deleted");
     };
-    let (opened, ()) = tokio::join!(Opened::open_registered(&machine.settings, slow), lose);
+    let (opened, ()) = tokio::join!(Opened::attempt(&machine.settings, slow), lose);
     assert_eq!(opened.expect("opens").registrations.iter().map(|own| own.boot).collect::<Vec<_>>(), [2]);
 }
 
@@ -352,7 +352,7 @@ async fn nodes_registered_before_the_peer_listener_started_are_dialed() {
     node.0.driver.peer_up(name.clone());
     eventually("the listing", || node.0.registry.members().get(&name).is_some()).await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    handler::listen(&node, PeerListen { listener, tls: None }.into()).expect("listens");
+    handler::listen(&node, PeerEndpoint { listeners: listener.into(), tls: None }).expect("listens");
     assert!(node.0.peers.get().is_some_and(|peers| peers.peer(&name).is_some()));
     node.finish().await;
 }

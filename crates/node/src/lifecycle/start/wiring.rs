@@ -287,8 +287,6 @@ fn boot_engine(opened: &Opened, me: &ProcessId) -> Result<Engine, StartError> {
         keeps_vote: settings.keeps_vote(),
         // In etcd mode, a member that stops keeps its vote while the other voters form a quorum.
         may_rest: is_etcd_member,
-        tests_bucket: true,
-        applies_unstored: true,
         log_end: opened.log_end,
         unregistered: if opened.is_registered() { None } else { Some(database.identity.boot_counter) },
         ..stored_boot(&settings.config, me.clone(), &database.db, store.visible_index(), &nodes)?

@@ -34,7 +34,6 @@ impl Node {
     }
 
     /// Whether the node is reading the object log or building its state from it.
-    #[doc(hidden)]
     pub fn is_loading(&self) -> bool {
         self.0.driver.is_loading() || self.0.state.is_building()
     }

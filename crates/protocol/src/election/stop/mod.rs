@@ -296,7 +296,7 @@ impl Engine {
         // The driver has its own time limit for draining requests.
         let is_draining = matches!(phase, StopPhase::Draining(_));
         if !is_draining && waited >= self.config.settings.drain_timeout {
-            return self.stopped(self.undone_at_timeout());
+            return self.stopped(Some(self.undone_at_timeout()));
         }
 
         match phase {
@@ -311,14 +311,14 @@ impl Engine {
 
             // A node that may still be a voter leaves its registration unmarked.
             StopPhase::Finishing(Vote::Kept) => self.exit_as_voter(),
-            StopPhase::Finishing(Vote::Stranded) => self.stopped(KEEPS_VOTE.to_owned()),
-            StopPhase::Finishing(Vote::Unconfirmed) => self.stopped(NOT_MARKED.to_owned()),
+            StopPhase::Finishing(Vote::Stranded) => self.stopped(Some(KEEPS_VOTE.to_owned())),
+            StopPhase::Finishing(Vote::Unconfirmed) => self.stopped(Some(NOT_MARKED.to_owned())),
 
             StopPhase::Finishing(Vote::GivenUp) | StopPhase::Marking => {
                 // The mark is not worth waiting for the end of a bucket outage.
                 let is_mark_in_flight = phase == StopPhase::Marking;
                 if self.lacks_bucket() {
-                    self.stopped(NOT_MARKED.to_owned());
+                    self.stopped(Some(NOT_MARKED.to_owned()));
                 } else if !is_mark_in_flight {
                     self.mark_stopped();
                 }
@@ -330,7 +330,7 @@ impl Engine {
     /// drained, because no successor may follow it.
     fn exit_as_voter(&mut self) {
         if !self.owes_upload() {
-            return self.stopped(self.unuploaded_as_last_primary().map(not_uploaded).unwrap_or_default());
+            return self.stopped(self.unuploaded_as_last_primary().map(not_uploaded));
         }
 
         // Setting `final_flush` pauses writes.
@@ -612,7 +612,7 @@ impl Engine {
     /// Exits once this node's registration is marked as stopped, or schedules a retry of that write.
     pub(crate) fn on_marked_self(&mut self, result: StoreResult) {
         if result == StoreResult::Done {
-            self.stopped(String::new());
+            self.stopped(None);
         } else if let Some(stop) = &mut self.lifecycle.stop {
             stop.phase = StopPhase::Finishing(Vote::GivenUp);
             stop.repeat_at = self.now + REPEAT;
@@ -639,8 +639,8 @@ impl Engine {
         }
     }
 
-    /// Ends the engine. `undone` describes what the shutdown did not achieve, and is empty after a clean stop.
-    fn stopped(&mut self, undone: String) {
+    /// Ends the engine. `undone` describes what the shutdown did not achieve.
+    fn stopped(&mut self, undone: Option<String>) {
         self.failover.resign(self.now, &self.config, &mut self.outbox);
         self.terminate();
         self.outbox.push(Command::Stopped { undone });

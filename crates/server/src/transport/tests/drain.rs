@@ -2,7 +2,6 @@
 //! response, or a GOAWAY that shows that its request was not processed and can be retried elsewhere.
 
 use super::*;
-use crate::transport::listener::Accepted;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -19,12 +18,11 @@ struct Gate {
 
 impl Acceptor for Gate {
     type Stream = TcpStream;
-    const IDENTIFIES: bool = false;
 
-    async fn accept(&self, socket: TcpStream) -> io::Result<Accepted<TcpStream>> {
+    async fn accept(&self, socket: TcpStream) -> io::Result<TcpStream> {
         self.came.add_permits(1);
         self.opens.acquire().await.unwrap().forget();
-        Ok(Accepted { stream: socket, identity: None })
+        Ok(socket)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{put_over, start_on};
 use crate::transport::connection::ConnectionLimits;
-use crate::transport::listener::{Accepted, Acceptor};
+use crate::transport::test_acceptor::Acceptor;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,10 +14,9 @@ struct LikeTls;
 
 impl Acceptor for LikeTls {
     type Stream = Holding;
-    const IDENTIFIES: bool = false;
 
-    async fn accept(&self, socket: TcpStream) -> io::Result<Accepted<Holding>> {
-        Ok(Accepted { stream: Holding { socket, held: Vec::new(), asked: false }, identity: None })
+    async fn accept(&self, socket: TcpStream) -> io::Result<Holding> {
+        Ok(Holding { socket, held: Vec::new(), asked: false })
     }
 }
 
