@@ -131,7 +131,7 @@ def count(body: str) -> int:
 
 
 def rust_files(path: Path) -> list[Path]:
-    files = [path] if path.is_file() else sorted(path.rglob("*.rs"))
+    files = [path] if path.is_file() else sorted(file for file in path.rglob("*.rs") if "generated" not in file.parts)
     if not files:
         sys.exit(f"{path} holds no Rust source: name a file, or a directory such as crates")
     return files

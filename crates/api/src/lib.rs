@@ -15,61 +15,61 @@ pub mod revision_bump;
 mod statistics;
 pub mod writer;
 
-/// Generated from `proto/`. The wire contract fixes the names.
+/// `scripts/generate` writes these from `proto/`. The wire contract fixes the names.
 #[allow(clippy::all, missing_docs)]
 mod generated {
     pub mod mvccpb {
-        tonic::include_proto!("mvccpb");
+        include!("../generated/mvccpb.rs");
     }
     pub mod etcdserverpb {
-        tonic::include_proto!("etcdserverpb");
+        include!("../generated/etcdserverpb.rs");
     }
     pub mod authpb {
-        tonic::include_proto!("authpb");
+        include!("../generated/authpb.rs");
     }
     pub mod v3lockpb {
-        tonic::include_proto!("v3lockpb");
+        include!("../generated/v3lockpb.rs");
     }
     pub mod v3electionpb {
-        tonic::include_proto!("v3electionpb");
+        include!("../generated/v3electionpb.rs");
     }
     pub mod grpc {
         pub mod health {
             pub mod v1 {
-                tonic::include_proto!("grpc.health.v1");
+                include!("../generated/grpc.health.v1.rs");
             }
         }
     }
     pub mod netsy {
         pub mod file {
-            tonic::include_proto!("netsy.file");
+            include!("../generated/netsy.file.rs");
         }
         pub mod legacy {
-            tonic::include_proto!("netsy.legacy");
+            include!("../generated/netsy.legacy.rs");
         }
         pub mod engine {
-            tonic::include_proto!("netsy.engine");
+            include!("../generated/netsy.engine.rs");
         }
         pub mod moving {
-            tonic::include_proto!("netsy.moving");
+            include!("../generated/netsy.moving.rs");
         }
         pub mod operator {
-            tonic::include_proto!("netsy.operator");
+            include!("../generated/netsy.operator.rs");
         }
         pub mod plan {
-            tonic::include_proto!("netsy.plan");
+            include!("../generated/netsy.plan.rs");
         }
         pub mod record {
-            tonic::include_proto!("netsy.record");
+            include!("../generated/netsy.record.rs");
         }
         pub mod peer {
-            tonic::include_proto!("netsy.peer");
+            include!("../generated/netsy.peer.rs");
         }
     }
 }
 
 /// The etcd API's `.proto` files as an encoded `FileDescriptorSet`.
-pub const ETCD_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd.descriptors"));
+pub const ETCD_DESCRIPTORS: &[u8] = include_bytes!("../generated/etcd.descriptors");
 
 /// The values of [system records](log::Record).
 pub use generated::netsy::record;

@@ -5,13 +5,13 @@ use crate::timing::wait_for;
 
 use bytes::Bytes;
 use common::{Running, all, assert_full, key, put, start, start_with};
-use netsy_api::etcdserverpb::cluster_client::ClusterClient;
 use netsy_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use netsy_api::etcdserverpb::request_op::Request as Op;
 use netsy_api::etcdserverpb::response_op::Response as Answer;
 use netsy_api::etcdserverpb::*;
 use netsy_api::health::HealthCheckRequest;
-use netsy_api::health::health_client::HealthClient;
+use netsy_clients::cluster_client::ClusterClient;
+use netsy_clients::health_client::HealthClient;
 use netsy_mvcc::WriteRequest;
 use netsy_mvcc::auth::{AuthChange, Caller};
 use netsy_node::NodeConfig;
@@ -530,7 +530,7 @@ async fn the_servers_timeout_does_not_limit_a_burst_of_logins() {
     ] {
         server.node.change_auth(Caller::Node, change).await.unwrap().unwrap();
     }
-    let client = auth_client::AuthClient::new(server.channel().await);
+    let client = netsy_clients::auth_client::AuthClient::new(server.channel().await);
     let login = async |timeout: &str| {
         let mut request = Request::new(AuthenticateRequest { name: "root".into(), password: "secret".into() });
         request.metadata_mut().insert("grpc-timeout", timeout.parse().unwrap());

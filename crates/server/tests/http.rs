@@ -9,7 +9,7 @@ use futures::task::noop_waker;
 use netsy_api::etcdserverpb::request_op::Request;
 use netsy_api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use netsy_api::operator::RemoveNodeRequest;
-use netsy_api::operator::operator_client::OperatorClient;
+use netsy_clients::operator_client::OperatorClient;
 use netsy_node::watch::NewWatch;
 use netsy_node::{Node, NodeConfig, Opened};
 use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};

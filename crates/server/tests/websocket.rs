@@ -4,10 +4,10 @@ use crate::common::{put, start};
 use crate::timing::wait_for;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use netsy_api::etcdserverpb::auth_client::AuthClient;
 use netsy_api::etcdserverpb::{
     AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest,
 };
+use netsy_clients::auth_client::AuthClient;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

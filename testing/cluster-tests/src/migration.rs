@@ -8,7 +8,7 @@ use crate::scenario::MigrationStep;
 use crate::setup::Programs;
 use anyhow::{Context, Result, bail, ensure};
 use netsy_api::etcdserverpb as pb;
-use netsy_api::etcdserverpb::auth_client::AuthClient;
+use netsy_clients::auth_client::AuthClient;
 use netsy_harness::net::{Host, Net};
 use netsy_harness::{Cluster, Directory, Kind, Spec, Store, name, ops};
 use std::path::PathBuf;

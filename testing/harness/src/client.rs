@@ -3,12 +3,13 @@
 use crate::ops;
 use crate::watch::WatchStream;
 use netsy_api::etcdserverpb as pb;
-use netsy_api::etcdserverpb::{
-    cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
-    maintenance_client::MaintenanceClient, watch_client::WatchClient,
-};
-use netsy_api::health::health_client::HealthClient;
 use netsy_api::mvccpb::KeyValue;
+use netsy_clients::cluster_client::ClusterClient;
+use netsy_clients::health_client::HealthClient;
+use netsy_clients::kv_client::KvClient;
+use netsy_clients::lease_client::LeaseClient;
+use netsy_clients::maintenance_client::MaintenanceClient;
+use netsy_clients::watch_client::WatchClient;
 use std::time::Duration;
 use tonic::Status;
 use tonic::metadata::MetadataMap;

@@ -1,9 +1,9 @@
 //! A test's handle on a watch stream.
 
 use netsy_api::etcdserverpb as pb;
-use netsy_api::etcdserverpb::watch_client::WatchClient;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_api::mvccpb::Event;
+use netsy_clients::watch_client::WatchClient;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;

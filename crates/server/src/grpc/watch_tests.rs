@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
-use netsy_api::etcdserverpb::watch_client::WatchClient;
 use netsy_api::etcdserverpb::watch_create_request::FilterType;
 use netsy_api::etcdserverpb::watch_request::RequestUnion;
 use netsy_api::etcdserverpb::{
@@ -21,6 +20,7 @@ use netsy_api::etcdserverpb::{
 };
 use netsy_api::ids::{LeaseId, Position, Revision, Term};
 use netsy_api::mvccpb::event::EventType;
+use netsy_clients::watch_client::WatchClient;
 use netsy_mvcc::{Event, EventKind, KvRef, ValueRef};
 use netsy_node::watch::{CommittedEvents, History, HistoryBatch, HistoryError, WatchHub, WatchOptions};
 use netsy_service::Metadata;

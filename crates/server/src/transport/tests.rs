@@ -18,11 +18,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
-use netsy_api::etcdserverpb::kv_client::KvClient;
 use netsy_api::etcdserverpb::{
     LeaseKeepAliveRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
 use netsy_api::mvccpb::KeyValue;
+use netsy_clients::kv_client::KvClient;
 use netsy_service::Metadata;
 use netsy_service::body::{Body, framed};
 use netsy_service::request::decode;

@@ -3,11 +3,11 @@
 #![allow(dead_code)]
 
 use bytes::Bytes;
-use netsy_api::etcdserverpb::kv_client::KvClient;
-use netsy_api::etcdserverpb::lease_client::LeaseClient;
-use netsy_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use netsy_api::etcdserverpb::{PutRequest, RangeRequest, ResponseHeader};
 use netsy_api::ids::NodeId;
+use netsy_clients::kv_client::KvClient;
+use netsy_clients::lease_client::LeaseClient;
+use netsy_clients::maintenance_client::MaintenanceClient;
 use netsy_net::Address;
 use netsy_node::{Node, NodeConfig};
 use netsy_objects::StorageConfig;

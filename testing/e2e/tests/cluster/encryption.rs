@@ -2,7 +2,7 @@
 
 use crate::cluster::archive::files;
 use netsy_api::etcdserverpb::AuthUserAddRequest;
-use netsy_api::etcdserverpb::auth_client::AuthClient;
+use netsy_clients::auth_client::AuthClient;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ops::{self, range};
 use netsy_e2e::{Client, Kind, eventually, netsy_only, retry};

@@ -4,7 +4,7 @@ use crate::cluster::archive::files;
 use crate::cluster::metrics::{scrape, until};
 use netsy_api::authpb::Permission;
 use netsy_api::etcdserverpb as pb;
-use netsy_api::etcdserverpb::auth_client::AuthClient;
+use netsy_clients::auth_client::AuthClient;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::ports::free_address;
 use netsy_e2e::{Client, Kind, Options, Server, eventually, netsy_only, ops, retry, served, wait_for};

@@ -2,7 +2,7 @@
 
 use crate::e2e::locks::await_queue;
 use netsy_api::v3lockpb::LockRequest;
-use netsy_api::v3lockpb::lock_client::LockClient;
+use netsy_clients::lock_client::LockClient;
 use netsy_e2e::nodes::Nodes;
 use netsy_e2e::{netsy_only, ops, served, wait_for};
 

@@ -255,7 +255,7 @@ async fn member_errors() {
 #[tokio::test]
 async fn authentication_is_off() {
     let (_server, client) = store().await;
-    let mut auth = pb::auth_client::AuthClient::new(client.channel());
+    let mut auth = netsy_clients::auth_client::AuthClient::new(client.channel());
     let request = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
     fails(auth.authenticate(request).await, Code::FailedPrecondition, "etcdserver: authentication is not enabled");
     let status = auth.auth_status(pb::AuthStatusRequest {}).await.expect("a status").into_inner();

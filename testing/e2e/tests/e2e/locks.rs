@@ -1,10 +1,10 @@
 //! The Lock and Election services.
 
 use bytes::Bytes;
-use netsy_api::v3electionpb::election_client::ElectionClient;
 use netsy_api::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
-use netsy_api::v3lockpb::lock_client::LockClient;
 use netsy_api::v3lockpb::{LockRequest, UnlockRequest};
+use netsy_clients::election_client::ElectionClient;
+use netsy_clients::lock_client::LockClient;
 use netsy_e2e::{Client, Kind, Options, Server, netsy_only, ops, retry, served, wait_for};
 use std::time::Duration;
 use tokio::task::JoinHandle;

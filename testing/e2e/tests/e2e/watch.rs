@@ -325,7 +325,7 @@ async fn a_half_closed_stream_keeps_its_watch() {
     // The request stream ends, leaving the call half-closed.
     let request =
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(watch_key("a"))) };
-    let mut service = pb::watch_client::WatchClient::new(client.channel());
+    let mut service = netsy_clients::watch_client::WatchClient::new(client.channel());
     let mut responses = service.watch(tokio_stream::iter([request])).await.expect("watch").into_inner();
     assert!(responses.message().await.expect("answer").expect("created").created);
     // A later request on the same connection arrives after the end of the request stream.
