@@ -103,7 +103,7 @@ async fn gaps(timeline: &Timeline, stretches: &[(ChunkSeq, Replayed)]) -> Result
                 Some(_) => None,
                 None if timeline.lacks_earlier_key() => None,
                 None => Some(ReadError::Bad {
-                    key: netsy_objects::keys::CLUSTER.to_owned(),
+                    key: netsy_objects::layout::CLUSTER.to_owned(),
                     reason: format!("the backup should restore from chunk {after} on, and no snapshot or log does"),
                 }),
             }

@@ -3,6 +3,7 @@
 use netsy_api::legacy::{FileFooter, FileHeader, Record};
 use netsy_backup::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Source, State, Target, Timeline};
 use netsy_objects::StorageConfig;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::format::legacy_stream::LegacyReader;
 use prost::Message;
 use std::path::Path;
@@ -42,10 +43,15 @@ async fn restore(objects: &[(&str, &[u8])]) -> netsy_backup::Result<(Restored, S
     }
     let progress = Progress::default();
     let options = RestoreOptions { point: Point::Latest, bump_revision: None };
-    let target =
-        Target::open(new.clone(), ClusterSettings { cluster_id: "new".into(), quorum: -1, copies_min: 2 }).await?;
-    let restored = target.restore(&Source::in_bucket(old, &progress).await?, options, &progress).await?;
-    Ok((restored, Timeline::open(new, &progress).await?.state(Point::Latest, b"").await?))
+    let target = Target::open(
+        KeyedBucket::without_keys(new.clone()),
+        ClusterSettings { cluster_id: "new".into(), quorum: -1, copies_min: 2 },
+    )
+    .await?;
+    let restored = target
+        .restore(&Source::in_bucket(KeyedBucket::without_keys(old), &progress).await?, options, &progress)
+        .await?;
+    Ok((restored, Timeline::open(KeyedBucket::without_keys(new), &progress).await?.state(Point::Latest, b"").await?))
 }
 
 const SNAPSHOT: &str = "snapshots/0000000000000000003.netsy";

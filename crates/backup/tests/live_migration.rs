@@ -7,6 +7,7 @@ use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_backup::{Point, Progress, Timeline, history, now};
 use netsy_objects::StorageConfig;
+use netsy_objects::encryption::KeyedBucket;
 use prost::Message;
 use tempfile::TempDir;
 
@@ -34,7 +35,8 @@ impl Log {
     async fn of(steps: &[Step]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let start = now().0 - 3_600_000;
-        let bucket = netsy_objects::open(&StorageConfig::file(directory.path())).await.unwrap().data;
+        let bucket =
+            KeyedBucket::without_keys(netsy_objects::open(&StorageConfig::file(directory.path())).await.unwrap().data);
         let mut revision = Revision(1);
         for (number, step) in (1u64..).zip(steps) {
             let mutation = match *step {

@@ -3,12 +3,13 @@
 use netsy_api::ids::{ChunkSeq, NodeId, Position, Session};
 use netsy_api::log::Entry;
 use netsy_objects::Bucket;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::format::ChunkMeta;
 use netsy_objects::object_log::{NewChunk, ObjectLog};
 use std::sync::Arc;
 
 /// Uploads the entry as a chunk of its own. It and every entry before it must have one mutation.
-pub async fn append(bucket: &Arc<dyn Bucket>, cluster_id: &str, entry: Entry) {
+pub async fn append(bucket: &KeyedBucket, cluster_id: &str, entry: Entry) {
     let meta = ChunkMeta {
         cluster_id: cluster_id.into(),
         node_id: NodeId::new("n1").unwrap(),

@@ -2,7 +2,7 @@
 
 use crate::error::StartError;
 use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -104,8 +104,8 @@ pub enum Refusal {
     #[error(
         "{store} holds parts of a cluster, but neither {} nor {}, so it is an incomplete copy: finish copying it; to continue \
          with what is there, run `netsy restore --allow-incomplete --from` this bucket into an empty prefix",
-        keys::CLUSTER,
-        keys::ELECTOR
+        layout::CLUSTER,
+        layout::ELECTOR
     )]
     IncompleteCopy { store: String },
     #[error(
@@ -216,7 +216,7 @@ pub enum Refusal {
     #[error(
         "members have begun to import etcd's data into {store}, and {data_dir} has none: correct --data-dir, or restore a \
          snapshot there with etcdutl. For an empty cluster, use another prefix or delete {store}/{}",
-        keys::IMPORT
+        layout::IMPORT
     )]
     ImportBegun { data_dir: PathBuf, store: String },
     #[error(

@@ -8,9 +8,10 @@
 use crate::bucket::Bucket;
 use crate::format::file::decoded_size;
 use crate::format::{CHUNK_HEADER_READ_BYTES, ChunkMeta, FormatError, decode_chunk, read_chunk_meta};
-use crate::keys;
+use crate::layout;
 use crate::object_log::{Created, NewChunk, ObjectLog};
-use crate::read::{ReadError, get, retried, twice};
+use crate::read::{ReadError, get, twice};
+use crate::retry::retried;
 use crate::snapshot::list_snapshots;
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
@@ -83,7 +84,7 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
     let before = existing_log(log).await?;
     if before == ExistingLog::Log {
         // `cluster.json` was lost. The file is irrelevant, and may be large or damaged by now, so do not read it.
-        let there = retried(bucket, || bucket.get_range(keys::BOOTSTRAP, 0..1)).await?.is_some();
+        let there = retried(bucket, || bucket.get_range(layout::BOOTSTRAP, 0..1)).await?.is_some();
         return Ok(LogStart::Log { file: there });
     }
     let (entries, created_at) = match twice(|| read_file(bucket)).await.map_err(with_remedy)? {
@@ -101,7 +102,7 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
     let name = log.cluster_id().to_string();
     let content = entries.clone();
     let encode = move || meta(&name, created_at).and_then(|meta| NewChunk::encode(meta, &content));
-    let chunk = blocking(encode).await?.map_err(|e| ReadError::format(keys::BOOTSTRAP, &e))?;
+    let chunk = blocking(encode).await?.map_err(|e| ReadError::format(layout::BOOTSTRAP, &e))?;
     // Check again, as the read may have taken minutes. A cluster may exist by now and have merged chunk 1 into a
     // segment, and the vacated key must not be reused.
     if existing_log(log).await? == ExistingLog::Log {
@@ -115,12 +116,12 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
             Ok(LogStart::Keys(begun))
         }
         Created::Taken(found) if is_bootstrap_chunk(&found.meta) => Err(ReadError::bad(
-            keys::BOOTSTRAP,
+            layout::BOOTSTRAP,
             format!(
                 "it was replaced after an interrupted start had begun the cluster's log with the previous file: to \
                  bootstrap from this one, stop all nodes, delete object {}, and start them; to continue with the \
                  previous one, remove this one",
-                keys::chunk(ChunkSeq(1))
+                layout::chunk(ChunkSeq(1))
             ),
         )),
         Created::Taken(_) | Created::CleanedUp => Ok(LogStart::Log { file: true }),
@@ -146,7 +147,7 @@ async fn existing_log(log: &ObjectLog) -> Result<ExistingLog, ReadError> {
     if end == ChunkSeq(0) {
         return Ok(ExistingLog::Nothing);
     }
-    let key = keys::chunk(ChunkSeq(1));
+    let key = layout::chunk(ChunkSeq(1));
     Ok(match twice(|| read_meta(bucket, &key)).await? {
         Some(meta) if is_bootstrap_chunk(&meta) => ExistingLog::File,
         _ => ExistingLog::Log,
@@ -169,14 +170,14 @@ fn is_bootstrap_chunk(found: &ChunkMeta) -> bool {
 /// Returns the file's entries and creation time, or `None` if there is no file.
 async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixMillis)>, ReadError> {
     // Read the header first: an unrelated file may not fit in memory.
-    let Some(head) = retried(bucket, || bucket.get_range(keys::BOOTSTRAP, 0..CHUNK_HEADER_READ_BYTES)).await? else {
+    let Some(head) = retried(bucket, || bucket.get_range(layout::BOOTSTRAP, 0..CHUNK_HEADER_READ_BYTES)).await? else {
         return Ok(None);
     };
-    let damaged = |e: FormatError| ReadError::format(keys::BOOTSTRAP, &e);
+    let damaged = |e: FormatError| ReadError::format(layout::BOOTSTRAP, &e);
     let found = read_chunk_meta(&head).map_err(damaged)?;
     if found.cluster_id != PLACEHOLDER_ID || found.seq != ChunkSeq(1) || found.term != TERM || found.is_seal() {
         let what = format!("it is chunk {} of cluster {}, not a bootstrap file", found.seq, found.cluster_id);
-        return Err(ReadError::bad(keys::BOOTSTRAP, what));
+        return Err(ReadError::bad(layout::BOOTSTRAP, what));
     }
     let decoded_bytes = decoded_size(&head).map_err(damaged)?;
     if decoded_bytes >= LOG_READ_FROM_BYTES {
@@ -184,10 +185,10 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
             event = "bootstrap_read",
             unpacked = decoded_bytes,
             "reading {} to bootstrap a new cluster: this needs several times its uncompressed size in memory",
-            keys::BOOTSTRAP
+            layout::BOOTSTRAP
         );
     }
-    let bytes = match get(bucket, keys::BOOTSTRAP).await {
+    let bytes = match get(bucket, layout::BOOTSTRAP).await {
         Err(ReadError::Missing { .. }) => return Ok(None),
         read => read?,
     };
@@ -209,5 +210,5 @@ fn with_remedy(error: ReadError) -> ReadError {
 /// Keeps work on gigabytes off the async threads.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ReadError> {
     let done = netsy_runtime::spawn_blocking(work).await;
-    done.map_err(|e| ReadError::bad(keys::BOOTSTRAP, format!("reading it was aborted: {e}")))
+    done.map_err(|e| ReadError::bad(layout::BOOTSTRAP, format!("reading it was aborted: {e}")))
 }

@@ -9,8 +9,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 
-use crate::encryption::Keyring;
-
 /// Identifies one write of one object.
 ///
 /// Two reads with the same version saw the same write, as far as the provider can detect. On S3 it is the ETag, which
@@ -282,11 +280,6 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     /// changes nothing. Only for [`crate::probe`], which then verifies that the store enforces this form.
     fn use_unquoted_etags(&self) -> bool {
         false
-    }
-
-    /// The keys with which the bucket's objects are encrypted. A bucket that wraps another must forward this.
-    fn keyring(&self) -> Option<&Arc<Keyring>> {
-        None
     }
 
     /// For log lines and errors: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix`, `file:///path`.

@@ -15,12 +15,10 @@ use crate::bucket::{
     Version,
 };
 use crate::bucket_traits::BucketTraits;
-use crate::credentials;
-use crate::encryption::Keyring;
-use crate::keys;
 use crate::outage::Outage;
 use crate::provider::is_list_query;
 use crate::responses::Access;
+use crate::{credentials, layout};
 use netsy_runtime::histogram::{self, Histogram};
 
 /// The kind of an object, for metrics.
@@ -64,12 +62,12 @@ impl ObjectKind {
     /// Classifies a key, or the prefix of a listing.
     fn of(key: &str) -> Self {
         match key {
-            keys::CLUSTER => Self::Cluster,
-            keys::ELECTOR => Self::Elector,
-            _ if key.starts_with(keys::LOG) => Self::Chunk,
-            _ if key.starts_with(keys::NODES) => Self::Node,
-            _ if key.starts_with(keys::SNAPSHOTS) => Self::Snapshot,
-            _ if key.starts_with(keys::SEGMENTS) => Self::Segment,
+            layout::CLUSTER => Self::Cluster,
+            layout::ELECTOR => Self::Elector,
+            _ if key.starts_with(layout::LOG) => Self::Chunk,
+            _ if key.starts_with(layout::NODES) => Self::Node,
+            _ if key.starts_with(layout::SNAPSHOTS) => Self::Snapshot,
+            _ if key.starts_with(layout::SEGMENTS) => Self::Segment,
             _ => Self::Other,
         }
     }
@@ -411,10 +409,6 @@ impl Bucket for CountedBucket {
 
     fn use_unquoted_etags(&self) -> bool {
         self.inner.use_unquoted_etags()
-    }
-
-    fn keyring(&self) -> Option<&Arc<Keyring>> {
-        self.inner.keyring()
     }
 
     fn describe(&self) -> String {

@@ -2,11 +2,11 @@
 
 use crate::bucket::{Bucket, StoreError, Version};
 use crate::feature_level::FeatureLevel;
+use crate::layout::PROBE_PREFIX;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
-use crate::probe::PROBE_PREFIX;
-use crate::read::retried;
+use crate::retry::retried;
 use crate::settle::{Settled, swap_settled};
-use crate::{extras, keys};
+use crate::{extras, layout};
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterUid, Nonce};
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,7 @@ impl Claim {
 
     /// The claim in `bucket`, if its `cluster.json` is one.
     pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, StoreError> {
-        let Some(object) = retried(bucket, || bucket.get(keys::CLUSTER)).await? else { return Ok(None) };
+        let Some(object) = retried(bucket, || bucket.get(layout::CLUSTER)).await? else { return Ok(None) };
         Ok(Self::from_json(&object.bytes).ok().map(|claim| (claim, object.version)))
     }
 
@@ -94,7 +94,7 @@ impl Claim {
 
         let json = self.to_json()?;
         let is_mine = |found: &[u8]| found == json;
-        match swap_settled(bucket, keys::CLUSTER, version.as_ref(), json.clone().into(), &is_mine).await? {
+        match swap_settled(bucket, layout::CLUSTER, version.as_ref(), json.clone().into(), &is_mine).await? {
             Settled::Mine(_) => Ok(self.claim),
             Settled::Theirs(_) | Settled::Missing => Err(ClaimError::Changed { bucket: bucket.describe() }),
         }

@@ -12,10 +12,11 @@ pub use size_limit::{HistorySize, SNAPSHOTS_PER_LIMIT};
 use crate::bucket::StoreError;
 use crate::encryption::{lacks_key, read_without_key};
 use crate::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
-use crate::keys::{self, SnapshotKey};
+use crate::layout::{self, SnapshotKey};
 use crate::manifest::SnapshotManifest;
 use crate::object_log::{ListedChunk, ListedSegment, LogListing, ObjectLog};
-use crate::read::{ReadError, delete_all, list_all, retried};
+use crate::read::ReadError;
+use crate::retry::{delete_all, list_all, retried};
 use crate::rules;
 use crate::segment::{CheckedSegment, check_segment};
 use crate::snapshot::{CheckedSnapshot, read_snapshot_manifest};
@@ -185,7 +186,7 @@ impl GarbageCollector {
                 is_limited = apply_limit(&mut expired);
             }
         }
-        let keys: Vec<String> = expired.iter().map(|&index| keys::snapshot_manifest(index)).collect();
+        let keys: Vec<String> = expired.iter().map(|&index| layout::snapshot_manifest(index)).collect();
         delete_all(&**self.log.bucket(), &keys).await?;
         report.snapshots += keys.len();
         for index in expired {
@@ -235,8 +236,8 @@ impl GarbageCollector {
     async fn list_snapshots(&mut self) -> Result<(Vec<LogIndex>, Vec<(LogIndex, String)>), StoreError> {
         let mut indexes = Vec::new();
         let mut parts = Vec::new();
-        for listed in list_all(&**self.log.bucket(), keys::SNAPSHOTS, None).await? {
-            match keys::parse_snapshot(&listed.key) {
+        for listed in list_all(&**self.log.bucket(), layout::SNAPSHOTS, None).await? {
+            match layout::parse_snapshot(&listed.key) {
                 Some(SnapshotKey::Manifest(index)) => indexes.push(index),
                 Some(SnapshotKey::Part { index, .. }) => parts.push((index, listed.key)),
                 None => {}
@@ -248,7 +249,7 @@ impl GarbageCollector {
 
     async fn snapshot_info(&mut self, index: LogIndex) -> Result<&SnapshotInfo, ReadError> {
         if !self.manifests.contains_key(&index) {
-            let bucket = &**self.log.bucket();
+            let bucket = self.log.bucket();
             let cluster_id = self.log.cluster_id();
             let manifest = match read_snapshot_manifest(bucket, cluster_id, index).await {
                 // Another wrapping key may open it, so it expires like any other.
@@ -259,7 +260,7 @@ impl GarbageCollector {
             };
             self.manifests.insert(index, SnapshotInfo::of(&manifest));
         }
-        self.manifests.get(&index).ok_or_else(|| ReadError::Missing { key: keys::snapshot_manifest(index) })
+        self.manifests.get(&index).ok_or_else(|| ReadError::Missing { key: layout::snapshot_manifest(index) })
     }
 
     /// Deletes chunks that a checked segment contains, and segments that the snapshots cover.
@@ -272,7 +273,7 @@ impl GarbageCollector {
         let mut unneeded = Vec::new();
         for segment in &listing.segments {
             if segment.last <= covered {
-                unneeded.push(keys::segment(segment.first, segment.last));
+                unneeded.push(layout::segment(segment.first, segment.last));
                 continue;
             }
             let chunks = self.deletable(listing, segment);
@@ -314,7 +315,7 @@ impl GarbageCollector {
             if info.is_seal() || info.bytes != chunk.bytes {
                 self.seals.insert(chunk.seq);
             } else {
-                keys.push(keys::chunk(chunk.seq));
+                keys.push(layout::chunk(chunk.seq));
             }
         }
         keys
@@ -348,7 +349,7 @@ impl GarbageCollector {
         let mut seals = Vec::new();
         while let Some((seq, seal)) = headers.next().await {
             match seal {
-                Ok(Some(false)) => keys.push(keys::chunk(seq)),
+                Ok(Some(false)) => keys.push(layout::chunk(seq)),
                 Ok(Some(true)) => seals.push(seq),
                 Ok(None) => {}
                 Err(ReadError::Store(error)) => return Err(error),
@@ -366,7 +367,7 @@ impl GarbageCollector {
 
 /// Returns `None` if the chunk no longer exists.
 async fn is_seal(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<bool>, ReadError> {
-    let key = keys::chunk(seq);
+    let key = layout::chunk(seq);
     let bucket = &**log.bucket();
     let Some(bytes) = retried(bucket, || bucket.get_range(&key, 0..CHUNK_HEADER_READ_BYTES)).await? else {
         return Ok(None);

@@ -15,7 +15,6 @@ use crate::bucket::{
     Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
     Version,
 };
-use crate::encryption::Keyring;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BucketOp {
@@ -241,10 +240,6 @@ impl Bucket for FaultBucket {
 
     fn known_defect(&self) -> Option<String> {
         self.inner.known_defect()
-    }
-
-    fn keyring(&self) -> Option<&Arc<Keyring>> {
-        self.inner.keyring()
     }
 
     fn describe(&self) -> String {

@@ -1,7 +1,8 @@
 //! The objects through which members agree on importing etcd's data directories (docs/internals/file-format.md).
 
 use crate::extras;
-use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError, MemberId};
+use crate::layout::MemberId;
+use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
 use netsy_api::ids::{Nonce, UnixMillis};
 use serde::{Deserialize, Serialize};
 

@@ -1,12 +1,13 @@
 //! Reads the object log: fetches objects concurrently, yields them in order, and checks that each follows the last.
 
-use crate::encryption::{DataKey, KeyId, key_to_read};
+use crate::encryption::key_to_read;
 use crate::format::chunk::decode_chunk_with;
 use crate::format::file::decoded_size;
 use crate::format::segment::decode_segment_with;
-use crate::format::{ChunkFile, ChunkInfo, FILE_BYTES_MAX, SegmentFile};
-use crate::keys;
-use crate::object_log::{ListedSegment, LogPoint, ObjectLog, Source};
+use crate::format::{ChunkFile, ChunkInfo, DataKey, FILE_BYTES_MAX, LogPoint, SegmentFile};
+use crate::layout;
+use crate::layout::KeyId;
+use crate::object_log::{ListedSegment, ObjectLog, Source};
 use crate::read::{ReadError, decode_twice, get};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -199,7 +200,7 @@ impl ObjectLog {
 
     async fn decode_source(&self, source: &Source, bytes: Bytes) -> Result<(LogFile, Option<KeyId>), ReadError> {
         let key = source.key();
-        let data_key = key_to_read(&**self.bucket(), &key, &bytes).await?;
+        let data_key = key_to_read(self.bucket(), &key, &bytes).await?;
         let key_id = data_key.as_deref().map(DataKey::id);
         match source {
             Source::Chunk(listed) => {
@@ -221,7 +222,7 @@ impl ObjectLog {
         bytes: Bytes,
         data_key: Option<Arc<DataKey>>,
     ) -> Result<SegmentFile, ReadError> {
-        let key = keys::segment(listed.first, listed.last);
+        let key = layout::segment(listed.first, listed.last);
         let segment = decode(bytes, move |bytes| decode_segment_with(bytes, data_key.as_deref())).await;
         let segment = segment.map_err(|e| ReadError::aborted(&key, &e))?.map_err(|e| ReadError::format(&key, &e))?;
         self.check_cluster(&key, &segment.cluster_id)?;

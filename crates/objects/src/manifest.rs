@@ -4,11 +4,13 @@
 //! newer one wrote. A `schema_version` above [`CHECKSUMMED_SCHEMA_VERSION`] is rejected. A snapshot manifest is never
 //! rewritten, and an unknown field in it is rejected, because it might change the meaning of the parts.
 
+use crate::layout::MemberId;
+use crate::read::ReadError;
 use netsy_api::ids::{
     ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis, check_name,
 };
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -27,6 +29,17 @@ pub enum ManifestError {
     Invalid(String),
     /// A newer netsy wrote it.
     Unsupported(String),
+}
+
+impl ReadError {
+    pub(crate) fn manifest(key: &str, error: &ManifestError) -> Self {
+        match error {
+            ManifestError::Unsupported(reason) => {
+                ReadError::Unsupported { key: key.to_string(), reason: reason.clone() }
+            }
+            ManifestError::Invalid(_) => Self::bad(key, error),
+        }
+    }
 }
 
 impl fmt::Display for ManifestError {
@@ -130,27 +143,6 @@ fn checksum_of(content: &serde_json::Value) -> serde_json::Value {
 
 /// Fields without a struct member, preserved verbatim.
 pub type Extra = serde_json::Map<String, serde_json::Value>;
-
-/// An etcd member id: written as etcd prints it, 16 hexadecimal digits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId(pub u64);
-
-impl Serialize for MemberId {
-    fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        s.collect_str(&format_args!("{:016x}", self.0))
-    }
-}
-
-impl<'de> Deserialize<'de> for MemberId {
-    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(d)?;
-        let digits = text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        match u64::from_str_radix(&text, 16) {
-            Ok(id) if digits && id != 0 => Ok(Self(id)),
-            _ => Err(serde::de::Error::custom(format!("member id {text:?} is not 16 hexadecimal digits above 0"))),
-        }
-    }
-}
 
 /// The Primary of a term, identified down to its process (R1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -484,8 +476,8 @@ impl JsonObject for SnapshotManifest {
             if part.bytes > crate::format::FILE_BYTES_MAX {
                 return bad(format!("part {} has {} bytes", part.key, part.bytes));
             }
-            match crate::keys::parse_snapshot(&part.key) {
-                Some(crate::keys::SnapshotKey::Part { index, first, sha256 })
+            match crate::layout::parse_snapshot(&part.key) {
+                Some(crate::layout::SnapshotKey::Part { index, first, sha256 })
                     if index <= self.last_index && first == part.first_position && sha256 == part.sha256 => {}
                 _ => return bad(format!("part {} has a key that does not fit it", part.key)),
             }

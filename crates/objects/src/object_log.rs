@@ -1,54 +1,24 @@
 //! Lists and appends to the object log, and checks after a seal that nothing follows it (R4).
 
 use crate::bucket::{Bucket, StoreError};
-use crate::encryption::{key_to_read, key_to_write};
+use crate::encryption::{KeyedBucket, key_to_read, key_to_write};
 use crate::format::chunk::decode_chunk_with;
 use crate::format::encrypted::encrypt;
 use crate::format::{ChunkFile, ChunkMeta, EncodedFile, encode_chunk};
-use crate::keys;
 use crate::log_reader::DECODED_BYTES_MAX;
-use crate::read::{ReadError, get, list_all, twice};
-use crate::rules;
+use crate::read::{ReadError, get, twice};
+use crate::retry::list_all;
 use crate::settle::{Settled, create_hedged};
+use crate::{layout, rules};
 use bytes::Bytes;
-use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term};
+use netsy_api::ids::ChunkSeq;
 use netsy_api::log::Entry;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
 
 /// A larger chunk is encrypted off the async threads.
 const ENCRYPT_INLINE_BYTES: usize = 128 << 10;
-
-/// A point in the object log: just after a chunk, or before the first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogPoint {
-    /// The chunk; 0 before the first.
-    pub seq: ChunkSeq,
-    /// The term that wrote it.
-    pub term: Term,
-    /// Its last entry, or that of the nearest chunk before it that has entries.
-    pub last_index: LogIndex,
-    /// The term of that entry.
-    pub last_term: Term,
-    /// The position of the next mutation.
-    pub next_position: Position,
-    /// The store's revision at this point.
-    pub revision: Revision,
-}
-
-impl LogPoint {
-    /// Before the first chunk.
-    pub const START: LogPoint = LogPoint {
-        seq: ChunkSeq(0),
-        term: Term(0),
-        last_index: LogIndex(0),
-        last_term: Term(0),
-        next_position: Position(1),
-        revision: Revision(1),
-    };
-}
 
 /// A chunk ready to be created.
 #[derive(Clone, Debug)]
@@ -113,8 +83,8 @@ impl Source {
     /// The object's key.
     pub fn key(&self) -> String {
         match self {
-            Source::Chunk(chunk) => keys::chunk(chunk.seq),
-            Source::Segment(segment) => keys::segment(segment.first, segment.last),
+            Source::Chunk(chunk) => layout::chunk(chunk.seq),
+            Source::Segment(segment) => layout::segment(segment.first, segment.last),
         }
     }
 
@@ -187,7 +157,7 @@ impl LogListing {
 /// The object log in a bucket.
 #[derive(Clone, Debug)]
 pub struct ObjectLog {
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     cluster_id: Arc<str>,
     unsettled: Arc<Mutex<Option<Unsettled>>>,
     /// Limit on the memory of the objects that a read has decoded ahead, in bytes.
@@ -205,7 +175,7 @@ struct Unsettled {
 
 impl ObjectLog {
     /// The log of `cluster_id`. Reading an object of another cluster is an error.
-    pub fn new(bucket: Arc<dyn Bucket>, cluster_id: &str) -> Self {
+    pub fn new(bucket: KeyedBucket, cluster_id: &str) -> Self {
         Self { bucket, cluster_id: cluster_id.into(), unsettled: Arc::default(), decoded_bytes_max: DECODED_BYTES_MAX }
     }
 
@@ -215,7 +185,7 @@ impl ObjectLog {
     }
 
     /// The bucket it is in.
-    pub fn bucket(&self) -> &Arc<dyn Bucket> {
+    pub fn bucket(&self) -> &KeyedBucket {
         &self.bucket
     }
 
@@ -236,19 +206,19 @@ impl ObjectLog {
 
     /// Lists only the chunks after `after`. That suffices if none of them has been merged and deleted.
     pub async fn list_chunks(&self, after: ChunkSeq) -> Result<LogListing, StoreError> {
-        let after_key = (after.0 > 0).then(|| keys::chunk(after));
-        let listed = list_all(&*self.bucket, keys::LOG, after_key.as_deref()).await?;
+        let after_key = (after.0 > 0).then(|| layout::chunk(after));
+        let listed = list_all(&*self.bucket, layout::LOG, after_key.as_deref()).await?;
         let chunks = listed
             .iter()
-            .filter_map(|listed| Some(ListedChunk { seq: keys::parse_chunk(&listed.key)?, bytes: listed.size }));
+            .filter_map(|listed| Some(ListedChunk { seq: layout::parse_chunk(&listed.key)?, bytes: listed.size }));
         Ok(LogListing { chunks: chunks.collect(), segments: vec![] })
     }
 
     /// Adds the segments to an earlier listing of chunks.
     pub(crate) async fn list_segments(&self, after: ChunkSeq, listing: &mut LogListing) -> Result<(), StoreError> {
-        let listed = list_all(&*self.bucket, keys::SEGMENTS, None).await?;
+        let listed = list_all(&*self.bucket, layout::SEGMENTS, None).await?;
         let segments = listed.iter().filter_map(|listed| {
-            let (first, last) = keys::parse_segment(&listed.key)?;
+            let (first, last) = layout::parse_segment(&listed.key)?;
             Some(ListedSegment { first, last, bytes: listed.size })
         });
         listing.segments = segments.filter(|segment| segment.last > after).collect();
@@ -286,9 +256,9 @@ impl ObjectLog {
 
     /// Encrypts the chunk if the cluster has a data key.
     async fn encrypt(&self, chunk: &NewChunk) -> Result<EncodedFile, ReadError> {
-        let name = keys::chunk(chunk.meta.seq);
+        let name = layout::chunk(chunk.meta.seq);
         let file = chunk.file.clone();
-        let key = key_to_write(&*self.bucket, &name).await?;
+        let key = key_to_write(&self.bucket, &name).await?;
         let encrypted = if key.is_none() || file.bytes.len() <= ENCRYPT_INLINE_BYTES {
             encrypt(file, key.as_deref())
         } else {
@@ -299,7 +269,7 @@ impl ObjectLog {
     }
 
     async fn create_as_is(&self, chunk: &NewChunk) -> Result<Created, ReadError> {
-        let key = keys::chunk(chunk.meta.seq);
+        let key = layout::chunk(chunk.meta.seq);
         let is_mine = |bytes: &[u8]| bytes == &chunk.file.bytes[..];
         match create_hedged(&*self.bucket, &key, chunk.file.bytes.clone(), &is_mine).await? {
             Settled::Mine(_) => Ok(Created::Landed),
@@ -308,7 +278,7 @@ impl ObjectLog {
                 let ours = self.decode(&key, chunk.meta.seq, &chunk.file.bytes).await?;
                 let next = NewChunk::encode(ChunkMeta { seq, ..ours.meta }, &ours.entries);
                 let next = next.map_err(|e| ReadError::format(&key, &e))?;
-                self.bucket.create(&keys::chunk(next.meta.seq), next.file.bytes).await?;
+                self.bucket.create(&layout::chunk(next.meta.seq), next.file.bytes).await?;
                 Ok(Created::Landed)
             }
             Settled::Theirs(theirs) => {
@@ -333,7 +303,7 @@ impl ObjectLog {
 
     /// Reads a chunk. Returns `None` if it does not exist or has been deleted.
     pub async fn read_chunk(&self, seq: ChunkSeq) -> Result<Option<ChunkFile>, ReadError> {
-        let key = keys::chunk(seq);
+        let key = layout::chunk(seq);
         let read = twice(async || self.decode(&key, seq, &get(&*self.bucket, &key).await?).await).await;
         match read {
             Err(ReadError::Missing { .. }) => Ok(None),
@@ -342,7 +312,7 @@ impl ObjectLog {
     }
 
     async fn decode(&self, key: &str, seq: ChunkSeq, bytes: &Bytes) -> Result<ChunkFile, ReadError> {
-        let data_key = key_to_read(&*self.bucket, key, bytes).await?;
+        let data_key = key_to_read(&self.bucket, key, bytes).await?;
         let chunk = decode_chunk_with(bytes, data_key.as_deref()).map_err(|e| ReadError::format(key, &e))?;
         self.check_chunk(key, seq, &chunk)?;
         Ok(chunk)
@@ -391,10 +361,10 @@ mod tests {
         assert_eq!(listing.end(), ChunkSeq(6));
         let plan = listing.plan(ChunkSeq(0), &HashSet::new()).unwrap();
         let expected = [
-            keys::segment(ChunkSeq(1), ChunkSeq(3)),
-            keys::segment(ChunkSeq(2), ChunkSeq(4)),
-            keys::chunk(ChunkSeq(5)),
-            keys::chunk(ChunkSeq(6)),
+            layout::segment(ChunkSeq(1), ChunkSeq(3)),
+            layout::segment(ChunkSeq(2), ChunkSeq(4)),
+            layout::chunk(ChunkSeq(5)),
+            layout::chunk(ChunkSeq(6)),
         ];
         assert_eq!(keys_of(plan), expected);
     }
@@ -415,10 +385,10 @@ mod tests {
     #[test]
     fn a_plan_avoids_objects_known_to_be_bad() {
         let listing = listing(&[1, 2, 3], &[(1, 2)]);
-        let without = HashSet::from([keys::segment(ChunkSeq(1), ChunkSeq(2))]);
+        let without = HashSet::from([layout::segment(ChunkSeq(1), ChunkSeq(2))]);
         let plan = keys_of(listing.plan(ChunkSeq(0), &without).unwrap());
-        assert_eq!(plan, [1, 2, 3].map(|seq| keys::chunk(ChunkSeq(seq))));
-        let without = HashSet::from([keys::chunk(ChunkSeq(3))]);
+        assert_eq!(plan, [1, 2, 3].map(|seq| layout::chunk(ChunkSeq(seq))));
+        let without = HashSet::from([layout::chunk(ChunkSeq(3))]);
         assert!(matches!(listing.plan(ChunkSeq(0), &without), Err(ReadError::Gap { first: ChunkSeq(3), .. })));
     }
 }

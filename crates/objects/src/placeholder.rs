@@ -3,11 +3,12 @@
 //! Every release reads that object before it writes anything, and refuses one that is no manifest.
 
 use crate::bucket::{Bucket, Version};
-use crate::keys;
+use crate::format::LogPoint;
+use crate::layout;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
-use crate::object_log::LogPoint;
-use crate::read::{ReadError, retried};
+use crate::read::ReadError;
 use crate::replication::Replication;
+use crate::retry::retried;
 use crate::settle::{Settled, swap_settled};
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -172,12 +173,12 @@ pub enum ClusterObject {
 impl ClusterObject {
     /// `None` if there is no such object.
     pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, ReadError> {
-        let Some(object) = retried(bucket, || bucket.get(keys::CLUSTER)).await? else { return Ok(None) };
+        let Some(object) = retried(bucket, || bucket.get(layout::CLUSTER)).await? else { return Ok(None) };
         let read = match Placeholder::from_json(&object.bytes) {
             Ok(placeholder) => Ok(Self::Placeholder(placeholder)),
             Err(_) => ClusterManifest::from_json(&object.bytes).map(|manifest| Self::Manifest(Box::new(manifest))),
         };
-        Ok(Some((read.map_err(|error| ReadError::manifest(keys::CLUSTER, &error))?, object.version)))
+        Ok(Some((read.map_err(|error| ReadError::manifest(layout::CLUSTER, &error))?, object.version)))
     }
 
     /// Writes it by compare-and-swap. Returns `None` if another write came first.
@@ -186,9 +187,9 @@ impl ClusterObject {
             Self::Manifest(manifest) => manifest.to_json(),
             Self::Placeholder(placeholder) => placeholder.to_json(),
         };
-        let json = json.map_err(|error| ReadError::manifest(keys::CLUSTER, &error))?;
+        let json = json.map_err(|error| ReadError::manifest(layout::CLUSTER, &error))?;
         let is_mine = |found: &[u8]| found == json;
-        Ok(match swap_settled(bucket, keys::CLUSTER, expected, json.clone().into(), &is_mine).await? {
+        Ok(match swap_settled(bucket, layout::CLUSTER, expected, json.clone().into(), &is_mine).await? {
             Settled::Mine(version) => Some(version),
             Settled::Theirs(_) | Settled::Missing => None,
         })

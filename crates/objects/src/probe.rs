@@ -10,6 +10,7 @@ pub mod live;
 
 pub use conditions::{ConditionCheck, probe_conditions, probe_for_restart};
 
+use crate::layout::PROBE_PREFIX;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -18,9 +19,6 @@ use futures::future::{BoxFuture, join_all};
 use crate::bucket::{Bucket, ErrorKind, Object, StoreError, SwapOutcome, Version};
 use crate::provider::is_not_implemented;
 use crate::settle::{Backoff, Settled, create_settled, swap_probing};
-
-/// The prefix of the probe's temporary objects.
-pub const PROBE_PREFIX: &str = "probe/";
 
 /// Races run concurrently, one per object. They are independent, so many take little longer than one.
 const RACES: usize = 16;

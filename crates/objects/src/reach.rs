@@ -4,8 +4,8 @@
 //! request. The record is exact after a graceful stop, and otherwise a lower bound.
 
 use crate::extras;
+use crate::format::LogPoint;
 use crate::manifest::Extra;
-use crate::object_log::LogPoint;
 use netsy_api::ids::{LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 

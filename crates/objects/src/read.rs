@@ -1,15 +1,11 @@
-//! Reads that retry through transient failures, and errors that name the offending object.
+//! Reads that tell damage in transit from damage in the bucket, and errors that name the offending object.
 
-use crate::bucket::{Bucket, ErrorKind, Listed, StoreError};
+use crate::bucket::{Bucket, StoreError};
 use crate::format::{Fault, FormatError};
-use crate::manifest::ManifestError;
-use crate::settle::Backoff;
+use crate::retry::retried;
 use bytes::Bytes;
 use netsy_api::ids::ChunkSeq;
 use std::future::Future;
-
-/// Keys deleted in one call.
-const DELETE_MAX: usize = 1000;
 
 /// Why something could not be read from the bucket.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -75,36 +71,6 @@ impl ReadError {
             _ => Self::bad(key, error),
         }
     }
-
-    pub(crate) fn manifest(key: &str, error: &ManifestError) -> Self {
-        match error {
-            ManifestError::Unsupported(reason) => {
-                ReadError::Unsupported { key: key.to_string(), reason: reason.clone() }
-            }
-            ManifestError::Invalid(_) => Self::bad(key, error),
-        }
-    }
-}
-
-/// Retries a read or a delete after transient errors, within the bucket's retry policy.
-pub async fn retried<T, F, Fut>(bucket: &dyn Bucket, mut call: F) -> Result<T, StoreError>
-where
-    F: FnMut() -> Fut,
-    Fut: Future<Output = Result<T, StoreError>>,
-{
-    let mut tries = Backoff::new(bucket.retry_policy());
-    loop {
-        match call().await {
-            Err(e) if e.kind != ErrorKind::Refused => {
-                tracing::debug!(key = %e.key, error = %e.reason, tries = tries.count, "object storage request has no response yet");
-                if !tries.pause().await {
-                    return Err(e);
-                }
-                bucket.repeats(&e.key);
-            }
-            done => return done,
-        }
-    }
 }
 
 /// Repeats a read once if the object is invalid: it may have been corrupted in transit and be intact in the bucket.
@@ -162,21 +128,4 @@ pub async fn get(bucket: &dyn Bucket, key: &str) -> Result<Bytes, ReadError> {
         Some(object) => Ok(object.bytes),
         None => Err(ReadError::Missing { key: key.to_string() }),
     }
-}
-
-/// Lists all keys under `prefix` that sort after `after`, in order.
-///
-/// This is one call, which the provider paginates, because a store with unordered listings (S3 Express) must scan the
-/// whole prefix for every call. With ordered listings, a key created meanwhile can be missed only if it sorts before
-/// one that was already returned.
-pub async fn list_all(bucket: &dyn Bucket, prefix: &str, after: Option<&str>) -> Result<Vec<Listed>, StoreError> {
-    retried(bucket, || bucket.list(prefix, after, usize::MAX)).await
-}
-
-/// Deletes `keys`, with retries. Deletes are idempotent, so an unknown outcome is retried too.
-pub async fn delete_all(bucket: &dyn Bucket, keys: &[String]) -> Result<(), StoreError> {
-    for batch in keys.chunks(DELETE_MAX) {
-        retried(bucket, || bucket.delete_many(batch)).await?;
-    }
-    Ok(())
 }

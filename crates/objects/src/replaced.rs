@@ -2,15 +2,15 @@
 
 use crate::identity::ClusterIdentity;
 use crate::manifest::{ClusterManifest, JsonObject};
-use crate::read::{list_all, retried};
-use crate::{Bucket, Result, keys};
+use crate::retry::{list_all, retried};
+use crate::{Bucket, Result, layout};
 use netsy_api::ids::ClusterUid;
 
 /// The URL of the newest copy of the cluster with identity `uid`.
 pub async fn find(bucket: &dyn Bucket, uid: ClusterUid) -> Result<Option<String>> {
-    for listed in list_all(bucket, keys::REPLACED, None).await?.iter().rev() {
+    for listed in list_all(bucket, layout::REPLACED, None).await?.iter().rev() {
         let Some((prefix, name)) = listed.key.rsplit_once('/') else { continue };
-        if ![keys::IDENTITY, keys::CLUSTER].contains(&name) {
+        if ![layout::IDENTITY, layout::CLUSTER].contains(&name) {
             continue;
         }
 
@@ -25,7 +25,7 @@ pub async fn find(bucket: &dyn Bucket, uid: ClusterUid) -> Result<Option<String>
 /// Damage may have been the reason for the restore, so either object may be unreadable.
 fn identity_in(name: &str, json: &[u8]) -> Option<ClusterUid> {
     match name {
-        keys::IDENTITY => Some(ClusterIdentity::from_json(json).ok()?.cluster_uid),
+        layout::IDENTITY => Some(ClusterIdentity::from_json(json).ok()?.cluster_uid),
         _ => ClusterManifest::from_json(json).ok()?.cluster_uid(),
     }
 }

@@ -5,10 +5,10 @@
 //! other path, the error names the object.
 
 use crate::bucket::StoreError;
-use crate::format::ChunkInfo;
-use crate::keys;
+use crate::format::{ChunkInfo, LogPoint};
+use crate::layout;
 use crate::manifest::SnapshotManifest;
-use crate::object_log::{LogListing, LogPoint, ObjectLog, Source};
+use crate::object_log::{LogListing, ObjectLog, Source};
 use crate::read::ReadError;
 use crate::snapshot::{first_readable, list_snapshots, load_snapshot, read_snapshot_manifest};
 use async_trait::async_trait;
@@ -212,7 +212,7 @@ pub async fn catch_up(
 async fn snapshot_within(log: &ObjectLog, last: LogIndex) -> Result<Option<LogPoint>, RestoreError> {
     let indexes = list_snapshots(&**log.bucket()).await?;
     let within = indexes.into_iter().rev().filter(|&index| index <= last);
-    let manifest = first_readable(&**log.bucket(), log.cluster_id(), within).await?;
+    let manifest = first_readable(log.bucket(), log.cluster_id(), within).await?;
     Ok(manifest.map(|manifest| manifest.covers()))
 }
 
@@ -305,13 +305,13 @@ impl<'a> Search<'a> {
             }
             if manifest.seq > listing.end() {
                 return Err(ReadError::bad(
-                    keys::snapshot_manifest(index),
+                    layout::snapshot_manifest(index),
                     format!(
                         "it covers chunk {}, but the object log ends at chunk {}: chunks were deleted by something \
                          other than netsy (a lifecycle rule on {}?)",
                         manifest.seq,
                         listing.end(),
-                        keys::LOG
+                        layout::LOG
                     ),
                 )
                 .into());
@@ -358,13 +358,13 @@ impl<'a> Search<'a> {
 
     /// A snapshot's manifest, or how to proceed if it is unreadable.
     async fn manifest(&mut self, index: LogIndex) -> Result<Result<Arc<SnapshotManifest>, Next>, RestoreError> {
-        if self.bad_objects.bad.contains(&keys::snapshot_manifest(index)) {
+        if self.bad_objects.bad.contains(&layout::snapshot_manifest(index)) {
             return Ok(Err(Next::Bad));
         }
         if let Some(manifest) = self.manifests.get(&index) {
             return Ok(Ok(manifest.clone()));
         }
-        match read_snapshot_manifest(&**self.log.bucket(), self.log.cluster_id(), index).await {
+        match read_snapshot_manifest(self.log.bucket(), self.log.cluster_id(), index).await {
             Ok(manifest) => {
                 let manifest = Arc::new(manifest);
                 self.manifests.insert(index, manifest.clone());
@@ -376,7 +376,7 @@ impl<'a> Search<'a> {
 
     fn give_up(&mut self, otherwise: String) -> RestoreError {
         if self.bad_objects.passed_over.is_empty() {
-            return RestoreError::Read(ReadError::bad(keys::LOG, otherwise));
+            return RestoreError::Read(ReadError::bad(layout::LOG, otherwise));
         }
         RestoreError::NoWay { bad: self.bad_objects.passed_over.swap_remove(0), otherwise }
     }

@@ -1,21 +1,9 @@
-//! The decisions that keep the bucket restorable: conditional writes (R1, R3, R6), merging and deletion (section 6).
+//! The decisions that keep the bucket restorable: the order of chunks (R3), merging and deletion (section 6).
 
 use crate::format::{ChunkInfo, ChunkMeta};
-use crate::keys;
 use crate::object_log::LogListing;
 use netsy_api::ids::ChunkSeq;
 use netsy_runtime::simulation::is_mutant;
-
-/// R1, R3, R6: no write replaces a version that its caller has not read, whether it is a swap or a creation.
-pub(crate) fn may_overwrite(key: &str, is_swap: bool) -> bool {
-    if is_mutant(if is_swap { "BlindManifestWrite" } else { "BlindFirstManifest" }) {
-        return key == keys::CLUSTER;
-    }
-    if is_mutant("OverwriteChunks") {
-        return key.starts_with(keys::LOG);
-    }
-    false
-}
 
 /// R3: a chunk whose sequence number is `taken` gets no other, because its writer is deposed.
 pub(crate) fn seq_after_conflict(taken: ChunkSeq) -> Option<ChunkSeq> {

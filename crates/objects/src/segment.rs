@@ -1,16 +1,16 @@
 //! Merges ("folds") runs of small chunks into segments, so that one chunk per write does not leave one object per
 //! write.
 
-use crate::encryption::{KeyId, key_to_read, key_to_write};
+use crate::encryption::{key_to_read, key_to_write};
 use crate::format::encrypted::encrypt;
 use crate::format::{ChunkFile, ChunkInfo, encode_segment};
-use crate::keys;
+use crate::layout::KeyId;
 use crate::log_reader::LogFile;
 use crate::object_log::{ListedChunk, ListedSegment, LogListing, ObjectLog, Source};
 use crate::read::{ReadError, get, twice};
-use crate::rules;
 use crate::settle::{Settled, create_settled};
 use crate::snapshot::{first_readable, list_snapshots};
+use crate::{layout, rules};
 use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
 use netsy_runtime::low_priority::spawn_throttled;
@@ -168,7 +168,7 @@ async fn merge_listed(
 /// The last chunk that the oldest snapshot covers. Garbage collection deletes unmerged chunks only up to there.
 async fn oldest_snapshot_seq(log: &ObjectLog) -> Result<ChunkSeq, ReadError> {
     for index in list_snapshots(&**log.bucket()).await? {
-        match first_readable(&**log.bucket(), log.cluster_id(), [index]).await {
+        match first_readable(log.bucket(), log.cluster_id(), [index]).await {
             Ok(Some(manifest)) => return Ok(manifest.seq),
             // Skip unreadable snapshots: garbage collection does not rely on them either.
             Ok(None) => {}
@@ -226,12 +226,12 @@ async fn write_segment(
     let seq_of = |chunk: Option<&ChunkFile>| chunk.map_or(ChunkSeq(0), |chunk| chunk.meta.seq);
     let first = seq_of(chunks.first());
     let last = seq_of(chunks.last());
-    let key = keys::segment(first, last);
+    let key = layout::segment(first, last);
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
     check_continues(log, &infos).await?;
     let data_key = match log.bucket().keyring().zip(data_key) {
         Some((keyring, id)) => Some(keyring.key(id).await?),
-        None => key_to_write(&**log.bucket(), &key).await?,
+        None => key_to_write(log.bucket(), &key).await?,
     };
     let (_, encoded) = spawn_throttled(chunks, move |chunks| encrypt(encode_segment(chunks)?, data_key.as_deref()))
         .await
@@ -261,13 +261,13 @@ async fn check_continues(log: &ObjectLog, run: &[ChunkInfo]) -> Result<(), ReadE
         Some(chunk) => Some(ChunkInfo::of(&chunk)),
         None => merged_chunk_info(log, next).await?,
     };
-    let after = after.ok_or(ReadError::Missing { key: keys::chunk(next) })?;
+    let after = after.ok_or(ReadError::Missing { key: layout::chunk(next) })?;
     if after.first_index != last.last_index.next() || after.term < last.term {
         let text = format!(
             "it ends at index {} of term {}, chunk {next} begins at index {} of term {}: it does not belong to the log",
             last.last_index, last.term, after.first_index, after.term
         );
-        return Err(ReadError::bad(keys::chunk(last.seq), text));
+        return Err(ReadError::bad(layout::chunk(last.seq), text));
     }
     Ok(())
 }
@@ -283,10 +283,10 @@ async fn merged_chunk_info(log: &ObjectLog, seq: ChunkSeq) -> Result<Option<Chun
 
 /// Reads a whole segment back and verifies it.
 pub async fn check_segment(log: &ObjectLog, listed: ListedSegment) -> Result<CheckedSegment, ReadError> {
-    let key = keys::segment(listed.first, listed.last);
+    let key = layout::segment(listed.first, listed.last);
     let read = async || {
         let bytes = get(&**log.bucket(), &key).await?;
-        let data_key = key_to_read(&**log.bucket(), &key, &bytes).await?;
+        let data_key = key_to_read(log.bucket(), &key, &bytes).await?;
         log.decode_segment(&listed, bytes, data_key).await
     };
     let segment = twice(read).await?;

@@ -4,7 +4,8 @@
 //! exists" may refer to the writer's own earlier attempt. Every body carries its writer's token (term, session, nonce),
 //! so reading the object reveals who wrote it.
 
-use crate::rules;
+use crate::layout;
+use netsy_runtime::simulation::is_mutant;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -210,7 +211,7 @@ async fn write_once(
     expected: Option<&Version>,
     bytes: Bytes,
 ) -> Result<Option<Version>> {
-    let blind = rules::may_overwrite(key, expected.is_some());
+    let blind = may_overwrite(key, expected.is_some());
     let current = if blind { bucket.get(key).await?.map(|found| found.version) } else { None };
     let expected = current.as_ref().or(expected);
     match expected {
@@ -240,6 +241,17 @@ fn with_unknown_outcome(mut error: StoreError, unclear: bool) -> StoreError {
         error.kind = ErrorKind::Unclear;
     }
     error
+}
+
+/// R1, R3, R6: no write replaces a version that its caller has not read, whether it is a swap or a creation.
+fn may_overwrite(key: &str, is_swap: bool) -> bool {
+    if is_mutant(if is_swap { "BlindManifestWrite" } else { "BlindFirstManifest" }) {
+        return key == layout::CLUSTER;
+    }
+    if is_mutant("OverwriteChunks") {
+        return key.starts_with(layout::LOG);
+    }
+    false
 }
 
 /// Exponential backoff with jitter and an overall deadline.

@@ -1,8 +1,6 @@
 //! Buckets that forward every request to another one, after a hook.
 
 use crate::bucket::{Bucket, Result, Upload};
-use crate::encryption::Keyring;
-use std::sync::Arc;
 
 /// What a wrapping bucket adds to the one that it wraps. [`forward_requests`] makes it a [`Bucket`].
 pub(crate) trait Wrapper {
@@ -15,11 +13,6 @@ pub(crate) trait Wrapper {
 
     fn wrap_upload(&self, upload: Box<dyn Upload>) -> Box<dyn Upload> {
         upload
-    }
-
-    /// Replaces the inner bucket's.
-    fn own_keyring(&self) -> Option<&Arc<Keyring>> {
-        None
     }
 }
 
@@ -100,10 +93,6 @@ macro_rules! forward_requests {
 
                 fn use_unquoted_etags(&self) -> bool {
                     self.inner().use_unquoted_etags()
-                }
-
-                fn keyring(&self) -> Option<&std::sync::Arc<$crate::encryption::Keyring>> {
-                    self.own_keyring().or_else(|| self.inner().keyring())
                 }
 
                 fn describe(&self) -> String {

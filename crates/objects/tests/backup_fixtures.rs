@@ -6,9 +6,8 @@
 use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_mvcc::{Store, StoreConfig};
-use netsy_objects::format::{ChunkMeta, FormatError, decode_chunk, encode_chunk};
+use netsy_objects::format::{ChunkMeta, FormatError, LogPoint, decode_chunk, encode_chunk};
 use netsy_objects::manifest::{ClusterManifest, JsonObject};
-use netsy_objects::object_log::LogPoint;
 use netsy_objects::placeholder::{BackupDetails, BackupState, Contents, Placeholder};
 use netsy_objects::replication::Replication;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Bootstrapping a new cluster, on an in-memory bucket.
 
 use crate::support;
+use netsy_objects::encryption::KeyedBucket;
 
 use bytes::Bytes;
 use netsy_api::file::FileHeader;
@@ -10,7 +11,7 @@ use netsy_objects::bootstrap::{self, InitialData, LogStart, begin};
 use netsy_objects::calls::ObjectKind;
 use netsy_objects::format::crc;
 use netsy_objects::object_log::ObjectLog;
-use netsy_objects::{StorageConfig, keys};
+use netsy_objects::{StorageConfig, layout};
 use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -42,13 +43,13 @@ fn made_at(time: i64, value: &'static str) -> Bytes {
 const BEGUN: LogStart = LogStart::Keys(InitialData { entries: 1, revision: Revision(70) });
 
 fn log(bucket: &Arc<MemBucket>) -> ObjectLog {
-    ObjectLog::new(bucket.clone(), CLUSTER)
+    ObjectLog::new(KeyedBucket::without_keys(bucket.clone()), CLUSTER)
 }
 
 /// A bucket whose node wrote the bootstrap chunk, then exited before it created the cluster.
 async fn interrupted(value: &'static str) -> Arc<MemBucket> {
     let bucket = MemBucket::new();
-    bucket.put(keys::BOOTSTRAP, file(value));
+    bucket.put(layout::BOOTSTRAP, file(value));
     assert_eq!(begin(&log(&bucket)).await.expect("begun"), BEGUN);
     bucket
 }
@@ -59,7 +60,7 @@ async fn the_file_is_not_read_if_a_log_exists() {
     w.seal(1).await;
     assert_eq!(begin(&w.log).await.expect("a seal is not a bootstrap chunk"), LogStart::Log { file: false });
     w.append(3).await;
-    w.bucket.put(keys::BOOTSTRAP, "left there for years, and damaged by now");
+    w.bucket.put(layout::BOOTSTRAP, "left there for years, and damaged by now");
     assert_eq!(begin(&w.log).await.expect("it does not count"), LogStart::Log { file: true });
 }
 
@@ -69,13 +70,13 @@ async fn a_bootstrap_interrupted_at_any_call_is_resumed() {
     for applies in [false, true] {
         for stop_at in 1.. {
             let bucket = MemBucket::new();
-            bucket.put(keys::BOOTSTRAP, file("a"));
+            bucket.put(layout::BOOTSTRAP, file("a"));
             bucket.last_call_applies.store(applies, SeqCst);
             bucket.stop_at.store(stop_at, SeqCst);
             let ended = begin(&log(&bucket)).await;
             bucket.stop_at.store(0, SeqCst);
-            let chunks = bucket.keys_below(keys::LOG);
-            assert!(chunks.is_empty() || chunks == [keys::chunk(ChunkSeq(1))], "{chunks:?}");
+            let chunks = bucket.keys_below(layout::LOG);
+            assert!(chunks.is_empty() || chunks == [layout::chunk(ChunkSeq(1))], "{chunks:?}");
             assert_eq!(begin(&log(&bucket)).await.expect("begun"), BEGUN, "after call {stop_at}");
             let chunk = log(&bucket).read_chunk(ChunkSeq(1)).await.expect("whole").expect("there");
             assert_eq!(chunk.entries.len(), 1);
@@ -91,23 +92,23 @@ async fn a_bootstrap_interrupted_at_any_call_is_resumed() {
 #[tokio::test]
 async fn a_file_replaced_during_bootstrap_is_an_error() {
     let bucket = interrupted("a").await;
-    bucket.put(keys::BOOTSTRAP, file("b"));
+    bucket.put(layout::BOOTSTRAP, file("b"));
     let error = begin(&log(&bucket)).await.expect_err("the intended file is ambiguous").to_string();
-    let first = keys::chunk(ChunkSeq(1));
+    let first = layout::chunk(ChunkSeq(1));
     assert!(error.contains("bootstrap.netsy: it was replaced") && error.contains(&first), "{error}");
     // The first remedy that the error names.
     let other = bucket.copy_of();
     other.remove(&first);
     assert_eq!(begin(&log(&other)).await.expect("bootstrapped again"), BEGUN);
     // The second remedy.
-    bucket.remove(keys::BOOTSTRAP);
+    bucket.remove(layout::BOOTSTRAP);
     assert_eq!(begin(&log(&bucket)).await.expect("the one before"), BEGUN);
 }
 
 #[tokio::test]
 async fn a_reencoded_file_with_the_same_entries_is_accepted() {
     let bucket = interrupted("a").await;
-    bucket.put(keys::BOOTSTRAP, made_at(2, "a"));
+    bucket.put(layout::BOOTSTRAP, made_at(2, "a"));
     assert_eq!(begin(&log(&bucket)).await.expect("nothing is to be decided"), BEGUN);
 }
 
@@ -134,10 +135,10 @@ async fn an_unusable_file_is_refused_with_a_remedy() {
     ];
     for (bytes, what, to_do) in cases {
         let bucket = MemBucket::new();
-        bucket.put(keys::BOOTSTRAP, bytes);
+        bucket.put(layout::BOOTSTRAP, bytes);
         let error = begin(&log(&bucket)).await.expect_err(what).to_string();
         assert!(error.contains("bootstrap.netsy") && error.contains(what) && error.contains(to_do), "{error}");
-        assert_eq!(bucket.keys(), [keys::BOOTSTRAP], "nothing was begun");
+        assert_eq!(bucket.keys(), [layout::BOOTSTRAP], "nothing was begun");
     }
 }
 
@@ -146,8 +147,8 @@ async fn an_unusable_file_is_refused_with_a_remedy() {
 async fn a_foreign_file_is_not_read_whole() {
     let dir = tempfile::tempdir().expect("a directory");
     let buckets = netsy_objects::open(&StorageConfig::file(dir.path())).await.expect("a bucket");
-    std::fs::write(dir.path().join(keys::BOOTSTRAP), vec![7u8; 1 << 20]).expect("put there");
-    begin(&ObjectLog::new(buckets.data, CLUSTER)).await.expect_err("it is no file of ours");
+    std::fs::write(dir.path().join(layout::BOOTSTRAP), vec![7u8; 1 << 20]).expect("put there");
+    begin(&ObjectLog::new(KeyedBucket::without_keys(buckets.data), CLUSTER)).await.expect_err("it is no file of ours");
     let read = &buckets.metrics.of(ObjectKind::Other).reads.bytes;
     assert!(read.count() > 0 && read.sum() < 100_000.0, "{} bytes were read", read.sum());
 }

@@ -4,6 +4,7 @@
 //! moment, and no checked snapshot may ever lack a part.
 
 use crate::support;
+use netsy_objects::encryption::KeyedBucket;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use netsy_objects::object_log::{Created, ObjectLog};
 use netsy_objects::restore::restore;
 use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::{CheckedSnapshot, SnapshotOptions, WriteError, check_snapshot, write_snapshot};
-use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, keys};
+use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, layout};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -138,7 +139,7 @@ impl Bucket for FlakyBucket {
 }
 
 struct World {
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     memory: Arc<MemBucket>,
     /// The log as written. The bucket may lag by the chunk in flight.
     writer: tokio::sync::Mutex<Writer>,
@@ -272,15 +273,15 @@ impl World {
             let keys = copy.objects.lock().unwrap();
             // Only the newest counts: a deleted manifest may be recreated by a late write, and nothing relies on it.
             let newest = keys.keys().rev().find(|key| key.ends_with("/manifest.json"));
-            if newest == Some(&keys::snapshot_manifest(checked.index())) {
+            if newest == Some(&layout::snapshot_manifest(checked.index())) {
                 for part in &checked.manifest().parts {
                     assert!(keys.contains_key(&part.key), "snapshot {} misses {}", checked.index(), part.key);
                 }
             }
         }
-        let end = copy.keys_below(keys::LOG).last().and_then(|key| keys::parse_chunk(key));
+        let end = copy.keys_below(layout::LOG).last().and_then(|key| layout::parse_chunk(key));
         let mut sink = Collect::default();
-        let log = ObjectLog::new(copy, CLUSTER);
+        let log = ObjectLog::new(KeyedBucket::without_keys(copy), CLUSTER);
         let restored = restore(&log, &mut sink).await.unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(Some(restored.end.seq), end.or(Some(netsy_api::ids::ChunkSeq(0))));
         let states = self.states.lock().unwrap();
@@ -295,7 +296,7 @@ async fn run(seed: u64) -> u64 {
     let memory = MemBucket::new();
     let weather = FlakyBucket { inner: memory.clone(), seed, calls: AtomicU64::new(0), late: Mutex::new(Vec::new()) };
     let world = World {
-        bucket: Arc::new(weather),
+        bucket: KeyedBucket::without_keys(Arc::new(weather)),
         writer: tokio::sync::Mutex::new(Writer::new(&memory)),
         memory,
         states: Mutex::default(),
@@ -307,7 +308,7 @@ async fn run(seed: u64) -> u64 {
     world.check().await;
     let writer = world.writer.lock().await;
     let mut sink = Collect::default();
-    restore(&ObjectLog::new(world.memory.clone(), CLUSTER), &mut sink).await.unwrap();
+    restore(&ObjectLog::new(KeyedBucket::without_keys(world.memory.clone()), CLUSTER), &mut sink).await.unwrap();
     let mut expected = writer.rows();
     expected.retain(lasts);
     sink.rows.retain(lasts);

@@ -13,7 +13,7 @@ use std::process::{Command, Output};
 
 use bytes::Bytes;
 use netsy_fakestore::{BUCKET, Calls, Dialect, FakeStore, Fault, FaultKind};
-use netsy_objects::read::retried;
+use netsy_objects::retry::retried;
 use netsy_objects::{Encryption, Provider, StorageConfig, open};
 
 use crate::common::token_server::TokenServer;

@@ -3,6 +3,7 @@
 //! One that another node garbage-collected is not reported. One that is really missing is.
 
 use crate::support;
+use netsy_objects::encryption::KeyedBucket;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,14 +11,14 @@ use futures::future::BoxFuture;
 use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
 use netsy_api::log::{Entry, Row};
 use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
-use netsy_objects::format::ChunkInfo;
+use netsy_objects::format::{ChunkInfo, LogPoint};
 use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::object_log::ObjectLog;
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::{CaughtUp, RestoreError, RestoreSink, SinkError, catch_up, restore};
 use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::{CheckedSnapshot, SnapshotOptions, write_snapshot};
-use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, keys};
+use netsy_objects::{Bucket, CreateOutcome, Download, Listed, Object, Result, SwapOutcome, Upload, Version, layout};
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -50,12 +51,15 @@ impl fmt::Debug for InterleavingBucket {
 impl InterleavingBucket {
     fn log(w: &Writer, key: String, action: impl Future<Output = ()> + Send + 'static) -> ObjectLog {
         let action = Mutex::new(Some((key, Box::pin(action) as Action)));
-        ObjectLog::new(Arc::new(Self { inner: w.bucket.clone(), action, unreadable: None }), CLUSTER)
+        ObjectLog::new(
+            KeyedBucket::without_keys(Arc::new(Self { inner: w.bucket.clone(), action, unreadable: None })),
+            CLUSTER,
+        )
     }
 
     fn without(w: &Writer, key: String) -> ObjectLog {
         let this = Self { inner: w.bucket.clone(), action: Mutex::default(), unreadable: Some(key) };
-        ObjectLog::new(Arc::new(this), CLUSTER)
+        ObjectLog::new(KeyedBucket::without_keys(Arc::new(this)), CLUSTER)
     }
 
     async fn before(&self, key: &str) {
@@ -150,7 +154,7 @@ async fn written(chunks: u64) -> Writer {
 }
 
 async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {
-    write_snapshot(&dynamic(&w.bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await.unwrap()
+    write_snapshot(&unkeyed(&w.bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await.unwrap()
 }
 
 /// Another node merges chunks and deletes them.
@@ -170,7 +174,7 @@ async fn covers(w: &mut Writer, newest: &CheckedSnapshot) -> (CheckedSnapshot, i
     let bucket = w.bucket.clone();
     let log = w.log.clone();
     w.bucket = side_bucket.clone();
-    w.log = ObjectLog::new(side_bucket.clone(), CLUSTER);
+    w.log = ObjectLog::new(KeyedBucket::without_keys(side_bucket.clone()), CLUSTER);
     let mut newest = newest.clone();
     for _ in 0..2 {
         w.append(3).await;
@@ -204,10 +208,10 @@ async fn restores_without_warnings(w: &Writer, log: &ObjectLog) -> usize {
 async fn chunks_merged_during_a_restore() {
     for seq in [2, 7, 14] {
         let w = written(16).await;
-        let log = InterleavingBucket::log(&w, keys::chunk(ChunkSeq(seq)), merges(&w));
+        let log = InterleavingBucket::log(&w, layout::chunk(ChunkSeq(seq)), merges(&w));
         assert_eq!(restores_without_warnings(&w, &log).await, 1, "the restore resumes without restarting");
         // The other node did delete the chunk.
-        assert!(!w.bucket.keys().contains(&keys::chunk(ChunkSeq(seq))));
+        assert!(!w.bucket.keys().contains(&layout::chunk(ChunkSeq(seq))));
     }
 }
 
@@ -218,7 +222,7 @@ async fn chunks_merged_during_a_catch_up() {
     for _ in 0..10 {
         w.append(2).await;
     }
-    let log = InterleavingBucket::log(&w, keys::chunk(ChunkSeq(7)), merges(&w));
+    let log = InterleavingBucket::log(&w, layout::chunk(ChunkSeq(7)), merges(&w));
     let before = w.entries.len() - 20;
     let collect = Collect { next_position: from.next_position.0, ..Collect::default() };
     let mut sink = DedupSink { collect, through: from.last_index };
@@ -236,11 +240,11 @@ async fn objects_superseded_by_snapshots_during_a_restore() {
     w.append(2).await;
     let second = snapshot(&w, Some(&first)).await;
     let own = second.manifest().parts.iter().find(|part| !first.manifest().parts.contains(part)).unwrap();
-    let after = keys::chunk(w.at.seq.next());
-    for key in [keys::snapshot_manifest(second.index()), own.key.clone(), after] {
+    let after = layout::chunk(w.at.seq.next());
+    for key in [layout::snapshot_manifest(second.index()), own.key.clone(), after] {
         let bucket = w.bucket.copy_of();
         let mut w = Writer {
-            log: ObjectLog::new(bucket.clone(), CLUSTER),
+            log: ObjectLog::new(KeyedBucket::without_keys(bucket.clone()), CLUSTER),
             bucket,
             at: w.at,
             term: w.term,
@@ -267,24 +271,24 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
             copy.put(&key, w.bucket.bytes(&key));
         }
     };
-    copied(&w, keys::LOG);
+    copied(&w, layout::LOG);
     let large = w.append(300).await;
     for _ in 0..6 {
         w.append(1).await;
     }
-    let chunk_bytes_max = w.bucket.bytes(&keys::chunk(large)).len() as u64 - 1;
+    let chunk_bytes_max = w.bucket.bytes(&layout::chunk(large)).len() as u64 - 1;
     merge_all(&w.log, &MergePolicy { chunk_bytes_max, ..merge_policy() }).await.unwrap();
-    copied(&w, keys::SEGMENTS);
+    copied(&w, layout::SEGMENTS);
 
     // The copy lacks the large chunk, but its segments hold the later ones.
-    let log = ObjectLog::new(copy.clone(), CLUSTER);
+    let log = ObjectLog::new(KeyedBucket::without_keys(copy.clone()), CLUSTER);
     let refused = restore(&log, &mut Collect::default()).await;
     assert!(matches!(refused, Err(RestoreError::Read(ReadError::Gap { .. }))), "{refused:?}");
 
     // Removing the segments that start after the log's end makes the copy restorable.
-    let last = copy.keys_below(keys::LOG).pop().unwrap();
-    for key in copy.keys_below(keys::SEGMENTS) {
-        if key.strip_prefix(keys::SEGMENTS) > last.strip_prefix(keys::LOG) {
+    let last = copy.keys_below(layout::LOG).pop().unwrap();
+    for key in copy.keys_below(layout::SEGMENTS) {
+        if key.strip_prefix(layout::SEGMENTS) > last.strip_prefix(layout::LOG) {
             copy.remove(&key);
         }
     }
@@ -297,16 +301,16 @@ async fn a_copy_whose_segments_are_newer_than_its_log() {
 #[tokio::test]
 async fn chunks_that_another_node_merges_first() {
     let w = written(16).await;
-    let log = InterleavingBucket::log(&w, keys::chunk(ChunkSeq(6)), merges(&w));
+    let log = InterleavingBucket::log(&w, layout::chunk(ChunkSeq(6)), merges(&w));
     merge_all(&log, &merge_policy()).await.unwrap();
-    assert!(!w.bucket.keys().contains(&keys::chunk(ChunkSeq(6))));
+    assert!(!w.bucket.keys().contains(&layout::chunk(ChunkSeq(6))));
     restores_without_warnings(&w, &w.log).await;
 }
 
 #[tokio::test]
 async fn an_object_listed_and_absent_twice_is_missing() {
     let w = written(16).await;
-    let key = keys::chunk(ChunkSeq(6));
+    let key = layout::chunk(ChunkSeq(6));
     let log = InterleavingBucket::without(&w, key.clone());
     let missing = restore(&log, &mut Collect::default()).await.unwrap_err().to_string();
     assert!(missing.contains(&format!("{key} is missing")), "{missing}");
@@ -315,7 +319,7 @@ async fn an_object_listed_and_absent_twice_is_missing() {
 
     // It is reported even if the restore can bypass it.
     merge_all(&w.log, &merge_policy()).await.unwrap();
-    let key = keys::segment(ChunkSeq(5), ChunkSeq(8));
+    let key = layout::segment(ChunkSeq(5), ChunkSeq(8));
     let log = InterleavingBucket::without(&w, key.clone());
     let restored = restore(&log, &mut Collect::default()).await.unwrap();
     assert_eq!(restored.passed_over[0].key(), Some(key.as_str()));
@@ -329,7 +333,7 @@ async fn an_object_listed_and_absent_twice_is_missing() {
 async fn a_chunk_deleted_outside_netsy_is_missing() {
     let w = written(16).await;
     let bucket = w.bucket.clone();
-    let key = keys::chunk(ChunkSeq(6));
+    let key = layout::chunk(ChunkSeq(6));
     let log = InterleavingBucket::log(&w, key.clone(), async move { bucket.remove(&key) });
     let missing = restore(&log, &mut Collect::default()).await.unwrap_err().to_string();
     assert!(missing.contains("chunks 6 to 6 are missing"), "{missing}");

@@ -3,6 +3,7 @@
 //! `NETSY_WRITE_FIXTURES=1` writes the fixture bucket if it is missing.
 
 use crate::support;
+use netsy_objects::encryption::KeyedBucket;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -13,25 +14,27 @@ use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
 use netsy_objects::encryption::manage::{self, Others};
 use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::encryption::wrapping::{Failure, LocalKey, WrappingKey, Zeroizing};
-use netsy_objects::encryption::{DataKey, EncryptedSnapshotManifest, KeyObject, KeySettings, Keyring};
-use netsy_objects::encryption::{KeyId, Wrapping, key_id_of, keyless, usage};
+use netsy_objects::encryption::{
+    EncryptedSnapshotManifest, KeyObject, KeySettings, Keyring, Wrapping, key_id_of, keyless, usage,
+};
 use netsy_objects::format::chunk::decode_chunk_with;
 use netsy_objects::format::part::decode_part_with;
 use netsy_objects::format::segment::decode_segment_with;
-use netsy_objects::format::{Fault, FormatError, crc, read_chunk_meta};
+use netsy_objects::format::{DataKey, Fault, FormatError, crc, read_chunk_meta};
 use netsy_objects::inspect::{InspectFormat, inspect_with};
+use netsy_objects::layout::KeyId;
 use netsy_objects::manifest::JsonObject;
 use netsy_objects::object_log::{Created, ObjectLog};
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::{RestoreError, restore};
 use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::{SnapshotOptions, read_snapshot_manifest, write_snapshot};
-use netsy_objects::{ErrorKind, keys};
+use netsy_objects::{ErrorKind, layout};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use support::{CLUSTER, Collect, MemBucket, Writer, dynamic, stream_of};
+use support::{CLUSTER, Collect, MemBucket, Writer, dynamic, stream_of, unkeyed};
 
 /// The wrapping key of the fixture.
 const FIXTURE_KEY: u8 = 7;
@@ -51,7 +54,9 @@ fn keyring(log: &ObjectLog) -> &Arc<Keyring> {
 
 async fn rotate(writer: &Writer) {
     let keyring = keyring(&writer.log);
-    keyring.set_current(manage::create(writer.log.bucket(), keyring.settings(), None, Others::Keep).await.unwrap().id);
+    keyring.set_current(
+        manage::create(writer.log.bucket().plain(), keyring.settings(), None, Others::Keep).await.unwrap().id,
+    );
 }
 
 fn writer(bucket: &Arc<MemBucket>) -> Writer {
@@ -121,8 +126,8 @@ fn encrypted_files(bucket: &MemBucket) -> Vec<(String, Bytes)> {
 
 fn decode(name: &str, bytes: &Bytes, key: &DataKey) -> Result<(), FormatError> {
     match name {
-        _ if name.starts_with(keys::LOG) => decode_chunk_with(bytes, Some(key)).map(drop),
-        _ if name.starts_with(keys::SEGMENTS) => decode_segment_with(bytes, Some(key)).map(drop),
+        _ if name.starts_with(layout::LOG) => decode_chunk_with(bytes, Some(key)).map(drop),
+        _ if name.starts_with(layout::SEGMENTS) => decode_segment_with(bytes, Some(key)).map(drop),
         _ => decode_part_with(bytes, Some(key)).map(drop),
     }
 }
@@ -148,18 +153,17 @@ async fn the_fixture_restores_what_was_written() {
     restore(&plain.log, &mut expected).await.unwrap();
     restore(&log, &mut found).await.unwrap();
     assert_eq!((found.rows, found.entries, found.base), (expected.rows, expected.entries, Some(LogIndex(3))));
-    let digest = async |log: &ObjectLog| {
-        read_snapshot_manifest(&**log.bucket(), CLUSTER, LogIndex(3)).await.unwrap().state_digest
-    };
+    let digest =
+        async |log: &ObjectLog| read_snapshot_manifest(log.bucket(), CLUSTER, LogIndex(3)).await.unwrap().state_digest;
     assert_eq!(digest(&log).await, digest(&plain.log).await);
-    assert_eq!(read_chunk_meta(&fixture().bytes(&keys::chunk(ChunkSeq(2)))).unwrap().last_index, LogIndex(3));
+    assert_eq!(read_chunk_meta(&fixture().bytes(&layout::chunk(ChunkSeq(2)))).unwrap().last_index, LogIndex(3));
 }
 
 #[tokio::test]
 async fn no_content_or_hash_of_it_is_stored() {
     let plain = fill(Writer::new(&MemBucket::new())).await;
     let bucket = encrypted().await.bucket;
-    let manifest = read_snapshot_manifest(&*plain.bucket, CLUSTER, LogIndex(3)).await.unwrap();
+    let manifest = read_snapshot_manifest(&unkeyed(&plain.bucket), CLUSTER, LogIndex(3)).await.unwrap();
     let crcs = manifest.parts.iter().map(|part| part.rows_crc).chain([manifest.state_digest]);
     let mut secrets: Vec<Vec<u8>> =
         crcs.flat_map(|crc| [format!("{crc:016x}").into(), crc.to_le_bytes().into()]).collect();
@@ -183,7 +187,7 @@ async fn every_flipped_bit_and_truncation_is_refused() {
     let key = data_key(&fixture()).await;
     let files = encrypted_files(&bucket);
     assert!(
-        [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS]
+        [layout::LOG, layout::SEGMENTS, layout::SNAPSHOTS]
             .iter()
             .all(|kind| files.iter().any(|(name, _)| name.starts_with(kind)))
     );
@@ -207,11 +211,11 @@ async fn every_flipped_bit_and_truncation_is_refused() {
 async fn an_object_under_another_name_is_refused() {
     let files = encrypted_files(&fixture());
     // These are merged, so a restore does not read them.
-    let is_read = |name: &String| !(2..=5).any(|seq| *name == keys::chunk(ChunkSeq(seq)));
+    let is_read = |name: &String| !(2..=5).any(|seq| *name == layout::chunk(ChunkSeq(seq)));
     for (name, _) in files.iter().filter(|(name, _)| is_read(name)) {
         for (other, bytes) in files.iter().filter(|(other, _)| other != name) {
             let bucket = fixture();
-            (2..=5).for_each(|seq| bucket.remove(&keys::chunk(ChunkSeq(seq))));
+            (2..=5).for_each(|seq| bucket.remove(&layout::chunk(ChunkSeq(seq))));
             bucket.put(name, bytes.clone());
             let log = log_of(&bucket, &settings(&[FIXTURE_KEY]));
             let found = restore(&log, &mut Collect::default()).await;
@@ -225,7 +229,7 @@ async fn an_object_under_another_name_is_refused() {
 async fn a_changed_snapshot_manifest_is_refused() {
     let bucket = fixture();
     let key = data_key(&fixture()).await;
-    let stored = EncryptedSnapshotManifest::from_json(&bucket.bytes(&keys::snapshot_manifest(LogIndex(3)))).unwrap();
+    let stored = EncryptedSnapshotManifest::from_json(&bucket.bytes(&layout::snapshot_manifest(LogIndex(3)))).unwrap();
     let mut changed = stored.clone();
     changed.snapshot.compact_revision.0 += 1;
     assert!(stored.decrypt(&key).is_ok() && changed.decrypt(&key).is_err());
@@ -245,12 +249,12 @@ async fn a_missing_or_wrong_key_is_named_and_is_not_damage() {
         assert!(error.contains(&id.to_string()) && error.contains(wrapping_key.name()), "{error}");
         assert!(!error.contains(&BASE64_STANDARD.encode([8; 30])), "{error}");
     }
-    assert!(refusal(ObjectLog::new(dynamic(&bucket), CLUSTER)).await.contains("NETSY_ENCRYPTION_KEYS"));
+    assert!(refusal(ObjectLog::new(unkeyed(&bucket), CLUSTER)).await.contains("NETSY_ENCRYPTION_KEYS"));
     assert!(keyless::verify(&dynamic(&bucket), &|_| {}).await.unwrap().is_empty());
 
     let holder = log_of(&bucket, &settings(&[FIXTURE_KEY]));
     restored(&holder).await.unwrap();
-    bucket.remove(&keys::data_key(id));
+    bucket.remove(&layout::data_key(id));
     assert!(refusal(log_of(&bucket, &settings(&[FIXTURE_KEY]))).await.contains("is missing"));
     assert_eq!(keyless::verify(&dynamic(&bucket), &|_| {}).await.unwrap().len(), 1);
     assert_eq!(keyring(&holder).repair(&*bucket).await.unwrap(), [id]);
@@ -321,7 +325,7 @@ async fn parts_are_reused_only_under_the_current_key() {
         previous = parts;
     }
     assert_eq!(usage::by_key(&*writer.bucket, &|_| {}).await.unwrap().len(), 3);
-    assert_eq!(usage::find_plaintext(&*writer.bucket).await.unwrap(), Some(keys::chunk(ChunkSeq(2))));
+    assert_eq!(usage::find_plaintext(&*writer.bucket).await.unwrap(), Some(layout::chunk(ChunkSeq(2))));
     assert_eq!(usage::find_plaintext(&*fixture()).await.unwrap(), None);
 }
 
@@ -332,7 +336,7 @@ async fn required_encryption_refuses_plaintext_but_not_seals() {
     let plain = fill(Writer::new(&MemBucket::new())).await;
     assert!(log_of(&bucket, &required).read_chunk(ChunkSeq(1)).await.unwrap().unwrap().meta.is_seal());
     assert_eq!(restored(&log_of(&bucket, &required)).await.unwrap(), 7);
-    for name in [keys::chunk(ChunkSeq(6)), keys::snapshot_manifest(LogIndex(3))] {
+    for name in [layout::chunk(ChunkSeq(6)), layout::snapshot_manifest(LogIndex(3))] {
         let bucket = fixture();
         bucket.put(&name, plain.bucket.bytes(&name));
         let error = restored(&log_of(&bucket, &required)).await.unwrap_err().to_string();
@@ -352,7 +356,8 @@ async fn fuzz_encrypted_objects() {
     netsy_fuzz::run("encrypted objects", &seeds, 6_000, |input| {
         let file = with_new_checksum(input);
         let json = Bytes::copy_from_slice(input);
-        let decodes = [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS].iter().any(|kind| decode(kind, &file, &key).is_ok());
+        let decodes =
+            [layout::LOG, layout::SEGMENTS, layout::SNAPSHOTS].iter().any(|kind| decode(kind, &file, &key).is_ok());
         assert!(!decodes || key_id_of(&file).is_none() || files.iter().any(|(_, bytes)| *bytes == file), "a forgery");
         for (bytes, key) in [(&file, Some(&*key)), (&file, None), (&json, Some(&*key))] {
             let _ = inspect_with("input", bytes, key, &|_, _| false, InspectFormat::JsonLines, &mut std::io::sink());
@@ -384,7 +389,7 @@ impl WrappingKey for UnwrapOnly {
 async fn a_rewrap_leaves_a_key_that_only_unwraps_and_includes_replaced_clusters() {
     let bucket = fixture();
     let id = data_key(&fixture()).await.id();
-    let name = keys::data_key(id);
+    let name = layout::data_key(id);
     let prefix = "replaced/20260101T000000.000Z/";
     bucket.put(&format!("{prefix}{name}"), bucket.bytes(&name));
     let listed = manage::list_with_replaced(&*bucket).await.unwrap();
@@ -455,7 +460,7 @@ async fn plaintext_after_encrypted_chunks_is_found() {
     let mut writer = encrypted().await;
     writer.log = log_of(&writer.bucket, &settings(&[FIXTURE_KEY]));
     let seq = writer.append(1).await;
-    assert_eq!(usage::find_plaintext(&*writer.bucket).await.unwrap(), Some(keys::chunk(seq)));
+    assert_eq!(usage::find_plaintext(&*writer.bucket).await.unwrap(), Some(layout::chunk(seq)));
 }
 
 #[tokio::test]
@@ -467,7 +472,7 @@ async fn without_a_snapshot_a_restore_needs_earlier_keys_but_not_that_of_a_refus
     for (current, wrapping_key, is_restorable) in [(first, 8, true), (second, 9, false)] {
         let mut check = UnwrapCheck::default();
         let keys = settings(&[wrapping_key]);
-        let found = check.run(&*bucket, &keys, current, Tried::Any).await.unwrap();
+        let found = check.run(&KeyedBucket::without_keys(bucket.clone()), &keys, current, Tried::Any).await.unwrap();
         assert_eq!(found.unusable.is_none(), is_restorable, "{found:?}");
     }
 }
@@ -502,7 +507,7 @@ async fn a_transient_failure_of_a_wrapping_key_counts_only_if_it_persists() {
         let key: Arc<dyn WrappingKey> = Arc::new(Throttled(LocalKey::new([8; 32]), AtomicUsize::new(failures)));
         let mut check = UnwrapCheck::default();
         let keys = KeySettings { wrapping_keys: vec![key], required: false };
-        let found = check.run(&*bucket, &keys, id, tried).await.unwrap();
+        let found = check.run(&KeyedBucket::without_keys(bucket.clone()), &keys, id, tried).await.unwrap();
         assert_eq!((found.unusable.is_none(), found.failing.len()), (works, 0), "{found:?}");
     }
 }

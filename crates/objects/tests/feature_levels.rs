@@ -7,8 +7,9 @@ use netsy_objects::complete_until::CompleteUntil;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
 use netsy_objects::import::{Archive, DirectorySummary, EtcdMember, ImportLock, ImportRecord, ImportReport};
+use netsy_objects::layout::MemberId;
 use netsy_objects::manifest::{
-    ClusterManifest, ElectorLock, JsonObject, ManifestError, MemberId, Registration, SnapshotManifest,
+    ClusterManifest, ElectorLock, JsonObject, ManifestError, Registration, SnapshotManifest,
 };
 use netsy_objects::reach::LogReach;
 use std::fmt::Debug;

@@ -5,6 +5,7 @@
 //! only for a new schema version, and under new names.
 
 use crate::support;
+use netsy_objects::layout::MemberId;
 
 use bytes::Bytes;
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Session, Term};
@@ -127,7 +128,7 @@ fn snapshot() -> SnapshotManifest {
     let encoded = part(rows().len());
     let index = w.at.last_index;
     let named = SnapshotPart {
-        key: netsy_objects::keys::snapshot_part(index, encoded.rows.first_position, &encoded.sha256),
+        key: netsy_objects::layout::snapshot_part(index, encoded.rows.first_position, &encoded.sha256),
         sha256: encoded.sha256,
         // The fixture's size, as another zstd version may compress slightly differently.
         bytes: read("part-v2-zstd.netsy").len() as u64,

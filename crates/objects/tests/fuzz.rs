@@ -8,7 +8,7 @@ use netsy_fuzz::{Verdict, run};
 use netsy_mvcc::{Store, StoreConfig};
 use netsy_objects::format::{crc, decode_chunk, decode_part, decode_segment, encode_chunk, legacy, read_chunk_meta};
 use netsy_objects::inspect::{InspectFormat, inspect};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration, SnapshotManifest};
 use prost::Message;
 use std::fmt::Debug;
@@ -166,16 +166,16 @@ fn fuzz_object_keys() {
         "segments/00000000000000000001-00000000000000000012.netsy".to_owned(),
         "snapshots/00000000000000000007/manifest.json".to_owned(),
         format!("snapshots/00000000000000000007/00000000000000000001-{}.netsy", "0a".repeat(32)),
-        keys::node(&NodeId::new("node-1").unwrap()),
+        layout::node(&NodeId::new("node-1").unwrap()),
     ];
     run("object keys", &corpus.map(String::into_bytes), 20_000, |input| {
         let key = String::from_utf8_lossy(input);
-        let chunk = keys::parse_chunk(&key).map(keys::chunk);
-        let segment = keys::parse_segment(&key).map(|(first, last)| keys::segment(first, last));
-        let node = keys::parse_node(&key).map(|id| keys::node(&id));
-        let snapshot = keys::parse_snapshot(&key).map(|parsed| match parsed {
-            keys::SnapshotKey::Manifest(index) => keys::snapshot_manifest(index),
-            keys::SnapshotKey::Part { index, first, sha256 } => keys::snapshot_part(index, first, &sha256),
+        let chunk = layout::parse_chunk(&key).map(layout::chunk);
+        let segment = layout::parse_segment(&key).map(|(first, last)| layout::segment(first, last));
+        let node = layout::parse_node(&key).map(|id| layout::node(&id));
+        let snapshot = layout::parse_snapshot(&key).map(|parsed| match parsed {
+            layout::SnapshotKey::Manifest(index) => layout::snapshot_manifest(index),
+            layout::SnapshotKey::Part { index, first, sha256 } => layout::snapshot_part(index, first, &sha256),
         });
         let mut verdict = Verdict::Refused;
         for again in [chunk, segment, node, snapshot].into_iter().flatten() {

@@ -3,7 +3,7 @@
 use crate::support;
 
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::snapshot::{Auditor, HistoryStart, ScrubBudget, SnapshotOptions, Verdict, write_snapshot};
 use std::sync::atomic::Ordering::SeqCst;
@@ -18,7 +18,7 @@ async fn snapshot(w: &mut Writer, created_at: i64) -> SnapshotManifest {
     for _ in 0..3 {
         w.append(5).await;
     }
-    let bucket = dynamic(&w.bucket);
+    let bucket = unkeyed(&w.bucket);
     let written = write_snapshot(&bucket, w.spec(created_at), stream_of(w.rows()), None, SnapshotOptions::default());
     SnapshotManifest::clone(written.await.unwrap().manifest())
 }
@@ -44,14 +44,14 @@ async fn history_starts_at_the_oldest_snapshot_without_a_later_gap() {
     w.append(1).await;
     w.append(1).await;
     assert_eq!(start(&mut auditor, &w).await, Some(LOG_START));
-    w.bucket.remove(&keys::chunk(first.seq));
+    w.bucket.remove(&layout::chunk(first.seq));
     assert_eq!(start(&mut auditor, &w).await, at(&first));
     assert_eq!(auditor.history_start().unwrap().time, Some(UnixMillis(10)));
-    w.bucket.remove(&keys::chunk(first.seq.next()));
+    w.bucket.remove(&layout::chunk(first.seq.next()));
     assert_eq!(start(&mut auditor, &w).await, at(&second));
-    w.bucket.remove(&keys::snapshot_manifest(second.last_index));
+    w.bucket.remove(&layout::snapshot_manifest(second.last_index));
     assert_eq!(start(&mut auditor, &w).await, at(&third));
-    w.bucket.remove(&keys::chunk(third.seq.next()));
+    w.bucket.remove(&layout::chunk(third.seq.next()));
     assert_eq!(start(&mut auditor, &w).await, None, "the newest state cannot be restored");
 }
 
@@ -64,7 +64,7 @@ async fn a_repeated_check_reads_no_old_manifest_again() {
     let mut calls = vec![];
     for check in 0..3 {
         if check == 1 {
-            w.bucket.remove(&keys::chunk(ChunkSeq(1)));
+            w.bucket.remove(&layout::chunk(ChunkSeq(1)));
         }
         let before = w.bucket.calls.load(SeqCst);
         assert_eq!(start(&mut auditor, &w).await, if check == 0 { Some(LOG_START) } else { at(&first) });

@@ -1,14 +1,16 @@
 //! The object log and restores on an in-memory bucket: R3, R4, gaps, bad objects and alternative restore paths.
 
 use crate::support;
+use netsy_objects::encryption::KeyedBucket;
 
 use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term};
-use netsy_objects::object_log::{Created, ListedChunk, LogPoint, ObjectLog};
+use netsy_objects::format::LogPoint;
+use netsy_objects::object_log::{Created, ListedChunk, ObjectLog};
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::{CaughtUp, RestoreError, Restored, catch_up, listed_after, restore};
 use netsy_objects::segment::{MergePolicy, MergeRun, merge, merge_all};
 use netsy_objects::snapshot::{CheckedSnapshot, SnapshotOptions, write_snapshot};
-use netsy_objects::{keys, object_log};
+use netsy_objects::{layout, object_log};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use support::*;
@@ -25,7 +27,7 @@ async fn merge_run(w: &Writer, first: u64, last: u64) -> Result<(), ReadError> {
 }
 
 async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {
-    write_snapshot(&dynamic(&w.bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await.unwrap()
+    write_snapshot(&unkeyed(&w.bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await.unwrap()
 }
 
 async fn restored(w: &Writer) -> (Result<Restored, RestoreError>, Collect) {
@@ -123,7 +125,7 @@ async fn the_same_entries_of_another_session_are_not_ours() {
 #[tokio::test]
 async fn the_second_list_detects_a_seal_in_a_gap() {
     let w = written(9).await;
-    w.bucket.remove(&keys::chunk(ChunkSeq(3)));
+    w.bucket.remove(&layout::chunk(ChunkSeq(3)));
     assert!(w.log.anything_after(ChunkSeq(3)).await.unwrap());
     assert!(!w.log.anything_after(ChunkSeq(9)).await.unwrap());
 }
@@ -131,7 +133,7 @@ async fn the_second_list_detects_a_seal_in_a_gap() {
 #[tokio::test]
 async fn the_second_list_counts_chunks_only() {
     let w = written(9).await;
-    w.bucket.put(&format!("{}.bak", keys::chunk(ChunkSeq(9))), "a copy");
+    w.bucket.put(&format!("{}.bak", layout::chunk(ChunkSeq(9))), "a copy");
     w.bucket.put("log/notes.txt", "of an operator");
     assert!(!w.log.anything_after(ChunkSeq(9)).await.unwrap());
     assert!(w.log.anything_after(ChunkSeq(8)).await.unwrap());
@@ -151,8 +153,8 @@ async fn listings_of_several_pages_are_read_to_the_end() {
 #[tokio::test]
 async fn a_gap_is_refused_and_named() {
     let w = written(12).await;
-    w.bucket.remove(&keys::chunk(ChunkSeq(5)));
-    w.bucket.remove(&keys::chunk(ChunkSeq(6)));
+    w.bucket.remove(&layout::chunk(ChunkSeq(5)));
+    w.bucket.remove(&layout::chunk(ChunkSeq(6)));
     match restored(&w).await.0 {
         Err(RestoreError::Read(ReadError::Gap { first, last })) => assert_eq!((first.0, last.0), (5, 6)),
         other => panic!("{other:?}"),
@@ -163,7 +165,7 @@ async fn a_gap_is_refused_and_named() {
 async fn every_damaged_chunk_is_named_and_never_skipped() {
     let w = written(12).await;
     for seq in 1..=12 {
-        let key = keys::chunk(ChunkSeq(seq));
+        let key = layout::chunk(ChunkSeq(seq));
         let good = w.bucket.bytes(&key);
         for damage in [flip, cut] {
             w.bucket.change(&key, damage);
@@ -188,10 +190,10 @@ fn cut(bytes: &mut Vec<u8>) {
 #[tokio::test]
 async fn a_chunk_under_the_wrong_key_is_named() {
     let w = written(12).await;
-    w.bucket.put(&keys::chunk(ChunkSeq(4)), w.bucket.bytes(&keys::chunk(ChunkSeq(5))));
+    w.bucket.put(&layout::chunk(ChunkSeq(4)), w.bucket.bytes(&layout::chunk(ChunkSeq(5))));
     let error = restored(&w).await.0.unwrap_err().to_string();
-    assert!(error.contains(&keys::chunk(ChunkSeq(4))) && error.contains("it is chunk 5"), "{error}");
-    let other = ObjectLog::new(w.bucket.clone(), "other");
+    assert!(error.contains(&layout::chunk(ChunkSeq(4))) && error.contains("it is chunk 5"), "{error}");
+    let other = ObjectLog::new(KeyedBucket::without_keys(w.bucket.clone()), "other");
     let error = restore(&other, &mut Collect::default()).await.unwrap_err().to_string();
     assert!(error.contains("belongs to cluster test"), "{error}");
 }
@@ -205,14 +207,14 @@ async fn a_chunk_that_does_not_continue_the_one_before_is_named() {
     stale.term = Term(3);
     stale.at.last_index = LogIndex(1_000);
     let chunk = stale.next(stale.make(1));
-    w.bucket.put(&keys::chunk(ChunkSeq(7)), chunk.file.bytes);
+    w.bucket.put(&layout::chunk(ChunkSeq(7)), chunk.file.bytes);
     let error = restored(&w).await.0.unwrap_err().to_string();
-    assert!(error.contains(&keys::chunk(ChunkSeq(7))) && error.contains("index 1001"), "{error}");
+    assert!(error.contains(&layout::chunk(ChunkSeq(7))) && error.contains("index 1001"), "{error}");
     // The term must not decrease either.
-    w.bucket.remove(&keys::chunk(ChunkSeq(7)));
+    w.bucket.remove(&layout::chunk(ChunkSeq(7)));
     w.term = Term(2);
     let chunk = NewMeta::seal_at(&w);
-    w.bucket.put(&keys::chunk(ChunkSeq(7)), chunk);
+    w.bucket.put(&layout::chunk(ChunkSeq(7)), chunk);
     let error = restored(&w).await.0.unwrap_err().to_string();
     assert!(error.contains("in term 3"), "{error}");
 }
@@ -238,7 +240,7 @@ async fn a_snapshot_and_the_log_after_it_restore() {
     assert_eq!(sink.base, Some(checked.index()));
     // The chunks that it covers are not needed.
     for seq in 1..15 {
-        w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
+        w.bucket.remove(&layout::chunk(ChunkSeq(seq)));
     }
     restores_whole(&w).await;
 }
@@ -254,7 +256,7 @@ async fn a_bad_snapshot_falls_back_to_an_older_one_where_that_loses_nothing() {
         let second = snapshot(&w, Some(&first)).await;
         w.append(2).await;
         let own = second.manifest().parts.iter().find(|part| !first.manifest().parts.contains(part)).unwrap();
-        for key in [own.key.clone(), keys::snapshot_manifest(second.index())] {
+        for key in [own.key.clone(), layout::snapshot_manifest(second.index())] {
             let good = w.bucket.bytes(&key);
             w.bucket.change(&key, damage);
             let (result, sink) = restores_whole(&w).await;
@@ -263,7 +265,7 @@ async fn a_bad_snapshot_falls_back_to_an_older_one_where_that_loses_nothing() {
 
             // Without a chunk in between, the fallback would lose data. It is refused, and the error names the bad
             // object.
-            let between = keys::chunk(ChunkSeq(17));
+            let between = layout::chunk(ChunkSeq(17));
             let chunk = w.bucket.bytes(&between);
             w.bucket.remove(&between);
             let error = restored(&w).await.0.unwrap_err().to_string();
@@ -297,7 +299,7 @@ async fn a_snapshot_that_reaches_beyond_the_log_is_refused() {
     let w = written(15).await;
     snapshot(&w, None).await;
     for seq in 1..=15 {
-        w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
+        w.bucket.remove(&layout::chunk(ChunkSeq(seq)));
     }
     let error = restored(&w).await.0.unwrap_err().to_string();
     assert!(error.contains("the object log ends at chunk 0"), "{error}");
@@ -311,7 +313,7 @@ async fn segments_restore_with_and_without_their_chunks() {
     assert!(merge_all(&w.log, &merge_all_policy()).await.unwrap().is_empty(), "chunks are merged only once");
     restores_whole(&w).await;
     for seq in [2, 3, 4, 7, 8, 12, 19] {
-        w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
+        w.bucket.remove(&layout::chunk(ChunkSeq(seq)));
     }
     restores_whole(&w).await;
     w.append(4).await;
@@ -324,15 +326,15 @@ async fn segments_restore_with_and_without_their_chunks() {
 async fn segments_and_chunks_substitute_for_each_other_when_damaged() {
     let w = written(20).await;
     merge_all(&w.log, &merge_all_policy()).await.unwrap();
-    let segment = keys::segment(ChunkSeq(5), ChunkSeq(8));
+    let segment = layout::segment(ChunkSeq(5), ChunkSeq(8));
     let good = w.bucket.bytes(&segment);
     w.bucket.change(&segment, flip);
     assert_eq!(restores_whole(&w).await.0.passed_over[0].key(), Some(segment.as_str()));
-    w.bucket.remove(&keys::chunk(ChunkSeq(6)));
+    w.bucket.remove(&layout::chunk(ChunkSeq(6)));
     let error = restored(&w).await.0.unwrap_err().to_string();
     assert!(error.contains(&segment) && error.contains("chunks 6 to 6"), "{error}");
     w.bucket.put(&segment, good);
-    w.bucket.change(&keys::chunk(ChunkSeq(7)), cut);
+    w.bucket.change(&layout::chunk(ChunkSeq(7)), cut);
     assert!(restores_whole(&w).await.0.passed_over.is_empty());
 }
 
@@ -343,7 +345,7 @@ async fn a_void_seal_within_a_segments_range_is_ignored() {
     let mut late = Writer::new(&w.bucket);
     late.at.seq = ChunkSeq(5);
     late.session = Session(1234);
-    w.bucket.put(&keys::chunk(ChunkSeq(6)), NewMeta::seal_at(&late));
+    w.bucket.put(&layout::chunk(ChunkSeq(6)), NewMeta::seal_at(&late));
     restores_whole(&w).await;
 }
 
@@ -361,9 +363,9 @@ async fn a_void_seal_is_not_merged() {
     late.at = end;
     late.term = w.term;
     late.session = Session(1234);
-    w.bucket.put(&keys::chunk(ChunkSeq(6)), NewMeta::seal_at(&late));
+    w.bucket.put(&layout::chunk(ChunkSeq(6)), NewMeta::seal_at(&late));
     for seq in 7..=9 {
-        w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
+        w.bucket.remove(&layout::chunk(ChunkSeq(seq)));
     }
     let error = merge_run(&w, 4, 6).await.unwrap_err().to_string();
     assert!(error.contains("it does not belong to the log"), "{error}");
@@ -382,7 +384,7 @@ async fn a_snapshot_in_the_middle_of_a_segment_restores() {
     // The segment starts before the snapshot, as when a snapshot appears during a merge.
     merge_run(&w, 4, 12).await.unwrap();
     for seq in 1..=12 {
-        w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
+        w.bucket.remove(&layout::chunk(ChunkSeq(seq)));
     }
     let (_, sink) = restores_whole(&w).await;
     assert_eq!(sink.base.map(|base| base.0 > 0), Some(true));
@@ -408,7 +410,7 @@ async fn catch_up_returns_missing_entries_or_needs_a_snapshot() {
     snapshot(&w, None).await;
     w.append(2).await;
     for seq in 1..=16 {
-        w.bucket.remove(&keys::chunk(ChunkSeq(seq)));
+        w.bucket.remove(&layout::chunk(ChunkSeq(seq)));
     }
     let mut sink = Collect::default();
     let behind = catch_up(&w.log, from, from.last_index, None, &mut sink).await.unwrap();
@@ -466,7 +468,7 @@ async fn a_log_that_ends_before_the_known_end_is_reported_as_shorter() {
     let mut w = written(10).await;
     w.append(2).await;
     let seen = w.at;
-    w.bucket.remove(&keys::chunk(seen.seq));
+    w.bucket.remove(&layout::chunk(seen.seq));
     let shorter = catch_up(&w.log, seen, seen.last_index, None, &mut Collect::default()).await.unwrap();
     assert!(matches!(shorter, CaughtUp::Shorter), "{shorter:?}");
 }

@@ -228,7 +228,7 @@ async fn live_steps(fake: &FakeStore) -> Vec<Step> {
     let patient = StorageConfig { timeout: Duration::from_secs(30), ..config(fake) };
     let buckets = open(&patient).await.unwrap();
     let mut steps = vec![];
-    live::check(&*buckets.data, &mut |step| steps.push(step)).await;
+    live::check(&*buckets.data, 8 << 20, &mut |step| steps.push(step)).await;
     steps
 }
 

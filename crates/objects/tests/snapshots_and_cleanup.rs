@@ -1,12 +1,13 @@
 //! Snapshots and garbage collection, including a crash at every call to the bucket.
 
 use crate::support;
+use netsy_objects::encryption::KeyedBucket;
 
 use netsy_api::ids::{ChunkSeq, LogIndex, Session, UnixMillis};
 use netsy_api::log::Row;
 use netsy_objects::cleanup::{GarbageCollector, GcPolicy, GcReport};
 use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::object_log::{Created, ObjectLog};
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::restore;
@@ -32,7 +33,7 @@ const MERGE: MergePolicy = MergePolicy {
 const NO_RETENTION: GcPolicy = GcPolicy { retention_ms: 0, now: UnixMillis(1_000_000) };
 
 async fn snapshot_of(w: &Writer, rows: Vec<Row>, known: Option<&CheckedSnapshot>, at: i64) -> CheckedSnapshot {
-    write_snapshot(&dynamic(&w.bucket), w.spec(at), stream_of(rows), known, SMALL_PARTS).await.unwrap()
+    write_snapshot(&unkeyed(&w.bucket), w.spec(at), stream_of(rows), known, SMALL_PARTS).await.unwrap()
 }
 
 async fn snapshot(w: &Writer, known: Option<&CheckedSnapshot>) -> CheckedSnapshot {
@@ -47,7 +48,7 @@ async fn collect_garbage(w: &Writer, newest: &CheckedSnapshot) -> GcReport {
 
 async fn assert_restores(bucket: &Arc<MemBucket>, w: &Writer, context: &str) {
     let mut sink = Collect::default();
-    let log = ObjectLog::new(bucket.clone(), CLUSTER);
+    let log = ObjectLog::new(KeyedBucket::without_keys(bucket.clone()), CLUSTER);
     let restored = restore(&log, &mut sink).await.unwrap_or_else(|e| panic!("{context}: {e}"));
     assert_eq!(sink.rows.len(), w.rows().len(), "{context}");
     assert_eq!(sink.rows, w.rows(), "{context}");
@@ -85,7 +86,7 @@ async fn equal_rows_have_an_equal_digest_however_they_are_cut() {
         let mut w = Writer::new(&MemBucket::new());
         w.append(100).await;
         let options = SnapshotOptions { part_bytes_target: target, parallel: 2 };
-        let checked = write_snapshot(&dynamic(&w.bucket), w.spec(0), stream_of(w.rows()), None, options).await.unwrap();
+        let checked = write_snapshot(&unkeyed(&w.bucket), w.spec(0), stream_of(w.rows()), None, options).await.unwrap();
         (checked.manifest().state_digest, checked.manifest().parts.len())
     };
     let few = digest(1 << 20).await;
@@ -112,14 +113,14 @@ async fn rows_inconsistent_with_the_snapshot_are_refused() {
     let early = w.spec(0);
     w.append(9).await;
     let write = async |rows: Vec<Row>| {
-        write_snapshot(&dynamic(&w.bucket), early.clone(), stream_of(rows), None, SMALL_PARTS).await.unwrap_err()
+        write_snapshot(&unkeyed(&w.bucket), early.clone(), stream_of(rows), None, SMALL_PARTS).await.unwrap_err()
     };
     assert!(matches!(write(w.rows()).await, WriteError::Format { .. }), "rows past the snapshot's end");
     let mut rows: Vec<Row> = w.rows().into_iter().filter(|row| row.index <= early.covers.last_index).collect();
     rows.reverse();
     assert!(matches!(write(rows).await, WriteError::Format { .. }), "rows out of order");
     let failing = futures::stream::iter([Err("disk".to_string())]);
-    let error = write_snapshot(&dynamic(&w.bucket), early.clone(), failing, None, SMALL_PARTS).await.unwrap_err();
+    let error = write_snapshot(&unkeyed(&w.bucket), early.clone(), failing, None, SMALL_PARTS).await.unwrap_err();
     assert!(error.to_string().contains("disk"), "{error}");
     assert!(list_snapshots(&*w.bucket).await.unwrap().is_empty());
 }
@@ -129,7 +130,7 @@ async fn an_index_has_one_snapshot() {
     let mut w = Writer::new(&MemBucket::new());
     w.append(9).await;
     let first = snapshot(&w, None).await;
-    let again = write_snapshot(&dynamic(&w.bucket), w.spec(5), stream_of(w.rows()), Some(&first), SMALL_PARTS).await;
+    let again = write_snapshot(&unkeyed(&w.bucket), w.spec(5), stream_of(w.rows()), Some(&first), SMALL_PARTS).await;
     assert!(matches!(again, Err(WriteError::NotNewer { .. })));
 }
 
@@ -141,13 +142,13 @@ async fn a_corrupt_part_is_detected_by_the_read_back() {
     for part in &checked.manifest().parts {
         let good = w.bucket.bytes(&part.key);
         w.bucket.change(&part.key, |bytes| bytes[20] ^= 1);
-        match check_snapshot(&dynamic(&w.bucket), CLUSTER, checked.index(), None).await {
+        match check_snapshot(&unkeyed(&w.bucket), CLUSTER, checked.index(), None).await {
             Err(NotChecked::Read(ReadError::Bad { key, .. })) => assert_eq!(key, part.key),
             other => panic!("{other:?}"),
         }
         w.bucket.put(&part.key, good);
     }
-    check_snapshot(&dynamic(&w.bucket), CLUSTER, checked.index(), None).await.unwrap();
+    check_snapshot(&unkeyed(&w.bucket), CLUSTER, checked.index(), None).await.unwrap();
 }
 
 /// Of two snapshots with the same base, only the one that finishes first passes its check: the other's parts may be
@@ -163,7 +164,7 @@ async fn only_one_of_two_concurrent_snapshots_passes_its_check() {
     let spec = w.spec(0);
     let rows = w.rows();
     w.append(5).await;
-    let rival_bucket = dynamic(&w.bucket);
+    let rival_bucket = unkeyed(&w.bucket);
     // The earlier snapshot is written completely while the later one reads its rows.
     let rival_spec = spec;
     let rival_rows = rows;
@@ -173,7 +174,7 @@ async fn only_one_of_two_concurrent_snapshots_passes_its_check() {
         write_snapshot(&rival_bucket, rival_spec, stream_of(rival_rows), Some(&base_too), SMALL_PARTS).await.unwrap();
         Ok(late_rows)
     });
-    let late = write_snapshot(&dynamic(&w.bucket), w.spec(0), stream, Some(&base), SMALL_PARTS).await;
+    let late = write_snapshot(&unkeyed(&w.bucket), w.spec(0), stream, Some(&base), SMALL_PARTS).await;
     assert!(matches!(late, Err(WriteError::NotChecked(NotChecked::Overtaken { .. }))), "{late:?}");
     assert_restores(&w.bucket, &w, "both are there").await;
     w.append(1).await;
@@ -181,7 +182,7 @@ async fn only_one_of_two_concurrent_snapshots_passes_its_check() {
     assert_eq!(next.manifest().base, None);
     collect_garbage(&w, &next).await;
     assert_restores(&w.bucket, &w, "cleaned").await;
-    assert!(check_snapshot(&dynamic(&w.bucket), CLUSTER, next.index(), None).await.is_ok());
+    assert!(check_snapshot(&unkeyed(&w.bucket), CLUSTER, next.index(), None).await.is_ok());
 }
 
 /// Two nodes may write the same snapshot at once, so parts are named by their content. If they were numbered,
@@ -197,7 +198,7 @@ async fn parts_from_two_writers_of_one_snapshot_do_not_mix() {
     for part_bytes_target in [300, 1_500] {
         let bucket = w.bucket.copy_of();
         let options = SnapshotOptions { part_bytes_target, ..SMALL_PARTS };
-        let checked = write_snapshot(&dynamic(&bucket), w.spec(0), stream_of(w.rows()), None, options).await.unwrap();
+        let checked = write_snapshot(&unkeyed(&bucket), w.spec(0), stream_of(w.rows()), None, options).await.unwrap();
         tries.push((bucket, checked.manifest().clone()));
     }
     let [(early, earlier), (late, later)] = &tries[..] else { panic!("two") };
@@ -215,9 +216,9 @@ async fn parts_from_two_writers_of_one_snapshot_do_not_mix() {
                 bucket.put(&part.key, early.bytes(&part.key));
             }
         }
-        let manifest = keys::snapshot_manifest(later.last_index);
+        let manifest = layout::snapshot_manifest(later.last_index);
         bucket.put(&manifest, late.bytes(&manifest));
-        match check_snapshot(&dynamic(&bucket), CLUSTER, later.last_index, None).await {
+        match check_snapshot(&unkeyed(&bucket), CLUSTER, later.last_index, None).await {
             Ok(_) => assert!(!by_number, "it holds parts of another one"),
             Err(error) => assert!(by_number && matches!(error, NotChecked::Read(ReadError::Bad { .. })), "{error}"),
         }
@@ -231,7 +232,7 @@ async fn a_snapshot_below_a_newer_one_fails_its_check() {
     let first = snapshot(&w, None).await;
     w.append(5).await;
     snapshot(&w, Some(&first)).await;
-    let again = check_snapshot(&dynamic(&w.bucket), CLUSTER, first.index(), None).await;
+    let again = check_snapshot(&unkeyed(&w.bucket), CLUSTER, first.index(), None).await;
     assert!(matches!(again, Err(NotChecked::Overtaken { .. })));
 }
 
@@ -251,7 +252,7 @@ async fn history() -> Writer {
 
 fn seals(w: &Writer) -> Vec<String> {
     let _ = w;
-    [1, 14].map(|seq| keys::chunk(ChunkSeq(seq))).to_vec()
+    [1, 14].map(|seq| layout::chunk(ChunkSeq(seq))).to_vec()
 }
 
 #[tokio::test]
@@ -260,12 +261,12 @@ async fn seals_and_the_newest_chunk_stay() {
     merge_all(&w.log, &MERGE).await.unwrap();
     GarbageCollector::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
     assert_restores(&w.bucket, &w, "folded").await;
-    let newest = |w: &Writer| keys::chunk(w.at.seq);
+    let newest = |w: &Writer| layout::chunk(w.at.seq);
     let mut expected = seals(&w);
-    expected.extend([6, 11].map(|seq| keys::chunk(ChunkSeq(seq))));
+    expected.extend([6, 11].map(|seq| layout::chunk(ChunkSeq(seq))));
     expected.push(newest(&w));
     expected.sort();
-    assert_eq!(w.bucket.keys_below(keys::LOG), expected, "merged: large chunks, seals and the newest are left");
+    assert_eq!(w.bucket.keys_below(layout::LOG), expected, "merged: large chunks, seals and the newest are left");
 
     let mut known = None;
     for _ in 0..3 {
@@ -275,17 +276,17 @@ async fn seals_and_the_newest_chunk_stay() {
         known = Some(checked);
         w.append(3).await;
     }
-    let log = w.bucket.keys_below(keys::LOG);
+    let log = w.bucket.keys_below(layout::LOG);
     for key in seals(&w).iter().chain([&newest(&w)]) {
         assert!(log.contains(key), "{key} in {log:?}");
     }
-    assert!(w.bucket.keys_below(keys::SEGMENTS).is_empty());
+    assert!(w.bucket.keys_below(layout::SEGMENTS).is_empty());
     assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2);
     // The newest chunk stays even when the snapshot covers the whole log.
     let checked = snapshot(&w, known.as_ref()).await;
     collect_garbage(&w, &checked).await;
     collect_garbage(&w, &checked).await;
-    assert!(w.bucket.keys_below(keys::LOG).contains(&newest(&w)));
+    assert!(w.bucket.keys_below(layout::LOG).contains(&newest(&w)));
 }
 
 #[tokio::test]
@@ -297,8 +298,8 @@ async fn a_seal_alone_at_the_end_stays_as_well() {
     collect_garbage(&w, &checked).await;
     w.seal(6).await;
     collect_garbage(&w, &checked).await;
-    let seals: Vec<String> = [1, 14, 24, 25].map(|seq| keys::chunk(ChunkSeq(seq))).to_vec();
-    assert_eq!(w.bucket.keys_below(keys::LOG), seals);
+    let seals: Vec<String> = [1, 14, 24, 25].map(|seq| layout::chunk(ChunkSeq(seq))).to_vec();
+    assert_eq!(w.bucket.keys_below(layout::LOG), seals);
     assert_restores(&w.bucket, &w, "only seals").await;
 }
 
@@ -311,10 +312,10 @@ async fn history_within_the_retention_stays() {
     let second = snapshot_of(&w, w.rows(), Some(&first), 9_900).await;
     let mut cleaner = GarbageCollector::new(w.log.clone());
     cleaner.run(Some(&second), &policy).await.unwrap();
-    assert_eq!(w.bucket.keys_below(keys::LOG).len(), 24, "no snapshot is old enough");
+    assert_eq!(w.bucket.keys_below(layout::LOG).len(), 24, "no snapshot is old enough");
     let later = GcPolicy { now: UnixMillis(10_600), ..policy };
     cleaner.run(Some(&second), &later).await.unwrap();
-    assert_eq!(w.bucket.keys_below(keys::LOG).len(), 3, "seals and the newest");
+    assert_eq!(w.bucket.keys_below(layout::LOG).len(), 3, "seals and the newest");
     assert_eq!(list_snapshots(&*w.bucket).await.unwrap().len(), 2, "the first is the anchor");
     assert_restores(&w.bucket, &w, "retention").await;
 }
@@ -328,12 +329,12 @@ async fn an_interrupted_garbage_collection_makes_progress() {
     }
     let checked = snapshot_of(&w, Vec::new(), None, 0).await;
     let refuses = FaultBucket::new(dynamic(&w.bucket));
-    refuses.inject(BucketOp::Get, &keys::chunk(ChunkSeq(1_050)), 0, u64::MAX, BucketFault::Refused);
-    let log = ObjectLog::new(Arc::new(refuses), CLUSTER);
+    refuses.inject(BucketOp::Get, &layout::chunk(ChunkSeq(1_050)), 0, u64::MAX, BucketFault::Refused);
+    let log = ObjectLog::new(KeyedBucket::without_keys(Arc::new(refuses)), CLUSTER);
     assert!(GarbageCollector::new(log).run(Some(&checked), &NO_RETENTION).await.is_err());
-    assert_eq!(w.bucket.keys_below(keys::LOG).len(), 100);
+    assert_eq!(w.bucket.keys_below(layout::LOG).len(), 100);
     collect_garbage(&w, &checked).await;
-    assert_eq!(w.bucket.keys_below(keys::LOG).len(), 1, "the newest");
+    assert_eq!(w.bucket.keys_below(layout::LOG).len(), 1, "the newest");
 }
 
 #[tokio::test]
@@ -349,11 +350,11 @@ async fn garbage_collection_keeps_referenced_parts_and_those_being_written() {
         let checked = snapshot_of(&w, rows.clone(), known.as_ref(), 0).await;
         // A part that another node is writing, whose manifest does not exist yet.
         let index = LogIndex(checked.index().0 + 1);
-        let unfinished = keys::snapshot_part(index, netsy_api::ids::Position(1), &"ab".repeat(32));
+        let unfinished = layout::snapshot_part(index, netsy_api::ids::Position(1), &"ab".repeat(32));
         w.bucket.put(&unfinished, "part");
         collect_garbage(&w, &checked).await;
         assert!(w.bucket.keys().contains(&unfinished));
-        check_snapshot(&dynamic(&w.bucket), CLUSTER, checked.index(), None).await.unwrap();
+        check_snapshot(&unkeyed(&w.bucket), CLUSTER, checked.index(), None).await.unwrap();
         let mut sink = Collect::default();
         let restored = restore(&w.log, &mut sink).await.unwrap();
         assert!(restored.passed_over.is_empty());
@@ -363,12 +364,13 @@ async fn garbage_collection_keeps_referenced_parts_and_those_being_written() {
     let named: HashSet<String> = {
         let mut named = HashSet::new();
         for index in list_snapshots(&*w.bucket).await.unwrap() {
-            let manifest = netsy_objects::snapshot::read_snapshot_manifest(&*w.bucket, CLUSTER, index).await.unwrap();
+            let manifest =
+                netsy_objects::snapshot::read_snapshot_manifest(&unkeyed(&w.bucket), CLUSTER, index).await.unwrap();
             named.extend(manifest.parts.into_iter().map(|part| part.key));
         }
         named
     };
-    let parts = w.bucket.keys_below(keys::SNAPSHOTS).into_iter().filter(|key| key.ends_with(".netsy"));
+    let parts = w.bucket.keys_below(layout::SNAPSHOTS).into_iter().filter(|key| key.ends_with(".netsy"));
     let stray: Vec<String> = parts.filter(|key| !named.contains(key)).collect();
     assert_eq!(stray.len(), 1, "only what may still be being written is left: {stray:?}");
 }
@@ -377,7 +379,7 @@ async fn garbage_collection_keeps_referenced_parts_and_those_being_written() {
 async fn a_damaged_segment_keeps_its_chunks() {
     let w = history().await;
     merge_all(&w.log, &MERGE).await.unwrap();
-    let segment = w.bucket.keys_below(keys::SEGMENTS)[0].clone();
+    let segment = w.bucket.keys_below(layout::SEGMENTS)[0].clone();
     w.bucket.change(&segment, |bytes| bytes[70] ^= 1);
     let report = GarbageCollector::new(w.log.clone()).run(None, &NO_RETENTION).await.unwrap();
     assert_eq!(report.bad[0].key(), Some(segment.as_str()));
@@ -436,21 +438,21 @@ async fn a_conflict_with_a_deleted_chunk_is_reported_as_deleted() {
             "vanishing".to_string()
         }
     }
-    let log = ObjectLog::new(Arc::new(Vanishing(w.bucket.clone())), CLUSTER);
+    let log = ObjectLog::new(KeyedBucket::without_keys(Arc::new(Vanishing(w.bucket.clone()))), CLUSTER);
     assert!(matches!(log.create(&chunk).await.unwrap(), Created::CleanedUp));
 }
 
 /// One round of all background work: merge, garbage collection and snapshot.
 async fn background(bucket: &Arc<MemBucket>, w: &Writer, known: Option<&CheckedSnapshot>) -> Option<CheckedSnapshot> {
-    let log = ObjectLog::new(bucket.clone(), CLUSTER);
+    let log = ObjectLog::new(KeyedBucket::without_keys(bucket.clone()), CLUSTER);
     let mut cleaner = GarbageCollector::new(log.clone());
     merge_all(&log, &MERGE).await.ok()?;
     cleaner.run(known, &NO_RETENTION).await.ok()?;
-    let checked = match write_snapshot(&dynamic(bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await {
+    let checked = match write_snapshot(&unkeyed(bucket), w.spec(0), stream_of(w.rows()), known, SMALL_PARTS).await {
         Ok(checked) => checked,
         // The attempt before the crash had already written the manifest.
         Err(WriteError::NotNewer { .. }) => {
-            check_snapshot(&dynamic(bucket), CLUSTER, w.at.last_index, None).await.ok()?
+            check_snapshot(&unkeyed(bucket), CLUSTER, w.at.last_index, None).await.ok()?
         }
         Err(_) => return None,
     };
@@ -473,7 +475,7 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
     }
     // Leftovers of an unfinished snapshot.
     for n in [1, 2] {
-        let part = keys::snapshot_part(first.index(), netsy_api::ids::Position(n), &"ab".repeat(32));
+        let part = layout::snapshot_part(first.index(), netsy_api::ids::Position(n), &"ab".repeat(32));
         w.bucket.put(&part, "part");
     }
     let before = w.bucket.copy_of();
@@ -483,7 +485,7 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
         let calls = bucket.calls.load(SeqCst);
         assert_restores(&bucket, &w, "undisturbed").await;
         let deleted = bucket.deleted.lock().unwrap();
-        for (prefix, count) in [(keys::LOG, 10), (keys::SEGMENTS, 1), (keys::SNAPSHOTS, 3)] {
+        for (prefix, count) in [(layout::LOG, 10), (layout::SEGMENTS, 1), (layout::SNAPSHOTS, 3)] {
             let found = deleted.iter().filter(|key| key.starts_with(prefix)).count();
             assert!(found >= count, "{prefix} {deleted:?}");
         }
@@ -503,8 +505,8 @@ async fn a_stop_at_any_call_leaves_a_bucket_that_restores() {
             let checked = background(&bucket, &w, None).await;
             let checked = checked.unwrap_or_else(|| panic!("{context}: not finished"));
             assert_restores(&bucket, &w, &format!("{context}, finished")).await;
-            check_snapshot(&dynamic(&bucket), CLUSTER, checked.index(), None).await.unwrap();
-            let newest = keys::chunk(w.at.seq);
+            check_snapshot(&unkeyed(&bucket), CLUSTER, checked.index(), None).await.unwrap();
+            let newest = layout::chunk(w.at.seq);
             let deleted = bucket.deleted.lock().unwrap().clone();
             let protected = seals(&w).into_iter().chain([newest]);
             for key in protected {
@@ -560,13 +562,14 @@ async fn the_size_limit_leaves_two_snapshots_and_a_bucket_that_restores_after_ev
     for calls in 1.. {
         let copy = w.bucket.copy_of();
         copy.stop_at.store(calls, SeqCst);
-        let mut cleaner = GarbageCollector::new(ObjectLog::new(copy.clone(), CLUSTER)).limit_history(Some(1));
+        let mut cleaner = GarbageCollector::new(ObjectLog::new(KeyedBucket::without_keys(copy.clone()), CLUSTER))
+            .limit_history(Some(1));
         let ended = cleaner.run(Some(&newest), &LONG_RETENTION).await.is_ok();
         let left = copy.copy_of();
         assert_restores(&left, &w, &format!("stopped after {calls} calls")).await;
         if ended {
             assert_eq!(list_snapshots(&*left).await.unwrap().len(), 2);
-            assert_eq!(left.keys_below(keys::LOG).len(), 4, "the log after the older snapshot");
+            assert_eq!(left.keys_below(layout::LOG).len(), 4, "the log after the older snapshot");
             break;
         }
     }

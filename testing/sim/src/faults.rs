@@ -4,17 +4,15 @@ use crate::checks::log::quorum_rule;
 use crate::environment::machine::{Backup, Faults};
 use crate::environment::process::Process;
 use crate::environment::{bucket, key_service};
-use crate::images;
-use crate::losses;
 use crate::mistakes::{self, Mistake, Turn};
 use crate::node::{boot_after, node_id, terminate};
-use crate::operator;
 use crate::scenario::{DiskFate, Fault, Weather};
 use crate::world::World;
+use crate::{images, losses, operator};
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_node::{ClusterCache, Node};
 use netsy_objects::encryption::manage::{self, Others};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, VoterId};
 use netsy_protocol::status::Role;
 use netsy_runtime::simulation::Simulator;
@@ -51,7 +49,7 @@ impl World {
     /// Ends the faults that are in force, and starts every node.
     pub(crate) fn heal(self: &Arc<Self>) {
         *self.weather.lock() = Weather::FAIR;
-        let is_encrypted = self.store.lock().objects.keys().any(|key| key.starts_with(keys::DATA_KEYS));
+        let is_encrypted = self.store.lock().objects.keys().any(|key| key.starts_with(layout::DATA_KEYS));
         for index in 0..self.scenario.nodes {
             self.machine(index).faults = Faults::none(self.scenario.nodes);
             self.machine(index).off_until = 0;
@@ -63,7 +61,7 @@ impl World {
     }
 
     pub(crate) fn manifest(&self) -> Option<ClusterManifest> {
-        self.store.lock().read(keys::CLUSTER)
+        self.store.lock().read(layout::CLUSTER)
     }
 
     /// The process that acts as Primary; of several, the one with the greatest term.
@@ -121,7 +119,7 @@ impl World {
             Fault::Crash { node, down, disk } => return self.crash(node, down, disk),
             Fault::CrashPrimary { down, disk } => return on_primary(&|node| Fault::Crash { node, down, disk }),
             Fault::CrashElector { down } => {
-                let lock = self.store.lock().read::<ElectorLock>(keys::ELECTOR);
+                let lock = self.store.lock().read::<ElectorLock>(layout::ELECTOR);
                 return lock.is_some_and(|lock| self.crash(self.machine_of(&lock.node_id), down, DiskFate::Kept));
             }
             Fault::PowerLoss { node, down } => {
@@ -179,7 +177,8 @@ impl World {
             Fault::LateAnswers { node, length, by } => self.machine(node).faults.late_responses = (until(length), by),
             Fault::LoseSnapshotPart => {
                 let mut store = self.store.lock();
-                let is_part = |key: &&String| matches!(keys::parse_snapshot(key), Some(keys::SnapshotKey::Part { .. }));
+                let is_part =
+                    |key: &&String| matches!(layout::parse_snapshot(key), Some(layout::SnapshotKey::Part { .. }));
                 let newest = store.objects.keys().rfind(is_part).cloned();
                 return newest.and_then(|key| store.objects.remove(&key)).is_some();
             }
@@ -224,7 +223,7 @@ impl World {
             }
             Fault::HideChunks { count, length } => {
                 let objects = &mut self.store.lock().objects;
-                let newest = objects.keys().rev().filter(|key| keys::parse_chunk(key).is_some()).take(count);
+                let newest = objects.keys().rev().filter(|key| layout::parse_chunk(key).is_some()).take(count);
                 let newest: Vec<_> = newest.cloned().collect();
                 let hidden: Vec<_> = newest.iter().filter_map(|key| objects.remove_entry(key)).collect();
                 self.spawn(|world| async move {
@@ -238,7 +237,7 @@ impl World {
             Fault::CopyBucket => {
                 let (is_occupied, store) = (self.is_occupied(), self.store.lock());
                 // Not while it holds another cluster, or before it holds this one.
-                let is_own = !is_occupied && store.objects.contains_key(keys::CLUSTER);
+                let is_own = !is_occupied && store.objects.contains_key(layout::CLUSTER);
                 *self.bucket_copy.lock() = is_own.then(|| store.objects.clone());
             }
             Fault::UnrelatedCluster { length } => {
@@ -340,7 +339,7 @@ impl World {
 
     /// For a mistake that only the bucket exposes.
     fn turn_with_whole_bucket(self: &Arc<Self>, mistake: Fault) -> Option<Turn> {
-        let holder = self.store.lock().read::<ElectorLock>(keys::ELECTOR).map(|lock| lock.node_id);
+        let holder = self.store.lock().read::<ElectorLock>(layout::ELECTOR).map(|lock| lock.node_id);
         let is_whole = self.has_every_vote() && holder.is_some() && self.missing_control_object().is_none();
         self.take_turn(mistake, is_whole)
     }

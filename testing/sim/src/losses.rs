@@ -7,7 +7,7 @@ use crate::scenario::Loss;
 use crate::world::{World, sleep};
 use netsy_api::ids::NodeId;
 use netsy_node::ClusterCache;
-use netsy_objects::{Version, keys};
+use netsy_objects::{Version, layout};
 use netsy_protocol::status::Status;
 use std::sync::Arc;
 
@@ -61,9 +61,9 @@ impl World {
         let lost: Vec<String> = match loss {
             Loss::All => below(""),
             Loss::Control => below("").into_iter().filter(|key| key.ends_with(".json")).collect(),
-            Loss::Registrations => below(keys::NODES),
-            Loss::Newest(count) => below(keys::LOG).into_iter().rev().take(count).collect(),
-            Loss::Oldest(count) => [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS]
+            Loss::Registrations => below(layout::NODES),
+            Loss::Newest(count) => below(layout::LOG).into_iter().rev().take(count).collect(),
+            Loss::Oldest(count) => [layout::LOG, layout::SEGMENTS, layout::SNAPSHOTS]
                 .into_iter()
                 .flat_map(|prefix| below(prefix).into_iter().take(count))
                 .collect(),
@@ -73,19 +73,19 @@ impl World {
                 vec![]
             }
             Loss::DamagedRegistration(node) => {
-                let Some(object) = store.objects.get_mut(&keys::node(&node_id(node))) else { return false };
+                let Some(object) = store.objects.get_mut(&layout::node(&node_id(node))) else { return false };
                 (object.bytes, object.version) = ("{".into(), Version::new("damaged".to_owned()));
                 vec![]
             }
             Loss::CorruptManifest => {
-                let Some(object) = store.objects.get_mut(keys::CLUSTER) else { return false };
+                let Some(object) = store.objects.get_mut(layout::CLUSTER) else { return false };
                 object.bytes = Default::default();
                 object.version = Version::new("corrupt".to_owned());
                 vec![]
             }
             Loss::RegistrationRollback => {
                 let Some(copy) = self.bucket_copy.lock().clone() else { return false };
-                store.objects.extend(copy.into_iter().filter(|(key, _)| key.starts_with(keys::NODES)));
+                store.objects.extend(copy.into_iter().filter(|(key, _)| key.starts_with(layout::NODES)));
                 vec![]
             }
         };
@@ -110,7 +110,7 @@ impl World {
             })
         };
         let mut members = (0..self.scenario.nodes).map(|machine| self.machine(machine).node_id.clone());
-        members.find(|member| !is_registered(member)).map(|member| keys::node(&member))
+        members.find(|member| !is_registered(member)).map(|member| layout::node(&member))
     }
 }
 

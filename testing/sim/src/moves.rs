@@ -9,7 +9,7 @@ use crate::world::{World, sleep, within};
 use netsy_api::ids::Nonce;
 use netsy_node::ClusterCache;
 use netsy_objects::claim::Claim;
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::manifest::ClusterManifest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl World {
 
         let store = locations.others.get_mut(&location).expect("a bucket of this run");
         let result = act(store);
-        let moves = |store: &Store| store.read::<ClusterManifest>(keys::CLUSTER).map_or(0, |found| found.moves());
+        let moves = |store: &Store| store.read::<ClusterManifest>(layout::CLUSTER).map_or(0, |found| found.moves());
         let current = &mut *self.store.lock();
         if moves(store) > moves(current) {
             if !locations.requested.contains(&location) {

@@ -229,7 +229,7 @@ async fn serve(process: &Arc<Process>) -> Result<Exit, StartFailure> {
         settings.start_files = Some(StartFiles { read_settings: None, certificates: vec![] });
     }
     // A node that has a wrapping key creates an encrypted cluster, so an operator configures it later.
-    let has_cluster = world.store.lock().objects.contains_key(netsy_objects::keys::CLUSTER);
+    let has_cluster = world.store.lock().objects.contains_key(netsy_objects::layout::CLUSTER);
     let lacks_key = world.scenario.encryption == Encryption::AfterRotation && !has_cluster;
     process.state.lock().lacks_key = lacks_key;
     if world.scenario.encryption != Encryption::Off && !lacks_key {

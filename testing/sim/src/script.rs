@@ -10,7 +10,7 @@ use crate::world::{World, sleep};
 use netsy_api::ids::Incarnation;
 use netsy_history::{Done, Request};
 use netsy_node::ClusterCache;
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::manifest::Registration;
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::status::Status;
@@ -155,7 +155,7 @@ impl Cluster {
 
     /// Deletes a node's registration from the bucket.
     pub fn lose_registration(&self, node: usize) {
-        self.world.store.lock().objects.remove(&keys::node(&node_id(node)));
+        self.world.store.lock().objects.remove(&layout::node(&node_id(node)));
     }
 
     /// Adds a learner that never starts, so that the bucket has its reservation.

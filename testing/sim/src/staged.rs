@@ -10,8 +10,9 @@ use crate::scenario::Scenario;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_node::Observation;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::format::ChunkMeta;
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::object_log::{NewChunk, ObjectLog};
 use netsy_objects::segment::{MergePolicy, MergeRun, merge};
 use netsy_protocol::mutant::Mutant;
@@ -50,12 +51,12 @@ fn chunk(n: u64, is_seal: bool) -> NewChunk {
 pub fn merge_across_a_stale_seal(mutant: Option<Mutant>) -> RunResult {
     simulate(Scenario::scripted(1, 1, -1, 0, &[]), mutant, false, |world| async move {
         let process = Process::new(&world, 0);
-        let log = ObjectLog::new(buckets(&process).data, CLUSTER_ID);
+        let log = ObjectLog::new(KeyedBucket::without_keys(buckets(&process).data), CLUSTER_ID);
         let merging = async move {
             for n in 1..=4 {
                 log.create(&chunk(n, false)).await.expect("the bucket works");
             }
-            log.bucket().delete(&keys::chunk(ChunkSeq(3))).await.expect("the bucket works");
+            log.bucket().delete(&layout::chunk(ChunkSeq(3))).await.expect("the bucket works");
             log.create(&chunk(3, true)).await.expect("the bucket works");
             let run = MergeRun { first: ChunkSeq(1), last: ChunkSeq(3), bytes: 0 };
             merge(&log, run, &MergePolicy { run_chunks_min: 2, ..MergePolicy::default() }, &mut vec![]).await

@@ -7,17 +7,19 @@ use crate::point::{Moment, Point};
 use crate::timeline::{Base, Timeline, start_of};
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_api::ids::ChunkSeq;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::encryption::keyless::check_object;
-use netsy_objects::encryption::{KeyId, KeyObject, key_id_of, manage};
+use netsy_objects::encryption::{KeyObject, key_id_of, manage};
+use netsy_objects::layout::KeyId;
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{ObjectLog, Source};
 use netsy_objects::placeholder::BackupState;
-use netsy_objects::read::{ReadError, delete_all, get, list_all};
+use netsy_objects::read::{ReadError, get};
+use netsy_objects::retry::{delete_all, list_all};
 use netsy_objects::settle::create_settled;
 use netsy_objects::snapshot::{load_snapshot, read_snapshot_manifest};
-use netsy_objects::{Bucket, keys};
+use netsy_objects::{Bucket, layout};
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// Objects in memory at a time.
@@ -65,7 +67,7 @@ pub(super) struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub(super) fn new(source: &'a Timeline, target: Arc<dyn Bucket>) -> Self {
+    pub(super) fn new(source: &'a Timeline, target: KeyedBucket) -> Self {
         let target = ObjectLog::new(target, source.cluster_id());
         Self {
             source,
@@ -82,7 +84,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies the data keys, and lists the target, so that what it has is not copied again.
-    pub(super) async fn listing(source: &'a Timeline, target: Arc<dyn Bucket>) -> Result<Self> {
+    pub(super) async fn listing(source: &'a Timeline, target: KeyedBucket) -> Result<Self> {
         plaintext::leave_out(source).await?;
         let data_keys = Mutex::new(copy_data_keys(source, &*target).await?);
         let present = list_all(&*target, "", None).await?.into_iter().map(|object| (object.key, object.size)).collect();
@@ -112,8 +114,8 @@ impl<'a> Copier<'a> {
             None => first_seal(self.source).await?.map(|(seq, _)| seq),
         };
 
-        let absent_seal = seal.filter(|seq| !self.present.contains_key(&keys::chunk(*seq)));
-        self.copy_small(absent_seal.map(keys::chunk)).await?;
+        let absent_seal = seal.filter(|seq| !self.present.contains_key(&layout::chunk(*seq)));
+        self.copy_small(absent_seal.map(layout::chunk)).await?;
         self.source_seal = seal;
         Ok(absent_seal)
     }
@@ -172,8 +174,8 @@ impl<'a> Copier<'a> {
     pub(super) async fn copy_snapshot(&mut self, snapshot: &SnapshotManifest) -> Result<()> {
         self.copy(snapshot.parts.iter().map(|part| part.key.clone()).collect(), COPIES_PARALLEL).await?;
         load_snapshot(self.target.bucket().clone(), snapshot).try_for_each(async |_| Ok(())).await?;
-        self.copy_small([keys::snapshot_manifest(snapshot.last_index)]).await?;
-        read_snapshot_manifest(&**self.target.bucket(), self.target.cluster_id(), snapshot.last_index).await?;
+        self.copy_small([layout::snapshot_manifest(snapshot.last_index)]).await?;
+        read_snapshot_manifest(self.target.bucket(), self.target.cluster_id(), snapshot.last_index).await?;
         Ok(())
     }
 

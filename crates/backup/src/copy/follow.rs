@@ -12,12 +12,12 @@ use crate::progress::Progress;
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
 use netsy_objects::Bucket;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::object_log::Source;
 use netsy_objects::read::ReadError;
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -58,8 +58,8 @@ pub enum Followed {
 /// Fails only before its first run has finished, and not for a store's outage. Later, nothing that happens to the source
 /// ends it or harms the backup, and a backup that is emptied is filled again.
 pub async fn follow(
-    source: Arc<dyn Bucket>,
-    target: Arc<dyn Bucket>,
+    source: KeyedBucket,
+    target: KeyedBucket,
     retention: Option<Retention>,
     progress: &Progress,
     report: &dyn Fn(Followed),
@@ -89,8 +89,8 @@ pub async fn follow(
 }
 
 struct Follower<'a> {
-    source: Arc<dyn Bucket>,
-    target: Arc<dyn Bucket>,
+    source: KeyedBucket,
+    target: KeyedBucket,
     report: &'a dyn Fn(Followed),
     /// A data key of the backup cannot be unwrapped. Copying continues, but the backup does not count as up to date.
     lacks_key: Cell<bool>,

@@ -6,13 +6,14 @@ use crate::progress::Progress;
 use crate::restore::{check_empty, random};
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce};
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::encryption::lacks_key;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
-use netsy_objects::read::{ReadError, retried};
+use netsy_objects::read::ReadError;
 use netsy_objects::replication::Replication;
-use netsy_objects::{Bucket, Version, keys};
-use std::sync::Arc;
+use netsy_objects::retry::retried;
+use netsy_objects::{Bucket, Version, layout};
 
 pub(super) struct Head {
     log: ObjectLog,
@@ -29,17 +30,13 @@ pub(super) struct Head {
 
 impl Head {
     /// Reads the backup of `source` in `target`, or starts one if that is empty. `retention` applies only to a new one.
-    pub(super) async fn claim(
-        source: &Timeline,
-        target: Arc<dyn Bucket>,
-        retention: Option<Retention>,
-    ) -> Result<Self> {
+    pub(super) async fn claim(source: &Timeline, target: KeyedBucket, retention: Option<Retention>) -> Result<Self> {
         source.require_not_moved()?;
         plaintext::check_source(source).await?;
 
         // The backup is read back with its own copies of the data keys.
         let target = match source.log.bucket().keyring() {
-            Some(keyring) => keyring.settings().attach(target),
+            Some(keyring) => keyring.settings().attach(target.plain().clone()),
             None => target,
         };
         let (source_seal, checksum) = first_seal(source).await?.unzip();
@@ -103,7 +100,7 @@ impl Head {
         Error::unusable(self.target().describe(), reason)
     }
 
-    pub(super) fn target(&self) -> &Arc<dyn Bucket> {
+    pub(super) fn target(&self) -> &KeyedBucket {
         self.log.bucket()
     }
 
@@ -115,7 +112,7 @@ impl Head {
     /// Whether the placeholder has been deleted.
     pub(super) async fn is_gone(&self) -> Result<bool> {
         let target = &**self.target();
-        Ok(retried(target, || target.get(keys::CLUSTER)).await?.is_none())
+        Ok(retried(target, || target.get(layout::CLUSTER)).await?.is_none())
     }
 
     /// Writes a deleted placeholder again. It names the same history, so that no other source is mixed into what is left.

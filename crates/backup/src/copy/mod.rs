@@ -22,9 +22,9 @@ use copier::Copier;
 use head::{Head, hex};
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
 use netsy_objects::Bucket;
-use netsy_objects::object_log::LogPoint;
+use netsy_objects::encryption::KeyedBucket;
+use netsy_objects::format::LogPoint;
 use netsy_objects::placeholder::BackupState;
-use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// What a run of [`backup`] added.
@@ -77,7 +77,7 @@ pub struct BackedUp {
 /// `retention` replaces the one that the backup records.
 pub async fn backup(
     source: &Timeline,
-    target: Arc<dyn Bucket>,
+    target: KeyedBucket,
     retention: Option<Retention>,
     scrutiny: Scrutiny,
 ) -> Result<BackedUp> {

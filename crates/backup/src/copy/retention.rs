@@ -9,11 +9,12 @@ use crate::point::{Moment, now};
 use crate::timeline::{Catalog, Timeline, last_chunk};
 use futures::TryStreamExt;
 use netsy_api::ids::{ChunkSeq, UnixMillis};
-use netsy_objects::keys::{self, SnapshotKey};
+use netsy_objects::layout::{self, SnapshotKey};
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::Source;
 use netsy_objects::placeholder::BackupState;
-use netsy_objects::read::{ReadError, delete_all, list_all};
+use netsy_objects::read::ReadError;
+use netsy_objects::retry::{delete_all, list_all};
 use netsy_objects::snapshot::load_snapshot;
 use std::collections::HashSet;
 use std::time::Duration;
@@ -66,7 +67,7 @@ pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Ret
     let times: Vec<_> = candidates.iter().map(|snapshot| snapshot.created_at).collect();
     let Some(first) = newest_before(&times, horizon, now()).map(|at| candidates[at]) else { return Ok(None) };
 
-    let seal = first_seal(backup).await?.map(|(seq, _)| keys::chunk(seq));
+    let seal = first_seal(backup).await?.map(|(seq, _)| layout::chunk(seq));
     let is_covered = |object: &Source| last_chunk(object) <= first.seq && Some(object.key()) != seal;
     let covered: Vec<_> = catalog.objects().into_iter().filter(is_covered).collect();
     let log: Vec<_> = covered.iter().map(Source::key).collect();
@@ -147,8 +148,8 @@ async fn unused_snapshot_objects(
     let named: HashSet<_> = kept.flat_map(|snapshot| &snapshot.parts).map(|part| &part.key).collect();
     let mut manifests = vec![];
     let mut parts = vec![];
-    for object in list_all(&**backup.log.bucket(), keys::SNAPSHOTS, None).await? {
-        match keys::parse_snapshot(&object.key) {
+    for object in list_all(&**backup.log.bucket(), layout::SNAPSHOTS, None).await? {
+        match layout::parse_snapshot(&object.key) {
             Some(SnapshotKey::Manifest(index)) if index < first.last_index => manifests.push(object.key),
             Some(SnapshotKey::Part { index, .. }) if index < first.last_index && !named.contains(&object.key) => {
                 parts.push(object.key);

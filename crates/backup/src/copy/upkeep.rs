@@ -9,9 +9,9 @@ use crate::error::{Error, Result};
 use crate::point::Moment;
 use crate::timeline::{Timeline, start_of};
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::placeholder::BackupState;
-use netsy_objects::read::delete_all;
+use netsy_objects::retry::delete_all;
 use netsy_objects::segment::check_segment;
 use tokio::sync::Mutex;
 
@@ -71,8 +71,8 @@ pub(super) async fn merge_chunks(copier: &mut Copier<'_>, backup: &Timeline) -> 
     for segment in segments.into_iter().filter(|segment| segment.last < state.end.seq) {
         let chunks = own.iter().skip(own.partition_point(|chunk| chunk.seq < segment.first));
         let chunks: Vec<_> =
-            chunks.take_while(|chunk| chunk.seq <= segment.last).map(|chunk| keys::chunk(chunk.seq)).collect();
-        let key = keys::segment(segment.first, segment.last);
+            chunks.take_while(|chunk| chunk.seq <= segment.last).map(|chunk| layout::chunk(chunk.seq)).collect();
+        let key = layout::segment(segment.first, segment.last);
         if chunks.is_empty() || copier.source.left_out.lock().contains(&key) {
             continue;
         }

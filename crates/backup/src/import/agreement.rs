@@ -8,10 +8,11 @@ use super::error::{ImportError, Result};
 use crate::source::DatabaseHasher;
 use netsy_api::ids::Nonce;
 use netsy_objects::import::{DirectorySummary, EtcdMember, ImportRecord, ImportReport};
-use netsy_objects::manifest::{JsonObject, MemberId};
-use netsy_objects::read::{list_all, retried};
+use netsy_objects::layout::MemberId;
+use netsy_objects::manifest::JsonObject;
+use netsy_objects::retry::{list_all, retried};
 use netsy_objects::settle::{Settled, swap_settled};
-use netsy_objects::{Bucket, Version, keys};
+use netsy_objects::{Bucket, Version, layout};
 use std::sync::Arc;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -48,7 +49,7 @@ pub struct Reports {
 
 impl Reports {
     pub async fn open(bucket: Arc<dyn Bucket>, own: ImportReport) -> Result<Self> {
-        let key = keys::import_report(own.directory.member_id);
+        let key = layout::import_report(own.directory.member_id);
         let found = retried(&*bucket, || bucket.get(&key)).await?;
         let stored = found.as_ref().map(|found| ImportReport::from_json(&found.bytes)).transpose();
         let stored = stored
@@ -150,7 +151,7 @@ impl Reports {
         let own = self.directory();
         let mut reports = vec![];
         for object in
-            list_all(bucket, keys::IMPORT, None).await?.iter().filter(|object| object.key != keys::IMPORT_LOCK)
+            list_all(bucket, layout::IMPORT, None).await?.iter().filter(|object| object.key != layout::IMPORT_LOCK)
         {
             let found = retried(bucket, || bucket.get(&object.key)).await?;
             reports.extend(found.and_then(|found| ImportReport::from_json(&found.bytes).ok()));
@@ -161,7 +162,7 @@ impl Reports {
     }
 
     async fn publish(&mut self) -> Result<()> {
-        let key = keys::import_report(self.directory().member_id);
+        let key = layout::import_report(self.directory().member_id);
         let json = self.own.to_json()?;
         while self.stored.as_ref() != Some(&self.own) {
             let is_mine = |found: &[u8]| found == json;

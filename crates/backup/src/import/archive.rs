@@ -10,9 +10,9 @@ use crate::Progress;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_objects::import::Archive;
 use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
-use netsy_objects::read::{delete_all, list_all, retried};
+use netsy_objects::retry::{delete_all, list_all, retried};
 use netsy_objects::settle::{Settled, create_settled};
-use netsy_objects::{Bucket, Version, keys};
+use netsy_objects::{Bucket, Version, layout};
 use netsy_runtime::hold;
 use std::sync::Arc;
 
@@ -27,8 +27,8 @@ pub async fn begin(
     version: Option<Version>,
     lock: &HeldLock,
 ) -> Result<()> {
-    let prefix = format!("{}{}", keys::REPLACED, jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
-    copy(&**bucket, &prefix, keys::CLUSTER).await?;
+    let prefix = format!("{}{}", layout::REPLACED, jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
+    copy(&**bucket, &prefix, layout::CLUSTER).await?;
     lock.set_archive(Some(Archive { prefix, is_complete: false })).await?;
     let placeholder = Placeholder::new(cluster_id, nonce()?, Contents::UnfinishedRestore);
     if ClusterObject::Placeholder(placeholder).swap(&**bucket, version.as_ref()).await?.is_none() {
@@ -41,7 +41,7 @@ pub async fn begin(
 pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progress) -> Result<()> {
     let Some(Archive { prefix, is_complete }) = lock.archive().await else { return Ok(()) };
     let mut objects = vec![];
-    for name in keys::OF_CLUSTER {
+    for name in layout::OF_CLUSTER {
         if name.ends_with('/') {
             objects.extend(list_all(&**bucket, name, None).await?.into_iter().map(|object| object.key))
         } else {
@@ -61,7 +61,7 @@ pub async fn finish(bucket: &Arc<dyn Bucket>, lock: &HeldLock, progress: &Progre
     hold::point("import.copied").await;
     progress.begin("deleting the earlier cluster");
     // While a registration remains, `netsy restore` refuses the prefix.
-    let (registrations, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(|key| key.starts_with(keys::NODES));
+    let (registrations, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(|key| key.starts_with(layout::NODES));
     delete_all(&**bucket, &others).await?;
     delete_all(&**bucket, &registrations).await?;
     tracing::warn!(
@@ -81,7 +81,7 @@ async fn copy(bucket: &dyn Bucket, prefix: &str, key: &str) -> Result<usize> {
     let bytes = object.bytes;
     let copied = create_settled(bucket, &target, bytes.clone(), &|found| found == bytes).await?;
     // An earlier attempt may have copied an earlier version of a lock or registration, which holds no data.
-    let is_mutable = key == keys::ELECTOR || key.starts_with(keys::NODES);
+    let is_mutable = key == layout::ELECTOR || key.starts_with(layout::NODES);
     if !matches!(copied, Settled::Mine(_)) && !is_mutable {
         return Err(ImportError::CopyDiffers { store: bucket.describe(), key: target });
     }

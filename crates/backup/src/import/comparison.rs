@@ -2,7 +2,7 @@
 
 use super::error::{ImportError, Result};
 use netsy_objects::import::{Digests, EtcdMember, ImportReport};
-use netsy_objects::manifest::MemberId;
+use netsy_objects::layout::MemberId;
 
 /// What one member has learned from the reports of all voters.
 #[derive(Debug, Default, PartialEq, Eq)]

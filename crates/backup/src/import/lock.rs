@@ -4,10 +4,11 @@
 use super::error::{ImportError, Result};
 use super::nonce;
 use netsy_objects::import::{Archive, DirectorySummary, ImportLock};
-use netsy_objects::manifest::{JsonObject, MemberId};
-use netsy_objects::read::retried;
+use netsy_objects::layout::MemberId;
+use netsy_objects::manifest::JsonObject;
+use netsy_objects::retry::retried;
 use netsy_objects::settle::{Settled, swap_settled};
-use netsy_objects::{Bucket, StoreError, Version, keys};
+use netsy_objects::{Bucket, StoreError, Version, layout};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,9 +52,9 @@ impl Contender {
     pub async fn poll(&mut self, wanted: bool) -> Result<Turn> {
         let mut version = None;
         let mut archive = None;
-        if let Some(found) = retried(&*self.bucket, || self.bucket.get(keys::IMPORT_LOCK)).await? {
+        if let Some(found) = retried(&*self.bucket, || self.bucket.get(layout::IMPORT_LOCK)).await? {
             let lock = ImportLock::from_json(&found.bytes).map_err(|source| ImportError::DamagedLock {
-                name: format!("{}/{}", self.bucket.describe(), keys::IMPORT_LOCK),
+                name: format!("{}/{}", self.bucket.describe(), layout::IMPORT_LOCK),
                 source,
             })?;
             self.seen.take_if(|(seen, _)| *seen != found.version);
@@ -131,7 +132,7 @@ impl HeldLock {
 
     /// Counts as an outage, so that the start is retried.
     fn lost(&self) -> ImportError {
-        StoreError::unavailable("swap", keys::IMPORT_LOCK, "the lock could not be renewed in time").into()
+        StoreError::unavailable("swap", layout::IMPORT_LOCK, "the lock could not be renewed in time").into()
     }
 
     /// Returns false if another member has written the lock.
@@ -141,7 +142,7 @@ impl HeldLock {
         let json = ImportLock::new(holder, nonce()?, state.archive.clone()).to_json()?;
         let is_mine = |found: &[u8]| found == json;
         let expected = state.version.as_ref();
-        match swap_settled(&*self.bucket, keys::IMPORT_LOCK, expected, json.clone().into(), &is_mine).await? {
+        match swap_settled(&*self.bucket, layout::IMPORT_LOCK, expected, json.clone().into(), &is_mine).await? {
             Settled::Mine(version) => state.version = Some(version),
             Settled::Theirs(_) | Settled::Missing => return Ok(false),
         }

@@ -26,11 +26,11 @@ use netsy_net::tls::PeerTls;
 use netsy_node::StartError;
 use netsy_objects::encryption::KeySettings;
 use netsy_objects::import::{EtcdMember, ImportRecord, ImportReport};
-use netsy_objects::manifest::MemberId;
+use netsy_objects::layout::MemberId;
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::read::ReadError;
 use netsy_objects::replication::Replication;
-use netsy_objects::{Buckets, Version, keys, probe};
+use netsy_objects::{Buckets, Version, layout, probe};
 use std::path::Path;
 use std::time::Duration;
 
@@ -243,7 +243,7 @@ impl Import<'_> {
                 Contents::Backup { .. } => return Err(ImportError::HoldsBackup { store: bucket.describe() }),
             },
             Err(error @ ReadError::Bad { .. }) => {
-                let version = bucket.get(keys::CLUSTER).await?.ok_or(error)?.version;
+                let version = bucket.get(layout::CLUSTER).await?.ok_or(error)?.version;
                 Prefix::Cluster { version, record: None, has_run: true, replication: None }
             }
             Err(error) => return Err(error.into()),
@@ -348,7 +348,9 @@ impl Import<'_> {
         let version = match prefix {
             Prefix::Unfilled { version: Some(_) } => return archive::finish(bucket, lock, progress).await,
             // A cluster may have lost its manifest.
-            Prefix::Unfilled { version: None } if bucket.list(keys::NODES, None, 1).await?.is_empty() => return Ok(()),
+            Prefix::Unfilled { version: None } if bucket.list(layout::NODES, None, 1).await?.is_empty() => {
+                return Ok(());
+            }
             Prefix::Unfilled { version: None } => None,
             Prefix::Cluster { version, .. } => Some(version),
         };

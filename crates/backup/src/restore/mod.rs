@@ -14,22 +14,23 @@ use crate::source::Source;
 use crate::state::State;
 use futures::stream;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Position, Revision, Session, Term};
-use netsy_objects::encryption::{EncryptionState, KeyObject};
+use netsy_objects::encryption::KeyObject;
+use netsy_objects::encryption::KeyedBucket;
+use netsy_objects::encryption_state::EncryptionState;
 use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::format::ChunkMeta;
+use netsy_objects::format::{ChunkMeta, LogPoint};
 use netsy_objects::import::ImportRecord;
+use netsy_objects::layout::PROBE_PREFIX;
 use netsy_objects::manifest::{ClusterManifest, PrimaryId, TermRun};
-use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
+use netsy_objects::object_log::{Created, NewChunk, ObjectLog};
 use netsy_objects::placeholder::{ClusterObject, Contents, Placeholder};
-use netsy_objects::probe::PROBE_PREFIX;
-use netsy_objects::read::{delete_all, list_all, retried};
 use netsy_objects::replication::Replication;
+use netsy_objects::retry::{delete_all, list_all, retried};
 use netsy_objects::snapshot::{SnapshotOptions, SnapshotSpec, write_snapshot_with_schema};
-use netsy_objects::{Bucket, Version, keys};
+use netsy_objects::{Bucket, Version, layout};
 use netsy_runtime::hold;
 use rows::{Rewriter, Unrestorable};
 use std::io;
-use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Stands where a node's id would.
@@ -84,7 +85,7 @@ pub struct Restored {
 
 /// A prefix that is empty, or holds only an unfinished restore.
 pub struct Target {
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     settings: ClusterSettings,
     /// Of `cluster.json`.
     version: Option<Version>,
@@ -96,11 +97,11 @@ pub struct Target {
 
 impl Target {
     /// Checks the prefix and writes nothing.
-    pub async fn open(bucket: Arc<dyn Bucket>, settings: ClusterSettings) -> Result<Self> {
+    pub async fn open(bucket: KeyedBucket, settings: ClusterSettings) -> Result<Self> {
         let version = match ClusterObject::read(&*bucket).await? {
             Some((ClusterObject::Placeholder(Placeholder { holds: Contents::UnfinishedRestore, .. }), version)) => {
                 // They are deleted last when a restored etcd data directory replaces a cluster.
-                if !list_all(&*bucket, keys::NODES, None).await?.is_empty() {
+                if !list_all(&*bucket, layout::NODES, None).await?.is_empty() {
                     let reason = "an earlier cluster has not been moved out of it yet: start the member with the restored \
                                   etcd data directory again, or choose an unused prefix";
                     return Err(Error::unusable(bucket.describe(), reason));
@@ -205,9 +206,9 @@ impl Target {
     async fn claim(&mut self) -> Result<()> {
         let placeholder = Placeholder::new(&self.settings.cluster_id, Nonce(random()?), Contents::UnfinishedRestore);
         self.swap(ClusterObject::Placeholder(placeholder)).await?;
-        let snapshots = list_all(&*self.bucket, keys::SNAPSHOTS, None).await?.into_iter().map(|object| object.key);
-        let written = snapshots.filter(|key| keys::parse_snapshot(key).is_some()).chain([keys::chunk(SEAL)]);
-        let data_keys = KeyObject::list(&*self.bucket).await?.into_iter().map(keys::data_key);
+        let snapshots = list_all(&*self.bucket, layout::SNAPSHOTS, None).await?.into_iter().map(|object| object.key);
+        let written = snapshots.filter(|key| layout::parse_snapshot(key).is_some()).chain([layout::chunk(SEAL)]);
+        let data_keys = KeyObject::list(&*self.bucket).await?.into_iter().map(layout::data_key);
         Ok(delete_all(&*self.bucket, &written.chain(data_keys).collect::<Vec<_>>()).await?)
     }
 
@@ -326,7 +327,7 @@ impl Target {
 
 pub(crate) async fn check_empty(bucket: &dyn Bucket) -> Result<()> {
     let listed = retried(bucket, || bucket.list("", None, LISTED_MAX)).await?;
-    let is_leftover = |key: &str| [PROBE_PREFIX, keys::IMPORT].iter().any(|prefix| key.starts_with(prefix));
+    let is_leftover = |key: &str| [PROBE_PREFIX, layout::IMPORT].iter().any(|prefix| key.starts_with(prefix));
     match listed.iter().find(|object| !is_leftover(&object.key)) {
         None => Ok(()),
         Some(object) => {

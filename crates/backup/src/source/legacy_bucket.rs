@@ -9,8 +9,9 @@ use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::legacy::Record;
 use netsy_api::log::{Mutation, Row};
 use netsy_objects::format::legacy_stream::LegacyReader;
-use netsy_objects::read::{ReadError, get, list_all, retried};
-use netsy_objects::{Bucket, StoreError, keys};
+use netsy_objects::read::{ReadError, get};
+use netsy_objects::retry::{list_all, retried};
+use netsy_objects::{Bucket, StoreError, layout};
 use std::io::{self, Read};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -34,13 +35,13 @@ impl LegacyBucket {
         let list = async |prefix| {
             let listed = list_all(&*bucket, prefix, None).await?.into_iter();
             let mut found: Vec<_> =
-                listed.filter_map(|object| Some((keys::parse_legacy(&object.key)?, object.key))).collect();
+                listed.filter_map(|object| Some((layout::parse_legacy(&object.key)?, object.key))).collect();
             found.sort();
             Ok::<_, Error>(found)
         };
         // Chunks first: one that is deleted meanwhile is in a snapshot.
-        let chunks = list(keys::LEGACY_CHUNKS).await?;
-        let snapshot = list(keys::SNAPSHOTS).await?.pop();
+        let chunks = list(layout::LEGACY_CHUNKS).await?;
+        let snapshot = list(layout::SNAPSHOTS).await?.pop();
         let covered = snapshot.as_ref().map_or(0, |(revision, _)| *revision);
         let chunks: Vec<_> = chunks.into_iter().filter(|(last, _)| *last > covered).map(|(_, key)| key).collect();
         let snapshot = snapshot.map(|(_, key)| key);

@@ -19,8 +19,8 @@ use crate::timeline::Timeline;
 use netsy_api::ids::Revision;
 use netsy_api::revision_bump::unreachable_revision;
 use netsy_objects::Bucket;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::replication::Replication;
-use std::sync::Arc;
 
 /// An opened source.
 pub enum Source {
@@ -36,19 +36,21 @@ pub enum Source {
 
 impl Source {
     /// A bucket of either netsy or Go Netsy.
-    pub async fn in_bucket(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+    pub async fn in_bucket(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         Self::of(Timeline::open(bucket.clone(), progress).await, bucket).await
     }
 
     /// Like [`Self::in_bucket`], with [`Timeline::open_incomplete`].
-    pub async fn in_incomplete_bucket(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+    pub async fn in_incomplete_bucket(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         Self::of(Timeline::open_incomplete(bucket.clone(), progress).await, bucket).await
     }
 
-    async fn of(opened: Result<Timeline>, bucket: Arc<dyn Bucket>) -> Result<Self> {
+    async fn of(opened: Result<Timeline>, bucket: KeyedBucket) -> Result<Self> {
         match opened {
             Ok(timeline) => Ok(Self::Bucket(Box::new(timeline))),
-            Err(error @ Error::Unusable { .. }) => LegacyBucket::open(bucket).await?.map(Self::Legacy).ok_or(error),
+            Err(error @ Error::Unusable { .. }) => {
+                LegacyBucket::open(bucket.plain().clone()).await?.map(Self::Legacy).ok_or(error)
+            }
             Err(error) => Err(error),
         }
     }

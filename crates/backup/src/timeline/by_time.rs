@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::point::{Moment, Point, now};
 use futures::TryStreamExt;
 use netsy_api::ids::{LogIndex, Revision, UnixMillis};
-use netsy_objects::object_log::LogPoint;
+use netsy_objects::format::LogPoint;
 use netsy_objects::read::ReadError;
 
 /// Primaries' clocks differ by less, so a smaller step back after the time casts no doubt on the cut.

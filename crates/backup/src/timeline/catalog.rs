@@ -5,12 +5,13 @@ use crate::error::Result;
 use futures::{StreamExt, stream};
 use netsy_api::ids::{ChunkSeq, LogIndex};
 use netsy_objects::encryption::{key_id_of, lacks_key};
-use netsy_objects::format::CHUNK_HEADER_READ_BYTES;
+use netsy_objects::format::{CHUNK_HEADER_READ_BYTES, LogPoint};
 use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::object_log::{LogListing, LogPoint, Source};
-use netsy_objects::read::{ReadError, retried};
+use netsy_objects::object_log::{LogListing, Source};
+use netsy_objects::read::ReadError;
+use netsy_objects::retry::retried;
 use netsy_objects::snapshot::{list_snapshots, read_snapshot_manifest};
-use netsy_objects::{StoreError, keys};
+use netsy_objects::{StoreError, layout};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -118,7 +119,7 @@ impl Timeline {
         let mut snapshots = vec![];
         let mut refusal = None;
         let mut indexes = list_snapshots(bucket).await?;
-        indexes.retain(|index| !damaged.contains(&keys::snapshot_manifest(*index)));
+        indexes.retain(|index| !damaged.contains(&layout::snapshot_manifest(*index)));
 
         let mut manifests = stream::iter(indexes).map(|index| self.manifest(index)).buffered(MANIFESTS_PARALLEL);
         while let Some(manifest) = manifests.next().await {
@@ -146,7 +147,7 @@ impl Timeline {
             return Ok(cached);
         }
 
-        let manifest = Arc::new(read_snapshot_manifest(&**self.log.bucket(), self.log.cluster_id(), index).await?);
+        let manifest = Arc::new(read_snapshot_manifest(self.log.bucket(), self.log.cluster_id(), index).await?);
         if let Some(cache) = &self.manifests {
             cache.lock().insert(index, manifest.clone());
         }
@@ -166,14 +167,14 @@ impl Timeline {
 
     /// The key of the log before the first snapshot may have no snapshot of its own.
     async fn check_first_key(&self, catalog: &Catalog) -> Result<()> {
-        let bucket = &**self.log.bucket();
+        let bucket = self.log.bucket();
         let Some(keyring) = bucket.keyring() else { return Ok(()) };
         if keyring.settings().is_empty() || catalog.bases.is_empty() || self.lacks_earlier_key() {
             return Ok(());
         }
         for object in catalog.plan(ChunkSeq(0)).objects.into_iter().take(FIRST_HEADERS_MAX) {
             let name = object.key();
-            let header = retried(bucket, || bucket.get_range(&name, 0..CHUNK_HEADER_READ_BYTES)).await?;
+            let header = retried(&**bucket, || bucket.get_range(&name, 0..CHUNK_HEADER_READ_BYTES)).await?;
             let Some(id) = header.as_ref().and_then(key_id_of) else { continue };
             // A read that needs the key reports any other failure.
             if let Some(error) = keyring.key(id).await.err().filter(lacks_key) {

@@ -6,13 +6,14 @@ use crate::error::{Result, listed};
 use crate::point::{Moment, now};
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
 use netsy_objects::complete_until::CompleteUntil;
-use netsy_objects::encryption::EncryptionState;
+use netsy_objects::encryption_state::EncryptionState;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, JsonObject, Registration};
 use netsy_objects::placeholder::{ClusterObject, Contents};
 use netsy_objects::reach::LogReach;
-use netsy_objects::read::{ReadError, list_all, retried};
+use netsy_objects::read::ReadError;
 use netsy_objects::replication::Replication;
-use netsy_objects::{Bucket, keys};
+use netsy_objects::retry::{list_all, retried};
+use netsy_objects::{Bucket, layout};
 use netsy_protocol::quorum::QuorumRule;
 use std::time::Duration;
 
@@ -95,7 +96,7 @@ impl Claims {
             None => None,
         };
         // A damaged lock records nothing, and a restore does not need it.
-        let lock = retried(bucket, || bucket.get(keys::ELECTOR)).await?;
+        let lock = retried(bucket, || bucket.get(layout::ELECTOR)).await?;
         let lock = lock.and_then(|lock| ElectorLock::from_json(&lock.bytes).ok());
         let fields = lock.as_ref().map(|lock| &lock.extra);
         let recorded = fields.and_then(CompleteUntil::of).map(|recorded| recorded.time);
@@ -194,7 +195,7 @@ impl Timeline {
     /// A node that stops gracefully records the log's end in its registration. A damaged one records nothing.
     pub(super) async fn read_registered_reach(&mut self) -> Result<()> {
         let bucket = &**self.log.bucket();
-        for object in list_all(bucket, keys::NODES, None).await? {
+        for object in list_all(bucket, layout::NODES, None).await? {
             let read = retried(bucket, || bucket.get(&object.key)).await?;
             let reach = read.and_then(|read| LogReach::of(&Registration::from_json(&read.bytes).ok()?.extra));
             self.claims.reach = self.claims.reach.max(reach);

@@ -23,13 +23,15 @@ use completeness::Claims;
 use etcd_copy::EtcdCopy;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::format::{CHUNK_HEADER_READ_BYTES, read_chunk_meta};
 use netsy_objects::log_reader::LogPiece;
 use netsy_objects::manifest::SnapshotManifest;
 use netsy_objects::object_log::{ObjectLog, Source};
 use netsy_objects::placeholder::{BackupState, ClusterObject, Contents};
-use netsy_objects::read::{ReadError, retried};
-use netsy_objects::{Bucket, keys};
+use netsy_objects::read::ReadError;
+use netsy_objects::retry::retried;
+use netsy_objects::{Bucket, layout};
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -60,7 +62,7 @@ pub struct Timeline {
 impl Timeline {
     /// Fails if the log ends before an entry that it is known to have had. Works without `cluster.json`, which holds no
     /// data.
-    pub async fn open(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+    pub async fn open(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         let mut timeline = Self::open_unchecked(bucket, progress).await?;
         timeline.read_registered_reach().await?;
         match timeline.find_shortfall().await? {
@@ -70,7 +72,7 @@ impl Timeline {
     }
 
     /// Accepts missing objects: [`Point::Latest`] is the newest state that can be read. See [`Self::shortfall`].
-    pub async fn open_incomplete(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+    pub async fn open_incomplete(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         let mut timeline = Self::open_unchecked(bucket, progress).await?;
         timeline.read_registered_reach().await?;
         let shortfall = Mutex::new(timeline.find_shortfall().await?);
@@ -78,7 +80,7 @@ impl Timeline {
     }
 
     /// Lists nothing, as long as `cluster.json` is readable.
-    pub(crate) async fn open_unchecked(bucket: Arc<dyn Bucket>, progress: &Progress) -> Result<Self> {
+    pub(crate) async fn open_unchecked(bucket: KeyedBucket, progress: &Progress) -> Result<Self> {
         let unusable = |reason: &str| Err(Error::unusable(bucket.describe(), reason));
         let mut damage = vec![];
         let opened_at = now();
@@ -92,7 +94,7 @@ impl Timeline {
                 Contents::UnfinishedRestore => return unusable("a restore into it has not finished: run it again"),
             },
             Ok(None) => {
-                damage.push(ReadError::Missing { key: keys::CLUSTER.to_owned() });
+                damage.push(ReadError::Missing { key: layout::CLUSTER.to_owned() });
                 (cluster_of_log(&bucket).await?, None)
             }
             Err(error @ ReadError::Bad { .. }) => match cluster_of_log(&bucket).await? {
@@ -297,9 +299,9 @@ fn beginning(first: &LogPiece) -> Moment {
 }
 
 /// The cluster id in the newest readable chunk.
-async fn cluster_of_log(bucket: &Arc<dyn Bucket>) -> Result<Option<String>> {
+async fn cluster_of_log(bucket: &KeyedBucket) -> Result<Option<String>> {
     for chunk in ObjectLog::new(bucket.clone(), "").list_chunks(ChunkSeq(0)).await?.chunks.iter().rev() {
-        let key = keys::chunk(chunk.seq);
+        let key = layout::chunk(chunk.seq);
         let header = retried(&**bucket, || bucket.get_range(&key, 0..CHUNK_HEADER_READ_BYTES)).await?;
         if let Some(meta) = header.and_then(|header| read_chunk_meta(&header).ok()) {
             return Ok(Some(meta.cluster_id));

@@ -8,7 +8,8 @@ use crate::scan::{Batch, Output};
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision};
 use netsy_api::log::Entry;
-use netsy_objects::object_log::{LogPoint, Source};
+use netsy_objects::format::LogPoint;
+use netsy_objects::object_log::Source;
 use netsy_objects::read::ReadError;
 
 /// Where a replay ends.

@@ -9,7 +9,8 @@ use netsy_node::accepts_name;
 use netsy_objects::claim::Claim;
 use netsy_objects::placeholder::ClusterObject;
 use netsy_objects::probe::live::{self, Step};
-use netsy_objects::{Buckets, Provider, StorageConfig, keys};
+use netsy_objects::snapshot::PART_BYTES_TARGET;
+use netsy_objects::{Buckets, Provider, StorageConfig, layout};
 use std::time::{Duration, Instant};
 
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
@@ -61,7 +62,7 @@ async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
         // The objects must be removed even if the output fails.
         let _ = say(&line(step.name, step.took, step.problem.as_deref(), missing));
     };
-    live::check(&*buckets.data, &mut on_step).await;
+    live::check(&*buckets.data, PART_BYTES_TARGET, &mut on_step).await;
 
     let traits = buckets.metrics.bucket_traits();
     if is_named && failed == 0 {
@@ -106,7 +107,7 @@ async fn contact(storage: &StorageConfig) -> anyhow::Result<()> {
     let impatient = StorageConfig { retry_max_age: storage.retry_max_age.min(CONTACT_RETRY_MAX), ..storage.clone() };
     let buckets = netsy_objects::open(&impatient).await?;
     let began = Instant::now();
-    let problem = buckets.control.get(keys::CLUSTER).await.err().filter(|error| error.is_retryable());
+    let problem = buckets.control.get(layout::CLUSTER).await.err().filter(|error| error.is_retryable());
     let name = format!("reach {}", buckets.metrics.route().unwrap_or("the store"));
     say(&line(&name, began.elapsed(), problem.as_ref().map(|error| error.reason.as_str()), None))?;
     ensure!(problem.is_none(), "the store cannot be reached: check storage.endpoint, the network and the credentials");
@@ -142,7 +143,7 @@ async fn check_cluster(config: &ClusterConfig, buckets: &Buckets) -> anyhow::Res
             config.cluster_id
         ),
         Some((ClusterObject::Placeholder(placeholder), _)) => {
-            bail!("no node starts on {}: {}", keys::CLUSTER, placeholder.refusal())
+            bail!("no node starts on {}: {}", layout::CLUSTER, placeholder.refusal())
         }
         _ => Ok(()),
     }

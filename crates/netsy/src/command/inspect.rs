@@ -5,10 +5,11 @@ use super::backup::secrets::Secrets;
 use super::terminal::quoted;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use netsy_objects::encryption::{DataKey, KeyId, Keyring, key_id_of};
-use netsy_objects::format::FILE_BYTES_MAX;
+use netsy_objects::encryption::{Keyring, key_id_of};
+use netsy_objects::format::{DataKey, FILE_BYTES_MAX};
 use netsy_objects::inspect::{InspectFormat, inspect_with};
-use netsy_objects::{StorageConfig, keys};
+use netsy_objects::layout::KeyId;
+use netsy_objects::{StorageConfig, layout};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -57,12 +58,14 @@ fn data_key(file: &str, id: KeyId) -> anyhow::Result<Option<Arc<DataKey>>> {
     }
     let path = location::local_path(file).map(std::path::absolute).transpose()?;
     let file = path.map_or_else(|| file.to_owned(), |path| path.display().to_string());
-    let bucket = keys::location_of(&file).with_context(|| {
+    let bucket = layout::location_of(&file).with_context(|| {
         format!("{file} needs data key {id}, and is not in a bucket: inspect it there, or unset NETSY_ENCRYPTION_KEYS")
     })?;
     let location = location::parse(bucket)?;
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
-    runtime.block_on(async { Ok(Some(Keyring::new(settings, location.open_read_only().await?).key(id).await?)) })
+    runtime.block_on(async {
+        Ok(Some(Keyring::new(settings, location.open_read_only().await?.plain().clone()).key(id).await?))
+    })
 }
 
 fn read_path(path: &str) -> anyhow::Result<Vec<u8>> {

@@ -13,9 +13,10 @@ use netsy_backup::utc;
 use netsy_objects::encryption::manage::{self, Others};
 use netsy_objects::encryption::usage::{self, Usage};
 use netsy_objects::encryption::wrapping::{LocalKey, WrappingKey};
-use netsy_objects::encryption::{KeyId, KeyObject, KeySettings, Keyring};
+use netsy_objects::encryption::{KeyObject, KeySettings, Keyring};
+use netsy_objects::layout::KeyId;
 use netsy_objects::placeholder::ClusterObject;
-use netsy_objects::read::retried;
+use netsy_objects::retry::retried;
 use netsy_objects::{Bucket, Provider, StorageConfig};
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -170,7 +171,8 @@ fn rotate(args: &RotateArgs) -> anyhow::Result<()> {
         // Leaves no unused key behind if the cluster is unreachable.
         drop(args.node.connect().await?);
         progress.begin("rotating");
-        let key = retried(&*bucket, || manage::create(&bucket, &location.keys, previous, args.wrap.others())).await?;
+        let key =
+            retried(&*bucket, || manage::create(bucket.plain(), &location.keys, previous, args.wrap.others())).await?;
         let request = SetDataKeyRequest { key_id: key.id.to_string() };
         let done = args.node.call_async::<SetDataKeyResponse>("SetDataKey", &request).await;
         Ok((key, done?))

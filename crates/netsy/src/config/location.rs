@@ -7,7 +7,7 @@ use super::{Loaded, storage};
 use anyhow::bail;
 use netsy_objects::claim::Claim;
 use netsy_objects::manifest::{ClusterManifest, JsonObject};
-use netsy_objects::{Provider, StorageConfig, keys};
+use netsy_objects::{Provider, StorageConfig, layout};
 use serde_json::Value;
 use std::path::PathBuf;
 
@@ -110,7 +110,7 @@ async fn find_manifest(storage: &StorageConfig, cluster_id: &str) -> anyhow::Res
         return Ok(None);
     }
     let buckets = netsy_objects::open(storage).await?;
-    let Some(object) = buckets.data.get(keys::CLUSTER).await? else { return Ok(None) };
+    let Some(object) = buckets.data.get(layout::CLUSTER).await? else { return Ok(None) };
     if Claim::from_json(&object.bytes).is_ok() {
         return Ok(None);
     }

@@ -7,7 +7,7 @@ use crate::config::sources::{CLUSTER_ID, Overlap, fill};
 use crate::config::{self, ClusterConfig, values};
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_api::ids::{NAME_CHARS_MAX, check_name};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -193,7 +193,7 @@ pub(super) fn cluster_id(token: &str) -> String {
 fn local_location(member: &Member) -> anyhow::Result<Value> {
     // As in etcd, data overrides the flags. The import checks the member list in etcd's.
     let store = local_store(&member.data_dir);
-    let has_data = member.data_dir.join("member/snap/db").exists() || store.join(keys::CLUSTER).exists();
+    let has_data = member.data_dir.join("member/snap/db").exists() || store.join(layout::CLUSTER).exists();
     ensure!(
         !member.existing || has_data,
         "--initial-cluster-state is existing and NETSY_STORAGE_URL is not set: set it to the bucket of the cluster to \

@@ -5,7 +5,7 @@ use crate::command::server::ipv6_takes_both;
 use anyhow::{Context, anyhow, bail, ensure};
 use netsy_net::{Address, Target, Url};
 use netsy_objects::import::EtcdMember;
-use netsy_objects::manifest::MemberId;
+use netsy_objects::layout::MemberId;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 

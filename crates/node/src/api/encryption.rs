@@ -4,8 +4,10 @@ use crate::api::Node;
 use crate::cluster::encryption::load_everywhere;
 use crate::error::ChangeError;
 use netsy_objects::encryption::manage::{self, Others};
-use netsy_objects::encryption::{EncryptionState, KeyId, LEVEL, usage};
-use netsy_objects::keys;
+use netsy_objects::encryption::usage;
+use netsy_objects::encryption_state::{EncryptionState, LEVEL};
+use netsy_objects::layout;
+use netsy_objects::layout::KeyId;
 use std::error::Error;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -64,8 +66,8 @@ impl Node {
         let bucket = self.0.object_log.bucket();
         let key = match *stored_key {
             // A bucket that was emptied since has lost it.
-            Some(key) if bucket.get(&keys::data_key(key)).await?.is_some() => key,
-            _ => manage::create(bucket, registry.store.keyring.settings(), None, Others::Keep).await?.id,
+            Some(key) if bucket.get(&layout::data_key(key)).await?.is_some() => key,
+            _ => manage::create(bucket.plain(), registry.store.keyring.settings(), None, Others::Keep).await?.id,
         };
         *stored_key = Some(key);
 
@@ -136,7 +138,7 @@ impl Node {
     async fn check_plaintext(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
         match usage::find_plaintext(&**self.0.object_log.bucket()).await? {
             // Only an operator removes it.
-            Some(name) if name == keys::BOOTSTRAP => Ok(()),
+            Some(name) if name == layout::BOOTSTRAP => Ok(()),
             // Garbage collection keeps two snapshots, and an idle cluster would write no second one.
             Some(_) => Ok(self.0.proposer.no_op().await?),
             None => {

@@ -181,7 +181,7 @@ mod tests {
         let node = crate::test_nodes::alone_with_bucket_elections(directory.path(), buckets, 2).await;
         let known = node.members_as_of(Duration::ZERO).await;
         assert_eq!(known.len(), 1);
-        bucket.inject(BucketOp::List, netsy_objects::keys::NODES, 0, u64::MAX, BucketFault::Hang(HANGS));
+        bucket.inject(BucketOp::List, netsy_objects::layout::NODES, 0, u64::MAX, BucketFault::Hang(HANGS));
         let began = Instant::now();
         for _ in 0..100 {
             assert_eq!(node.members_as_of(Duration::ZERO).await, known);
@@ -191,7 +191,7 @@ mod tests {
 
         // A linearizable listing reads the bucket, so it returns the bucket's error.
         bucket.clear();
-        bucket.inject(BucketOp::List, netsy_objects::keys::NODES, 0, u64::MAX, BucketFault::Refused);
+        bucket.inject(BucketOp::List, netsy_objects::layout::NODES, 0, u64::MAX, BucketFault::Refused);
         assert!(node.members_linearizable().await.is_err(), "it used the cache");
         bucket.clear();
         node.finish().await;

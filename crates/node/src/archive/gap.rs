@@ -11,7 +11,8 @@ use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term, UnixMillis};
 use netsy_localdb::{Readers, Uploaded};
 use netsy_objects::StoreError;
 use netsy_objects::encryption::lacks_key;
-use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::format::LogPoint;
+use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::read::ReadError;
 use netsy_objects::restore::RestoreError;
@@ -59,8 +60,7 @@ impl Remains {
             Some(newest) => unless_lost(log.read_chunk(newest.seq).await)?,
             None => None,
         };
-        let snapshot =
-            unless_lost(newest_snapshot(&**log.bucket(), log.cluster_id()).await)?.map(|found| found.covers());
+        let snapshot = unless_lost(newest_snapshot(log.bucket(), log.cluster_id()).await)?.map(|found| found.covers());
 
         let lacks = |index: LogIndex, of: Option<Term>| {
             index.0 > 0 && term_at(index).is_none_or(|own| of.is_some_and(|of| of != own))

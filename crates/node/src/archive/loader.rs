@@ -2,11 +2,9 @@
 //!
 //! Each part is offered to the engine, which decides what is stored and what is truncated.
 
-use super::gap;
-use super::last_chunk;
 use super::peer_snapshot::Transfers;
 use super::restore_sink::{Covers, EngineSink};
-use super::rules;
+use super::{gap, last_chunk, rules};
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
 use crate::cluster::authority::Authority;
@@ -23,7 +21,8 @@ use crate::telemetry::{BucketHealth, settle};
 use crate::write::LogThread;
 use crate::write::queue::Payload;
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
-use netsy_objects::object_log::{ListedChunk, LogListing, LogPoint, NewChunk, ObjectLog};
+use netsy_objects::format::LogPoint;
+use netsy_objects::object_log::{ListedChunk, LogListing, NewChunk, ObjectLog};
 use netsy_objects::restore::{CaughtUp, catch_up, listed_after, restore};
 use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece, StoreResult};
 use netsy_protocol::reconcile::Run;

@@ -10,7 +10,7 @@ use crate::error::StartError;
 use crate::host::failpoint;
 use crate::telemetry::settle;
 use netsy_api::ids::{ChunkSeq, Term};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::log_reader::LogPiece as ReadPiece;
 use netsy_objects::object_log::{Created, NewChunk};
 use netsy_protocol::event::{CallId, StoreResult};
@@ -63,7 +63,7 @@ impl Loader {
             }
             Ok(Created::CleanedUp) => StoreResult::SealCleanedUp,
             Ok(Created::Taken(chunk)) => {
-                let piece = ReadPiece::from_chunk(keys::chunk(chunk.meta.seq), *chunk);
+                let piece = ReadPiece::from_chunk(layout::chunk(chunk.meta.seq), *chunk);
                 let taken = async {
                     let skip = point.follow(&piece)?;
                     let entries = piece.entries.get(skip..).unwrap_or_default();

@@ -1,16 +1,14 @@
 //! Executes the engine's requests for the manifest, the elector lock and registrations (R1, R10, R11).
 
-use crate::cluster::Registry;
 use crate::cluster::authority::Authority;
 use crate::cluster::convert::{elections_of, from_stored, registered, to_stored};
-use crate::cluster::encryption;
 use crate::cluster::founding::{self, Founders};
 use crate::cluster::guard::position;
 use crate::cluster::manifest_store::{ManifestStore, Swapped};
 use crate::cluster::member_list::is_same_start;
 use crate::cluster::peers::PeerLinks;
 use crate::cluster::registrations::{Claim, restore};
-use crate::cluster::resumption;
+use crate::cluster::{Registry, encryption, resumption};
 use crate::error::StartError;
 use crate::host::random::nonce;
 use crate::log::LocalLog;
@@ -22,7 +20,7 @@ use netsy_objects::manifest::Registration;
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
 use netsy_objects::restore::listed_after;
-use netsy_objects::{Version, bootstrap, keys, manifest as stored};
+use netsy_objects::{Version, bootstrap, layout, manifest as stored};
 use netsy_protocol::command::StoreCall;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::StoreResult;
@@ -231,7 +229,7 @@ impl ControlCalls {
             return Err(StartError::Config(format!(
                 "object {} is missing, but this node has a cluster's data: restore the bucket's objects, or correct \
                  the bucket and prefix",
-                keys::CLUSTER
+                layout::CLUSTER
             )));
         }
 
@@ -423,8 +421,8 @@ impl ControlCalls {
         Err(StartError::Config(format!(
             "objects {} and {} are missing or were replaced, but this node has a cluster's data: restore the bucket's objects, \
              or correct the bucket and prefix",
-            keys::CLUSTER,
-            keys::ELECTOR
+            layout::CLUSTER,
+            layout::ELECTOR
         )))
     }
 
@@ -484,12 +482,12 @@ fn log_bootstrap(start: LogStart) {
             entries = initial.entries,
             revision = initial.revision.0,
             "bootstrapping a new cluster from {}",
-            keys::BOOTSTRAP
+            layout::BOOTSTRAP
         ),
         LogStart::Log { file: true } => tracing::warn!(
             event = "bootstrap_not_used",
             "the bucket already has an object log, which the cluster keeps using: {} is ignored",
-            keys::BOOTSTRAP
+            layout::BOOTSTRAP
         ),
         LogStart::Log { file: false } | LogStart::Nothing => {}
     }
@@ -555,7 +553,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let buckets = crate::test_nodes::buckets(directory.path()).await;
         std::fs::create_dir_all(directory.path().join("store")).expect("the store's folder");
-        let file = directory.path().join("store").join(keys::BOOTSTRAP);
+        let file = directory.path().join("store").join(layout::BOOTSTRAP);
         std::fs::write(&file, "no such file").expect("put there");
         let metrics = buckets.metrics.clone();
         let reads = || metrics.of(ObjectKind::Other).reads.count_of(CallOutcome::Success);
@@ -579,7 +577,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let buckets = crate::test_nodes::buckets(directory.path()).await;
         let node = crate::test_nodes::alone_with_bucket_elections(directory.path(), buckets, 1).await;
-        let [manifest, lock] = [keys::CLUSTER, keys::ELECTOR].map(|key| directory.path().join("store").join(key));
+        let [manifest, lock] = [layout::CLUSTER, layout::ELECTOR].map(|key| directory.path().join("store").join(key));
         let aside = directory.path().join("aside");
         std::fs::rename(&manifest, &aside).expect("moved");
         std::fs::remove_file(&lock).expect("removed");

@@ -1,7 +1,7 @@
 //! Decides when a cluster that writes plaintext can begin to encrypt: once every member has a wrapping key.
 
 use super::Registry;
-use netsy_objects::encryption::LEVEL;
+use netsy_objects::encryption_state::LEVEL;
 use netsy_objects::manifest::Registration;
 use netsy_objects::member::UNSTARTED;
 use parking_lot::Mutex;

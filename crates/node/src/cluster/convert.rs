@@ -1,6 +1,7 @@
 //! Conversions between the bucket's objects and the engine's types.
 
 use crate::error::StartError;
+use netsy_objects::layout::MemberId;
 use netsy_objects::manifest as stored;
 use netsy_protocol::config::RegisteredNode;
 use netsy_protocol::delegation::Elections;
@@ -86,7 +87,7 @@ pub(crate) fn to_stored(manifest: &Manifest, extra: stored::Extra) -> stored::Cl
         read_lease_ms: manifest.read_lease,
         config_version: manifest.config_version,
         nonce: manifest.nonce,
-        members: manifest.members.iter().map(|(node, id)| (node.clone(), stored::MemberId(*id))).collect(),
+        members: manifest.members.iter().map(|(node, id)| (node.clone(), MemberId(*id))).collect(),
         recovered: manifest.recovered.map(|point| stored::Recovered { term: point.term, index: point.index }),
         kept: manifest.kept.as_ref().map(stored_voter),
         extra,

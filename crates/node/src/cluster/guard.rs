@@ -9,10 +9,9 @@ use super::founding::has_formed;
 use crate::telemetry::outage::Restriction;
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterUid, Nonce, Term};
-use netsy_objects::Bucket;
 use netsy_objects::gated::Gate;
-use netsy_objects::keys;
 use netsy_objects::manifest::ClusterManifest;
+use netsy_objects::{Bucket, layout};
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -144,7 +143,7 @@ impl Mismatch {
             format!(
                 "object {} in {store} {how}. The Primary refills the bucket; if no majority of the voters is left, see \
                  \"When the bucket is gone\" in docs/disasters.md",
-                keys::CLUSTER
+                layout::CLUSTER
             )
         };
 

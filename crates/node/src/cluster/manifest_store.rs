@@ -9,14 +9,15 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use netsy_api::ids::{ClusterUid, NodeId, Session};
 use netsy_objects::bucket::Tagged;
-use netsy_objects::encryption::{EncryptionState, KeySettings, Keyring};
+use netsy_objects::encryption::{KeySettings, Keyring};
+use netsy_objects::encryption_state::EncryptionState;
 use netsy_objects::feature_level::FeatureLevel;
 use netsy_objects::identity::ClusterIdentity;
 use netsy_objects::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, VoterId};
 use netsy_objects::process::store_location;
 use netsy_objects::reach::LogReach;
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
-use netsy_objects::{Bucket, Object, StoreError, Version, keys};
+use netsy_objects::{Bucket, Object, StoreError, Version, layout};
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -214,14 +215,14 @@ impl ManifestStore {
         if let Some(uid) = self.newest().and_then(|manifest| manifest.cluster_uid()) {
             return Ok(Some(uid));
         }
-        let stored = self.get::<ClusterIdentity>(keys::IDENTITY).await?;
+        let stored = self.get::<ClusterIdentity>(layout::IDENTITY).await?;
         Ok(stored.map(|(identity, _)| identity.cluster_uid))
     }
 
     /// Creates `identity.json`, unless another node has.
     pub(crate) async fn propose_identity(&self, uid: ClusterUid) -> Result<Swapped, ManifestStoreError> {
         let is_mine = |stored: &ClusterIdentity| stored.cluster_uid == uid;
-        self.put(keys::IDENTITY, None, &ClusterIdentity::new(uid), is_mine).await
+        self.put(layout::IDENTITY, None, &ClusterIdentity::new(uid), is_mine).await
     }
 
     /// How far the object log is known to have reached.
@@ -334,7 +335,7 @@ impl ManifestStore {
     pub(crate) async fn fetch(&self) -> Result<Fetched<ClusterManifest>, ManifestStoreError> {
         // Taken before the read: a newer manifest that is observed meanwhile would make the result look like a rollback.
         let known = self.known();
-        let fetched = Fetched::read(&*self.bucket, keys::CLUSTER).await?;
+        let fetched = Fetched::read(&*self.bucket, layout::CLUSTER).await?;
 
         if let Some(mismatch) = self.guard.judge(known, &fetched) {
             let problem = mismatch.explain(&self.describe());
@@ -344,7 +345,7 @@ impl ManifestStore {
                 self.guard.set_mismatch(Some(mismatch), &self.describe());
                 self.guard.suspected.notify_one();
             }
-            return Err(StoreError::unavailable("get", keys::CLUSTER, problem).into());
+            return Err(StoreError::unavailable("get", layout::CLUSTER, problem).into());
         }
 
         self.accept(&fetched)?;
@@ -362,7 +363,7 @@ impl ManifestStore {
                 "it belongs to the cluster with identity {stored_uid}, and this node to the one with identity {own_uid}: \
                  put this cluster's objects back, or see \"When the bucket is gone\" in docs/disasters.md"
             );
-            return Err(with_key(keys::CLUSTER, ManifestError::Invalid(why)).into());
+            return Err(with_key(layout::CLUSTER, ManifestError::Invalid(why)).into());
         }
 
         self.observe(manifest);
@@ -378,7 +379,7 @@ impl ManifestStore {
         // A later listing must not return an earlier registration than this read.
         self.departed.lock().remove(node);
 
-        match self.get::<Registration>(&keys::node(node)).await {
+        match self.get::<Registration>(&layout::node(node)).await {
             Err(ManifestStoreError::Invalid(ManifestError::Invalid(error))) if skips_damaged_registration() => {
                 let is_newly_unreadable = self.unreadable.lock().insert(node.clone());
                 if is_newly_unreadable {
@@ -437,7 +438,7 @@ impl ManifestStore {
             }
             stored.nonce == manifest.nonce
         };
-        let swapped = self.put(keys::CLUSTER, expected, &manifest, is_mine).await?;
+        let swapped = self.put(layout::CLUSTER, expected, &manifest, is_mine).await?;
         if matches!(swapped, Swapped::Won(_)) {
             self.observe(&manifest);
         }
@@ -451,7 +452,7 @@ impl ManifestStore {
         expected: Option<&Version>,
         registration: &Registration,
     ) -> Result<Swapped, ManifestStoreError> {
-        let key = keys::node(&registration.node_id);
+        let key = layout::node(&registration.node_id);
         let registration =
             Registration { schema_version: self.feature_level().schema_version(), ..registration.clone() };
 
@@ -469,7 +470,7 @@ impl ManifestStore {
     }
 
     pub(crate) async fn read_lock(&self) -> Result<Option<(ElectorLock, Version)>, ManifestStoreError> {
-        let stored = self.get::<ElectorLock>(keys::ELECTOR).await?;
+        let stored = self.get::<ElectorLock>(layout::ELECTOR).await?;
         if let Some((lock, _)) = &stored {
             self.observe_object_log_end(&lock.extra);
         }
@@ -484,7 +485,7 @@ impl ManifestStore {
     ) -> Result<Swapped, ManifestStoreError> {
         let nonce = lock.nonce;
         let lock = ElectorLock { schema_version: self.feature_level().schema_version(), ..lock.clone() };
-        self.put(keys::ELECTOR, expected, &lock, move |stored: &ElectorLock| stored.nonce == nonce).await
+        self.put(layout::ELECTOR, expected, &lock, move |stored: &ElectorLock| stored.nonce == nonce).await
     }
 
     /// Reads all registrations, skipping any that is deleted after the listing.
@@ -511,8 +512,8 @@ impl ManifestStore {
         let mut registrations = Vec::new();
         let mut after: Option<String> = None;
         loop {
-            let page = self.bucket.list_tagged(keys::NODES, after.as_deref(), LIST_MAX).await?;
-            let node_and_tag = |(object, tag): &Tagged| Some((keys::parse_node(&object.key)?, tag.clone()));
+            let page = self.bucket.list_tagged(layout::NODES, after.as_deref(), LIST_MAX).await?;
+            let node_and_tag = |(object, tag): &Tagged| Some((layout::parse_node(&object.key)?, tag.clone()));
             let nodes: Vec<_> = page.iter().filter_map(node_and_tag).collect();
             let reads = futures::stream::iter(nodes).map(|(node, tag)| self.listed_registration(node, tag));
             let read: Vec<_> = reads.buffered(READS_MAX).try_collect().await?;
@@ -575,7 +576,7 @@ impl ManifestStore {
     }
 
     pub(crate) async fn delete_registrations(&self, nodes: &[NodeId]) -> Result<(), ManifestStoreError> {
-        let object_keys: Vec<_> = nodes.iter().map(keys::node).collect();
+        let object_keys: Vec<_> = nodes.iter().map(layout::node).collect();
         Ok(self.bucket.delete_many(&object_keys).await?)
     }
 

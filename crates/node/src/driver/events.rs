@@ -16,17 +16,14 @@ use crate::write::queue::{Op, Payload};
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId, Term};
 use netsy_api::log::Entry;
+use netsy_objects::format::LogPoint;
 use netsy_objects::manifest::Registration;
-use netsy_objects::object_log::LogPoint;
 use netsy_peer::ForwardReply;
-use netsy_protocol::engine::Creating;
-use netsy_protocol::engine::NotPrimary;
+use netsy_protocol::engine::{Creating, NotPrimary};
 use netsy_protocol::event::{CallId, Event, LocalSeq, LogPiece, StreamId};
-use netsy_protocol::message::PrimaryHeartbeat;
-use netsy_protocol::message::{Hello, ToPrimary, ToReplica};
+use netsy_protocol::message::{Hello, PrimaryHeartbeat, ToPrimary, ToReplica};
 use netsy_protocol::step::{Input, LogSource};
-use netsy_runtime::simulation::is_mutant;
-use netsy_runtime::simulation::observe;
+use netsy_runtime::simulation::{is_mutant, observe};
 use std::sync::Arc;
 
 impl LogEvents for Driver {

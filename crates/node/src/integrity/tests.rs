@@ -72,7 +72,7 @@ async fn a_lone_node_does_not_archive_a_value_that_the_bucket_contradicts() {
     revert_to_schema_1(&directory.path().join("node"), "9000");
     let node = alone(directory.path(), |config| config.snapshot_records = 1).await;
     eventually("damage", || node.damage().is_some()).await;
-    assert!(newest_snapshot(&**node.0.object_log.bucket(), "c").await.expect("bucket").is_none());
+    assert!(newest_snapshot(node.0.object_log.bucket(), "c").await.expect("bucket").is_none());
     node.close_damaged().await.expect("close");
     let node = alone(directory.path(), |_| ()).await;
     assert_eq!(balance(&node).await, ValueRef::Here("1000".into()));

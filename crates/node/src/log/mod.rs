@@ -13,7 +13,7 @@ use crate::telemetry::metrics::Metrics;
 use disk_reads::DiskReads;
 use netsy_api::ids::LogIndex;
 use netsy_localdb as localdb;
-use netsy_objects::object_log::LogPoint;
+use netsy_objects::format::LogPoint;
 use netsy_runtime::simulation;
 use parking_lot::Mutex;
 use quota::Usage;
@@ -21,8 +21,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use term_starts::TermStarts;
-use tokio::sync::Mutex as AsyncMutex;
-use tokio::sync::watch;
+use tokio::sync::{Mutex as AsyncMutex, watch};
 
 /// The read side of the local database. Only the log thread writes.
 pub(crate) struct LocalLog {

@@ -202,9 +202,9 @@ impl BucketChecker {
 
     /// The check reads with the keys in memory, so it would not notice that the bucket has lost them.
     async fn repair_data_keys(&self) -> Result<(), StoreError> {
-        let bucket = &**self.object_log.bucket();
+        let bucket = self.object_log.bucket();
         let Some(keyring) = bucket.keyring() else { return Ok(()) };
-        for key in keyring.repair(bucket).await? {
+        for key in keyring.repair(&**bucket).await? {
             tracing::warn!(event = "data_key_restored", %key, "a data key was missing or damaged; wrote it again");
         }
         Ok(())

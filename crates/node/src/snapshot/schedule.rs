@@ -8,7 +8,7 @@ use crate::snapshot::Snapshotter;
 use netsy_api::ids::ChunkSeq;
 use netsy_api::record::migration::State;
 use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
-use netsy_objects::object_log::LogPoint;
+use netsy_objects::format::LogPoint;
 use netsy_objects::segment::{MergePolicy, merge_all};
 use netsy_objects::snapshot::CheckedSnapshot;
 use netsy_runtime::hold;
@@ -306,7 +306,10 @@ mod tests {
         }
         let end = write("a write").await;
         let newest = loop {
-            let newest = newest_snapshot(&*shared.data, "c").await.expect("a bucket");
+            let newest =
+                newest_snapshot(&netsy_objects::encryption::KeyedBucket::without_keys(shared.data.clone()), "c")
+                    .await
+                    .expect("a bucket");
             if let Some(newest) = newest.filter(|newest| newest.revision >= end) {
                 break newest;
             }

@@ -3,7 +3,7 @@
 use crate::error::ManifestStoreError;
 use crate::snapshot::check::{BucketChecker, INTERVAL_MAX, INTERVAL_MIN};
 use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
-use netsy_objects::{ErrorKind, StoreError, keys};
+use netsy_objects::{ErrorKind, StoreError, layout};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -24,17 +24,17 @@ impl BucketChecker {
         // Before the read, because the manifest may change during it.
         let known = store.newest().map(|manifest| manifest.config_version);
         let Some(manifest) = store.read().await? else {
-            return Ok(known.map(|_| format!("object {} is missing", keys::CLUSTER)));
+            return Ok(known.map(|_| format!("object {} is missing", layout::CLUSTER)));
         };
         if Some(manifest.config_version) < known {
-            return Ok(Some(format!("object {} was replaced by an earlier version", keys::CLUSTER)));
+            return Ok(Some(format!("object {} was replaced by an earlier version", layout::CLUSTER)));
         }
         // The last stop leaves no voter, and a new node then restores the cluster without any registration.
         let is_needed = !self.audit.findings.lock().is_last_stop;
         for voter in &manifest.voters {
             if store.registration(&voter.node_id).await?.is_none() && is_needed {
                 store.guard.suspected.notify_one();
-                return Ok(Some(format!("object {} is missing", keys::node(&voter.node_id))));
+                return Ok(Some(format!("object {} is missing", layout::node(&voter.node_id))));
             }
         }
         Ok(None)
@@ -62,7 +62,7 @@ impl BucketChecker {
         let keyring = &self.snapshotter.registry.store.keyring;
         let Some(current) = keyring.current() else { return true };
         let began = Instant::now();
-        let outcome = check.run(&**self.object_log.bucket(), keyring.settings(), current, tried).await;
+        let outcome = check.run(self.object_log.bucket(), keyring.settings(), current, tried).await;
         let mut findings = self.audit.findings.lock();
         let mut found = match outcome {
             Ok(found) => found,

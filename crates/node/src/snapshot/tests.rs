@@ -105,7 +105,7 @@ async fn damage_is_not_repaired_until_a_member_could_start() {
     let registration = store.join("nodes/n.json");
     let aside = directory.path().join("aside");
     fs::rename(&registration, &aside).expect("moved");
-    fs::remove_file(store.join(netsy_objects::keys::chunk(node.0.local.uploaded().seq))).expect("removed");
+    fs::remove_file(store.join(netsy_objects::layout::chunk(node.0.local.uploaded().seq))).expect("removed");
 
     assert_eq!(check(&node).await, RestoreState::Unrestorable);
     let status = node.archive_status();

@@ -14,9 +14,10 @@ use futures::Stream;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::Row;
 use netsy_localdb as localdb;
-use netsy_objects::encryption::{KeyId, snapshot_key};
+use netsy_objects::encryption::snapshot_key;
+use netsy_objects::format::LogPoint;
+use netsy_objects::layout::KeyId;
 use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::object_log::LogPoint;
 use netsy_objects::snapshot::{
     NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot_with_schema,
 };
@@ -40,7 +41,7 @@ const READS_PER_BATCH: usize = 16;
 
 impl Snapshotter {
     pub(super) async fn newest(&self) -> Result<Last, TaskError> {
-        let found = match newest_snapshot(&**self.object_log.bucket(), &self.config.cluster_id).await {
+        let found = match newest_snapshot(self.object_log.bucket(), &self.config.cluster_id).await {
             // Only a snapshot under the current key makes the bucket restorable again.
             Err(netsy_objects::read::ReadError::Store(error)) if netsy_objects::encryption::lacks_key(&error) => None,
             found => found.map_err(TaskError::in_step("the newest snapshot"))?,

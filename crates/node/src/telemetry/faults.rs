@@ -4,7 +4,7 @@
 //! The calls are retried, because an operator may fix the cause. A fault is logged when it first occurs, when its cause
 //! changes, and then once a minute.
 
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_protocol::command::StoreCall;
 use netsy_protocol::event::StoreResult;
 use parking_lot::Mutex;
@@ -30,14 +30,14 @@ pub(crate) struct Subject {
 impl Subject {
     pub(crate) fn of(call: &StoreCall) -> Self {
         let (name, writes, is_object_log) = match call {
-            StoreCall::ReadManifest => (keys::CLUSTER, false, false),
-            StoreCall::SwapManifest { .. } => (keys::CLUSTER, true, false),
-            StoreCall::ReadLock => (keys::ELECTOR, false, false),
-            StoreCall::SwapLock { .. } => (keys::ELECTOR, true, false),
-            StoreCall::ListNodes => (keys::NODES, false, false),
-            StoreCall::MarkStopped { .. } => (keys::NODES, true, false),
-            StoreCall::LoadLog | StoreCall::CheckSeal { .. } => (keys::LOG, false, true),
-            StoreCall::CreateSeal { .. } => (keys::LOG, true, true),
+            StoreCall::ReadManifest => (layout::CLUSTER, false, false),
+            StoreCall::SwapManifest { .. } => (layout::CLUSTER, true, false),
+            StoreCall::ReadLock => (layout::ELECTOR, false, false),
+            StoreCall::SwapLock { .. } => (layout::ELECTOR, true, false),
+            StoreCall::ListNodes => (layout::NODES, false, false),
+            StoreCall::MarkStopped { .. } => (layout::NODES, true, false),
+            StoreCall::LoadLog | StoreCall::CheckSeal { .. } => (layout::LOG, false, true),
+            StoreCall::CreateSeal { .. } => (layout::LOG, true, true),
         };
         Self { name, writes, is_object_log }
     }

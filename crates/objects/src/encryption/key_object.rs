@@ -1,10 +1,10 @@
 //! `keys/{id}.json`: a data key, wrapped once by each wrapping key.
 
-use super::KeyId;
 use crate::bucket::{Bucket, Result, StoreError, Version};
-use crate::keys;
+use crate::layout;
+use crate::layout::KeyId;
 use crate::manifest::{JsonObject, ManifestError};
-use crate::read::{list_all, retried};
+use crate::retry::{list_all, retried};
 use crate::settle::{Settled, swap_settled};
 use netsy_api::ids::UnixMillis;
 use serde::{Deserialize, Serialize};
@@ -59,8 +59,8 @@ impl JsonObject for KeyObject {
 impl KeyObject {
     /// The IDs of a bucket's data keys.
     pub async fn list(bucket: &dyn Bucket) -> Result<Vec<KeyId>> {
-        let listed = list_all(bucket, keys::DATA_KEYS, None).await?;
-        Ok(listed.iter().filter_map(|object| keys::parse_data_key(&object.key)).collect())
+        let listed = list_all(bucket, layout::DATA_KEYS, None).await?;
+        Ok(listed.iter().filter_map(|object| layout::parse_data_key(&object.key)).collect())
     }
 
     /// Reads a key that must exist.
@@ -70,7 +70,7 @@ impl KeyObject {
 
     /// `prefix` is empty, or that of a replaced cluster.
     pub(super) async fn read_below(bucket: &dyn Bucket, prefix: &str, id: KeyId) -> Result<(Self, Version)> {
-        let key = format!("{prefix}{}", keys::data_key(id));
+        let key = format!("{prefix}{}", layout::data_key(id));
         let remedy = "copy it back from a backup, because the objects that it encrypts need it";
         let Some(object) = retried(bucket, || bucket.get(&key)).await? else {
             let reason = format!("data key {id} is missing in {}: {remedy}", bucket.describe());
@@ -94,7 +94,7 @@ impl KeyObject {
         prefix: &str,
         expected: Option<&Version>,
     ) -> Result<bool> {
-        let key = format!("{prefix}{}", keys::data_key(self.id));
+        let key = format!("{prefix}{}", layout::data_key(self.id));
         let bytes = self.to_json().map_err(|error| StoreError::refused("swap", &key, error))?;
         let settled = swap_settled(bucket, &key, expected, bytes.clone().into(), &|found| found == bytes).await?;
         Ok(matches!(settled, Settled::Mine(_)))

@@ -1,15 +1,18 @@
 //! Verifies what can be verified without a key: checksums, headers, and that the latest state lacks no object.
 
+use super::KeyedBucket;
 use super::snapshot_manifest::named_key;
 use super::{EncryptedSnapshotManifest, KeyObject, key_id_of};
 use crate::bucket::Bucket;
+use crate::format::LogPoint;
 use crate::format::file::verified_header;
-use crate::keys::{self, SnapshotKey};
+use crate::layout::{self, SnapshotKey};
 use crate::manifest::{ElectorLock, JsonObject, Registration, SnapshotManifest};
-use crate::object_log::{LogListing, LogPoint, ObjectLog};
+use crate::object_log::{LogListing, ObjectLog};
 use crate::placeholder::{ClusterObject, Contents, Placeholder};
 use crate::reach::LogReach;
-use crate::read::{ReadError, get, list_all, retried, twice};
+use crate::read::{ReadError, get, twice};
+use crate::retry::{list_all, retried};
 use crate::snapshot::check_part_sizes;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -37,15 +40,15 @@ pub fn verify<'a>(
         };
         // Before the listing, which then includes it.
         let reach = recorded_reach(&**bucket, cluster.as_ref()).await?;
-        let snapshots = list_all(&**bucket, keys::SNAPSHOTS, None).await?;
-        let mut listing = ObjectLog::new(bucket.clone(), "").list(ChunkSeq(0)).await?;
+        let snapshots = list_all(&**bucket, layout::SNAPSHOTS, None).await?;
+        let mut listing = ObjectLog::new(KeyedBucket::without_keys(bucket.clone()), "").list(ChunkSeq(0)).await?;
         // An unfinished run may have added more to a backup.
         listing.chunks.retain(|chunk| backup_end.is_none_or(|end| chunk.seq <= end));
         listing.segments.retain(|segment| backup_end.is_none_or(|end| segment.first <= end));
-        let chunks = listing.chunks.iter().map(|chunk| keys::chunk(chunk.seq));
-        let segments = listing.segments.iter().map(|segment| keys::segment(segment.first, segment.last));
+        let chunks = listing.chunks.iter().map(|chunk| layout::chunk(chunk.seq));
+        let segments = listing.segments.iter().map(|segment| layout::segment(segment.first, segment.last));
         let in_snapshots =
-            snapshots.iter().map(|object| object.key.clone()).filter(|key| keys::parse_snapshot(key).is_some());
+            snapshots.iter().map(|object| object.key.clone()).filter(|key| layout::parse_snapshot(key).is_some());
         let names: Vec<String> = chunks.chain(segments).chain(in_snapshots).collect();
 
         let needed = Mutex::new(BTreeSet::new());
@@ -97,9 +100,9 @@ async fn recorded_reach(bucket: &dyn Bucket, cluster: Option<&ClusterObject>) ->
         Some(ClusterObject::Manifest(manifest)) => LogReach::of(&manifest.extra),
         _ => None,
     };
-    let lock = retried(bucket, || bucket.get(keys::ELECTOR)).await?;
+    let lock = retried(bucket, || bucket.get(layout::ELECTOR)).await?;
     reach = reach.max(lock.and_then(|lock| LogReach::of(&ElectorLock::from_json(&lock.bytes).ok()?.extra)));
-    for object in list_all(bucket, keys::NODES, None).await? {
+    for object in list_all(bucket, layout::NODES, None).await? {
         let read = retried(bucket, || bucket.get(&object.key)).await?;
         reach = reach.max(read.and_then(|read| LogReach::of(&Registration::from_json(&read.bytes).ok()?.extra)));
     }
@@ -114,7 +117,7 @@ enum Object {
 async fn read_object(bucket: &dyn Bucket, key: &str, observe: &(dyn Fn(&Bytes) + Sync)) -> Result<Object, ReadError> {
     let bytes = get(bucket, key).await?;
     observe(&bytes);
-    let named = keys::parse_snapshot(key);
+    let named = layout::parse_snapshot(key);
     if let Some(SnapshotKey::Manifest(index)) = named {
         let manifest = match named_key(&bytes) {
             Some(_) => EncryptedSnapshotManifest::from_json(&bytes).map(|stored| stored.snapshot),
@@ -126,8 +129,8 @@ async fn read_object(bucket: &dyn Bucket, key: &str, observe: &(dyn Fn(&Bytes) +
     let header = verified_header(&bytes).map_err(|error| ReadError::format(key, &error))?;
     let fits = match named {
         Some(SnapshotKey::Part { first, .. }) => first.0 == header.first_position,
-        _ if header.first_seq > 0 => key == keys::segment(ChunkSeq(header.first_seq), ChunkSeq(header.seq)),
-        _ => key == keys::chunk(ChunkSeq(header.seq)),
+        _ if header.first_seq > 0 => key == layout::segment(ChunkSeq(header.first_seq), ChunkSeq(header.seq)),
+        _ => key == layout::chunk(ChunkSeq(header.seq)),
     };
     if fits { Ok(Object::File(header)) } else { Err(misplaced(key)) }
 }
@@ -159,7 +162,7 @@ fn check_continuity(
         let reason = format!(
             "it ends at entry {reached}, but is known to have reached entry {last_index} (revision {revision})"
         );
-        return Err(ReadError::bad(keys::LOG, reason));
+        return Err(ReadError::bad(layout::LOG, reason));
     }
     let last = listing.end().max(start.seq);
     end.filter(|end| last < *end).map_or(Ok(()), |end| Err(ReadError::Gap { first: last.next(), last: end }))

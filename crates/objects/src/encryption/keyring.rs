@@ -4,12 +4,15 @@ use super::key_object::WRAPPINGS_MAX;
 use super::keyed_bucket::KeyedBucket;
 use super::manage::{self, Others};
 use super::wrapping::{self, InvalidKeyName, WrappingKey};
-use super::{DataKey, EncryptionState, KeyId, KeyObject, Wrapping};
+use super::{KeyObject, Wrapping};
 use crate::bucket::{Bucket, ErrorKind, Result, StoreError};
+use crate::encryption_state::EncryptionState;
+use crate::format::DataKey;
 use crate::format::encrypted::Protection;
-use crate::keys;
+use crate::layout;
+use crate::layout::KeyId;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, JsonObject};
-use crate::read::retried;
+use crate::retry::retried;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join_all};
@@ -77,7 +80,7 @@ impl KeySettings {
     }
 
     /// `bucket`, with a keyring of its own.
-    pub fn attach(&self, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
+    pub fn attach(&self, bucket: Arc<dyn Bucket>) -> KeyedBucket {
         Keyring::new(self.clone(), bucket.clone()).attach(bucket)
     }
 
@@ -105,12 +108,12 @@ impl KeySettings {
                 };
                 wrapped.await.map_err(|failure| {
                     let reason = format!("wrapping key {}: {}", wrapping_key.name(), failure.reason);
-                    StoreError::new(failure.kind, "wrap", keys::data_key(key.id()), reason)
+                    StoreError::new(failure.kind, "wrap", layout::data_key(key.id()), reason)
                 })
             };
             if self.is_empty() {
                 let reason = format!("no wrapping key is configured: set {SETTING}");
-                return Err(StoreError::refused("wrap", keys::data_key(key.id()), reason));
+                return Err(StoreError::refused("wrap", layout::data_key(key.id()), reason));
             }
             try_join_all(self.wrapping_keys.iter().map(wrap)).await
         })
@@ -142,7 +145,7 @@ impl KeySettings {
             let wrapped_by = object.wrapped_by().join(" or ");
             let problem = if reasons.is_empty() { format!("add it to {SETTING}") } else { reasons.join("; ") };
             let reason = format!("data key {id} needs the wrapping key {wrapped_by}: {problem}");
-            Err(StoreError::new(kind, "unwrap", keys::data_key(id), reason))
+            Err(StoreError::new(kind, "unwrap", layout::data_key(id), reason))
         })
     }
 }
@@ -177,8 +180,8 @@ impl Keyring {
     }
 
     /// Makes the readers and writers of `bucket` use this keyring.
-    pub fn attach(self: &Arc<Self>, bucket: Arc<dyn Bucket>) -> Arc<dyn Bucket> {
-        Arc::new(KeyedBucket { inner: bucket, keyring: self.clone() })
+    pub fn attach(self: &Arc<Self>, bucket: Arc<dyn Bucket>) -> KeyedBucket {
+        KeyedBucket { bucket, keyring: Some(self.clone()) }
     }
 
     /// Its settings.
@@ -321,7 +324,7 @@ impl Keyring {
         let known: Vec<_> = self.unwrapped.lock().values().map(|(_, object)| object.clone()).collect();
         let mut repaired = vec![];
         for object in known {
-            let stored = bucket.get(&keys::data_key(object.id)).await?;
+            let stored = bucket.get(&layout::data_key(object.id)).await?;
             let intact = stored.as_ref().and_then(|stored| KeyObject::from_json(&stored.bytes).ok());
             if let Some(intact) = intact.filter(|intact| intact.id == object.id) {
                 self.refresh(&intact);
@@ -334,11 +337,11 @@ impl Keyring {
 }
 
 fn generate() -> Result<DataKey> {
-    DataKey::generate().map_err(|reason| StoreError::refused("wrap", keys::DATA_KEYS, reason))
+    DataKey::generate().map_err(|reason| StoreError::refused("wrap", layout::DATA_KEYS, reason))
 }
 
 /// The key with which to write the object `name`, if the cluster encrypts.
-pub(crate) async fn key_to_write(bucket: &dyn Bucket, name: &str) -> Result<Option<Arc<DataKey>>> {
+pub(crate) async fn key_to_write(bucket: &KeyedBucket, name: &str) -> Result<Option<Arc<DataKey>>> {
     let Some(keyring) = bucket.keyring() else { return Ok(None) };
     match keyring.current() {
         Some(id) => keyring.key(id).await.map(Some),
@@ -352,7 +355,7 @@ pub(crate) async fn key_to_write(bucket: &dyn Bucket, name: &str) -> Result<Opti
 }
 
 /// The key that decrypts the file `name`. A damaged header gives `None`, and is left for the decoder to report.
-pub(crate) async fn key_to_read(bucket: &dyn Bucket, name: &str, file: &Bytes) -> Result<Option<Arc<DataKey>>> {
+pub(crate) async fn key_to_read(bucket: &KeyedBucket, name: &str, file: &Bytes) -> Result<Option<Arc<DataKey>>> {
     match Protection::of(file) {
         Ok(Protection::Encrypted(id)) => key_by_id(bucket, name, id).await.map(Some),
         Ok(Protection::Plaintext) => check_plaintext_allowed(bucket, name).map(|()| None),
@@ -361,16 +364,16 @@ pub(crate) async fn key_to_read(bucket: &dyn Bucket, name: &str, file: &Bytes) -
 }
 
 /// Retries through an outage of the key service, as a read of the bucket does.
-pub(super) async fn key_by_id(bucket: &dyn Bucket, name: &str, id: KeyId) -> Result<Arc<DataKey>> {
+pub(super) async fn key_by_id(bucket: &KeyedBucket, name: &str, id: KeyId) -> Result<Arc<DataKey>> {
     match bucket.keyring() {
-        Some(keyring) => retried(bucket, || keyring.key(id)).await,
+        Some(keyring) => retried(&**bucket, || keyring.key(id)).await,
         None => {
             Err(StoreError::refused("get", name, format_args!("it is encrypted with data key {id}: set {SETTING}")))
         }
     }
 }
 
-pub(super) fn check_plaintext_allowed(bucket: &dyn Bucket, name: &str) -> Result<()> {
+pub(super) fn check_plaintext_allowed(bucket: &KeyedBucket, name: &str) -> Result<()> {
     let Some(keyring) = bucket.keyring() else { return Ok(()) };
     let reason = if keyring.settings.required {
         "it is not encrypted, and storage.encryption_required is set: find out who wrote it, or unset that"

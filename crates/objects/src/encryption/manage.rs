@@ -1,11 +1,12 @@
 //! Creates, rewraps and copies a bucket's data keys. Each step writes one object atomically, and can be repeated.
 
 use super::key_object::WRAPPINGS_MAX;
-use super::{KeyId, KeyObject, KeySettings, Keyring, Wrapping};
+use super::{KeyObject, KeySettings, Keyring, Wrapping};
 use crate::bucket::{Bucket, Result, StoreError};
-use crate::keys;
+use crate::layout;
+use crate::layout::KeyId;
 use crate::manifest::{JsonObject, ManifestError, Registration};
-use crate::read::{list_all, retried};
+use crate::retry::{list_all, retried};
 use std::sync::Arc;
 
 /// With this many wrappings, a backup's key takes no further ones by the same wrapping keys. The rest is for new ones.
@@ -38,7 +39,7 @@ pub async fn create(
                 "the wrapping key {left_out} opens the current data key but is not configured, so it would not open the \
                  new one: configure it too, or pass --drop-others"
             );
-            return Err(StoreError::refused("wrap", keys::data_key(previous.id), reason));
+            return Err(StoreError::refused("wrap", layout::data_key(previous.id), reason));
         }
     }
 
@@ -60,9 +61,9 @@ pub struct Rewrapped {
 /// Every stored data key with its prefix: the bucket's own, then those of the clusters under `replaced/`.
 pub async fn list_with_replaced(bucket: &dyn Bucket) -> Result<Vec<(String, KeyId)>> {
     let mut found: Vec<_> = KeyObject::list(bucket).await?.into_iter().map(|id| (String::new(), id)).collect();
-    for object in list_all(bucket, keys::REPLACED, None).await? {
-        let (prefix, name) = object.key.split_at(object.key.rfind(keys::DATA_KEYS).unwrap_or(0));
-        found.extend(keys::parse_data_key(name).map(|id| (prefix.to_owned(), id)));
+    for object in list_all(bucket, layout::REPLACED, None).await? {
+        let (prefix, name) = object.key.split_at(object.key.rfind(layout::DATA_KEYS).unwrap_or(0));
+        found.extend(layout::parse_data_key(name).map(|id| (prefix.to_owned(), id)));
     }
     Ok(found)
 }
@@ -72,9 +73,9 @@ pub async fn list_with_replaced(bucket: &dyn Bucket) -> Result<Vec<(String, KeyI
 pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings) -> Result<()> {
     let kept = settings.stored_names().await;
     let mut locked_out = vec![];
-    for listed in list_all(bucket, keys::NODES, None).await? {
+    for listed in list_all(bucket, layout::NODES, None).await? {
         let name = listed.key;
-        if keys::parse_node(&name).is_none() {
+        if layout::parse_node(&name).is_none() {
             continue;
         }
         let Some(object) = retried(bucket, || bucket.get(&name)).await? else { continue };
@@ -85,7 +86,7 @@ pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings
             locked_out.push(format!("node {} started with only {}", node.node_id, own.join(" and ")));
         }
     }
-    if locked_out.is_empty() { Ok(()) } else { Err(StoreError::refused("wrap", keys::NODES, locked_out.join("; "))) }
+    if locked_out.is_empty() { Ok(()) } else { Err(StoreError::refused("wrap", layout::NODES, locked_out.join("; "))) }
 }
 
 /// Wraps a stored data key with the configured wrapping keys.
@@ -155,7 +156,7 @@ pub async fn rewrap_below(
 /// Adds the wrappings of `object` to the key in `backup`. It removes and replaces none, because nothing shows that the
 /// source's wrappings work, or that their keys still exist.
 pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
-    let name = keys::data_key(object.id);
+    let name = layout::data_key(object.id);
     let present = retried(backup, || backup.get(&name)).await?;
     let merged = match present.as_ref().map(|present| KeyObject::from_json(&present.bytes)) {
         Some(Ok(mut own)) if own.id == object.id => {
@@ -181,5 +182,5 @@ pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
 }
 
 fn changed_meanwhile(id: KeyId) -> StoreError {
-    StoreError::unavailable("swap", keys::data_key(id), "another command wrote it meanwhile: try again")
+    StoreError::unavailable("swap", layout::data_key(id), "another command wrote it meanwhile: try again")
 }

@@ -1,31 +1,29 @@
 //! Client-side encryption of chunks, segments and snapshots (docs/encryption.md).
 //!
 //! A *data key* encrypts objects, and is stored in the bucket only as *wrapping keys* have encrypted it. A [`Keyring`]
-//! unwraps data keys on demand. It travels with its bucket, so every reader and writer of that bucket uses it.
+//! unwraps data keys on demand. It travels with its bucket, in a [`KeyedBucket`], so every reader and writer of that bucket uses it.
 //!
 //! A key that cannot be obtained is a [`StoreError`](crate::StoreError), never damage.
 
-mod data_key;
 mod key_object;
 mod keyed_bucket;
 pub mod keyless;
 mod keyring;
 pub mod manage;
 mod snapshot_manifest;
-mod state;
-pub(crate) mod stream;
 pub mod unwrap_check;
 pub mod usage;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 pub mod wrapping;
 
-pub use data_key::{DataKey, InvalidKeyId, KeyId};
 pub use key_object::{KeyObject, Wrapping};
+pub use keyed_bucket::KeyedBucket;
 pub use keyring::{KeySettings, Keyring};
 pub(crate) use keyring::{key_to_read, key_to_write};
 pub use snapshot_manifest::{EncryptedSnapshotManifest, snapshot_key};
 pub(crate) use snapshot_manifest::{decode_snapshot_manifest, encode_snapshot_manifest, read_without_key};
-pub use state::{EncryptionState, LEVEL};
+
+use crate::layout::KeyId;
 
 /// The ID of the data key that an object needs, if it is encrypted. Of a file, the first
 /// [`CHUNK_HEADER_READ_BYTES`](crate::format::CHUNK_HEADER_READ_BYTES) suffice.
@@ -38,22 +36,5 @@ pub fn key_id_of(object: &bytes::Bytes) -> Option<KeyId> {
 
 /// Whether a read failed for good because of one data key, so that objects under other keys may still be readable.
 pub fn lacks_key(error: &crate::StoreError) -> bool {
-    !error.is_retryable() && crate::keys::parse_data_key(&error.key).is_some()
-}
-
-/// Why a key was not generated, or bytes were not encrypted.
-#[derive(Debug, thiserror::Error)]
-pub enum CryptoError {
-    /// The system's random source failed.
-    #[error("cannot generate random bytes: {0}")]
-    Random(getrandom::Error),
-    /// The cipher rejected its input.
-    #[error("encryption failed")]
-    Cipher,
-}
-
-fn random<const N: usize>() -> Result<[u8; N], CryptoError> {
-    let mut bytes = [0; N];
-    netsy_runtime::fill_random(&mut bytes).map_err(CryptoError::Random)?;
-    Ok(bytes)
+    !error.is_retryable() && crate::layout::parse_data_key(&error.key).is_some()
 }

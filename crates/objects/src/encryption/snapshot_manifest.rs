@@ -4,10 +4,11 @@
 //! authenticates the readable copy.
 
 use super::keyring::{check_plaintext_allowed, key_by_id};
-use super::{DataKey, KeyId, stream};
 use crate::bucket::Bucket;
-use crate::format::crc;
-use crate::keys;
+use crate::encryption::KeyedBucket;
+use crate::format::{DataKey, crc, stream};
+use crate::layout;
+use crate::layout::KeyId;
 use crate::manifest::{CHECKSUMMED_SCHEMA_VERSION, JsonObject, ManifestError, SnapshotManifest};
 use crate::read::{ReadError, get};
 use base64::Engine;
@@ -93,7 +94,7 @@ pub(crate) fn encode_snapshot_manifest(
 
 /// Decodes the manifest `name`, whether it is encrypted or not.
 pub(crate) async fn decode_snapshot_manifest(
-    bucket: &dyn Bucket,
+    bucket: &KeyedBucket,
     name: &str,
     bytes: &[u8],
 ) -> Result<SnapshotManifest, ReadError> {
@@ -110,12 +111,12 @@ pub(crate) async fn decode_snapshot_manifest(
 
 /// The readable copy of the encrypted manifest at `index`: unauthenticated, and without its CRCs.
 pub(crate) async fn read_without_key(
-    bucket: &dyn Bucket,
+    bucket: &KeyedBucket,
     cluster_id: &str,
     index: LogIndex,
 ) -> Result<SnapshotManifest, ReadError> {
-    let name = keys::snapshot_manifest(index);
-    let bytes = get(bucket, &name).await?;
+    let name = layout::snapshot_manifest(index);
+    let bytes = get(&**bucket, &name).await?;
     let stored = EncryptedSnapshotManifest::from_json(&bytes).map_err(|error| ReadError::manifest(&name, &error))?;
     if stored.snapshot.cluster_id != cluster_id || stored.snapshot.last_index != index {
         return Err(ReadError::bad(name, "it belongs to another cluster or snapshot"));
@@ -125,5 +126,5 @@ pub(crate) async fn read_without_key(
 
 /// The data key of the snapshot at `index`, if it is encrypted.
 pub async fn snapshot_key(bucket: &dyn Bucket, index: LogIndex) -> Result<Option<KeyId>, ReadError> {
-    Ok(named_key(&get(bucket, &keys::snapshot_manifest(index)).await?))
+    Ok(named_key(&get(bucket, &layout::snapshot_manifest(index)).await?))
 }

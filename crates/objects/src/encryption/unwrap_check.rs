@@ -1,9 +1,9 @@
 //! Tests that a new process could unwrap the data keys that a restore needs. It uses no key in memory.
 
-use super::{KeyId, KeyObject, KeySettings, key_id_of};
+use super::{KeyObject, KeySettings, KeyedBucket, key_id_of};
 use crate::bucket::{Bucket, ErrorKind, Result, StoreError};
-use crate::keys::{self, SnapshotKey};
-use crate::read::{list_all, retried};
+use crate::layout::{self, KeyId, SnapshotKey};
+use crate::retry::{list_all, retried};
 use futures::future::BoxFuture;
 use std::time::Duration;
 
@@ -39,14 +39,14 @@ impl UnwrapCheck {
     /// Fails only if the bucket does not respond, which says nothing about the keys.
     pub fn run<'a>(
         &'a mut self,
-        bucket: &'a dyn Bucket,
+        bucket: &'a KeyedBucket,
         settings: &'a KeySettings,
         current: KeyId,
         tried: Tried,
     ) -> BoxFuture<'a, Result<KeyFindings>> {
         Box::pin(async move {
             let mut findings = KeyFindings::default();
-            let needed = match self.needed(bucket, current).await {
+            let needed = match self.needed(&**bucket, current).await {
                 Ok(needed) => needed,
                 Err(error) if error.kind == ErrorKind::Refused => {
                     findings.unusable = Some(error);
@@ -128,8 +128,8 @@ async fn try_unwrap(settings: &KeySettings, object: &KeyObject, retries: usize) 
 
 /// `None` if there is no snapshot, or it is not encrypted.
 async fn newest_snapshot_key(bucket: &dyn Bucket) -> Result<Option<KeyId>> {
-    let listed = list_all(bucket, keys::SNAPSHOTS, None).await?;
-    let is_manifest = |name: &String| matches!(keys::parse_snapshot(name), Some(SnapshotKey::Manifest(_)));
+    let listed = list_all(bucket, layout::SNAPSHOTS, None).await?;
+    let is_manifest = |name: &String| matches!(layout::parse_snapshot(name), Some(SnapshotKey::Manifest(_)));
     // The index in a name has a fixed width.
     let Some(name) = listed.into_iter().map(|object| object.key).filter(is_manifest).max() else { return Ok(None) };
     match retried(bucket, || bucket.get(&name)).await? {

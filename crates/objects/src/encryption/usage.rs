@@ -1,13 +1,12 @@
 //! Finds out from their headers which objects are encrypted with which key. It needs no key.
 
-use super::KeyId;
 use super::snapshot_manifest::named_key;
 use crate::bucket::{Bucket, Listed, Result};
 use crate::format::CHUNK_HEADER_READ_BYTES;
 use crate::format::encrypted::Protection;
-use crate::keys::{self, SnapshotKey};
+use crate::layout::{self, KeyId, SnapshotKey};
 use crate::manifest::{JsonObject, SnapshotManifest};
-use crate::read::{list_all, retried};
+use crate::retry::{list_all, retried};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -31,11 +30,11 @@ pub fn by_key<'a>(
 ) -> BoxFuture<'a, Result<BTreeMap<Option<KeyId>, Usage>>> {
     Box::pin(async move {
         let mut objects = vec![];
-        for prefix in [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS] {
+        for prefix in [layout::LOG, layout::SEGMENTS, layout::SNAPSHOTS] {
             objects.extend(list_all(bucket, prefix, None).await?);
         }
         if has_bootstrap_file(bucket).await? {
-            objects.push(Listed { key: keys::BOOTSTRAP.to_owned(), size: 0 });
+            objects.push(Listed { key: layout::BOOTSTRAP.to_owned(), size: 0 });
         }
         let read =
             |object: Listed| async move { protection(bucket, &object.key).await.map(|found| (found, object.size)) };
@@ -58,10 +57,10 @@ pub fn by_key<'a>(
 /// The oldest objects come first, so this reads few headers until the last such object is gone.
 pub async fn find_plaintext(bucket: &dyn Bucket) -> Result<Option<String>> {
     if has_bootstrap_file(bucket).await? {
-        return Ok(Some(keys::BOOTSTRAP.to_owned()));
+        return Ok(Some(layout::BOOTSTRAP.to_owned()));
     }
     // Chunks come before segments, because a chunk is deleted only after its segment exists.
-    for prefix in [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS] {
+    for prefix in [layout::LOG, layout::SEGMENTS, layout::SNAPSHOTS] {
         for object in list_all(bucket, prefix, None).await? {
             // Plaintext can follow encrypted chunks, if a node started on a manifest from before the conversion.
             if protection(bucket, &object.key).await? == Protection::Plaintext {
@@ -76,10 +75,10 @@ pub async fn find_plaintext(bucket: &dyn Bucket) -> Result<Option<String>> {
 /// manifest.
 pub async fn list_plaintext(bucket: &dyn Bucket) -> Result<Vec<String>> {
     let mut names = vec![];
-    for prefix in [keys::LOG, keys::SEGMENTS, keys::SNAPSHOTS] {
+    for prefix in [layout::LOG, layout::SEGMENTS, layout::SNAPSHOTS] {
         names.extend(list_all(bucket, prefix, None).await?.into_iter().map(|object| object.key));
     }
-    names.retain(|name| !matches!(keys::parse_snapshot(name), Some(SnapshotKey::Part { .. })));
+    names.retain(|name| !matches!(layout::parse_snapshot(name), Some(SnapshotKey::Part { .. })));
 
     let check = |name: String| async move {
         let is_plaintext = protection(bucket, &name).await? == Protection::Plaintext;
@@ -91,19 +90,19 @@ pub async fn list_plaintext(bucket: &dyn Bucket) -> Result<Vec<String>> {
 
 /// Whether the object `name` is readable and has unencrypted content.
 pub fn is_plaintext(name: &str, object: &Bytes) -> bool {
-    match keys::parse_snapshot(name) {
+    match layout::parse_snapshot(name) {
         Some(SnapshotKey::Manifest(_)) => SnapshotManifest::from_json(object).is_ok(),
         _ => Protection::of(object).is_ok_and(|protection| protection == Protection::Plaintext),
     }
 }
 
 async fn has_bootstrap_file(bucket: &dyn Bucket) -> Result<bool> {
-    Ok(protection(bucket, keys::BOOTSTRAP).await? == Protection::Plaintext)
+    Ok(protection(bucket, layout::BOOTSTRAP).await? == Protection::Plaintext)
 }
 
 /// An object that is gone counts as empty, and an unreadable one as plaintext.
 async fn protection(bucket: &dyn Bucket, name: &str) -> Result<Protection> {
-    if let Some(SnapshotKey::Manifest(_)) = keys::parse_snapshot(name) {
+    if let Some(SnapshotKey::Manifest(_)) = layout::parse_snapshot(name) {
         let Some(object) = retried(bucket, || bucket.get(name)).await? else { return Ok(Protection::Empty) };
         return Ok(named_key(&object.bytes).map_or(Protection::Plaintext, Protection::Encrypted));
     }

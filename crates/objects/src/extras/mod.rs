@@ -7,7 +7,7 @@
 mod tests;
 
 use crate::durability::Statement;
-use crate::encryption::EncryptionState;
+use crate::encryption_state::EncryptionState;
 use crate::feature_level::Support;
 use crate::import::ImportRecord;
 use crate::manifest::Extra;

@@ -3,7 +3,7 @@
 use super::error::FormatError;
 use super::file::{BodyWriter, EncodedFile, FileReader, assemble, read_header};
 use super::record::{entry_len, read_entry};
-use crate::encryption::DataKey;
+use crate::format::DataKey;
 use bytes::Bytes;
 use netsy_api::file::{FileHeader, Kind};
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};

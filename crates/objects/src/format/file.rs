@@ -6,7 +6,7 @@ use super::error::FormatError;
 use super::frame::{CRC_BYTES, FRAME_BYTES_MIN, FrameReader, put_frame};
 use super::record::{entry_len, put_entry, put_row, row_len};
 use super::{BODY_BYTES_MAX, COMPRESS_ABOVE_BYTES, HEADER_BYTES_MAX, SCHEMA_VERSION, crc};
-use crate::encryption::DataKey;
+use crate::format::DataKey;
 use bytes::Bytes;
 use netsy_api::file::{ChunkInfo, Compression, FileFooter, FileHeader};
 use netsy_api::log::{Entry, Mutation, Row};

@@ -6,7 +6,7 @@
 use super::error::FormatError;
 use super::file::{Body, BodyWriter, BufferPool, EncodedFile, FileReader, assemble};
 use super::record::read_row;
-use crate::encryption::DataKey;
+use crate::format::DataKey;
 use bytes::Bytes;
 use netsy_api::file::{FileHeader, Kind};
 use netsy_api::ids::{LogIndex, Position};

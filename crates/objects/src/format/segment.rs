@@ -6,7 +6,7 @@ use super::chunk::{ChunkFile, EntryCheck, check_span, session_of};
 use super::error::FormatError;
 use super::file::{BodyWriter, EncodedFile, FileReader, assemble};
 use super::record::{entry_len, read_entry};
-use crate::encryption::DataKey;
+use crate::format::DataKey;
 use bytes::Bytes;
 use netsy_api::file::{self, FileHeader, Kind};
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position, Session, Term, UnixMillis};

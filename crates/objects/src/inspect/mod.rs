@@ -6,10 +6,10 @@
 mod lines;
 mod values;
 
-use crate::encryption::{DataKey, EncryptedSnapshotManifest, KeyObject, key_id_of};
+use crate::encryption::{EncryptedSnapshotManifest, KeyObject, key_id_of};
 use crate::format::encrypted::decrypt;
 use crate::format::file::{read_header, verified_header};
-use crate::format::hex;
+use crate::format::{DataKey, hex};
 use crate::format::{
     FormatError, decode_chunk, decode_part, decode_segment, file::FileReader, file::Kind, legacy, record,
 };
@@ -233,11 +233,11 @@ fn inspect_json(name: &str, bytes: &Bytes, key: Option<&DataKey>, lines: &mut Li
         ("import report", ImportReport::from_json(bytes).map(drop))
     } else if has("archive") {
         ("import lock", ImportLock::from_json(bytes).map(drop))
-    } else if has("voters") || name.ends_with(crate::keys::CLUSTER) {
+    } else if has("voters") || name.ends_with(crate::layout::CLUSTER) {
         ("manifest", ClusterManifest::from_json(bytes).map(drop))
-    } else if has("counter") || name.ends_with(crate::keys::ELECTOR) {
+    } else if has("counter") || name.ends_with(crate::layout::ELECTOR) {
         ("elector lock", ElectorLock::from_json(bytes).map(drop))
-    } else if has("cluster_uid") || name.ends_with(crate::keys::IDENTITY) {
+    } else if has("cluster_uid") || name.ends_with(crate::layout::IDENTITY) {
         ("identity", ClusterIdentity::from_json(bytes).map(drop))
     } else {
         ("registration", Registration::from_json(bytes).map(drop))

@@ -1,7 +1,8 @@
 //! Cheaper checks of a store's write conditions than the whole probe.
 
-use super::{PROBE_PREFIX, ProbeFailed, Scope, probe_with, settled_create, unfit_remedy, unique_dir};
+use super::{ProbeFailed, Scope, probe_with, settled_create, unfit_remedy, unique_dir};
 use crate::bucket::{Bucket, StoreError};
+use crate::layout::PROBE_PREFIX;
 use crate::settle::Settled;
 
 /// Checks each write condition and finds the store's ETag format, but runs no races, which take seconds on some stores.

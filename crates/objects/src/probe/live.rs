@@ -5,7 +5,6 @@ use crate::bucket::{Bucket, StoreError};
 use crate::config::Provider;
 use crate::provider::is_denied;
 use crate::settle::{Settled, create_settled};
-use crate::snapshot::PART_BYTES_TARGET;
 use bytes::Bytes;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -87,7 +86,8 @@ impl Report<'_> {
 
 /// Sends every kind of request that a node depends on, under a new prefix in `probe/`, and deletes what it wrote. It
 /// reports every missing permission, and stops at any other failure.
-pub async fn check(bucket: &dyn Bucket, on_step: &mut dyn FnMut(Step)) {
+/// `large_bytes` is the size of a large object that a node writes.
+pub async fn check(bucket: &dyn Bucket, large_bytes: usize, on_step: &mut dyn FnMut(Step)) {
     let mut report = Report { on_step, since: Instant::now(), is_denied: false };
     let dir = match unique_dir(netsy_runtime::unix_time().as_secs()) {
         Ok(dir) => dir,
@@ -98,7 +98,7 @@ pub async fn check(bucket: &dyn Bucket, on_step: &mut dyn FnMut(Step)) {
         return;
     }
     // A failure is in the report, and the objects are removed either way.
-    let _ = behaviour(&probe, &mut report).await;
+    let _ = behaviour(&probe, large_bytes, &mut report).await;
     let problem = remove_all(&probe).await.err().map(|error| left_behind(&probe, error).reason);
     report.step("remove the test objects", problem, None);
 }
@@ -126,7 +126,7 @@ async fn permissions(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
 }
 
 /// The startup probe's checks, and an object as large as a snapshot's part.
-async fn behaviour(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
+async fn behaviour(probe: &Probe<'_>, large_bytes: usize, report: &mut Report<'_>) -> Option<()> {
     let (key, first) = report.check("create-only writes", probe.create().await)?;
     report.check("the store's version", probe.version())?;
     let second = report.check("compare-and-swaps", probe.swap(&key, &first).await)?;
@@ -141,7 +141,7 @@ async fn behaviour(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
         Err(failed) => return report.check(LATENCY_STEP, Err(failed)),
     }
     report.since = Instant::now();
-    report.check("write and read 8 MiB", large_object(probe).await)
+    report.check("write and read 8 MiB", large_object(probe, large_bytes).await)
 }
 
 /// A single write may have to connect first, or meet a cold bucket.
@@ -158,10 +158,10 @@ async fn median_write(probe: &Probe<'_>) -> Result<Duration, ProbeFailed> {
 }
 
 /// Proxies limit the size of a request.
-async fn large_object(probe: &Probe<'_>) -> Result<(), ProbeFailed> {
+async fn large_object(probe: &Probe<'_>, bytes: usize) -> Result<(), ProbeFailed> {
     let check = "a snapshot's part";
     let key = probe.key("large");
-    let body = Bytes::from(b"0123456789abcdef".repeat(PART_BYTES_TARGET / 16));
+    let body = Bytes::from(b"0123456789abcdef".repeat(bytes / 16));
     let written = create_settled(probe.bucket, &key, body.clone(), &|found| found == &body[..]).await;
     let is_written = matches!(written.map_err(|e| probe.error(check, &e))?, Settled::Mine(_));
     match probe.read(check, &key).await? {

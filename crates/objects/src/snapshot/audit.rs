@@ -7,11 +7,13 @@
 use super::check::check_part_sizes;
 use super::history::{History, HistoryStart, manifest_index};
 use super::load::{Check, LOAD_BYTES_MAX, read_parts, read_snapshot_manifest};
-use crate::keys;
+use crate::format::LogPoint;
+use crate::layout;
 use crate::manifest::SnapshotManifest;
-use crate::object_log::{LogListing, LogPoint, ObjectLog};
-use crate::read::{ReadError, list_all};
+use crate::object_log::{LogListing, ObjectLog};
+use crate::read::ReadError;
 use crate::restore::listed_after;
+use crate::retry::list_all;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, Position};
 use std::collections::{HashMap, HashSet};
@@ -93,17 +95,17 @@ impl Auditor {
     }
 
     async fn pass(&mut self, log: &ObjectLog, tail: LogPoint, budget: ScrubBudget) -> Result<bool, ReadError> {
-        let listed = list_all(&**log.bucket(), keys::SNAPSHOTS, None).await?;
+        let listed = list_all(&**log.bucket(), layout::SNAPSHOTS, None).await?;
         let sizes: HashMap<&str, u64> = listed.iter().map(|object| (object.key.as_str(), object.size)).collect();
         let snapshot = newest_manifest(log, &sizes).await?;
         let start = snapshot.as_ref().map_or(LogPoint::START, |manifest| manifest.covers());
-        check_position(&keys::snapshot_manifest(start.last_index), start, tail)?;
+        check_position(&layout::snapshot_manifest(start.last_index), start, tail)?;
         let whole_log = self.history.is_due(&sizes);
         let listing = log.list(if whole_log { ChunkSeq(0) } else { listed_after(start.seq) }).await?;
         // A log that lost its newest chunks has no gap: only the caller knows where it should end.
         let end = tail.seq.max(start.seq);
         if listing.end() < end {
-            return Err(ReadError::Missing { key: keys::chunk(end) });
+            return Err(ReadError::Missing { key: layout::chunk(end) });
         }
         listing.plan(start.seq, &HashSet::new())?;
         if whole_log {
@@ -171,7 +173,7 @@ async fn newest_manifest(
     sizes: &HashMap<&str, u64>,
 ) -> Result<Option<Arc<SnapshotManifest>>, ReadError> {
     let Some(index) = sizes.keys().filter_map(|key| manifest_index(key)).max() else { return Ok(None) };
-    let manifest = read_snapshot_manifest(&**log.bucket(), log.cluster_id(), index).await?;
+    let manifest = read_snapshot_manifest(log.bucket(), log.cluster_id(), index).await?;
     check_part_sizes(&manifest, sizes)?;
     Ok(Some(Arc::new(manifest)))
 }

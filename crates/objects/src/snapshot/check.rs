@@ -2,9 +2,11 @@
 
 use super::load::{Check, LOAD_BYTES_MAX, read_parts, read_snapshot_manifest};
 use crate::bucket::Bucket;
-use crate::keys::{self, SnapshotKey};
+use crate::encryption::KeyedBucket;
+use crate::layout::{self, SnapshotKey};
 use crate::manifest::SnapshotManifest;
-use crate::read::{ReadError, list_all};
+use crate::read::ReadError;
+use crate::retry::list_all;
 use futures::StreamExt;
 use netsy_api::ids::LogIndex;
 use std::collections::{HashMap, HashSet};
@@ -51,12 +53,12 @@ pub enum NotChecked {
 /// `known` is a snapshot that this process checked earlier. Parts shared with it are only looked up in a listing, not
 /// read again.
 pub async fn check_snapshot(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     cluster_id: &str,
     index: LogIndex,
     known: Option<&CheckedSnapshot>,
 ) -> Result<CheckedSnapshot, NotChecked> {
-    let manifest = Arc::new(read_snapshot_manifest(&**bucket, cluster_id, index).await?);
+    let manifest = Arc::new(read_snapshot_manifest(bucket, cluster_id, index).await?);
     if known.is_some_and(|known| known.manifest == manifest) {
         return Ok(CheckedSnapshot { manifest });
     }
@@ -65,17 +67,17 @@ pub async fn check_snapshot(
 
 /// Like [`check_snapshot`], for the snapshot that this process has just written.
 pub(super) async fn check_written(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     written: &SnapshotManifest,
     base: Option<&CheckedSnapshot>,
 ) -> Result<CheckedSnapshot, NotChecked> {
-    let manifest = read_snapshot_manifest(&**bucket, &written.cluster_id, written.last_index).await?;
+    let manifest = read_snapshot_manifest(bucket, &written.cluster_id, written.last_index).await?;
     let check = if manifest == *written { Check::Written } else { Check::Sha256 };
     check_manifest(bucket, Arc::new(manifest), base, check).await
 }
 
 async fn check_manifest(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     manifest: Arc<SnapshotManifest>,
     known: Option<&CheckedSnapshot>,
     check: Check,
@@ -88,10 +90,10 @@ async fn check_manifest(
 /// Checks for concurrent snapshots and missing parts. The LIST must start after the manifest was read.
 async fn check_listing(bucket: &dyn Bucket, manifest: &SnapshotManifest) -> Result<(), NotChecked> {
     let index = manifest.last_index;
-    let listed = list_all(bucket, keys::SNAPSHOTS, None).await.map_err(ReadError::from)?;
+    let listed = list_all(bucket, layout::SNAPSHOTS, None).await.map_err(ReadError::from)?;
     let mut parts = HashMap::new();
     for object in &listed {
-        match keys::parse_snapshot(&object.key) {
+        match layout::parse_snapshot(&object.key) {
             Some(SnapshotKey::Manifest(other)) => {
                 let between = manifest.base.is_some_and(|base| other > base) && other < index;
                 if other > index || between {
@@ -126,7 +128,7 @@ pub(crate) fn check_part_sizes(manifest: &SnapshotManifest, parts: &HashMap<&str
 }
 
 async fn check_parts(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     manifest: &Arc<SnapshotManifest>,
     known: Option<&CheckedSnapshot>,
     check: Check,

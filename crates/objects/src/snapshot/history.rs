@@ -2,9 +2,10 @@
 
 use super::check::check_part_sizes;
 use super::load::read_snapshot_manifest;
-use crate::keys::{self, SnapshotKey};
+use crate::format::LogPoint;
+use crate::layout::{self, SnapshotKey};
 use crate::manifest::SnapshotManifest;
-use crate::object_log::{LogListing, LogPoint, ObjectLog};
+use crate::object_log::{LogListing, ObjectLog};
 use crate::read::ReadError;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision, UnixMillis};
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -49,7 +50,7 @@ impl History {
     /// Whether this check is to list the whole log and call [`update`](Self::update). `snapshots` has the size of every
     /// snapshot object.
     pub(super) fn is_due(&mut self, snapshots: &HashMap<&str, u64>) -> bool {
-        let is_deleted = |index| !snapshots.contains_key(keys::snapshot_manifest(index).as_str());
+        let is_deleted = |index| !snapshots.contains_key(layout::snapshot_manifest(index).as_str());
         if self.start.and_then(|(_, index)| index).is_some_and(is_deleted) {
             self.invalidate();
         }
@@ -79,7 +80,7 @@ impl History {
             let known = newest.filter(|newest| newest.last_index == index).or(self.manifests.get(&index));
             let manifest = match known {
                 Some(manifest) => manifest.clone(),
-                None => match read_snapshot_manifest(&**log.bucket(), log.cluster_id(), index).await {
+                None => match read_snapshot_manifest(log.bucket(), log.cluster_id(), index).await {
                     Ok(manifest) => Arc::new(manifest),
                     Err(ReadError::Store(error)) if !crate::encryption::lacks_key(&error) => return,
                     // Deleted since the listing, or damaged: a restore skips it too.
@@ -98,7 +99,7 @@ impl History {
 }
 
 pub(super) fn manifest_index(key: &str) -> Option<LogIndex> {
-    match keys::parse_snapshot(key) {
+    match layout::parse_snapshot(key) {
         Some(SnapshotKey::Manifest(index)) => Some(index),
         _ => None,
     }

@@ -1,15 +1,16 @@
 //! Reads snapshots: fetches parts in parallel and yields rows in order, with bounded memory.
 
 use crate::bucket::Bucket;
-use crate::encryption::{DataKey, decode_snapshot_manifest, key_to_read};
+use crate::encryption::{KeyedBucket, decode_snapshot_manifest, key_to_read};
 use crate::format::file::BufferPool;
 use crate::format::part::decode_part_in;
-use crate::format::{FormatError, PartFile};
-use crate::keys::{self, SnapshotKey};
+use crate::format::{DataKey, FormatError, PartFile};
+use crate::layout::{self, SnapshotKey};
 use crate::log_reader::{self, ReadBudget};
 use crate::manifest::{SnapshotManifest, SnapshotPart};
 use crate::object_log::ObjectLog;
-use crate::read::{ReadError, decode_twice, get, list_all, twice};
+use crate::read::{ReadError, decode_twice, get, twice};
+use crate::retry::list_all;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use netsy_api::ids::LogIndex;
@@ -27,8 +28,8 @@ pub(super) const LOAD_BYTES_MAX: u64 = 128 << 20;
 
 /// The indexes of all snapshots that have a manifest, ascending. Some may not be loadable.
 pub async fn list_snapshots(bucket: &dyn Bucket) -> Result<Vec<LogIndex>, ReadError> {
-    let listed = list_all(bucket, keys::SNAPSHOTS, None).await?;
-    let manifests = listed.iter().filter_map(|listed| match keys::parse_snapshot(&listed.key) {
+    let listed = list_all(bucket, layout::SNAPSHOTS, None).await?;
+    let manifests = listed.iter().filter_map(|listed| match layout::parse_snapshot(&listed.key) {
         Some(SnapshotKey::Manifest(index)) => Some(index),
         _ => None,
     });
@@ -37,7 +38,7 @@ pub async fn list_snapshots(bucket: &dyn Bucket) -> Result<Vec<LogIndex>, ReadEr
 
 /// The first readable manifest among `indexes`, which come from a listing.
 pub(crate) async fn first_readable(
-    bucket: &dyn Bucket,
+    bucket: &KeyedBucket,
     cluster_id: &str,
     indexes: impl IntoIterator<Item = LogIndex>,
 ) -> Result<Option<SnapshotManifest>, ReadError> {
@@ -54,22 +55,22 @@ pub(crate) async fn first_readable(
 }
 
 /// The newest snapshot manifest that is readable, if any.
-pub async fn newest_snapshot(bucket: &dyn Bucket, cluster_id: &str) -> Result<Option<SnapshotManifest>, ReadError> {
-    first_readable(bucket, cluster_id, list_snapshots(bucket).await?.into_iter().rev()).await
+pub async fn newest_snapshot(bucket: &KeyedBucket, cluster_id: &str) -> Result<Option<SnapshotManifest>, ReadError> {
+    first_readable(bucket, cluster_id, list_snapshots(&**bucket).await?.into_iter().rev()).await
 }
 
 /// Reads and validates a snapshot's manifest. Does not check the parts.
 pub async fn read_snapshot_manifest(
-    bucket: &dyn Bucket,
+    bucket: &KeyedBucket,
     cluster_id: &str,
     index: LogIndex,
 ) -> Result<SnapshotManifest, ReadError> {
     twice(|| read_manifest(bucket, cluster_id, index)).await
 }
 
-async fn read_manifest(bucket: &dyn Bucket, cluster_id: &str, index: LogIndex) -> Result<SnapshotManifest, ReadError> {
-    let key = keys::snapshot_manifest(index);
-    let bytes = get(bucket, &key).await?;
+async fn read_manifest(bucket: &KeyedBucket, cluster_id: &str, index: LogIndex) -> Result<SnapshotManifest, ReadError> {
+    let key = layout::snapshot_manifest(index);
+    let bytes = get(&**bucket, &key).await?;
     let manifest = decode_snapshot_manifest(bucket, &key, &bytes).await?;
     if manifest.cluster_id != cluster_id {
         return Err(ReadError::bad(
@@ -90,7 +91,7 @@ async fn read_manifest(bucket: &dyn Bucket, cluster_id: &str, index: LogIndex) -
 ///
 /// Verifies every checksum except the SHA-256 in a part's name. The stream ends after its first error.
 pub fn load_snapshot(
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     manifest: &SnapshotManifest,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
     load_within(bucket, manifest, LOAD_BYTES_MAX)
@@ -104,7 +105,7 @@ impl ObjectLog {
 }
 
 fn load_within(
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     manifest: &SnapshotManifest,
     bytes_max: u64,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
@@ -116,7 +117,7 @@ fn load_within(
 
 /// Like [`load_snapshot`], but from the last part to the first. The rows within a part stay in order.
 pub fn load_snapshot_backwards(
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     manifest: Arc<SnapshotManifest>,
 ) -> BoxStream<'static, Result<Vec<Row>, ReadError>> {
     let parts = (0..manifest.parts.len()).rev().collect();
@@ -136,7 +137,7 @@ pub(super) enum Check {
 
 /// Streams the parts with the given numbers, in that order.
 pub(super) fn read_parts(
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     manifest: Arc<SnapshotManifest>,
     numbers: Vec<usize>,
     check: Check,
@@ -171,7 +172,7 @@ pub(super) fn read_parts(
             });
             async move {
                 decoded.await.unwrap_or_else(|e| {
-                    Err(ReadError::bad(keys::SNAPSHOTS, format!("reading part {number} was aborted: {e}")))
+                    Err(ReadError::bad(layout::SNAPSHOTS, format!("reading part {number} was aborted: {e}")))
                 })
             }
         })
@@ -189,7 +190,7 @@ pub(super) fn read_parts(
 /// State shared by the reads of one snapshot's parts.
 #[derive(Clone)]
 struct PartReader {
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     manifest: Arc<SnapshotManifest>,
     check: Check,
     pool: Arc<BufferPool>,
@@ -198,7 +199,7 @@ struct PartReader {
 impl PartReader {
     fn manifest_entry(&self, number: usize) -> Result<&SnapshotPart, ReadError> {
         self.manifest.parts.get(number).ok_or_else(|| {
-            ReadError::bad(keys::snapshot_manifest(self.manifest.last_index), format!("it has no part {number}"))
+            ReadError::bad(layout::snapshot_manifest(self.manifest.last_index), format!("it has no part {number}"))
         })
     }
 
@@ -214,7 +215,7 @@ impl PartReader {
 
     async fn decode(&self, manifest_entry: &SnapshotPart, bytes: Bytes) -> Result<PartFile, ReadError> {
         let pool = self.pool.clone();
-        let key = key_to_read(&*self.bucket, &manifest_entry.key, &bytes).await?;
+        let key = key_to_read(&self.bucket, &manifest_entry.key, &bytes).await?;
         let decoded = match self.check {
             Check::Rows => {
                 let decode = move |bytes: &Bytes| Ok((decode_part_in(bytes, key.as_deref(), &pool)?, None));

@@ -40,8 +40,8 @@ pub(crate) use load::first_readable;
 pub use load::{list_snapshots, load_snapshot, load_snapshot_backwards, newest_snapshot, read_snapshot_manifest};
 pub use write::{SnapshotOptions, SnapshotSpec, WriteError, write_snapshot, write_snapshot_with_schema};
 
+use crate::format::LogPoint;
 use crate::manifest::SnapshotManifest;
-use crate::object_log::LogPoint;
 
 impl SnapshotManifest {
     /// The log point up to which the snapshot covers the log.

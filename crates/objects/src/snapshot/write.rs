@@ -4,13 +4,12 @@ use super::check::{CheckedSnapshot, NotChecked, check_snapshot, check_written};
 use super::cut::{Cutter, PART_BYTES_TARGET};
 use super::load::list_snapshots;
 use crate::bucket::{Bucket, StoreError};
-use crate::encryption::{DataKey, encode_snapshot_manifest, key_to_read, key_to_write};
+use crate::encryption::{KeyedBucket, encode_snapshot_manifest, key_to_read, key_to_write};
 use crate::format::encrypted::encrypt;
 use crate::format::part::{FinishedPart, decode_part_with};
-use crate::format::{FormatError, PartBuilder, crc};
-use crate::keys;
+use crate::format::{DataKey, FormatError, LogPoint, PartBuilder, crc};
+use crate::layout;
 use crate::manifest::{ManifestError, SCHEMA_VERSION, SnapshotManifest, SnapshotPart, TermRun};
-use crate::object_log::LogPoint;
 use crate::read::ReadError;
 use crate::settle::{Settled, create_settled};
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
@@ -105,7 +104,7 @@ impl From<StoreError> for WriteError {
 /// `rows` must ascend by position, in batches of any size. Parts of the newest snapshot are reused. `known` is the
 /// newest snapshot that this process has checked. A failed attempt leaves objects for garbage collection to remove.
 pub async fn write_snapshot(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     spec: SnapshotSpec,
     rows: impl Stream<Item = Result<Vec<Row>, String>> + Send,
     known: Option<&CheckedSnapshot>,
@@ -116,7 +115,7 @@ pub async fn write_snapshot(
 
 /// Like [`write_snapshot`], with the manifest in `schema_version`.
 pub async fn write_snapshot_with_schema(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     spec: SnapshotSpec,
     rows: impl Stream<Item = Result<Vec<Row>, String>> + Send,
     known: Option<&CheckedSnapshot>,
@@ -125,7 +124,7 @@ pub async fn write_snapshot_with_schema(
 ) -> Result<CheckedSnapshot, WriteError> {
     let index = spec.covers.last_index;
     let base = find_base(bucket, &spec, known).await?;
-    let key = key_to_write(&**bucket, &keys::snapshot_manifest(index)).await?;
+    let key = key_to_write(bucket, &layout::snapshot_manifest(index)).await?;
     let mut writer =
         PartsWriter::new(bucket, &spec, base.as_ref().map(CheckedSnapshot::manifest), key.clone(), options);
     let mut rows = std::pin::pin!(rows);
@@ -146,7 +145,7 @@ pub async fn write_snapshot_with_schema(
 
 /// The newest snapshot, if it passes its check. Checks it now unless it is `known`.
 async fn find_base(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     spec: &SnapshotSpec,
     known: Option<&CheckedSnapshot>,
 ) -> Result<Option<CheckedSnapshot>, WriteError> {
@@ -201,14 +200,14 @@ fn manifest_of(spec: &SnapshotSpec, base: Option<&CheckedSnapshot>, parts: Vec<S
 }
 
 async fn create_manifest(
-    bucket: &Arc<dyn Bucket>,
+    bucket: &KeyedBucket,
     manifest: &SnapshotManifest,
     key: Option<&DataKey>,
 ) -> Result<(), WriteError> {
     let index = manifest.last_index;
     let bytes = encode_snapshot_manifest(manifest, key)?;
     let is_mine = |found: &[u8]| found == &bytes[..];
-    let settled = create_settled(&**bucket, &keys::snapshot_manifest(index), bytes.clone().into(), &is_mine).await?;
+    let settled = create_settled(&**bucket, &layout::snapshot_manifest(index), bytes.clone().into(), &is_mine).await?;
     match settled {
         Settled::Mine(_) => Ok(()),
         // Another node wrote this snapshot meanwhile. If it is missing, it has been garbage-collected too.
@@ -252,7 +251,7 @@ impl PartSplitter {
 
 /// Hashes the parts and uploads those that the base lacks, with bounded concurrency.
 struct PartsWriter<'a> {
-    bucket: &'a Arc<dyn Bucket>,
+    bucket: &'a KeyedBucket,
     index: LogIndex,
     /// By their names, which differ under another key.
     base: Arc<HashMap<String, SnapshotPart>>,
@@ -266,7 +265,7 @@ struct PartsWriter<'a> {
 
 impl<'a> PartsWriter<'a> {
     fn new(
-        bucket: &'a Arc<dyn Bucket>,
+        bucket: &'a KeyedBucket,
         spec: &SnapshotSpec,
         base: Option<&'a Arc<SnapshotManifest>>,
         key: Option<Arc<DataKey>>,
@@ -328,7 +327,7 @@ impl<'a> PartsWriter<'a> {
             let finished = finished.map_err(|error| WriteError::Format { index, error })?;
             match base.get(&DataKey::part_name(key.as_deref(), finished.sha256())) {
                 Some(part) => Ok((number, part.clone())),
-                None => Ok((number, upload(&*bucket, index, finished, key).await?)),
+                None => Ok((number, upload(&bucket, index, finished, key).await?)),
             }
         };
         self.uploads.push(netsy_runtime::spawn(upload));
@@ -367,7 +366,7 @@ fn aborted(index: LogIndex, error: &tokio::task::JoinError) -> WriteError {
 }
 
 async fn upload(
-    bucket: &dyn Bucket,
+    bucket: &KeyedBucket,
     index: LogIndex,
     part: FinishedPart,
     data_key: Option<Arc<DataKey>>,
@@ -377,9 +376,9 @@ async fn upload(
     let encode = move |part: &mut FinishedPart| encrypt(part.encode().file, data_key.as_deref());
     let (_, file) = spawn_throttled(part, encode).await.map_err(|e| aborted(index, &e))?;
     let file = file.map_err(|error| WriteError::Format { index, error })?.bytes;
-    let key = keys::snapshot_part(index, rows.first_position, &name);
+    let key = layout::snapshot_part(index, rows.first_position, &name);
     let mut bytes = file.len() as u64;
-    match create_settled(bucket, &key, file.clone(), &|found| found == file).await? {
+    match create_settled(&**bucket, &key, file.clone(), &|found| found == file).await? {
         Settled::Mine(_) => {}
         // From another attempt at this snapshot, which may have compressed or encrypted it differently.
         Settled::Theirs(theirs) => {

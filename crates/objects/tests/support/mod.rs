@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, NodeId, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Row};
-use netsy_objects::format::{ChunkInfo, ChunkMeta};
+use netsy_objects::encryption::KeyedBucket;
+use netsy_objects::format::{ChunkInfo, ChunkMeta, LogPoint};
 use netsy_objects::manifest::{SnapshotManifest, TermRun};
-use netsy_objects::object_log::{Created, LogPoint, NewChunk, ObjectLog};
+use netsy_objects::object_log::{Created, NewChunk, ObjectLog};
 use netsy_objects::restore::{RestoreSink, SinkError};
 use netsy_objects::snapshot::SnapshotSpec;
 use netsy_objects::*;
@@ -224,7 +225,7 @@ impl Writer {
     pub fn new(bucket: &Arc<MemBucket>) -> Self {
         Self {
             bucket: bucket.clone(),
-            log: ObjectLog::new(bucket.clone(), CLUSTER),
+            log: ObjectLog::new(KeyedBucket::without_keys(bucket.clone()), CLUSTER),
             at: LogPoint::START,
             term: Term(1),
             session: Session(7),
@@ -391,4 +392,8 @@ pub fn stream_of(rows: Vec<Row>) -> impl futures::Stream<Item = Result<Vec<Row>,
 
 pub fn dynamic(bucket: &Arc<MemBucket>) -> Arc<dyn Bucket> {
     bucket.clone()
+}
+
+pub fn unkeyed(bucket: &Arc<MemBucket>) -> KeyedBucket {
+    KeyedBucket::without_keys(bucket.clone())
 }

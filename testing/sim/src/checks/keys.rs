@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use netsy_api::ids::LogIndex;
-use netsy_objects::encryption::{DataKey, KeyId, key_id_of};
+use netsy_objects::encryption::key_id_of;
+use netsy_objects::format::DataKey;
+use netsy_objects::layout::KeyId;
 use std::collections::BTreeMap;
 
 #[derive(Default)]

@@ -11,9 +11,9 @@ use netsy_objects::format::chunk::decode_chunk_with;
 use netsy_objects::format::part::decode_part_with;
 use netsy_objects::format::segment::decode_segment_with;
 use netsy_objects::format::{ChunkFile, ChunkInfo};
-use netsy_objects::keys::SnapshotKey;
+use netsy_objects::layout::SnapshotKey;
 use netsy_objects::manifest::{ClusterManifest, JsonObject, SnapshotManifest, is_corrupt};
-use netsy_objects::{Object, keys};
+use netsy_objects::{Object, layout};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
@@ -44,19 +44,19 @@ impl ObjectChecks {
         key: &str,
         bytes: &Bytes,
     ) {
-        let checked = if keys::parse_chunk(key).is_some() {
+        let checked = if layout::parse_chunk(key).is_some() {
             if objects.contains_key(key) {
                 Err("a chunk was overwritten".into())
             } else {
                 self.chunk_written(log, bytes)
             }
-        } else if keys::parse_segment(key).is_some() {
+        } else if layout::parse_segment(key).is_some() {
             self.segment_written(bytes)
-        } else if let Some(SnapshotKey::Manifest(_)) = keys::parse_snapshot(key) {
+        } else if let Some(SnapshotKey::Manifest(_)) = layout::parse_snapshot(key) {
             self.snapshot_written(log, objects, bytes)
-        } else if keys::parse_snapshot(key).is_some() {
+        } else if layout::parse_snapshot(key).is_some() {
             self.part_written(bytes)
-        } else if key == keys::CLUSTER {
+        } else if key == layout::CLUSTER {
             self.manifest_written(log, objects.get(key), bytes)
         } else {
             Ok(())
@@ -67,7 +67,7 @@ impl ObjectChecks {
     }
 
     pub(crate) fn deleted(&self, key: &str) {
-        let Some(seq) = keys::parse_chunk(key).filter(|_| !self.has_gaps) else { return };
+        let Some(seq) = layout::parse_chunk(key).filter(|_| !self.has_gaps) else { return };
         self.journal.count("chunk deleted");
         if self.chunk(seq).is_some_and(|chunk| chunk.meta.is_seal()) {
             self.journal.violation(format!("seal {seq} was deleted"));

@@ -1,8 +1,7 @@
 //! At the end of a run: all nodes hold the same state, and the bucket alone restores it.
 
-use crate::environment::bucket;
-use crate::environment::key_service;
 use crate::environment::process::Process;
+use crate::environment::{bucket, key_service};
 use crate::node::{CLUSTER_ID, node_id};
 use crate::run::wait_until;
 use crate::workload::{auth, client};
@@ -11,9 +10,9 @@ use async_trait::async_trait;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::log::{Entry, Row};
 use netsy_history::{NodeState, Request};
-use netsy_objects::format::ChunkInfo;
+use netsy_objects::format::{ChunkInfo, LogPoint};
 use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::object_log::{LogPoint, ObjectLog};
+use netsy_objects::object_log::ObjectLog;
 use netsy_objects::restore::{RestoreSink, SinkError, restore};
 use netsy_service::request::Request as Call;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use netsy_objects::bucket::Tagged;
 use netsy_objects::{
     Bucket, Buckets, CreateOutcome, Download, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
-    Version, keys,
+    Version, layout,
 };
 use std::fmt;
 use std::ops::Range;
@@ -73,7 +73,7 @@ impl Client {
         let (world, weather) = (&self.process.world, self.process.world.weather());
         world.journal.count(if op == "delete" { "bucket DELETE" } else { "bucket PUT" });
         self.process.state.lock().has_written = true;
-        self.process.state.lock().has_registered |= key.starts_with(keys::NODES);
+        self.process.state.lock().has_registered |= key.starts_with(layout::NODES);
         self.check_accepted(op, key, true).await?;
         if self.is_cut() && world.chance(500) {
             sleep(5).await;
@@ -144,7 +144,7 @@ impl Client {
         let held_until = {
             let faults = &mut world.machine(self.process.machine).faults;
             let (until, by) = faults.late_responses;
-            if world.now() < until && keys::parse_chunk(key).is_some() {
+            if world.now() < until && layout::parse_chunk(key).is_some() {
                 (faults.late_responses, faults.late_chunk) = ((0, 0), (key.to_owned(), world.now() + by));
             }
             let slow_until = if world.now() < faults.store_slow.0 { world.now() + faults.store_slow.1 } else { 0 };

@@ -3,7 +3,9 @@
 use crate::world::{World, sleep};
 use async_trait::async_trait;
 use netsy_objects::encryption::wrapping::{Failure, LocalKey, WrappingKey, Zeroizing};
-use netsy_objects::encryption::{DataKey, KeyId, KeySettings, Wrapping};
+use netsy_objects::encryption::{KeySettings, Wrapping};
+use netsy_objects::format::DataKey;
+use netsy_objects::layout::KeyId;
 use std::sync::Arc;
 
 struct KeyService {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_objects::bucket::Tagged;
 use netsy_objects::manifest::{JsonObject, Registration};
-use netsy_objects::{Listed, Object, Result, StoreError, Version, keys};
+use netsy_objects::{Listed, Object, Result, StoreError, Version, layout};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl Store {
     }
 
     pub(crate) fn registration(&self, node: &NodeId) -> Option<Registration> {
-        self.read(&keys::node(node))
+        self.read(&layout::node(node))
     }
 
     pub(super) fn list(&self, prefix: &str, after: &str, limit: usize) -> Vec<Listed> {
@@ -62,7 +62,7 @@ impl Store {
         if self.objects.get(key).map(|object| &object.version) != expected {
             return Ok(None);
         }
-        if [keys::CLUSTER, keys::ELECTOR].contains(&key) {
+        if [layout::CLUSTER, layout::ELECTOR].contains(&key) {
             self.next_write.insert(key.to_owned(), world.now() + world.weather().write_interval_ms);
         }
         Ok(Some(self.put(world, key, bytes)))

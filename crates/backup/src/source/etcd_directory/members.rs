@@ -4,7 +4,7 @@ use super::wal::Wal;
 use super::{EtcdPaths, files_in};
 use crate::bolt::{BoltFile, damaged};
 use netsy_objects::import::EtcdMember;
-use netsy_objects::manifest::MemberId;
+use netsy_objects::layout::MemberId;
 use prost::Message;
 use serde::Deserialize;
 use std::fs::File;

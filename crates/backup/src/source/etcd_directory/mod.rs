@@ -15,7 +15,7 @@ use effect::Item;
 use netsy_api::etcdserverpb::{AlarmMember, AlarmType};
 use netsy_api::ids::UnixMillis;
 use netsy_objects::import::{Digests, DirectorySummary, EtcdMember, KeysDigest, Span};
-use netsy_objects::manifest::MemberId;
+use netsy_objects::layout::MemberId;
 use prost::Message;
 use request::Database;
 use std::cell::OnceCell;

@@ -8,11 +8,11 @@ use crate::logs;
 use anyhow::Context;
 use netsy_api::ids::UnixMillis;
 use netsy_backup::{Followed, Progress, Retention, now, utc};
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::probe::ProbeFailed;
 use netsy_objects::{Bucket, StoreError};
 use std::cell::Cell;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -94,7 +94,7 @@ struct Reporter<'a> {
 
 impl Reporter<'_> {
     /// Waits out an outage, but not a wrong setting.
-    async fn open(&self, open: impl AsyncFn() -> anyhow::Result<Arc<dyn Bucket>>) -> anyhow::Result<Arc<dyn Bucket>> {
+    async fn open(&self, open: impl AsyncFn() -> anyhow::Result<KeyedBucket>) -> anyhow::Result<KeyedBucket> {
         loop {
             match open().await {
                 Err(error) if is_outage(&error) => self.failed(&error),

@@ -8,10 +8,10 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::{Progress, Timeline};
 use netsy_objects::encryption::KeySettings;
-use netsy_objects::{Bucket, StorageConfig, keys};
+use netsy_objects::encryption::KeyedBucket;
+use netsy_objects::{Bucket, StorageConfig, layout};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 const FORMS: &str =
     "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, a directory, or a cluster file";
@@ -57,7 +57,7 @@ impl Location {
         self.keys.add(&member.encryption);
     }
 
-    pub async fn open_read_only(&self) -> anyhow::Result<Arc<dyn Bucket>> {
+    pub async fn open_read_only(&self) -> anyhow::Result<KeyedBucket> {
         Ok(self.keys.attach(netsy_objects::open_read_only(&self.storage).await?))
     }
 
@@ -66,10 +66,10 @@ impl Location {
     }
 
     /// For a backup. Probes the store in full unless an earlier run has written here.
-    pub async fn open_writable(&self) -> anyhow::Result<Arc<dyn Bucket>> {
+    pub async fn open_writable(&self) -> anyhow::Result<KeyedBucket> {
         let bucket = netsy_objects::open(&self.storage).await?.data;
         // The probe reports a store that fails this request.
-        let is_used = matches!(bucket.get(keys::CLUSTER).await, Ok(Some(_)));
+        let is_used = matches!(bucket.get(layout::CLUSTER).await, Ok(Some(_)));
         if is_used {
             netsy_objects::probe::probe_conditions(&*bucket).await?;
         } else {
@@ -85,14 +85,14 @@ impl Location {
     }
 
     /// For a bucket that has been probed in full, or will be by its first node. That takes seconds on some stores.
-    pub async fn open_existing(&self) -> anyhow::Result<Arc<dyn Bucket>> {
+    pub async fn open_existing(&self) -> anyhow::Result<KeyedBucket> {
         let bucket = netsy_objects::open(&self.storage).await?.data;
         netsy_objects::probe::probe_conditions(&*bucket).await?;
         Ok(self.keys.attach(bucket))
     }
 
     /// Like [`Self::open_existing`], but accepts every store on which its cluster can restart.
-    pub async fn open_in_use(&self) -> anyhow::Result<Arc<dyn Bucket>> {
+    pub async fn open_in_use(&self) -> anyhow::Result<KeyedBucket> {
         let bucket = netsy_objects::open(&self.storage).await?.data;
         netsy_objects::probe::probe_for_restart(&*bucket).await?;
         Ok(self.keys.attach(bucket))
@@ -100,7 +100,7 @@ impl Location {
 }
 
 pub fn has_dev_store() -> bool {
-    Path::new(DEV_STORE).join(keys::CLUSTER).exists()
+    Path::new(DEV_STORE).join(layout::CLUSTER).exists()
 }
 
 impl BucketArgs {

@@ -12,7 +12,7 @@ use netsy_api::operator::{ClusterRequest, ClusterView};
 use netsy_backup::undo::Scope;
 use netsy_backup::{Point, Progress, Timeline};
 use netsy_node::ClusterCache;
-use netsy_objects::keys;
+use netsy_objects::layout;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
@@ -63,7 +63,7 @@ impl SourceArgs {
 fn recorded_in(directory: &Path) -> anyhow::Result<String> {
     let file = directory.join(BUCKET_URL_FILE);
     let store = directory.join("store");
-    let has_store = store.join(keys::CLUSTER).exists();
+    let has_store = store.join(layout::CLUSTER).exists();
     match std::fs::read_to_string(&file) {
         // The directory may have been moved or mounted elsewhere, together with its store.
         Ok(url) if !has_store || !url.starts_with("file://") || !url.trim_end().ends_with("/store") => Ok(url),

@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::Error;
 use netsy_objects::encryption::{KeyObject, keyless};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use netsy_objects::placeholder::ClusterObject;
 use netsy_objects::read::ReadError;
 
@@ -73,10 +73,10 @@ fn verify_without_keys(location: &Location, refusal: anyhow::Error) -> anyhow::R
             return Err(refusal);
         }
         progress.begin("reading checksums");
-        let mut damage = keyless::verify(&bucket, &|bytes| progress.add(bytes)).await?;
+        let mut damage = keyless::verify(bucket.plain(), &|bytes| progress.add(bytes)).await?;
         // Without it, a partial copy could look whole.
         if ClusterObject::read(&*bucket).await?.is_none() {
-            damage.push(ReadError::Missing { key: keys::CLUSTER.to_owned() });
+            damage.push(ReadError::Missing { key: layout::CLUSTER.to_owned() });
         }
         Ok((bucket.describe(), damage))
     })?;

@@ -7,7 +7,7 @@ use crate::cluster::founding::has_formed;
 use crate::config::NodeConfig;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_objects::manifest::{ClusterManifest, Registration};
-use netsy_objects::{Buckets, keys};
+use netsy_objects::{Buckets, layout};
 use std::path::PathBuf;
 
 /// What etcd's command line says about a member.
@@ -87,14 +87,14 @@ impl MemberFlags {
 
     /// Keeps a member from starting empty where its user expects data.
     async fn check_new_cluster(&self, config: &NodeConfig, buckets: &Buckets) -> Result<(), StartFailure> {
-        if !buckets.control.list(keys::IMPORT, None, 1).await?.is_empty() {
+        if !buckets.control.list(layout::IMPORT, None, 1).await?.is_empty() {
             return Err(
                 Refusal::ImportBegun { data_dir: config.data_dir.clone(), store: buckets.control.describe() }.into()
             );
         }
         match &self.unused_local_store {
             _ if self.join.existing => Err(Refusal::NoClusterToJoin.into()),
-            Some(store) if store.join(keys::CLUSTER).exists() => Err(Refusal::DataInLocalStore(store.clone()).into()),
+            Some(store) if store.join(layout::CLUSTER).exists() => Err(Refusal::DataInLocalStore(store.clone()).into()),
             _ => Ok(()),
         }
     }

@@ -13,7 +13,7 @@ use netsy_net::{Stream, Url};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::member::{Membership, UNSTARTED};
 use netsy_objects::probe::probe_conditions;
-use netsy_objects::{Buckets, keys};
+use netsy_objects::{Buckets, layout};
 use netsy_runtime::simulation::{self, is_mutant};
 use std::time::Duration;
 
@@ -239,7 +239,7 @@ impl Join {
         }
 
         let names = unlisted.iter().map(|reservation| name_of(reservation)).collect();
-        let objects = unlisted.iter().map(|reservation| keys::node(&reservation.node_id)).collect();
+        let objects = unlisted.iter().map(|reservation| layout::node(&reservation.node_id)).collect();
         Err(Refusal::OtherReservations { store: store.location(), names, objects }.into())
     }
 

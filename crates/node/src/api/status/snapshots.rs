@@ -83,7 +83,7 @@ async fn newest(node: &Components) -> Result<Vec<SnapshotSeen>, ReadError> {
             found.push(known.clone());
             continue;
         }
-        match read_snapshot_manifest(&**node.object_log.bucket(), &node.config.cluster_id, index).await {
+        match read_snapshot_manifest(node.object_log.bucket(), &node.config.cluster_id, index).await {
             Ok(manifest) => found.push(SnapshotSeen {
                 index,
                 revision: manifest.revision,

@@ -21,7 +21,7 @@ use netsy_api::destination::Destination;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
 use netsy_objects::reach::LogReach;
-use netsy_objects::{Buckets, elections, keys};
+use netsy_objects::{Buckets, elections, layout};
 use netsy_protocol::manifest::Manifest;
 use netsy_runtime::hold;
 use std::time::Duration;
@@ -78,7 +78,7 @@ impl Refiller {
 
         // Nothing is expected where the bucket is the authority, instead of the voters' disks.
         let expected = store.known();
-        let fetched = Fetched::read(&*bucket.bucket, keys::CLUSTER).await;
+        let fetched = Fetched::read(&*bucket.bucket, layout::CLUSTER).await;
         node.driver.found_claim(fetched.as_ref().ok().and_then(moves::claim_of));
         let fetched = fetched?;
         bucket.accept(&fetched)?;

@@ -15,7 +15,7 @@ use crate::refusal::{Refusal, StartFailure};
 use futures::future::BoxFuture;
 use netsy_api::ids::ClusterUid;
 use netsy_objects::manifest::Registration;
-use netsy_objects::{Buckets, StoreError, keys};
+use netsy_objects::{Buckets, StoreError, layout};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -135,7 +135,7 @@ impl Newcomer<'_> {
                 }
 
                 let problem = format!("a member reports that {}", member.mismatch.as_deref().unwrap_or_default());
-                return Err(StoreError::unavailable("get", keys::CLUSTER, problem).into());
+                return Err(StoreError::unavailable("get", layout::CLUSTER, problem).into());
             }
 
             let stored = store.registrations().await?;
@@ -196,7 +196,7 @@ impl Newcomer<'_> {
         }
 
         let problem = "it is that of a removed member, and the Primary has not written the new member list there yet";
-        Err(StoreError::unavailable("get", keys::node(&stale.node_id), problem).into())
+        Err(StoreError::unavailable("get", layout::node(&stale.node_id), problem).into())
     }
 
     /// The responding nodes whose cluster has formed, which means that it has elected a Primary at least once.
@@ -235,13 +235,13 @@ impl Newcomer<'_> {
         }
 
         // A cluster with a log may have acknowledged writes.
-        let has_log = !store.bucket.list(keys::LOG, None, 1).await?.is_empty();
+        let has_log = !store.bucket.list(layout::LOG, None, 1).await?.is_empty();
         if has_log {
             return Ok(());
         }
 
         // The identity goes first: without the registrations, no later attempt would delete it.
-        store.bucket.delete(keys::IDENTITY).await?;
+        store.bucket.delete(layout::IDENTITY).await?;
         let founder_ids: Vec<_> = founders.into_iter().map(|founder| founder.node_id).collect();
         store.delete_registrations(&founder_ids).await?;
         tracing::warn!(

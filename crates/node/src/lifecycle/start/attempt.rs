@@ -8,11 +8,10 @@ use super::plan::{Disk, Owner, Plan};
 use super::{Opened, damaged, empty_disks};
 use crate::cluster::authority::Authority;
 use crate::cluster::cache::{CacheFile, ClusterCache};
-use crate::cluster::encryption;
 use crate::cluster::guard::{BucketGuard, KnownBucket};
 use crate::cluster::manifest_store::ManifestStore;
-use crate::cluster::name;
 use crate::cluster::registrations::add_lacking;
+use crate::cluster::{encryption, name};
 use crate::error::StartError;
 use crate::host::random::random_128;
 use crate::lifecycle::background::feature_level;
@@ -22,10 +21,11 @@ use crate::refusal::{Refusal, StartFailure};
 use futures::future::abortable;
 use netsy_api::ids::{ChunkSeq, LogIndex, Session};
 use netsy_localdb as localdb;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::encryption::{KeyObject, Keyring};
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use netsy_objects::object_log::ObjectLog;
-use netsy_objects::{Bucket, Buckets, StoreError, keys};
+use netsy_objects::{Buckets, StoreError, layout};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -55,7 +55,7 @@ pub(super) struct Attempt {
 /// One process's access to the bucket.
 struct Access {
     store: ManifestStore,
-    data: Arc<dyn Bucket>,
+    data: KeyedBucket,
 }
 
 impl Attempt {
@@ -566,7 +566,7 @@ impl Limit {
     async fn run<T>(&self, step: impl Future<Output = Result<T, StartFailure>>) -> Result<T, StartFailure> {
         let Some(deadline) = self.deadline else { return step.await };
         let late = || {
-            StoreError::unavailable("check", keys::CLUSTER, "the store is failing, or too slow for startup's checks")
+            StoreError::unavailable("check", layout::CLUSTER, "the store is failing, or too slow for startup's checks")
         };
 
         let time_left = deadline.saturating_duration_since(Instant::now());

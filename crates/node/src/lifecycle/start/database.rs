@@ -14,7 +14,7 @@ use netsy_api::destination::Destination;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Term};
 use netsy_localdb as localdb;
 use netsy_mvcc::Store;
-use netsy_objects::object_log::LogPoint;
+use netsy_objects::format::LogPoint;
 use netsy_peer::message_wire::decode_record;
 use std::path::Path;
 use std::sync::atomic::Ordering;

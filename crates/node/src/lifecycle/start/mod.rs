@@ -35,9 +35,9 @@ use futures::future::BoxFuture;
 use netsy_api::ids::LogIndex;
 use netsy_objects::Buckets;
 use netsy_objects::bucket::Bucket;
+use netsy_objects::encryption::KeyedBucket;
 use netsy_objects::manifest::{ClusterManifest, Registration};
 use std::fmt::Display;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between attempts to reach object storage at startup doubles between these bounds.
@@ -47,7 +47,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// What a node starts from: a local database and, except during an outage, a checked bucket in which it is registered.
 pub struct Opened {
     pub(crate) settings: NodeSettings,
-    bucket: Arc<dyn Bucket>,
+    bucket: KeyedBucket,
     /// Unlike `bucket` and `manifest`, these bypass the gate that blocks requests before registration and during a
     /// mismatch.
     unguarded: Buckets,

@@ -12,8 +12,9 @@ use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::{Incarnation, NodeId};
 use netsy_mvcc::WriteRequest;
 use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
-use netsy_objects::keys;
+use netsy_objects::layout;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 /// A node's data directory and its store.
@@ -241,7 +242,7 @@ async fn a_database_with_entries_needs_a_bucket_that_knows_it() {
     assert!(other.store().registrations().await.expect("listed").is_empty(), "the next start would be let in");
 
     machine.buckets = own;
-    let registration = machine.path("store").join(keys::node(&machine.settings.config.node_id));
+    let registration = machine.path("store").join(layout::node(&machine.settings.config.node_id));
     std::fs::remove_file(&registration).expect("removed");
     assert_eq!(machine.register().await.expect("the cluster counts on it"), (voter, 2));
     std::fs::write(&registration, "{").expect("damaged");
@@ -289,7 +290,7 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
     let lose = async {
         let stored_boot = async || store.registration(me).await.expect("read").map(|(stored, _)| stored.boot);
         wait_for("the second registration", async || stored_boot().await != Some(1)).await;
-        machine.buckets.control.delete(&keys::node(me)).await.expect("deleted");
+        machine.buckets.control.delete(&layout::node(me)).await.expect("deleted");
     };
     let (opened, ()) = tokio::join!(Opened::attempt(&machine.settings, slow), lose);
     assert_eq!(opened.expect("opens").registrations.iter().map(|own| own.boot).collect::<Vec<_>>(), [2]);
@@ -300,7 +301,7 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
 async fn a_start_that_sees_a_refilled_manifest_sees_the_registrations_too() {
     let machine = Machine::new().await;
     machine.run().await;
-    let objects = [keys::node(&machine.settings.config.node_id), keys::CLUSTER.to_owned()];
+    let objects = [layout::node(&machine.settings.config.node_id), layout::CLUSTER.to_owned()];
     let objects = objects.map(|key| machine.path("store").join(key));
     let contents = objects.each_ref().map(|path| std::fs::read(path).expect("an object"));
     for path in &objects {
@@ -309,7 +310,7 @@ async fn a_start_that_sees_a_refilled_manifest_sees_the_registrations_too() {
 
     tokio::time::pause();
     let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
-    faulty.inject(BucketOp::Get, keys::CLUSTER, 0, 1, BucketFault::Delay(Duration::from_secs(2)));
+    faulty.inject(BucketOp::Get, layout::CLUSTER, 0, 1, BucketFault::Delay(Duration::from_secs(2)));
     let refill = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         for (path, content) in objects.iter().zip(contents) {
@@ -331,7 +332,7 @@ async fn a_voter_that_cannot_read_the_manifest_does_not_wait_for_the_log() {
     let faulty = Arc::new(FaultBucket::new(machine.buckets.control.clone()));
     machine.buckets.control = faulty.clone();
     machine.buckets.data = faulty.clone();
-    faulty.inject(BucketOp::Get, keys::CLUSTER, 0, u64::MAX, BucketFault::Unavailable);
+    faulty.inject(BucketOp::Get, layout::CLUSTER, 0, u64::MAX, BucketFault::Unavailable);
     faulty.inject(BucketOp::List, "log/", 0, u64::MAX, BucketFault::Hang(Duration::from_secs(3_600)));
     machine.settings.bucket_wait = Duration::from_secs(3_600);
     let opening = Opened::attempt(&machine.settings, machine.buckets.clone());

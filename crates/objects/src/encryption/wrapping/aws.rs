@@ -3,7 +3,8 @@
 use super::identity::Identity;
 use super::{Failure, InvalidKeyName, WrappingKey, service};
 use crate::credentials;
-use crate::encryption::{KeyId, Wrapping};
+use crate::encryption::Wrapping;
+use crate::layout::KeyId;
 use crate::provider::dns_suffix;
 use async_trait::async_trait;
 use base64::Engine;

@@ -5,7 +5,8 @@
 use super::azure_cli::{AzureCli, TOKEN_REUSE};
 use super::{Failure, InvalidKeyName, WrappingKey, service};
 use crate::credentials::env;
-use crate::encryption::{KeyId, Wrapping};
+use crate::encryption::Wrapping;
+use crate::layout::KeyId;
 use crate::provider::Wire;
 use async_trait::async_trait;
 use base64::Engine;

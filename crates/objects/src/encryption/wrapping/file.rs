@@ -1,7 +1,10 @@
 //! `file:PATH`: 32 random bytes in base64.
 
 use super::{Failure, InvalidKeyName, WrappingKey, context};
-use crate::encryption::{CryptoError, DataKey, KeyId, Wrapping, random, stream};
+use crate::encryption::Wrapping;
+use crate::format::crypto::random;
+use crate::format::{CryptoError, DataKey, stream};
+use crate::layout::KeyId;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -14,8 +14,10 @@ pub use file::LocalKey;
 pub use name_error::{InsecureUrl, InvalidKeyName};
 pub use zeroize::Zeroizing;
 
-use super::{DataKey, KeyId, Wrapping};
+use super::Wrapping;
 use crate::bucket::ErrorKind;
+use crate::format::DataKey;
+use crate::layout::KeyId;
 use async_trait::async_trait;
 use std::fmt::Display;
 use std::sync::Arc;

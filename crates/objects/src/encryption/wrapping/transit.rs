@@ -2,7 +2,8 @@
 
 use super::{Failure, InvalidKeyName, WrappingKey, context, service};
 use crate::credentials::env;
-use crate::encryption::{KeyId, Wrapping};
+use crate::encryption::Wrapping;
+use crate::layout::KeyId;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -5,7 +5,7 @@
 
 use super::CloudBucket;
 use crate::bucket::{Bucket, Result, StoreError};
-use crate::keys;
+use crate::layout;
 
 pub(super) const VARIABLE: &str = "AWS_ENDPOINT_URL_S3";
 
@@ -38,7 +38,7 @@ pub(super) async fn cluster_is_at_variable(of_file: &CloudBucket, of_variable: R
 }
 
 async fn has_cluster(bucket: &CloudBucket) -> Result<bool> {
-    match bucket.get(keys::CLUSTER).await {
+    match bucket.get(layout::CLUSTER).await {
         Ok(manifest) => Ok(manifest.is_some()),
         // No such bucket, or no access: a node with these settings cannot have used it.
         Err(error) if !error.is_retryable() => Ok(false),

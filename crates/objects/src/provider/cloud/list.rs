@@ -9,7 +9,7 @@ use object_store::path::Path;
 use super::errors::classify;
 use super::{CloudBucket, Dialect};
 use crate::bucket::{ErrorKind, Listed, Result, StoreError, Tagged, check_prefix, key_error, untagged};
-use crate::keys;
+use crate::layout;
 
 impl CloudBucket {
     pub(super) async fn list_once(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Tagged>> {
@@ -63,13 +63,13 @@ impl CloudBucket {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<Listed>> {
-        let start = after.and_then(keys::parse_chunk).map_or(0, |seq| seq.0);
-        let chunks: Vec<_> = listed.iter().filter_map(|object| keys::parse_chunk(&object.key)).collect();
+        let start = after.and_then(layout::parse_chunk).map_or(0, |seq| seq.0);
+        let chunks: Vec<_> = listed.iter().filter_map(|object| layout::parse_chunk(&object.key)).collect();
         let Some(&end) = chunks.last().filter(|end| end.0.saturating_sub(start) != chunks.len() as u64) else {
             return Ok(listed);
         };
-        let end = keys::chunk(end);
-        let second = untagged(self.list_once(keys::LOG, after, limit).await?);
+        let end = layout::chunk(end);
+        let second = untagged(self.list_once(layout::LOG, after, limit).await?);
         listed.extend(second.into_iter().filter(|object| object.key < end));
         listed.sort_by(|a, b| a.key.cmp(&b.key));
         listed.dedup_by(|a, b| a.key == b.key);

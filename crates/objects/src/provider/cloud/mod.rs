@@ -42,10 +42,9 @@ use crate::bucket::{
     Upload, Version, check_key, key_error, untagged,
 };
 use crate::config::{Provider, StorageConfig};
-use crate::credentials;
-use crate::format::FILE_BYTES_MAX;
-use crate::keys;
-use crate::read::retried;
+use crate::layout::OBJECT_BYTES_MAX;
+use crate::retry::retried;
+use crate::{credentials, layout};
 
 pub(crate) use self::azure::open as open_azure;
 pub(crate) use self::errors::{is_denied, is_not_implemented, is_silence, is_throttled};
@@ -229,8 +228,8 @@ impl CloudBucket {
 /// Reads a whole body, and checks it against the declared length.
 async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes> {
     let expected = found.range.end.saturating_sub(found.range.start);
-    if expected > FILE_BYTES_MAX {
-        let why = format!("it has {expected} bytes, at most {FILE_BYTES_MAX} are read in one piece");
+    if expected > OBJECT_BYTES_MAX {
+        let why = format!("it has {expected} bytes, at most {OBJECT_BYTES_MAX} are read in one piece");
         return Err(StoreError::refused(op, key, why));
     }
     let mut body = found.into_stream();
@@ -313,7 +312,7 @@ impl Bucket for CloudBucket {
     async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Listed>> {
         let listed = untagged(self.list_once(prefix, after, limit).await?);
         match self.dialect {
-            Dialect::S3Express if prefix == keys::LOG => self.fill_false_gaps(listed, after, limit).await,
+            Dialect::S3Express if prefix == layout::LOG => self.fill_false_gaps(listed, after, limit).await,
             _ => Ok(listed),
         }
     }
@@ -385,7 +384,7 @@ fn trial<T: Send + Sync + 'static, S: ObjectStore>(
     prefix: &str,
     build: impl Fn(credentials::Provider<T>) -> object_store::Result<S> + Send + Sync + 'static,
 ) -> credentials::Trial<T> {
-    let key = format!("{prefix}{}", keys::CLUSTER);
+    let key = format!("{prefix}{}", layout::CLUSTER);
     Box::new(move |provider| {
         let store = build(provider);
         let key = key.clone();

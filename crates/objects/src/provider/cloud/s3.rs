@@ -295,8 +295,8 @@ impl<'a> Setup<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys;
-    use crate::read::list_all;
+    use crate::layout;
+    use crate::retry::list_all;
     use netsy_api::ids::ChunkSeq;
     use netsy_fakestore::{Calls, FakeStore, Fault, FaultKind, Op};
     use object_store::StaticCredentialProvider;
@@ -366,11 +366,11 @@ mod tests {
         let fake = FakeStore::start(netsy_fakestore::Dialect::S3).await.unwrap();
         let bucket = express(&fake);
         // Chunk 7 is really missing.
-        let chunks: Vec<String> = (1..=100).filter(|&seq| seq != 7).map(|seq| keys::chunk(ChunkSeq(seq))).collect();
+        let chunks: Vec<String> = (1..=100).filter(|&seq| seq != 7).map(|seq| layout::chunk(ChunkSeq(seq))).collect();
         chunks[..40].iter().for_each(|key| fake.put_object(key, "x"));
         fake.set_page_size(20);
         let second_page = fake.inject(Fault::new(Calls::all(), FaultKind::StatusBefore(503)).skip(1));
-        let (listed, ()) = tokio::join!(list_all(&bucket, keys::LOG, None), async {
+        let (listed, ()) = tokio::join!(list_all(&bucket, layout::LOG, None), async {
             while second_page.hits() == 0 {
                 tokio::task::yield_now().await;
             }
@@ -385,13 +385,13 @@ mod tests {
     #[tokio::test]
     async fn a_long_unordered_listing_is_read_once() {
         let fake = FakeStore::start(netsy_fakestore::Dialect::S3).await.unwrap();
-        let expected: Vec<String> = (1..=2_500).map(|seq| keys::chunk(ChunkSeq(seq))).collect();
+        let expected: Vec<String> = (1..=2_500).map(|seq| layout::chunk(ChunkSeq(seq))).collect();
         for key in &expected {
             fake.put_object(key, "x");
         }
         let bucket = express(&fake);
-        let listed = list_all(&bucket, keys::LOG, None).await.unwrap();
+        let listed = list_all(&bucket, layout::LOG, None).await.unwrap();
         assert_eq!(listed.into_iter().map(|listed| listed.key).collect::<Vec<_>>(), expected);
-        assert_eq!(fake.calls(&Calls::new(Op::List, keys::LOG)), 3, "pages of 1,000 keys");
+        assert_eq!(fake.calls(&Calls::new(Op::List, layout::LOG)), 3, "pages of 1,000 keys");
     }
 }

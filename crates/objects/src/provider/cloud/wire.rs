@@ -26,7 +26,7 @@ use super::{checksum, trust, xml};
 use crate::bucket::{Result, StoreError};
 use crate::calls::StoreMetrics;
 use crate::credentials::{self, env};
-use crate::probe::PROBE_PREFIX;
+use crate::layout::PROBE_PREFIX;
 
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Idle connections are dropped before the store is likely to close them, because a request on a closing connection

@@ -3,9 +3,9 @@
 //! Numbers have 20 digits, so that keys sort in numeric order and every `u64` fits. Keys are relative to
 //! `storage.key_prefix`, which the bucket adds.
 
-mod internal;
+mod ids;
 
-pub use internal::*;
+pub use ids::{InvalidKeyId, KeyId, MemberId};
 
 use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Position};
 
@@ -25,6 +25,21 @@ pub const LOG: &str = "log/";
 pub const SEGMENTS: &str = "segments/";
 /// Snapshots, each under its own prefix.
 pub const SNAPSHOTS: &str = "snapshots/";
+/// The prefix of the probe's temporary objects.
+pub const PROBE_PREFIX: &str = "probe/";
+/// Wrapped data keys.
+pub const DATA_KEYS: &str = "keys/";
+/// What members exchange while they import etcd's data directories.
+pub const IMPORT: &str = "import/";
+/// The lock of the member that imports.
+pub const IMPORT_LOCK: &str = "import/lock.json";
+/// Earlier clusters that a restored snapshot replaced, one prefix each.
+pub const REPLACED: &str = "replaced/";
+/// A cluster's objects, other than [`CLUSTER`], are these keys and those below these prefixes.
+pub const OF_CLUSTER: [&str; 8] = [LOG, SEGMENTS, SNAPSHOTS, DATA_KEYS, BOOTSTRAP, ELECTOR, IDENTITY, NODES];
+
+/// No object that is read in one piece is larger, in bytes.
+pub const OBJECT_BYTES_MAX: u64 = (4 << 30) + (128 << 10);
 
 const SUFFIX: &str = ".netsy";
 const MANIFEST: &str = "manifest.json";
@@ -113,6 +128,28 @@ pub const LEGACY_CHUNKS: &str = "chunks/";
 pub fn parse_legacy(key: &str) -> Option<i64> {
     let name = key.strip_prefix(SNAPSHOTS).or_else(|| Some(key.strip_prefix(LEGACY_CHUNKS)?.split_once('/')?.1))?;
     name.strip_suffix(SUFFIX).filter(|digits| digits.len() == DIGITS - 1)?.parse().ok()
+}
+
+/// A wrapped data key.
+pub fn data_key(id: KeyId) -> String {
+    format!("{DATA_KEYS}{id}.json")
+}
+
+/// The data key that such an object holds.
+pub fn parse_data_key(key: &str) -> Option<KeyId> {
+    key.strip_prefix(DATA_KEYS)?.strip_suffix(".json")?.parse().ok()
+}
+
+/// What precedes the key of a chunk, segment or snapshot object in a path or URL.
+pub fn location_of(path: &str) -> Option<&str> {
+    let is_key =
+        |key: &str| parse_chunk(key).is_some() || parse_segment(key).is_some() || parse_snapshot(key).is_some();
+    path.match_indices('/').find(|(at, _)| is_key(&path[at + 1..])).map(|(at, _)| &path[..at])
+}
+
+/// An etcd member's report of its data directory.
+pub fn import_report(member: MemberId) -> String {
+    format!("{IMPORT}{:016x}.json", member.0)
 }
 
 fn number(digits: &str) -> Option<u64> {

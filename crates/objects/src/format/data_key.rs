@@ -2,56 +2,11 @@
 
 use super::CryptoError;
 use crate::format::hex;
+use crate::layout::KeyId;
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
-use std::str::FromStr;
 use zeroize::Zeroizing;
-
-/// Names a data key. It is derived from the key, so it also shows whether an unwrapped key is the right one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct KeyId(pub(crate) [u8; 16]);
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&hex(&self.0))
-    }
-}
-
-impl fmt::Debug for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-/// Text that is not a [`KeyId`].
-#[derive(Debug, thiserror::Error)]
-#[error("key ID {text:?} is not 32 hexadecimal digits")]
-pub struct InvalidKeyId {
-    text: String,
-}
-
-impl FromStr for KeyId {
-    type Err = InvalidKeyId;
-
-    fn from_str(text: &str) -> Result<Self, InvalidKeyId> {
-        let id = u128::from_str_radix(text, 16).ok().map(|number| Self(number.to_be_bytes()));
-        id.filter(|id| id.to_string() == text).ok_or_else(|| InvalidKeyId { text: text.to_owned() })
-    }
-}
-
-impl Serialize for KeyId {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
-impl<'de> Deserialize<'de> for KeyId {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
-    }
-}
 
 /// 256 random bits. Each use has its own key, derived by HKDF-SHA-256 without a salt.
 pub struct DataKey {
@@ -68,8 +23,8 @@ impl DataKey {
         Self { id: KeyId(std::array::from_fn(|at| id[at])), content: derive(&secret, "netsy content"), secret }
     }
 
-    pub(super) fn generate() -> Result<Self, CryptoError> {
-        super::random().map(Self::new)
+    pub(crate) fn generate() -> Result<Self, CryptoError> {
+        super::crypto::random().map(Self::new)
     }
 
     /// Its ID, which is public.
@@ -77,7 +32,7 @@ impl DataKey {
         self.id
     }
 
-    pub(super) fn secret(&self) -> &[u8; 32] {
+    pub(crate) fn secret(&self) -> &[u8; 32] {
         &self.secret
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn encrypt(
     plaintext: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), CryptoError> {
-    let mut header: [u8; HEADER_BYTES] = super::random()?;
+    let mut header: [u8; HEADER_BYTES] = super::crypto::random()?;
     header[0] = HEADER_BYTES as u8;
     let cipher = cipher(key, associated, &header).ok_or(CryptoError::Cipher)?;
     out.reserve(plaintext.len() + overhead(plaintext.len()));

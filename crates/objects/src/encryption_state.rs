@@ -1,8 +1,8 @@
 //! The manifest's `encryption` field.
 
-use super::KeyId;
 use crate::extras;
 use crate::feature_level::FeatureLevel;
+use crate::layout::KeyId;
 use crate::manifest::{ClusterManifest, ManifestError};
 use serde::{Deserialize, Serialize};
 
