@@ -2,9 +2,9 @@
 
 use crate::point::{Moment, Point, Range, utc};
 use netsy_api::ids::{Revision, UnixMillis};
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::WriteError;
 use netsy_objects::StoreError;
-use netsy_objects::read::ReadError;
-use netsy_objects::snapshot::WriteError;
 use std::fmt::Display;
 
 /// The result of this crate's calls.

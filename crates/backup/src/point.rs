@@ -2,7 +2,7 @@
 
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_api::log::Entry;
-use netsy_objects::manifest::SnapshotManifest;
+use netsy_bucket::control::manifest::SnapshotManifest;
 use std::fmt;
 
 /// Selects the state after the last entry at or before it.

@@ -5,7 +5,7 @@ use crate::point::Moment;
 use crate::progress::Progress;
 use netsy_api::ids::Position;
 use netsy_api::log::{Entry, Row};
-use netsy_objects::manifest::SnapshotManifest;
+use netsy_bucket::control::manifest::SnapshotManifest;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 

@@ -7,9 +7,9 @@ use crate::scan::{Output, scan};
 use crate::timeline::{Replayed, Timeline, start_of};
 use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::read::ReadError;
-use netsy_objects::snapshot::load_snapshot;
+use netsy_bucket::control::manifest::SnapshotManifest;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::load_snapshot;
 use std::collections::HashSet;
 
 /// The result of [`verify`].

@@ -2,9 +2,9 @@
 
 use netsy_api::legacy::{FileFooter, FileHeader, Record};
 use netsy_backup::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Source, State, Target, Timeline};
+use netsy_bucket::encryption::KeyedBucket;
+use netsy_bucket::format::legacy_stream::LegacyReader;
 use netsy_objects::StorageConfig;
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::format::legacy_stream::LegacyReader;
 use prost::Message;
 use std::path::Path;
 
@@ -83,7 +83,7 @@ fn fuzz_go_netsy_files() {
         let mut reader = LegacyReader::new(input)?;
         std::iter::from_fn(|| reader.next_record().transpose()).try_fold(0, |count, record| record.map(|_| count + 1))
     };
-    let compressed = include_bytes!("../../objects/tests/fixtures/snapshot-v0-zstd.netsy").to_vec();
+    let compressed = include_bytes!("../../bucket/tests/fixtures/snapshot-v0-zstd.netsy").to_vec();
     assert_eq!(count(&compressed).unwrap(), 40);
     netsy_fuzz::run("Go Netsy file", &[file(&records()), compressed], 5_000, |input| (&count(input)).into());
 }

@@ -6,8 +6,8 @@ use netsy_api::log::{Entry, Mutation, Record};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_backup::{Point, Progress, Timeline, history, now};
+use netsy_bucket::encryption::KeyedBucket;
 use netsy_objects::StorageConfig;
-use netsy_objects::encryption::KeyedBucket;
 use prost::Message;
 use tempfile::TempDir;
 

@@ -2,10 +2,9 @@
 
 use netsy_api::ids::{ChunkSeq, NodeId, Position, Session};
 use netsy_api::log::Entry;
-use netsy_objects::Bucket;
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::format::ChunkMeta;
-use netsy_objects::object_log::{NewChunk, ObjectLog};
+use netsy_bucket::encryption::KeyedBucket;
+use netsy_bucket::format::ChunkMeta;
+use netsy_bucket::log::{NewChunk, ObjectLog};
 use std::sync::Arc;
 
 /// Uploads the entry as a chunk of its own. It and every entry before it must have one mutation.

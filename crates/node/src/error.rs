@@ -1,13 +1,13 @@
 //! The errors of requests, of background tasks and of startup, and the reasons for which a node ends.
 
 use netsy_api::ids::LogIndex;
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::manifest::ManifestError;
+use netsy_bucket::format::FormatError;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::WriteError;
+use netsy_bucket::snapshot::restore::RestoreError;
 use netsy_localdb as localdb;
-use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::format::FormatError;
-use netsy_objects::manifest::ManifestError;
-use netsy_objects::read::ReadError;
-use netsy_objects::restore::RestoreError;
-use netsy_objects::snapshot::WriteError;
 use netsy_objects::{StoreError, probe};
 use netsy_protocol::rejection::Rejection;
 use std::time::Duration;

@@ -12,9 +12,9 @@ use crate::error::LogStopped;
 use crate::lifecycle::peers::handler::PeerEndpoint;
 use crate::{Elections, NodeSettings, Opened};
 use netsy_api::ids::{Incarnation, NodeId, Nonce};
+use netsy_bucket::control::manifest::Registration;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
-use netsy_objects::manifest::Registration;
 use std::path::Path;
 use std::sync::mpsc;
 use tokio::net::TcpListener;
@@ -101,7 +101,7 @@ async fn serving(node: Node) -> Node {
 /// The registration of a running node named `n`.
 pub(crate) fn registration(incarnation: u128, boot: u64) -> Registration {
     Registration {
-        schema_version: netsy_objects::manifest::SCHEMA_VERSION,
+        schema_version: netsy_bucket::control::manifest::SCHEMA_VERSION,
         cluster_id: "c".into(),
         node_id: NodeId::new("n").expect("valid"),
         incarnation: Incarnation(incarnation),

@@ -105,7 +105,7 @@ pub(crate) async fn swap_probing(
 }
 
 /// [`create_settled`] for writes that clients wait for: a stuck request is hedged instead of left to time out.
-pub(crate) async fn create_hedged(
+pub async fn create_hedged(
     bucket: &dyn Bucket,
     key: &str,
     bytes: Bytes,

@@ -4,14 +4,13 @@ mod calls;
 mod common;
 mod conformance;
 mod credentials;
-mod damaged_on_the_way;
+mod fault_bucket;
 mod file_provider;
 mod not_found;
 mod power_loss;
 mod probe;
 mod real_servers;
 mod settling;
-mod support;
 mod throttling;
 #[path = "../../../testing/timing.rs"]
 mod timing;

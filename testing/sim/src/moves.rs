@@ -7,10 +7,10 @@ use crate::node::{CLUSTER_ID, terminate};
 use crate::scenario::{DiskFate, Fault, Move};
 use crate::world::{World, sleep, within};
 use netsy_api::ids::Nonce;
+use netsy_bucket::control::claim::Claim;
+use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_node::ClusterCache;
-use netsy_objects::claim::Claim;
 use netsy_objects::layout;
-use netsy_objects::manifest::ClusterManifest;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

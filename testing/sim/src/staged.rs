@@ -9,12 +9,12 @@ use crate::run::{RunResult, simulate};
 use crate::scenario::Scenario;
 use netsy_api::ids::{ChunkSeq, LeaseId, LogIndex, Position, Revision, Session, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
+use netsy_bucket::encryption::KeyedBucket;
+use netsy_bucket::format::ChunkMeta;
+use netsy_bucket::log::{NewChunk, ObjectLog};
+use netsy_bucket::upkeep::merge::{MergePolicy, MergeRun, merge};
 use netsy_node::Observation;
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::format::ChunkMeta;
 use netsy_objects::layout;
-use netsy_objects::object_log::{NewChunk, ObjectLog};
-use netsy_objects::segment::{MergePolicy, MergeRun, merge};
 use netsy_protocol::mutant::Mutant;
 use std::sync::Arc;
 

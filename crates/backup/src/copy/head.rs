@@ -6,14 +6,13 @@ use crate::progress::Progress;
 use crate::restore::{check_empty, random};
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce};
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::encryption::lacks_key;
-use netsy_objects::object_log::ObjectLog;
-use netsy_objects::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
-use netsy_objects::read::ReadError;
-use netsy_objects::replication::Replication;
+use netsy_bucket::control::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};
+use netsy_bucket::control::replication::Replication;
+use netsy_bucket::encryption::{KeyedBucket, lacks_key};
+use netsy_bucket::log::ObjectLog;
+use netsy_bucket::read::ReadError;
 use netsy_objects::retry::retried;
-use netsy_objects::{Bucket, Version, layout};
+use netsy_objects::{Version, layout};
 
 pub(super) struct Head {
     log: ObjectLog,

@@ -21,10 +21,9 @@ use crate::timeline::{Base, Catalog, Plan, Timeline, start_of};
 use copier::Copier;
 use head::{Head, hex};
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
-use netsy_objects::Bucket;
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::format::LogPoint;
-use netsy_objects::placeholder::BackupState;
+use netsy_bucket::control::placeholder::BackupState;
+use netsy_bucket::encryption::KeyedBucket;
+use netsy_bucket::format::LogPoint;
 use tokio::sync::Mutex;
 
 /// What a run of [`backup`] added.

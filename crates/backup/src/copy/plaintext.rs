@@ -6,7 +6,8 @@
 use crate::error::{Error, Result};
 use crate::timeline::Timeline;
 use bytes::Bytes;
-use netsy_objects::encryption::{KeyObject, usage};
+use netsy_bucket::encryption::KeyObject;
+use netsy_bucket::verify::usage;
 
 fn is_forbidden(source: &Timeline) -> bool {
     let has_wrapping_key = source.log.bucket().keyring().is_some_and(|keyring| !keyring.settings().is_empty());

@@ -6,11 +6,11 @@ use crate::error::Result;
 use crate::timeline::{Base, Catalog, Timeline, last_chunk, start_of};
 use futures::{StreamExt, stream};
 use netsy_api::ids::ChunkSeq;
+use netsy_bucket::control::placeholder::BackupState;
+use netsy_bucket::log::Source;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::verify::keyless::check_object;
 use netsy_objects::Bucket;
-use netsy_objects::encryption::keyless::check_object;
-use netsy_objects::object_log::Source;
-use netsy_objects::placeholder::BackupState;
-use netsy_objects::read::ReadError;
 use std::collections::BTreeMap;
 
 const READS_PARALLEL: usize = 8;

@@ -9,13 +9,13 @@ use crate::point::{Moment, now};
 use crate::timeline::{Catalog, Timeline, last_chunk};
 use futures::TryStreamExt;
 use netsy_api::ids::{ChunkSeq, UnixMillis};
+use netsy_bucket::control::manifest::SnapshotManifest;
+use netsy_bucket::control::placeholder::BackupState;
+use netsy_bucket::log::Source;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::load_snapshot;
 use netsy_objects::layout::{self, SnapshotKey};
-use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::object_log::Source;
-use netsy_objects::placeholder::BackupState;
-use netsy_objects::read::ReadError;
 use netsy_objects::retry::{delete_all, list_all};
-use netsy_objects::snapshot::load_snapshot;
 use std::collections::HashSet;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -108,7 +108,7 @@ async fn has_recent(backup: &Timeline, log: &[Source], horizon: UnixMillis) -> R
             // A damaged object holds no point that could be kept.
             Ok(_) | Err(ReadError::Bad { .. } | ReadError::Missing { .. }) => {}
             // Without its key, only the snapshot's time is known.
-            Err(ReadError::Store(error)) if netsy_objects::encryption::lacks_key(&error) => {}
+            Err(ReadError::Store(error)) if netsy_bucket::encryption::lacks_key(&error) => {}
             Err(error) => return Err(error.into()),
         }
     }

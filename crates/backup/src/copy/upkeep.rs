@@ -9,10 +9,10 @@ use crate::error::{Error, Result};
 use crate::point::Moment;
 use crate::timeline::{Timeline, start_of};
 use netsy_api::ids::ChunkSeq;
+use netsy_bucket::control::placeholder::BackupState;
+use netsy_bucket::upkeep::merge::check_segment;
 use netsy_objects::layout;
-use netsy_objects::placeholder::BackupState;
 use netsy_objects::retry::delete_all;
-use netsy_objects::segment::check_segment;
 use tokio::sync::Mutex;
 
 /// A shorter log never warrants a new snapshot.

@@ -1,7 +1,7 @@
 //! Finds the members of a stopped etcd cluster whose data has diverged.
 
 use super::error::{ImportError, Result};
-use netsy_objects::import::{Digests, EtcdMember, ImportReport};
+use netsy_bucket::control::import::{Digests, EtcdMember, ImportReport};
 use netsy_objects::layout::MemberId;
 
 /// What one member has learned from the reports of all voters.
@@ -79,7 +79,7 @@ fn contradicts(earlier: &ImportReport, before: &Digests, later: &ImportReport, a
 mod tests {
     use super::*;
     use netsy_api::ids::{Nonce, UnixMillis};
-    use netsy_objects::import::{DirectorySummary, KeysDigest, Span};
+    use netsy_bucket::control::import::{DirectorySummary, KeysDigest, Span};
 
     /// An applied index, a revision, and the hash of the keys up to revision 5. An empty hash stands for an older release.
     type Member = (u64, i64, &'static str);

@@ -1,10 +1,10 @@
 //! Why a member cannot start from etcd's data directory.
 
+use netsy_bucket::control::manifest::ManifestError;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::WriteError;
 use netsy_node::StartError;
 use netsy_objects::StoreError;
-use netsy_objects::manifest::ManifestError;
-use netsy_objects::read::ReadError;
-use netsy_objects::snapshot::WriteError;
 use std::io;
 use std::path::PathBuf;
 

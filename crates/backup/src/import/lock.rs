@@ -3,9 +3,9 @@
 
 use super::error::{ImportError, Result};
 use super::nonce;
-use netsy_objects::import::{Archive, DirectorySummary, ImportLock};
+use netsy_bucket::control::import::{Archive, DirectorySummary, ImportLock};
+use netsy_bucket::control::manifest::JsonObject;
 use netsy_objects::layout::MemberId;
-use netsy_objects::manifest::JsonObject;
 use netsy_objects::retry::retried;
 use netsy_objects::settle::{Settled, swap_settled};
 use netsy_objects::{Bucket, StoreError, Version, layout};

@@ -1,10 +1,10 @@
 //! The file in the data directory that says that etcd's files beside it have been imported.
 
 use super::error::{ImportError, Result};
+use netsy_bucket::control::import::{DirectorySummary, ImportRecord, ImportReport};
+use netsy_bucket::control::manifest::JsonObject;
 use netsy_localdb::LocalDb;
 use netsy_node::{ClusterCache, StartError};
-use netsy_objects::import::{DirectorySummary, ImportRecord, ImportReport};
-use netsy_objects::manifest::JsonObject;
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 

@@ -4,9 +4,9 @@ use crate::error::{Error, Result};
 use crate::point::{Moment, now};
 use crate::scan::Output;
 use netsy_api::ids::{Position, Revision};
+use netsy_bucket::control::replication::Replication;
 use netsy_localdb::{LocalDb, OpenOptions, Readers, Writer};
 use netsy_node::ClusterCache;
-use netsy_objects::replication::Replication;
 use std::path::Path;
 
 const STEP_ROWS: usize = 4096;

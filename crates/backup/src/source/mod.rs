@@ -18,9 +18,8 @@ use crate::scan::Output;
 use crate::timeline::Timeline;
 use netsy_api::ids::Revision;
 use netsy_api::revision_bump::unreachable_revision;
-use netsy_objects::Bucket;
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::replication::Replication;
+use netsy_bucket::control::replication::Replication;
+use netsy_bucket::encryption::KeyedBucket;
 
 /// An opened source.
 pub enum Source {

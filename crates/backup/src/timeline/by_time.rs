@@ -10,8 +10,8 @@ use crate::error::{Error, Result};
 use crate::point::{Moment, Point, now};
 use futures::TryStreamExt;
 use netsy_api::ids::{LogIndex, Revision, UnixMillis};
-use netsy_objects::format::LogPoint;
-use netsy_objects::read::ReadError;
+use netsy_bucket::format::LogPoint;
+use netsy_bucket::read::ReadError;
 
 /// Primaries' clocks differ by less, so a smaller step back after the time casts no doubt on the cut.
 const STEP_BACK_MAX_MS: i64 = 1_000;

@@ -10,8 +10,8 @@ use futures::TryStreamExt;
 use netsy_api::ids::{LogIndex, Revision};
 use netsy_api::log::{Entry, Mutation, Row};
 use netsy_api::record::Migration;
-use netsy_objects::object_log::Source;
-use netsy_objects::read::ReadError;
+use netsy_bucket::log::Source;
+use netsy_bucket::read::ReadError;
 use prost::Message;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -9,9 +9,9 @@ use futures::StreamExt;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Mutation, Row};
 use netsy_api::record::Migration;
-use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::object_log::Source;
-use netsy_objects::snapshot::load_snapshot_backwards;
+use netsy_bucket::control::manifest::SnapshotManifest;
+use netsy_bucket::log::Source;
+use netsy_bucket::snapshot::load_snapshot_backwards;
 use std::sync::Arc;
 
 /// Two points that an unbroken log connects.

@@ -8,9 +8,9 @@ use crate::scan::{Batch, Output};
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision};
 use netsy_api::log::Entry;
-use netsy_objects::format::LogPoint;
-use netsy_objects::object_log::Source;
-use netsy_objects::read::ReadError;
+use netsy_bucket::format::LogPoint;
+use netsy_bucket::log::Source;
+use netsy_bucket::read::ReadError;
 
 /// Where a replay ends.
 #[derive(Clone, Copy)]

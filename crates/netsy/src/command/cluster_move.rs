@@ -10,7 +10,7 @@ use clap::Args;
 use netsy_api::destination::Destination;
 use netsy_api::ids::Nonce;
 use netsy_api::operator::{MoveBucketRequest, MoveBucketResponse};
-use netsy_objects::claim::Claim;
+use netsy_bucket::control::claim::Claim;
 use netsy_objects::{Provider, StorageConfig};
 use std::path::PathBuf;
 

@@ -5,11 +5,11 @@ use super::terminal::say;
 use crate::config::ClusterConfig;
 use anyhow::{Context, bail, ensure};
 use netsy_api::printable;
+use netsy_bucket::control::claim::Claim;
+use netsy_bucket::control::placeholder::ClusterObject;
+use netsy_bucket::snapshot::PART_BYTES_TARGET;
 use netsy_node::accepts_name;
-use netsy_objects::claim::Claim;
-use netsy_objects::placeholder::ClusterObject;
 use netsy_objects::probe::live::{self, Step};
-use netsy_objects::snapshot::PART_BYTES_TARGET;
 use netsy_objects::{Buckets, Provider, StorageConfig, layout};
 use std::time::{Duration, Instant};
 

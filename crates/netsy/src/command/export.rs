@@ -15,8 +15,8 @@ use netsy_api::etcdserverpb::{
 use netsy_api::ids::{LeaseId, LogIndex, Revision, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_api::mvccpb::KeyValue;
-use netsy_objects::bootstrap::{self, TERM};
-use netsy_objects::format::BODY_BYTES_MAX;
+use netsy_bucket::format::BODY_BYTES_MAX;
+use netsy_bucket::snapshot::bootstrap::{self, TERM};
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write;

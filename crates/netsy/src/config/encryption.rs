@@ -2,7 +2,7 @@
 
 use super::reader::{Reader, Source};
 use crate::input;
-use netsy_objects::encryption::KeySettings;
+use netsy_bucket::encryption::KeySettings;
 use std::error::Error;
 
 const KEYS: &str = "storage.encryption_keys";

@@ -5,8 +5,8 @@
 
 use super::{Loaded, storage};
 use anyhow::bail;
-use netsy_objects::claim::Claim;
-use netsy_objects::manifest::{ClusterManifest, JsonObject};
+use netsy_bucket::control::claim::Claim;
+use netsy_bucket::control::manifest::{ClusterManifest, JsonObject};
 use netsy_objects::{Provider, StorageConfig, layout};
 use serde_json::Value;
 use std::path::PathBuf;

@@ -20,10 +20,10 @@ pub use quotas::PrefixLimits;
 pub use reader::{Effective, Source};
 pub use storage::cloud_provider;
 
+use netsy_bucket::control::durability::StatedDurability;
+use netsy_bucket::encryption::KeySettings;
 use netsy_node::{Elections, NodeSettings};
 use netsy_objects::StorageConfig;
-use netsy_objects::durability::StatedDurability;
-use netsy_objects::encryption::KeySettings;
 use reader::Reader;
 use serde_json::Value;
 use std::fmt;

@@ -5,8 +5,8 @@ use crate::config::{self, Loaded};
 use crate::input;
 use crate::launch::{Launch, Listen};
 use netsy_api::ids::{ClusterUid, NodeId};
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_net::tls::{TlsFiles, TlsStore};
-use netsy_objects::feature_level::FeatureLevel;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 

@@ -3,11 +3,10 @@
 use super::flags::Flags;
 use super::member::{ListenUrl, Member};
 use anyhow::{Context, ensure};
-use netsy_net::tls::EtcdTls;
-use netsy_net::tls::PeerTls;
+use netsy_bucket::encryption::KeySettings;
+use netsy_net::tls::{EtcdTls, PeerTls};
 use netsy_net::{Address, Listener};
 use netsy_node::PeerEndpoint;
-use netsy_objects::encryption::KeySettings;
 use netsy_server::{Endpoint, Endpoints, Http2Options, Latencies, Security, Tls};
 use std::sync::Arc;
 

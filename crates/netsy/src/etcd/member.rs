@@ -3,8 +3,8 @@
 use super::flags::Flags;
 use crate::command::server::ipv6_takes_both;
 use anyhow::{Context, anyhow, bail, ensure};
+use netsy_bucket::control::import::EtcdMember;
 use netsy_net::{Address, Target, Url};
-use netsy_objects::import::EtcdMember;
 use netsy_objects::layout::MemberId;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;

@@ -32,7 +32,7 @@ use flags::{Flags, Request};
 use member::Member;
 use mode::EtcdMode;
 use netsy::launch::Launch;
-use netsy_objects::feature_level::FeatureLevel;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_server::GatewayOptions;
 use security::TlsPlan;
 use settings::Settings;

@@ -13,7 +13,7 @@ use crate::input;
 use crate::logs::LogArgs;
 use anyhow::anyhow;
 use netsy_api::ids::ClusterUid;
-use netsy_objects::feature_level::FeatureLevel;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_server::{Endpoints, Options};
 
 pub struct Settings {

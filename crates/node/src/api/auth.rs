@@ -11,12 +11,12 @@ use crate::write::proposal::{Change, Proposal, Written};
 use async_trait::async_trait;
 use netsy_api::ids::{LogIndex, Position};
 use netsy_api::log::{Entry, Mutation, Row};
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::manifest::SnapshotManifest;
+use netsy_bucket::format::{ChunkInfo, LogPoint};
+use netsy_bucket::snapshot::restore::{RestoreError, RestoreSink, SinkError, restore};
 use netsy_mvcc::auth::{AuthChange, AuthError, AuthState, Caller};
 use netsy_mvcc::system_records::SystemRecords;
-use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::format::{ChunkInfo, LogPoint};
-use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::restore::{RestoreError, RestoreSink, SinkError, restore};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::cluster::wait_until;
 use crate::driver::requests::OperatorRequest;
 use crate::error::ChangeError;
 use netsy_api::ids::{ClusterUid, NodeId, Nonce};
-use netsy_objects::claim;
+use netsy_bucket::control::claim;
 use std::time::Duration;
 
 /// How long the Primary waits for its last upload to the old bucket, and then for its mark there. That store may be dead.

@@ -3,9 +3,9 @@
 use crate::api::Node;
 use crate::cluster::encryption::load_everywhere;
 use crate::error::ChangeError;
-use netsy_objects::encryption::manage::{self, Others};
-use netsy_objects::encryption::usage;
-use netsy_objects::encryption_state::{EncryptionState, LEVEL};
+use netsy_bucket::control::encryption_state::{EncryptionState, LEVEL};
+use netsy_bucket::encryption::manage::{self, Others};
+use netsy_bucket::verify::usage;
 use netsy_objects::layout;
 use netsy_objects::layout::KeyId;
 use std::error::Error;

@@ -13,10 +13,10 @@ use netsy_api::etcdserverpb::{RangeRequest, TxnRequest};
 use netsy_api::ids::Revision;
 use netsy_api::plan::WritePlanResponse;
 use netsy_api::writer::Writer;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_mvcc::auth::{AuthError, Caller};
 use netsy_mvcc::plan::Plan;
 use netsy_mvcc::{RangeResult, ResultEstimate, TxnResult, WriteRequest};
-use netsy_objects::feature_level::FeatureLevel;
 use std::future::Future;
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use crate::cluster::Registry;
 use crate::host::clock::unix_millis;
 use netsy_api::ids::{LogIndex, NodeId, Position, Session, Term};
 use netsy_api::log::Entry;
-use netsy_objects::format::{ChunkMeta, LogPoint};
+use netsy_bucket::format::{ChunkMeta, LogPoint};
 use std::sync::Arc;
 
 /// The process and term that write chunks.

@@ -8,15 +8,15 @@ use crate::error::StartError;
 use crate::host::blocking;
 use crate::log::progress::point_at;
 use netsy_api::ids::{ChunkSeq, LogIndex, Session, Term, UnixMillis};
+use netsy_bucket::control::reach::LogReach;
+use netsy_bucket::encryption::lacks_key;
+use netsy_bucket::format::LogPoint;
+use netsy_bucket::log::ObjectLog;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::newest_snapshot;
+use netsy_bucket::snapshot::restore::RestoreError;
 use netsy_localdb::{Readers, Uploaded};
 use netsy_objects::StoreError;
-use netsy_objects::encryption::lacks_key;
-use netsy_objects::format::LogPoint;
-use netsy_objects::object_log::ObjectLog;
-use netsy_objects::reach::LogReach;
-use netsy_objects::read::ReadError;
-use netsy_objects::restore::RestoreError;
-use netsy_objects::snapshot::newest_snapshot;
 use netsy_protocol::event::StoreResult;
 
 /// Chunk numbers that are skipped, for the chunks of an earlier Primary that this node never learned of. A longer gap would

@@ -9,7 +9,7 @@ use crate::replication::wire;
 use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_api::peer;
-use netsy_objects::format::LogPoint;
+use netsy_bucket::format::LogPoint;
 use netsy_peer::ForwardReply;
 use netsy_peer::engine_wire::{run_from_wire, run_to_wire};
 use netsy_protocol::reconcile::Run;

@@ -10,9 +10,9 @@ use crate::error::StartError;
 use crate::host::failpoint;
 use crate::telemetry::settle;
 use netsy_api::ids::{ChunkSeq, Term};
+use netsy_bucket::log::reader::LogPiece as ReadPiece;
+use netsy_bucket::log::{Created, NewChunk};
 use netsy_objects::layout;
-use netsy_objects::log_reader::LogPiece as ReadPiece;
-use netsy_objects::object_log::{Created, NewChunk};
 use netsy_protocol::event::{CallId, StoreResult};
 
 impl Loader {

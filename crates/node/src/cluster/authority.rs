@@ -5,7 +5,7 @@
 //! (`Driver::leads_from_disks`), and under which manifest a term may exist that the bucket does not show
 //! (`Registry::leads_under`).
 
-use netsy_objects::manifest::ClusterManifest;
+use netsy_bucket::control::manifest::ClusterManifest;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Authority {
@@ -53,7 +53,7 @@ mod tests {
         let node = crate::test_nodes::alone(directory.path(), |_| ()).await;
         let mut manifest = node.0.registry.store.newest().expect("a manifest");
         node.finish().await;
-        let voter = netsy_objects::manifest::VoterId {
+        let voter = netsy_bucket::control::manifest::VoterId {
             node_id: manifest.primary.node_id.clone(),
             incarnation: manifest.primary.incarnation,
         };
@@ -67,7 +67,7 @@ mod tests {
             manifest.voters = vec![voter.clone(); voters];
             manifest.quorum = quorum;
             manifest.copies_min = 2;
-            netsy_objects::elections::record(voters_elect, &mut manifest.extra);
+            netsy_bucket::control::elections::record(voters_elect, &mut manifest.extra);
             assert_eq!(Authority::of(Some(&manifest), false), expected, "{voters} voters, quorum {quorum}");
             assert_eq!(Authority::of(Some(&manifest), true), Authority::Disks);
         }

@@ -15,12 +15,14 @@ use crate::log::LocalLog;
 use crate::telemetry::{BucketHealth, settle};
 use futures::TryFutureExt;
 use netsy_api::ids::{ChunkSeq, Incarnation, NodeId, Nonce};
-use netsy_objects::bootstrap::LogStart;
-use netsy_objects::manifest::Registration;
-use netsy_objects::object_log::ObjectLog;
-use netsy_objects::reach::LogReach;
-use netsy_objects::restore::listed_after;
-use netsy_objects::{Version, bootstrap, layout, manifest as stored};
+use netsy_bucket::control::manifest as stored;
+use netsy_bucket::control::manifest::Registration;
+use netsy_bucket::control::reach::LogReach;
+use netsy_bucket::log::ObjectLog;
+use netsy_bucket::snapshot::bootstrap;
+use netsy_bucket::snapshot::bootstrap::LogStart;
+use netsy_bucket::snapshot::restore::listed_after;
+use netsy_objects::{Version, layout};
 use netsy_protocol::command::StoreCall;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::StoreResult;
@@ -275,7 +277,7 @@ impl ControlCalls {
         let extra = self.with_reach(replaced.as_ref().map(|(manifest, _)| &manifest.extra));
         let mut next = to_stored(&wanted, extra);
         if let Some(elections) = elections {
-            netsy_objects::elections::record(elections == Elections::Voters, &mut next.extra);
+            netsy_bucket::control::elections::record(elections == Elections::Voters, &mut next.extra);
         }
         if let Some(state) = encryption {
             next.set_encryption(state);

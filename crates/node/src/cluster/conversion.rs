@@ -1,9 +1,9 @@
 //! Decides when a cluster that writes plaintext can begin to encrypt: once every member has a wrapping key.
 
 use super::Registry;
-use netsy_objects::encryption_state::LEVEL;
-use netsy_objects::manifest::Registration;
-use netsy_objects::member::UNSTARTED;
+use netsy_bucket::control::encryption_state::LEVEL;
+use netsy_bucket::control::manifest::Registration;
+use netsy_bucket::control::member::UNSTARTED;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::time::Duration;

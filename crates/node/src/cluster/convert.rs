@@ -1,8 +1,8 @@
 //! Conversions between the bucket's objects and the engine's types.
 
 use crate::error::StartError;
+use netsy_bucket::control::manifest as stored;
 use netsy_objects::layout::MemberId;
-use netsy_objects::manifest as stored;
 use netsy_protocol::config::RegisteredNode;
 use netsy_protocol::delegation::Elections;
 use netsy_protocol::event::StoreResult;

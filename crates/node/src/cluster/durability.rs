@@ -3,7 +3,7 @@
 //! Each node publishes what its settings state in its registration. The Primary strengthens the manifest to meet all those
 //! statements, and evaluates no client's write until it has. Only an operator weakens the manifest.
 
-use netsy_objects::durability::StatedDurability;
+use netsy_bucket::control::durability::StatedDurability;
 use netsy_protocol::manifest::Manifest;
 
 const MAJORITY: i32 = -1;

@@ -1,8 +1,8 @@
 //! Reads and decodes a control object.
 
 use crate::error::ManifestStoreError;
-use netsy_objects::claim::Claim;
-use netsy_objects::manifest::{JsonObject, ManifestError, is_corrupt};
+use netsy_bucket::control::claim::Claim;
+use netsy_bucket::control::manifest::{JsonObject, ManifestError, is_corrupt};
 use netsy_objects::{Bucket, Version};
 
 /// What the bucket has under a key.
@@ -82,7 +82,7 @@ pub(super) fn with_key(key: &str, error: ManifestError) -> ManifestError {
 mod tests {
     use super::*;
     use netsy_api::ids::ClusterUid;
-    use netsy_objects::identity::ClusterIdentity;
+    use netsy_bucket::control::identity::ClusterIdentity;
 
     #[tokio::test]
     async fn only_bytes_that_no_release_has_written_are_corrupt() {

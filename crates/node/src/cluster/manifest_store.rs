@@ -8,14 +8,16 @@ use crate::host::random::nonce;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use netsy_api::ids::{ClusterUid, NodeId, Session};
+use netsy_bucket::control::encryption_state::EncryptionState;
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::identity::ClusterIdentity;
+use netsy_bucket::control::manifest::{
+    ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, VoterId,
+};
+use netsy_bucket::control::process::store_location;
+use netsy_bucket::control::reach::LogReach;
+use netsy_bucket::encryption::{KeySettings, Keyring};
 use netsy_objects::bucket::Tagged;
-use netsy_objects::encryption::{KeySettings, Keyring};
-use netsy_objects::encryption_state::EncryptionState;
-use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::identity::ClusterIdentity;
-use netsy_objects::manifest::{ClusterManifest, ElectorLock, Extra, JsonObject, ManifestError, Registration, VoterId};
-use netsy_objects::process::store_location;
-use netsy_objects::reach::LogReach;
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
 use netsy_objects::{Bucket, Object, StoreError, Version, layout};
 use netsy_runtime::simulation::is_mutant;

@@ -5,9 +5,9 @@
 
 use super::member_list::MemberList;
 use netsy_api::ids::{Incarnation, NodeId};
-use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::manifest::Registration;
-use netsy_objects::member::UNSTARTED;
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::manifest::Registration;
+use netsy_bucket::control::member::UNSTARTED;
 use netsy_protocol::quorum::Voter;
 
 /// Every node that has a record in the member list or a registration.
@@ -195,7 +195,7 @@ mod tests {
     use super::Standing::{Joined, Left, Lost, Removed, Reserved, Unlisted};
     use super::*;
     use crate::test_nodes::registration;
-    use netsy_objects::member::Membership;
+    use netsy_bucket::control::member::Membership;
 
     fn id(name: &str) -> NodeId {
         NodeId::new(name).expect("valid")

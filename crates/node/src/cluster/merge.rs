@@ -5,7 +5,7 @@ use super::member_list::MemberList;
 use super::members::Members;
 use super::peers::PeerLinks;
 use super::registrations::{keep, keeps_name};
-use netsy_objects::manifest::Registration;
+use netsy_bucket::control::manifest::Registration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

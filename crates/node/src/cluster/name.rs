@@ -4,8 +4,8 @@
 //! side, says nothing about which restored cluster a node is meant for.
 
 use crate::config::NodeConfig;
-use netsy_objects::import::ImportRecord;
-use netsy_objects::manifest::ClusterManifest;
+use netsy_bucket::control::import::ImportRecord;
+use netsy_bucket::control::manifest::ClusterManifest;
 
 /// The name of a cluster that nobody has named. It is etcd's default for `--initial-cluster-token`.
 pub const DEFAULT_CLUSTER_NAME: &str = "etcd-cluster";

@@ -9,7 +9,7 @@ use super::peers::PeerLinks;
 use crate::error::StartError;
 use crate::host::random::nonce;
 use netsy_api::ids::{Incarnation, NodeId};
-use netsy_objects::manifest::{ClusterManifest, Registration};
+use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_runtime::simulation::is_mutant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -204,7 +204,7 @@ pub(crate) async fn repair(
 mod tests {
     use super::*;
     use crate::test_nodes::registration;
-    use netsy_objects::member::Membership;
+    use netsy_bucket::control::member::Membership;
 
     #[tokio::test]
     async fn a_start_that_no_listing_has_shown_outlives_its_registration() {

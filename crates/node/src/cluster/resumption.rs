@@ -4,8 +4,8 @@
 //! have run without it since. Only the disks could show that, so without them no later revision is known to be unused.
 
 use crate::cluster::convert::from_stored;
-use netsy_objects::manifest::ClusterManifest;
-use netsy_objects::reach::LogReach;
+use netsy_bucket::control::manifest::ClusterManifest;
+use netsy_bucket::control::reach::LogReach;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::QuorumRule;
 use netsy_runtime::simulation::is_mutant;

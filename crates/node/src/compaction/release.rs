@@ -9,7 +9,7 @@ use crate::apply::store::Generation;
 use crate::error::{NodeError, Unavailable};
 use crate::host::{blocking, failpoint};
 use netsy_api::ids::{LogIndex, Position, Revision};
-use netsy_objects::feature_level::FeatureLevel;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_runtime::simulation::limit;
 use std::ops::Range;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::cluster::members::{Member, Members};
 use crate::cluster::merge::{Merged, Update, check_listing, merge};
 use crate::driver::Driver;
 use netsy_api::ids::NodeId;
-use netsy_objects::manifest::Registration;
+use netsy_bucket::control::manifest::Registration;
 use netsy_protocol::step::Input;
 use std::sync::Arc;
 use std::time::Duration;

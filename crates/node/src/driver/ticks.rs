@@ -4,7 +4,7 @@ use super::Output;
 use crate::driver::Driver;
 use crate::host::clock::boot_millis;
 use netsy_api::ids::Revision;
-use netsy_objects::feature_level::FeatureLevel;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_protocol::engine::Engine;
 use netsy_protocol::event::Event;
 use netsy_protocol::step::Input;

@@ -20,7 +20,7 @@ use crate::log::LocalLog;
 use crate::telemetry::conditions::{Finding, Found, Kind, messages};
 use crate::write::LogThread;
 use netsy_api::ids::NodeId;
-use netsy_objects::object_log::ObjectLog;
+use netsy_bucket::log::ObjectLog;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

@@ -4,8 +4,8 @@ use crate::api::Node;
 use crate::test_nodes::{alone, buckets, eventually, member};
 use netsy_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use netsy_api::ids::LeaseId;
+use netsy_bucket::snapshot::newest_snapshot;
 use netsy_mvcc::{ValueRef, WriteRequest};
-use netsy_objects::snapshot::newest_snapshot;
 use std::path::Path;
 
 async fn put(node: &Node, key: &'static str, value: &'static str) {

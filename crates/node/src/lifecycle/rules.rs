@@ -3,7 +3,7 @@
 use crate::cluster::description::{Description, DiskState};
 use crate::lifecycle::settings::NodeSettings;
 use netsy_api::ids::{Incarnation, Session, Term};
-use netsy_objects::manifest::{ClusterManifest, ElectorLock, Registration, VoterId};
+use netsy_bucket::control::manifest::{ClusterManifest, ElectorLock, Registration, VoterId};
 use netsy_runtime::simulation::is_mutant;
 
 /// R11: a `database` whose boot counter is lower than the `registered` one is a restored backup.

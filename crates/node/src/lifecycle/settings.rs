@@ -3,12 +3,12 @@
 use crate::api::membership::MemberFlags;
 use crate::config::NodeConfig;
 use netsy_api::ids::ClusterUid;
+use netsy_bucket::control::durability::StatedDurability;
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::encryption::KeySettings;
 use netsy_mvcc::PrefixQuota;
 use netsy_net::Url;
 use netsy_net::tls::{CertificateFiles, PeerTls};
-use netsy_objects::durability::StatedDurability;
-use netsy_objects::encryption::KeySettings;
-use netsy_objects::feature_level::FeatureLevel;
 use netsy_protocol::delegation::Elections;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,9 +3,9 @@
 use crate::error::StartError;
 use netsy_api::ids::{LogIndex, Position, Revision};
 use netsy_api::log::Entry;
+use netsy_bucket::control::manifest::TermRun;
+use netsy_bucket::format::LogPoint;
 use netsy_localdb as localdb;
-use netsy_objects::format::LogPoint;
-use netsy_objects::manifest::TermRun;
 use netsy_protocol::reconcile::{Run, Runs};
 use std::sync::Arc;
 /// The memory that an entry takes in addition to its keys and values.

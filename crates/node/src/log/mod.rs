@@ -12,8 +12,8 @@ use crate::host::{Host, blocking};
 use crate::telemetry::metrics::Metrics;
 use disk_reads::DiskReads;
 use netsy_api::ids::LogIndex;
+use netsy_bucket::format::LogPoint;
 use netsy_localdb as localdb;
-use netsy_objects::format::LogPoint;
 use netsy_runtime::simulation;
 use parking_lot::Mutex;
 use quota::Usage;
@@ -116,7 +116,7 @@ impl LocalLog {
     }
 
     /// The term runs up to `covers`, a point of the object log that the local database reaches.
-    pub(crate) fn runs_through(&self, covers: &LogPoint) -> Vec<netsy_objects::manifest::TermRun> {
+    pub(crate) fn runs_through(&self, covers: &LogPoint) -> Vec<netsy_bucket::control::manifest::TermRun> {
         entries::runs_through(&self.runs.lock(), covers)
     }
 

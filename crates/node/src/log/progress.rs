@@ -3,8 +3,8 @@
 use crate::error::StartError;
 use crate::log::entries::before_entry;
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
+use netsy_bucket::format::LogPoint;
 use netsy_localdb as localdb;
-use netsy_objects::format::LogPoint;
 
 /// The point up to which this database is known to equal the object log, if any.
 pub(crate) fn known_point(db: &localdb::Writer, readers: &localdb::Readers) -> Result<Option<LogPoint>, StartError> {

@@ -8,7 +8,7 @@ use crate::write::primary::Primary;
 use crate::write::window::{Cursor, EntryBatch, Next};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_api::peer::{PrimaryFrame, ReplicaFrame};
-use netsy_objects::format::LogPoint;
+use netsy_bucket::format::LogPoint;
 use netsy_peer::{FollowerStream, FrameReceiver, FrameSender, Remote};
 use netsy_protocol::event::StreamId;
 use netsy_protocol::message::{Append, ToReplica};

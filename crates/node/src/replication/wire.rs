@@ -4,7 +4,7 @@ use crate::log::term_starts::TermStart;
 use netsy_api::ids::{ChunkSeq, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::Entry;
 use netsy_api::peer;
-use netsy_objects::format::LogPoint;
+use netsy_bucket::format::LogPoint;
 use netsy_peer::engine_wire::{
     InvalidMessage, incarnation_from_wire, incarnation_to_wire, index_from_wire, number_from_wire, process_from_wire,
     process_to_wire, run_from_wire, run_to_wire, session_from_wire, session_to_wire, term_from_wire,

@@ -3,7 +3,7 @@
 use crate::snapshot::check::{ArchiveStatus, BucketChecker, lost_commits};
 use crate::snapshot::verdict::{self, Evidence, Restorability, RestoreState};
 use crate::telemetry::conditions::{Found, messages};
-use netsy_objects::encryption::unwrap_check::KeyFindings;
+use netsy_bucket::verify::unwrap_check::KeyFindings;
 use std::time::Duration;
 use tokio::time::Instant;
 

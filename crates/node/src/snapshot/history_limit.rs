@@ -3,8 +3,8 @@
 use super::{Last, Snapshotter};
 use crate::error::TaskError;
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::cleanup::{GarbageCollector, SNAPSHOTS_PER_LIMIT};
-use netsy_objects::snapshot::check_snapshot;
+use netsy_bucket::snapshot::check_snapshot;
+use netsy_bucket::upkeep::gc::{GarbageCollector, SNAPSHOTS_PER_LIMIT};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -1,8 +1,8 @@
 //! The bucket check before the last node stops: after a clean exit, operators may discard every disk.
 
 use crate::snapshot::check::BucketChecker;
-use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
-use netsy_objects::snapshot::{ScrubBudget, Verdict};
+use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
+use netsy_bucket::verify::{ScrubBudget, Verdict};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -22,10 +22,10 @@ use crate::integrity::Integrity;
 use crate::log::LocalLog;
 use crate::telemetry::metrics::Metrics;
 use crate::write::LogThread;
-use netsy_objects::format::LogPoint;
+use netsy_bucket::format::LogPoint;
+use netsy_bucket::log::ObjectLog;
+use netsy_bucket::snapshot::CheckedSnapshot;
 use netsy_objects::layout::KeyId;
-use netsy_objects::object_log::ObjectLog;
-use netsy_objects::snapshot::CheckedSnapshot;
 use std::sync::Arc;
 use tokio::time::Instant;
 

@@ -7,10 +7,10 @@ use crate::host::{Host, failpoint};
 use crate::snapshot::Snapshotter;
 use netsy_api::ids::ChunkSeq;
 use netsy_api::record::migration::State;
-use netsy_objects::cleanup::{GarbageCollector, GcPolicy};
-use netsy_objects::format::LogPoint;
-use netsy_objects::segment::{MergePolicy, merge_all};
-use netsy_objects::snapshot::CheckedSnapshot;
+use netsy_bucket::format::LogPoint;
+use netsy_bucket::snapshot::CheckedSnapshot;
+use netsy_bucket::upkeep::gc::{GarbageCollector, GcPolicy};
+use netsy_bucket::upkeep::merge::{MergePolicy, merge_all};
 use netsy_runtime::hold;
 use netsy_runtime::last_error::LastError;
 use netsy_runtime::simulation::limit;
@@ -272,10 +272,10 @@ mod tests {
     use super::*;
     use crate::test_nodes::{buckets, eventually, member};
     use netsy_api::etcdserverpb::PutRequest;
+    use netsy_bucket::snapshot::newest_snapshot;
     use netsy_mvcc::WriteRequest;
     use netsy_objects::Buckets;
     use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
-    use netsy_objects::snapshot::newest_snapshot;
 
     #[tokio::test]
     async fn a_replica_that_cannot_write_snapshots_leaves_them_to_another_node() {
@@ -307,7 +307,7 @@ mod tests {
         let end = write("a write").await;
         let newest = loop {
             let newest =
-                newest_snapshot(&netsy_objects::encryption::KeyedBucket::without_keys(shared.data.clone()), "c")
+                newest_snapshot(&netsy_bucket::encryption::KeyedBucket::without_keys(shared.data.clone()), "c")
                     .await
                     .expect("a bucket");
             if let Some(newest) = newest.filter(|newest| newest.revision >= end) {

@@ -2,7 +2,7 @@
 
 use crate::error::ManifestStoreError;
 use crate::snapshot::check::{BucketChecker, INTERVAL_MAX, INTERVAL_MIN};
-use netsy_objects::encryption::unwrap_check::{Tried, UnwrapCheck};
+use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
 use netsy_objects::{ErrorKind, StoreError, layout};
 use std::sync::Arc;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 
 use crate::telemetry::conditions::{Finding, Found, Kind, messages};
 use netsy_api::ids::NodeId;
-use netsy_objects::encryption::unwrap_check::KeyFindings;
+use netsy_bucket::verify::unwrap_check::KeyFindings;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::QuorumRule;
 use std::path::Path;

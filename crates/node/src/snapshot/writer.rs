@@ -13,14 +13,14 @@ use crate::telemetry::metrics::NewestSnapshot;
 use futures::Stream;
 use netsy_api::ids::{Position, Revision};
 use netsy_api::log::Row;
-use netsy_localdb as localdb;
-use netsy_objects::encryption::snapshot_key;
-use netsy_objects::format::LogPoint;
-use netsy_objects::layout::KeyId;
-use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::snapshot::{
+use netsy_bucket::control::manifest::SnapshotManifest;
+use netsy_bucket::encryption::snapshot_key;
+use netsy_bucket::format::LogPoint;
+use netsy_bucket::snapshot::{
     NotChecked, SnapshotOptions, SnapshotSpec, WriteError, check_snapshot, newest_snapshot, write_snapshot_with_schema,
 };
+use netsy_localdb as localdb;
+use netsy_objects::layout::KeyId;
 use netsy_runtime::low_priority::{throttled, yield_point};
 use netsy_runtime::simulation::{is_mutant, limit};
 use std::sync::atomic::Ordering;
@@ -43,7 +43,7 @@ impl Snapshotter {
     pub(super) async fn newest(&self) -> Result<Last, TaskError> {
         let found = match newest_snapshot(self.object_log.bucket(), &self.config.cluster_id).await {
             // Only a snapshot under the current key makes the bucket restorable again.
-            Err(netsy_objects::read::ReadError::Store(error)) if netsy_objects::encryption::lacks_key(&error) => None,
+            Err(netsy_bucket::read::ReadError::Store(error)) if netsy_bucket::encryption::lacks_key(&error) => None,
             found => found.map_err(TaskError::in_step("the newest snapshot"))?,
         };
         let (covers, size, age_ms) = match &found {

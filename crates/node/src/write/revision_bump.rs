@@ -9,8 +9,8 @@ use crate::write::worker::LogWorker;
 use netsy_api::ids::{Position, Revision, Term, UnixMillis};
 use netsy_api::log::Entry;
 use netsy_api::revision_bump::unreachable_revision;
+use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_mvcc::{ApplyError, Store};
-use netsy_objects::feature_level::FeatureLevel;
 use std::sync::Arc;
 
 impl LogWorker {

@@ -21,13 +21,13 @@ use crate::provider::{Wire, chain, dns_suffix};
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
 
 /// A credential provider, and the region configured with it.
-pub(crate) struct Found {
+pub struct Found {
     pub provider: AwsCredentialProvider,
     /// The profile's region. `storage.region` and the environment take precedence.
     pub region: Option<String>,
 }
 
-pub(crate) async fn provider(
+pub async fn provider(
     builder: &AmazonS3Builder,
     wire: &Wire,
     trial: TrialSlot<AwsCredential>,

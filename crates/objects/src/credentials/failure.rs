@@ -60,7 +60,7 @@ impl Failure {
 }
 
 /// Whether an error response has a code that is transient with any status.
-pub(crate) fn has_transient_code(response: &str) -> bool {
+pub fn has_transient_code(response: &str) -> bool {
     TRANSIENT_CODES.iter().any(|code| response.contains(code))
 }
 
@@ -70,7 +70,7 @@ pub(super) fn classified(error: &object_store::Error) -> object_store::Error {
 }
 
 /// The kind of a call's error, if the call was not sent because it had no credentials.
-pub(crate) fn failure_kind(error: &(dyn Error + 'static)) -> Option<ErrorKind> {
+pub fn failure_kind(error: &(dyn Error + 'static)) -> Option<ErrorKind> {
     let mut sources = std::iter::successors(Some(error), |&error| error.source());
     Some(match sources.find_map(|source| source.downcast_ref::<Failure>())? {
         Failure::Rejected(_) => ErrorKind::Refused,

@@ -20,7 +20,7 @@ pub(crate) const STORAGE_SCOPE: &str = "https://www.googleapis.com/auth/devstora
 
 /// An `endpoint` without TLS is assumed to be an emulator, and never gets a real token. `object_store`'s own tokens cover
 /// every `scope`.
-pub(crate) async fn provider(
+pub async fn provider(
     endpoint: Option<&str>,
     scope: &'static str,
     wire: &Wire,

@@ -35,7 +35,7 @@ struct Fallback<T> {
 }
 
 /// Wraps `inner`, falling back to its last credentials when it cannot return any immediately.
-pub(crate) fn with_fallback<T: Send + Sync + 'static>(
+pub fn with_fallback<T: Send + Sync + 'static>(
     inner: Arc<dyn CredentialProvider<Credential = T>>,
     errors: Arc<Errors>,
 ) -> Arc<dyn CredentialProvider<Credential = T>> {

@@ -1,11 +1,11 @@
-//! Object storage credentials, from each provider's full default chain.
+//! Credentials for object storage and key services, from each provider's full default chain.
 
-pub(crate) mod aws;
+pub mod aws;
 #[cfg(feature = "aws-profile")]
 mod aws_profile;
 pub(crate) mod azure;
 mod failure;
-pub(crate) mod gcp;
+pub mod gcp;
 mod keep;
 mod reread;
 mod sleep;
@@ -15,8 +15,9 @@ use std::time::Duration;
 use netsy_runtime::last_error::LastError;
 use object_store::RetryConfig;
 
-pub(crate) use self::failure::{REJECTED, UNOBTAINABLE, failure_kind, has_transient_code};
-pub(crate) use self::keep::with_fallback;
+pub(crate) use self::failure::{REJECTED, UNOBTAINABLE};
+pub use self::failure::{failure_kind, has_transient_code};
+pub use self::keep::with_fallback;
 use self::reread::Files;
 pub(crate) use self::reread::{Provider, Trial, TrialSlot};
 use self::sleep::rebuilt_after_suspend;
@@ -26,7 +27,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The failures that working credentials hide. The errors may quote a file or a token service, so they are not for the status.
 #[derive(Debug, Default)]
-pub(crate) struct Errors {
+pub struct Errors {
     /// Why the files that are on disk now give no working credentials.
     pub(crate) files: LastError,
     pub(crate) renewal: LastError,
@@ -38,6 +39,6 @@ fn retry() -> RetryConfig {
 }
 
 /// An environment variable, unless it is unset or empty.
-pub(crate) fn env(name: &str) -> Option<String> {
+pub fn env(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|v| !v.is_empty())
 }

@@ -14,9 +14,8 @@ use crate::calls::{CountedBucket, StoreMetrics};
 use crate::config::{Provider, StorageConfig};
 use crate::slow::SlowBucket;
 
-pub(crate) use cloud::{
-    Wire, chain, dns_suffix, endpoint_note, is_denied, is_list_query, is_not_implemented, is_throttled, validate,
-};
+pub use cloud::{Wire, chain, dns_suffix};
+pub(crate) use cloud::{endpoint_note, is_denied, is_list_query, is_not_implemented, is_throttled, validate};
 
 /// The slowest expected transfer rate, by which timeouts grow with the size of a transfer.
 const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;

@@ -96,7 +96,7 @@ async fn every_kind_of_object_by_its_url() {
 async fn files_of_every_version_by_their_paths() {
     netsy_only!();
     let server = server(Dialect::S3, "http://127.0.0.1:9", SETTING);
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/objects/tests/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/bucket/tests/fixtures");
     let list = |directory| std::fs::read_dir(directory).expect("fixtures").map(|item| item.expect("a fixture").path());
     let mut files: Vec<_> =
         list(fixtures).flat_map(|path| if path.is_dir() { list(path).collect() } else { vec![path] }).collect();

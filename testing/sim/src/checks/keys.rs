@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use netsy_api::ids::LogIndex;
-use netsy_objects::encryption::key_id_of;
-use netsy_objects::format::DataKey;
+use netsy_bucket::encryption::key_id_of;
+use netsy_bucket::format::DataKey;
 use netsy_objects::layout::KeyId;
 use std::collections::BTreeMap;
 

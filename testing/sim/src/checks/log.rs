@@ -3,8 +3,8 @@
 use crate::journal::Journal;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term};
 use netsy_api::log::Entry;
+use netsy_bucket::control::manifest::{ClusterManifest, Recovered, VoterId};
 use netsy_node::Observation;
-use netsy_objects::manifest::{ClusterManifest, Recovered, VoterId};
 use netsy_protocol::quorum::QuorumRule;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -9,11 +9,11 @@ use crate::world::World;
 use async_trait::async_trait;
 use netsy_api::etcdserverpb as pb;
 use netsy_api::log::{Entry, Row};
+use netsy_bucket::control::manifest::SnapshotManifest;
+use netsy_bucket::format::{ChunkInfo, LogPoint};
+use netsy_bucket::log::ObjectLog;
+use netsy_bucket::snapshot::restore::{RestoreSink, SinkError, restore};
 use netsy_history::{NodeState, Request};
-use netsy_objects::format::{ChunkInfo, LogPoint};
-use netsy_objects::manifest::SnapshotManifest;
-use netsy_objects::object_log::ObjectLog;
-use netsy_objects::restore::{RestoreSink, SinkError, restore};
 use netsy_service::request::Request as Call;
 use std::sync::Arc;
 

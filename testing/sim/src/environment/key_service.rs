@@ -2,9 +2,9 @@
 
 use crate::world::{World, sleep};
 use async_trait::async_trait;
-use netsy_objects::encryption::wrapping::{Failure, LocalKey, WrappingKey, Zeroizing};
-use netsy_objects::encryption::{KeySettings, Wrapping};
-use netsy_objects::format::DataKey;
+use netsy_bucket::encryption::wrapping::{Failure, LocalKey, WrappingKey, Zeroizing};
+use netsy_bucket::encryption::{KeySettings, Wrapping};
+use netsy_bucket::format::DataKey;
 use netsy_objects::layout::KeyId;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use crate::bolt::{BoltFile, Storage, damaged};
 use crate::etcd_schema::{StoredLease, parse_revision_key};
 use crate::progress::Progress;
 use netsy_api::mvccpb::KeyValue;
-use netsy_objects::import::{Digests, Span};
+use netsy_bucket::control::import::{Digests, Span};
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;

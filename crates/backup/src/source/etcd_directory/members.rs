@@ -3,7 +3,7 @@
 use super::wal::Wal;
 use super::{EtcdPaths, files_in};
 use crate::bolt::{BoltFile, damaged};
-use netsy_objects::import::EtcdMember;
+use netsy_bucket::control::import::EtcdMember;
 use netsy_objects::layout::MemberId;
 use prost::Message;
 use serde::Deserialize;

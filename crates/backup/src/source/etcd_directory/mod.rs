@@ -14,7 +14,7 @@ use crate::progress::Progress;
 use effect::Item;
 use netsy_api::etcdserverpb::{AlarmMember, AlarmType};
 use netsy_api::ids::UnixMillis;
-use netsy_objects::import::{Digests, DirectorySummary, EtcdMember, KeysDigest, Span};
+use netsy_bucket::control::import::{Digests, DirectorySummary, EtcdMember, KeysDigest, Span};
 use netsy_objects::layout::MemberId;
 use prost::Message;
 use request::Database;

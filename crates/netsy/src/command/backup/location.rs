@@ -7,9 +7,8 @@ use crate::{etcd, input, logs};
 use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::{Progress, Timeline};
-use netsy_objects::encryption::KeySettings;
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::{Bucket, StorageConfig, layout};
+use netsy_bucket::encryption::{KeySettings, KeyedBucket};
+use netsy_objects::{StorageConfig, layout};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 

@@ -17,9 +17,9 @@ use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use netsy_backup::{
     ClusterSettings, DataDirectory, EtcdFile, Point, Progress, RestoreOptions, Restored, Source, Target, Timeline, utc,
 };
+use netsy_bucket::encryption::{KeyObject, KeySettings};
 use netsy_localdb::LocalDb;
 use netsy_node::{ClusterCache, restore_accepts_name};
-use netsy_objects::encryption::{KeyObject, KeySettings};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};

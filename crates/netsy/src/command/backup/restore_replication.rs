@@ -1,8 +1,8 @@
 //! Chooses a restored cluster's `quorum`, `copies_min` and `elections`.
 
 use crate::config::{Loaded, Source};
+use netsy_bucket::control::replication::Replication;
 use netsy_node::Elections;
-use netsy_objects::replication::Replication;
 
 /// The settings of the restore's target.
 pub struct Wanted {

@@ -2,8 +2,8 @@
 
 use crate::command::node_client::NodeArgs;
 use anyhow::ensure;
+use netsy_bucket::control::replication::Replication;
 use netsy_node::Elections;
-use netsy_objects::replication::Replication;
 use serde_json::Value;
 use tokio::time::error::Elapsed;
 

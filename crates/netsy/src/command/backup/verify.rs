@@ -8,10 +8,11 @@ use crate::logs;
 use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::Error;
-use netsy_objects::encryption::{KeyObject, keyless};
+use netsy_bucket::control::placeholder::ClusterObject;
+use netsy_bucket::encryption::KeyObject;
+use netsy_bucket::read::ReadError;
+use netsy_bucket::verify::keyless;
 use netsy_objects::layout;
-use netsy_objects::placeholder::ClusterObject;
-use netsy_objects::read::ReadError;
 
 #[derive(Args)]
 pub struct VerifyArgs {

@@ -8,8 +8,8 @@ use crate::error::StartError;
 use crate::host::clock::unix_millis;
 use crate::host::random::random_128;
 use netsy_api::ids::NodeId;
+use netsy_bucket::control::member::Membership;
 use netsy_net::Url;
-use netsy_objects::member::Membership;
 use std::time::Duration;
 
 /// How long a member call waits for a change of the voters.

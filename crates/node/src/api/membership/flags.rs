@@ -6,7 +6,7 @@ use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
 use crate::config::NodeConfig;
 use crate::refusal::{Refusal, StartFailure};
-use netsy_objects::manifest::{ClusterManifest, Registration};
+use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_objects::{Buckets, layout};
 use std::path::PathBuf;
 

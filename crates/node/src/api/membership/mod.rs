@@ -15,9 +15,9 @@ use crate::api::Node;
 use crate::cluster::members::MemberRole;
 use crate::error::StartError;
 use netsy_api::ids::{NODE_ID_CHARS_MAX, NodeId, Nonce};
-use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
-use netsy_objects::member::{Membership, UNSTARTED};
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::manifest::{Registration, SCHEMA_VERSION};
+use netsy_bucket::control::member::{Membership, UNSTARTED};
 
 pub(crate) use crate::cluster::founding::share_a_url;
 pub use change::MemberError;

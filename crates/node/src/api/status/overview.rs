@@ -12,7 +12,7 @@ use crate::host::clock::unix_millis;
 use crate::snapshot::verdict::{Restorability, RestoreState};
 use crate::telemetry::elections::ElectionSeen;
 use netsy_api::ids::{LogIndex, NodeId, Revision};
-use netsy_objects::snapshot::HistoryStart;
+use netsy_bucket::verify::HistoryStart;
 use netsy_protocol::status::Status;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use crate::snapshot::verdict::{Evidence, Restorability, RestoreState};
 use bytes::Bytes;
 use netsy_api::ids::{LogIndex, NodeId, Revision, Term, UnixMillis};
 use netsy_api::peer::{NotRun, PrimaryView as Message, primary_view as wire};
-use netsy_objects::snapshot::HistoryStart;
+use netsy_bucket::verify::HistoryStart;
 use netsy_peer::ForwardReply;
 use prost::Message as _;
 use std::sync::Arc;

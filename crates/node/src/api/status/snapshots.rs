@@ -2,8 +2,8 @@
 
 use crate::api::Components;
 use netsy_api::ids::{LogIndex, NodeId, Revision, UnixMillis};
-use netsy_objects::read::ReadError;
-use netsy_objects::snapshot::{list_snapshots, read_snapshot_manifest};
+use netsy_bucket::read::ReadError;
+use netsy_bucket::snapshot::{list_snapshots, read_snapshot_manifest};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,8 +5,8 @@ use crate::cluster::Registry;
 use crate::driver::Driver;
 use crate::host::clock::unix_millis;
 use crate::log::LocalLog;
-use netsy_objects::complete_until::CompleteUntil;
-use netsy_objects::reach::LogReach;
+use netsy_bucket::control::complete_until::CompleteUntil;
+use netsy_bucket::control::reach::LogReach;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Raises the cluster's [feature level](netsy_objects::feature_level) once every member accepts a higher one.
+//! Raises the cluster's [feature level](netsy_bucket::control::feature_level) once every member accepts a higher one.
 //!
 //! A binary that starts while the level rises is refused by the next manifest that it reads, so the check needs no lock.
 
@@ -8,8 +8,8 @@ use crate::config::NodeConfig;
 use crate::driver::Driver;
 use crate::error::StartError;
 use netsy_api::ids::{NodeId, check_name};
-use netsy_objects::feature_level::FeatureLevel;
-use netsy_objects::manifest::{ClusterManifest, Registration};
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;

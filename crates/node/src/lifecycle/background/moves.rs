@@ -8,7 +8,7 @@ use crate::error::StartError;
 use crate::host::random::nonce;
 use netsy_api::destination::Destination;
 use netsy_api::ids::Nonce;
-use netsy_objects::manifest::ClusterManifest;
+use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_runtime::simulation::is_mutant;
 
 /// The claim that a bucket holds, or was filled under.

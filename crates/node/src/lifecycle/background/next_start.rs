@@ -8,7 +8,7 @@ use crate::cluster::name::accepts_name;
 use crate::config::NodeConfig;
 use crate::lifecycle::settings::NextStart;
 use crate::telemetry::conditions::Finding;
-use netsy_objects::encryption::KeySettings;
+use netsy_bucket::encryption::KeySettings;
 
 const UNUSABLE: &str =
     "a restart would fail, because the settings no longer load, or name another bucket or data directory";

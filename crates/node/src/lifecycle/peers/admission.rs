@@ -9,7 +9,7 @@ use crate::cluster::description::{Description, describe_nodes};
 use crate::cluster::registrations::keeps_name;
 use crate::lifecycle::rules;
 use netsy_api::ids::{NodeId, Session};
-use netsy_objects::manifest::Registration;
+use netsy_bucket::control::manifest::Registration;
 use netsy_peer::Remote;
 use netsy_protocol::quorum::Voter;
 use parking_lot::Mutex;

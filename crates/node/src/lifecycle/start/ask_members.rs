@@ -14,7 +14,7 @@ use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use futures::future::BoxFuture;
 use netsy_api::ids::ClusterUid;
-use netsy_objects::manifest::Registration;
+use netsy_bucket::control::manifest::Registration;
 use netsy_objects::{Buckets, StoreError, layout};
 use std::time::Duration;
 use tokio::time::Instant;

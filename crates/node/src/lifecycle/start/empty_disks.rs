@@ -8,8 +8,8 @@ use crate::cluster::manifest_store::ManifestStore;
 use crate::host::clock::unix_millis;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
-use netsy_objects::import::ImportRecord;
-use netsy_objects::manifest::Registration;
+use netsy_bucket::control::import::ImportRecord;
+use netsy_bucket::control::manifest::Registration;
 
 /// Keeps a node with an empty disk from reviving a cluster under CAs that none of its nodes trusted. That is what a
 /// reinstallation looks like, and it would give the old data to the holders of new certificates.

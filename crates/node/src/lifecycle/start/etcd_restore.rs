@@ -6,10 +6,10 @@ use crate::cluster::description::survey;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::lifecycle::rules;
+use netsy_bucket::control::manifest::Registration;
+use netsy_bucket::control::member::UNSTARTED;
 use netsy_net::tls::PeerTls;
 use netsy_objects::Buckets;
-use netsy_objects::manifest::Registration;
-use netsy_objects::member::UNSTARTED;
 use std::time::Duration;
 
 /// Fails unless the cluster has a member with this name or peer URL, and none of its nodes shows life. The caller must
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
     use crate::test_nodes::{alone, buckets};
     use netsy_api::ids::{Incarnation, NodeId, Nonce};
-    use netsy_objects::manifest::{ElectorLock, VoterId};
+    use netsy_bucket::control::manifest::{ElectorLock, VoterId};
 
     const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 

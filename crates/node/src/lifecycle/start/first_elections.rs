@@ -4,8 +4,8 @@ use super::Opened;
 use crate::api::Node;
 use crate::cluster::convert::elections_of;
 use crate::cluster::founding::has_formed;
-use netsy_objects::elections;
-use netsy_objects::manifest::ClusterManifest;
+use netsy_bucket::control::elections;
+use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_protocol::delegation::Elections;
 use std::time::Duration;
 

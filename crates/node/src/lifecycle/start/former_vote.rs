@@ -16,7 +16,7 @@ use crate::error::StartError;
 use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::{Incarnation, NodeId};
-use netsy_objects::manifest::Registration;
+use netsy_bucket::control::manifest::Registration;
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::quorum::Voter;
 use std::sync::Arc;

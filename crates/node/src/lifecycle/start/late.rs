@@ -14,9 +14,9 @@ use crate::lifecycle::settings::NodeSettings;
 use crate::refusal::{Refusal, StartFailure};
 use async_trait::async_trait;
 use netsy_api::ids::ClusterUid;
+use netsy_bucket::log::ObjectLog;
 use netsy_localdb as localdb;
 use netsy_objects::Buckets;
-use netsy_objects::object_log::ObjectLog;
 use std::sync::atomic::Ordering;
 
 pub(super) struct LateRegistration {

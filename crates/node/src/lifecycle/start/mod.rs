@@ -33,10 +33,9 @@ use attempt::Attempt;
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use netsy_api::ids::LogIndex;
+use netsy_bucket::control::manifest::{ClusterManifest, Registration};
+use netsy_bucket::encryption::KeyedBucket;
 use netsy_objects::Buckets;
-use netsy_objects::bucket::Bucket;
-use netsy_objects::encryption::KeyedBucket;
-use netsy_objects::manifest::{ClusterManifest, Registration};
 use std::fmt::Display;
 use std::time::Duration;
 

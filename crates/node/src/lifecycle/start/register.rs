@@ -14,8 +14,8 @@ use crate::lifecycle::rules;
 use crate::refusal::StartFailure;
 use async_trait::async_trait;
 use netsy_api::ids::ClusterUid;
+use netsy_bucket::control::manifest::{Registration, SCHEMA_VERSION};
 use netsy_localdb::Identity;
-use netsy_objects::manifest::{Registration, SCHEMA_VERSION};
 
 /// The writes of a registration to the local database. Once the node runs, only its log thread can make them.
 #[async_trait]

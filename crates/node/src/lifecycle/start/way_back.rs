@@ -3,7 +3,8 @@
 use crate::cluster::cache::CacheFile;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_api::ids::ClusterUid;
-use netsy_objects::{Bucket, replaced};
+use netsy_bucket::control::replaced;
+use netsy_objects::Bucket;
 use std::path::Path;
 
 /// Makes a refusal of the bucket more exact, if the bucket still has the cluster of the database in `data_dir`.

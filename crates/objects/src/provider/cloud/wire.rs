@@ -69,7 +69,7 @@ impl OfProbe {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Wire {
+pub struct Wire {
     client: reqwest::Client,
     proxies: Arc<Proxies>,
     /// Limits the wait for the response headers, and then for each frame of the body.
@@ -348,7 +348,7 @@ fn http_error(e: reqwest::Error, route: &str) -> HttpError {
 }
 
 /// Formats an error and its sources as one line.
-pub(crate) fn chain(e: &dyn std::error::Error) -> String {
+pub fn chain(e: &dyn std::error::Error) -> String {
     let mut text = e.to_string();
     let mut next = e.source();
     while let Some(e) = next {

@@ -1,0 +1,135 @@
+//! What a move to another bucket stores (R31): the claim on the new bucket, and a field in each bucket's manifest.
+
+use crate::control::extras;
+use crate::control::feature_level::FeatureLevel;
+use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
+use netsy_api::destination::Destination;
+use netsy_api::ids::{ClusterUid, Nonce};
+use netsy_objects::bucket::{Bucket, StoreError, Version};
+use netsy_objects::layout;
+use netsy_objects::layout::PROBE_PREFIX;
+use netsy_objects::retry::retried;
+use netsy_objects::settle::{Settled, swap_settled};
+use serde::{Deserialize, Serialize};
+
+/// The lowest level at which a cluster can move.
+pub const LEVEL: FeatureLevel = FeatureLevel(6);
+
+/// More than the objects that interrupted probes leave behind.
+const LISTED_MAX: usize = 1_000;
+
+/// What `cluster.json` holds until a Primary fills the bucket. No release founds a cluster or restores one over it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    schema_version: u32,
+    /// The name of the cluster that is to move here.
+    pub cluster_id: String,
+    /// That cluster's identity.
+    pub cluster_uid: ClusterUid,
+    /// Random.
+    pub claim: Nonce,
+}
+
+impl JsonObject for Claim {
+    const WHAT: &'static str = "the claim cluster.json";
+
+    fn schema_version(&self) -> u32 {
+        self.schema_version
+    }
+
+    fn check(&self) -> Result<(), ManifestError> {
+        Ok(())
+    }
+}
+
+/// Why a bucket cannot be claimed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClaimError {
+    #[error("{bucket} is not empty (it holds {key}): choose an unused prefix or directory")]
+    NotEmpty { bucket: String, key: String },
+    #[error("{bucket} is claimed by another cluster, {name}: choose an unused prefix or directory")]
+    Taken { bucket: String, name: String },
+    #[error("{bucket} has changed during this command: run it again")]
+    Changed { bucket: String },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Encoding(#[from] ManifestError),
+}
+
+impl Claim {
+    /// `claim` must be random.
+    pub fn new(cluster_id: &str, cluster_uid: ClusterUid, claim: Nonce) -> Self {
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id: cluster_id.to_owned(), cluster_uid, claim }
+    }
+
+    /// The claim in `bucket`, if its `cluster.json` is one.
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, StoreError> {
+        let Some(object) = retried(bucket, || bucket.get(layout::CLUSTER)).await? else { return Ok(None) };
+        Ok(Self::from_json(&object.bytes).ok().map(|claim| (claim, object.version)))
+    }
+
+    /// Fails unless `bucket` is empty or has an earlier claim of this cluster, which is returned. Writes nothing.
+    pub async fn check_target(&self, bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, ClaimError> {
+        if let Some((earlier, version)) = Self::read(bucket).await? {
+            if earlier.cluster_uid != self.cluster_uid {
+                return Err(ClaimError::Taken { bucket: bucket.describe(), name: earlier.cluster_id });
+            }
+            return Ok(Some((earlier, version)));
+        }
+
+        let listed = retried(bucket, || bucket.list("", None, LISTED_MAX)).await?;
+        match listed.into_iter().find(|object| !object.key.starts_with(PROBE_PREFIX)) {
+            Some(object) => Err(ClaimError::NotEmpty { bucket: bucket.describe(), key: object.key }),
+            None => Ok(None),
+        }
+    }
+
+    /// Claims `bucket`, and returns the ID that it then holds. An earlier claim stays only if it is the cluster's
+    /// `current` one, because a deposed Primary could still fill the bucket under any other.
+    pub async fn write(&self, bucket: &dyn Bucket, current: Option<Nonce>) -> Result<Nonce, ClaimError> {
+        let (earlier, version) = self.check_target(bucket).await?.unzip();
+        if let Some(earlier) = earlier.filter(|earlier| Some(earlier.claim) == current) {
+            return Ok(earlier.claim);
+        }
+
+        let json = self.to_json()?;
+        let is_mine = |found: &[u8]| found == json;
+        match swap_settled(bucket, layout::CLUSTER, version.as_ref(), json.clone().into(), &is_mine).await? {
+            Settled::Mine(_) => Ok(self.claim),
+            Settled::Theirs(_) | Settled::Missing => Err(ClaimError::Changed { bucket: bucket.describe() }),
+        }
+    }
+
+    /// Why the bucket has no manifest.
+    pub fn refusal(&self) -> String {
+        format!("cluster {} is moving here, and has not filled this bucket yet: see `netsy status`", self.cluster_id)
+    }
+}
+
+impl ClusterManifest {
+    /// The move that brought the cluster to this bucket.
+    pub fn moved_here(&self) -> Option<Destination> {
+        extras::MOVED_HERE.get(&self.extra)
+    }
+
+    /// Where the cluster went from this bucket, which it will never use again.
+    pub fn moved_to(&self) -> Option<Destination> {
+        extras::MOVED_TO.get(&self.extra)
+    }
+
+    /// How often the cluster had moved when it began to use this bucket.
+    pub fn moves(&self) -> u64 {
+        Destination::moves(self.moved_here().as_ref())
+    }
+
+    pub fn set_moved_here(&mut self, destination: &Destination) {
+        extras::MOVED_HERE.set(&mut self.extra, destination);
+        self.raise_feature_level(LEVEL);
+    }
+
+    pub fn set_moved_to(&mut self, destination: &Destination) {
+        extras::MOVED_TO.set(&mut self.extra, destination);
+        self.raise_feature_level(LEVEL);
+    }
+}

@@ -1,0 +1,197 @@
+//! What `cluster.json` holds where no node may start: in a backup, and while a restore runs.
+//!
+//! Every release reads that object before it writes anything, and refuses one that is no manifest.
+
+use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
+use crate::control::replication::Replication;
+use crate::format::LogPoint;
+use crate::read::ReadError;
+use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce, UnixMillis};
+use netsy_objects::bucket::{Bucket, Version};
+use netsy_objects::layout;
+use netsy_objects::retry::retried;
+use netsy_objects::settle::{Settled, swap_settled};
+use serde::{Deserialize, Serialize};
+
+/// Stands in for the manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Stored", into = "Stored")]
+pub struct Placeholder {
+    schema_version: u32,
+    /// The cluster that the other objects belong to.
+    pub cluster_id: String,
+    /// Different in every write.
+    pub nonce: Nonce,
+    /// What the prefix holds.
+    pub holds: Contents,
+    details: BackupDetails,
+}
+
+/// Stored among the fields of [`Contents::Backup`], the only place where older releases ignore unknown ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BackupDetails {
+    /// The source's identity, once it has one.
+    pub cluster_uid: Option<ClusterUid>,
+    /// How long points are kept. `None`: forever.
+    pub retention_ms: Option<u64>,
+    /// The source's settings at the last run. `None` if a release that does not record them made that run.
+    pub replication: Option<Replication>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Stored {
+    schema_version: u32,
+    cluster_id: String,
+    nonce: Nonce,
+    holds: StoredContents,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum StoredContents {
+    UnfinishedRestore,
+    Backup {
+        origin: Option<String>,
+        state: Option<BackupState>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        cluster_uid: Option<ClusterUid>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        retention_ms: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        replication: Option<Replication>,
+    },
+}
+
+impl From<Stored> for Placeholder {
+    fn from(Stored { schema_version, cluster_id, nonce, holds }: Stored) -> Self {
+        let (holds, details) = match holds {
+            StoredContents::UnfinishedRestore => (Contents::UnfinishedRestore, BackupDetails::default()),
+            StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication } => {
+                (Contents::Backup { origin, state }, BackupDetails { cluster_uid, retention_ms, replication })
+            }
+        };
+        Self { schema_version, cluster_id, nonce, holds, details }
+    }
+}
+
+impl From<Placeholder> for Stored {
+    fn from(Placeholder { schema_version, cluster_id, nonce, holds, details }: Placeholder) -> Self {
+        let BackupDetails { cluster_uid, retention_ms, replication } = details;
+        let holds = match holds {
+            Contents::UnfinishedRestore => StoredContents::UnfinishedRestore,
+            Contents::Backup { origin, state } => {
+                StoredContents::Backup { origin, state, cluster_uid, retention_ms, replication }
+            }
+        };
+        Self { schema_version, cluster_id, nonce, holds }
+    }
+}
+
+/// See [`Placeholder::holds`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Contents {
+    /// What a restore has written so far.
+    UnfinishedRestore,
+    /// A backup.
+    Backup {
+        /// The checksum of the source's first seal, which distinguishes clusters of the same name.
+        origin: Option<String>,
+        /// `None` until the first run has finished.
+        state: Option<BackupState>,
+    },
+}
+
+/// How far a backup is complete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BackupState {
+    /// Objects beyond this point belong to a run that has not finished.
+    pub end: LogPoint,
+    /// The checksum of the chunk at `end`, which distinguishes the source from a copy that has diverged.
+    pub end_checksum: Option<String>,
+    /// The backup holds every write that was acknowledged until this time.
+    pub taken_at: UnixMillis,
+    /// The stretches of the log that it holds: the chunk after which each begins, and its last one. A new one begins
+    /// where the source had deleted chunks before a run could copy them.
+    pub stretches: Vec<(ChunkSeq, ChunkSeq)>,
+    /// The stored size of the log after its newest snapshot.
+    pub log_bytes: u64,
+}
+
+impl Placeholder {
+    /// `nonce` must be random.
+    pub fn new(cluster_id: &str, nonce: Nonce, holds: Contents) -> Self {
+        let cluster_id = cluster_id.to_owned();
+        let details = BackupDetails::default();
+        Self { schema_version: CHECKSUMMED_SCHEMA_VERSION, cluster_id, nonce, holds, details }
+    }
+
+    /// Why no cluster can run here.
+    pub fn refusal(&self) -> &'static str {
+        match self.holds {
+            Contents::UnfinishedRestore => "it marks an unfinished restore: wait for `netsy restore`, or run it again",
+            Contents::Backup { .. } => "it marks a backup: restore it into an empty prefix with `netsy restore`",
+        }
+    }
+}
+
+impl Placeholder {
+    pub fn details(&self) -> BackupDetails {
+        self.details
+    }
+
+    /// Only a backup stores them.
+    pub fn with_details(self, details: BackupDetails) -> Self {
+        Self { details, ..self }
+    }
+}
+
+impl JsonObject for Placeholder {
+    const WHAT: &'static str = "the placeholder cluster.json";
+
+    fn schema_version(&self) -> u32 {
+        self.schema_version
+    }
+
+    fn check(&self) -> Result<(), ManifestError> {
+        netsy_api::ids::check_name("cluster_id", &self.cluster_id).map_err(|e| ManifestError::Invalid(e.to_string()))
+    }
+}
+
+/// Either content of `cluster.json`.
+#[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "boxing would change a released type")]
+pub enum ClusterObject {
+    /// A cluster.
+    Manifest(Box<ClusterManifest>),
+    /// No cluster.
+    Placeholder(Placeholder),
+}
+
+impl ClusterObject {
+    /// `None` if there is no such object.
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, ReadError> {
+        let Some(object) = retried(bucket, || bucket.get(layout::CLUSTER)).await? else { return Ok(None) };
+        let read = match Placeholder::from_json(&object.bytes) {
+            Ok(placeholder) => Ok(Self::Placeholder(placeholder)),
+            Err(_) => ClusterManifest::from_json(&object.bytes).map(|manifest| Self::Manifest(Box::new(manifest))),
+        };
+        Ok(Some((read.map_err(|error| ReadError::manifest(layout::CLUSTER, &error))?, object.version)))
+    }
+
+    /// Writes it by compare-and-swap. Returns `None` if another write came first.
+    pub async fn swap(&self, bucket: &dyn Bucket, expected: Option<&Version>) -> Result<Option<Version>, ReadError> {
+        let json = match self {
+            Self::Manifest(manifest) => manifest.to_json(),
+            Self::Placeholder(placeholder) => placeholder.to_json(),
+        };
+        let json = json.map_err(|error| ReadError::manifest(layout::CLUSTER, &error))?;
+        let is_mine = |found: &[u8]| found == json;
+        Ok(match swap_settled(bucket, layout::CLUSTER, expected, json.clone().into(), &is_mine).await? {
+            Settled::Mine(version) => Some(version),
+            Settled::Theirs(_) | Settled::Missing => None,
+        })
+    }
+}

@@ -1,0 +1,139 @@
+//! Tests that a new process could unwrap the data keys that a restore needs. It uses no key in memory.
+
+use crate::encryption::{KeyObject, KeySettings, KeyedBucket, key_id_of};
+use futures::future::BoxFuture;
+use netsy_objects::bucket::{Bucket, ErrorKind, Result, StoreError};
+use netsy_objects::layout::{self, KeyId, SnapshotKey};
+use netsy_objects::retry::{list_all, retried};
+use std::time::Duration;
+
+/// The pauses before the retries of a transient failure, such as a throttled request.
+const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(2)];
+
+/// Which wrapping keys to try on the current data key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tried {
+    /// Every one, to find a spare key that no longer works.
+    Each,
+    /// All at once until one works, so that an outage of another delays nothing.
+    Any,
+}
+
+/// The result of a check.
+#[derive(Clone, Debug, Default)]
+pub struct KeyFindings {
+    /// Why a data key that a restore needs cannot be obtained.
+    pub unusable: Option<StoreError>,
+    /// A sentence for each wrapping key that does not unwrap the current data key. Empty after [`Tried::Any`].
+    pub failing: Vec<String>,
+}
+
+/// Checks one bucket repeatedly.
+#[derive(Debug, Default)]
+pub struct UnwrapCheck {
+    /// A restore was seen to need this key alone, which saves the listings until the next rotation.
+    sole_key: Option<KeyId>,
+}
+
+impl UnwrapCheck {
+    /// Fails only if the bucket does not respond, which says nothing about the keys.
+    pub fn run<'a>(
+        &'a mut self,
+        bucket: &'a KeyedBucket,
+        settings: &'a KeySettings,
+        current: KeyId,
+        tried: Tried,
+    ) -> BoxFuture<'a, Result<KeyFindings>> {
+        Box::pin(async move {
+            let mut findings = KeyFindings::default();
+            let needed = match self.needed(&**bucket, current).await {
+                Ok(needed) => needed,
+                Err(error) if error.kind == ErrorKind::Refused => {
+                    findings.unusable = Some(error);
+                    return Ok(findings);
+                }
+                Err(error) => return Err(error),
+            };
+            for object in &needed {
+                // The restart check reads no bucket, so it relies on this copy.
+                if let Some(keyring) = bucket.keyring() {
+                    keyring.refresh(object);
+                }
+
+                let mut is_unwrapped = false;
+                // A stop has little time, and repeats the whole check.
+                let mut retries = if tried == Tried::Each { RETRY_PAUSES.len() } else { 1 };
+                if tried == Tried::Each && object.id == current {
+                    for (key, alone) in settings.wrapping_keys.iter().zip(settings.each()) {
+                        match try_unwrap(&alone, object, retries).await {
+                            Ok(()) => is_unwrapped = true,
+                            Err(error) => {
+                                findings.failing.push(format!("wrapping key {} fails: {}", key.name(), error.reason));
+                            }
+                        }
+                    }
+                    retries = 0;
+                }
+                if !is_unwrapped && let Err(error) = try_unwrap(settings, object, retries).await {
+                    findings.unusable = Some(error);
+                    break;
+                }
+            }
+            Ok(findings)
+        })
+    }
+
+    /// The current key first. Until a snapshot has it, also the key of the newest snapshot and those in between.
+    async fn needed(&mut self, bucket: &dyn Bucket, current: KeyId) -> Result<Vec<KeyObject>> {
+        let mut needed = vec![KeyObject::read(bucket, current).await?.0];
+        if self.sole_key == Some(current) {
+            return Ok(needed);
+        }
+        let base = newest_snapshot_key(bucket).await?;
+        if base != Some(current) {
+            // A rotation that the nodes refused leaves a later key, which nothing uses.
+            let mut since = None;
+            let until = needed[0].created_at;
+            if let Some(base) = base {
+                let (object, _) = KeyObject::read(bucket, base).await?;
+                since = Some(object.created_at);
+                needed.push(object);
+            }
+            for id in KeyObject::list(bucket).await? {
+                if id != current && Some(id) != base {
+                    let (object, _) = KeyObject::read(bucket, id).await?;
+                    if Some(object.created_at) >= since && object.created_at <= until {
+                        needed.push(object);
+                    }
+                }
+            }
+        }
+        self.sole_key = (needed.len() == 1).then_some(current);
+        Ok(needed)
+    }
+}
+
+async fn try_unwrap(settings: &KeySettings, object: &KeyObject, retries: usize) -> Result<()> {
+    let mut done = 0;
+    loop {
+        let outcome = settings.unwrap(object).await.map(drop);
+        let is_transient = outcome.as_ref().is_err_and(|error| error.kind != ErrorKind::Refused);
+        if !is_transient || done == retries {
+            return outcome;
+        }
+        tokio::time::sleep(RETRY_PAUSES[done]).await;
+        done += 1;
+    }
+}
+
+/// `None` if there is no snapshot, or it is not encrypted.
+async fn newest_snapshot_key(bucket: &dyn Bucket) -> Result<Option<KeyId>> {
+    let listed = list_all(bucket, layout::SNAPSHOTS, None).await?;
+    let is_manifest = |name: &String| matches!(layout::parse_snapshot(name), Some(SnapshotKey::Manifest(_)));
+    // The index in a name has a fixed width.
+    let Some(name) = listed.into_iter().map(|object| object.key).filter(is_manifest).max() else { return Ok(None) };
+    match retried(bucket, || bucket.get(&name)).await? {
+        Some(object) => Ok(key_id_of(&object.bytes)),
+        None => Err(StoreError::unavailable("get", name.as_str(), "it was deleted after the listing")),
+    }
+}
