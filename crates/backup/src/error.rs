@@ -106,6 +106,12 @@ impl Error {
     }
 }
 
+impl From<netsy_etcd_files::Error> for Error {
+    fn from(error: netsy_etcd_files::Error) -> Self {
+        Self::Unusable { name: error.name, reason: error.reason }
+    }
+}
+
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
         Self::Read(error.into())

@@ -2,19 +2,13 @@
 //!
 //! A [`Timeline`] reads a bucket or backup at any [`Point`]; [`history`], [`diff`], [`verify`], [`backup`] and [`follow`]
 //! build on it.
-//! [`Target::restore`] fills an empty bucket from any [`Source`]. [`EtcdSnapshot`] writes a running node's state for etcd.
+//! [`Target::restore`] fills an empty bucket from any [`Source`].
 
-mod bolt;
 mod copy;
 mod diff;
 mod error;
-mod etcd_image;
-mod etcd_schema;
-mod etcd_snapshot;
 mod history;
-pub mod import;
 mod point;
-mod progress;
 mod replica;
 mod restore;
 mod scan;
@@ -28,13 +22,10 @@ mod verify;
 pub use copy::{BackedUp, Copied, Followed, Retention, Scrutiny, backup, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
-pub use etcd_image::EtcdImage;
-pub use etcd_snapshot::EtcdSnapshot;
 pub use history::history;
 pub use point::{Moment, Point, Range, now, utc};
-pub use progress::Progress;
 pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
-pub use source::{DataDirectory, EtcdFile, LegacyBucket, Source};
+pub use source::{DataDirectory, LegacyBucket, Source};
 pub use state::{State, Version};
 pub use timeline::Timeline;
 pub use verify::{Verified, verify};

@@ -2,10 +2,10 @@
 
 use crate::error::{Error, Result};
 use crate::point::Moment;
-use crate::progress::Progress;
 use netsy_api::ids::Position;
 use netsy_api::log::{Entry, Row};
 use netsy_bucket::control::manifest::SnapshotManifest;
+use netsy_runtime::progress::Progress;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 

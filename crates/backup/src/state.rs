@@ -2,10 +2,10 @@
 
 use crate::error::Result;
 use crate::point::Moment;
-use crate::progress::Progress;
 use crate::scan::{Batch, Output, scan};
 use netsy_api::ids::{LeaseId, Position, Revision};
 use netsy_api::log::{Mutation, Row};
+use netsy_runtime::progress::Progress;
 use std::collections::BTreeMap;
 
 /// One value of a key.

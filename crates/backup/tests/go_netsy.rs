@@ -1,10 +1,11 @@
 //! Restores from a bucket of Go Netsy 1.x.
 
 use netsy_api::legacy::{FileFooter, FileHeader, Record};
-use netsy_backup::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Source, State, Target, Timeline};
+use netsy_backup::{ClusterSettings, Point, RestoreOptions, Restored, Source, State, Target, Timeline};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::legacy_stream::LegacyReader;
 use netsy_objects::StorageConfig;
+use netsy_runtime::progress::Progress;
 use prost::Message;
 use std::path::Path;
 

@@ -5,9 +5,10 @@ use netsy_api::ids::{LeaseId, LogIndex, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation, Record};
 use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
-use netsy_backup::{Point, Progress, Timeline, history, now};
+use netsy_backup::{Point, Timeline, history, now};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_objects::StorageConfig;
+use netsy_runtime::progress::Progress;
 use prost::Message;
 use tempfile::TempDir;
 

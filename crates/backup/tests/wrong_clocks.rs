@@ -3,9 +3,10 @@
 use crate::log_fixture::append;
 use netsy_api::ids::{LeaseId, LogIndex, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
-use netsy_backup::{Error, Point, Progress, Timeline, now};
+use netsy_backup::{Error, Point, Timeline, now};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_objects::StorageConfig;
+use netsy_runtime::progress::Progress;
 
 /// The revision at `minute` of a log that began an hour ago, and has one put at each of `minutes`.
 async fn revision_at(minutes: &[i64], minute: i64) -> Result<i64, Error> {

@@ -3,6 +3,7 @@
 mod command;
 mod etcd;
 mod help;
+mod import;
 #[cfg(test)]
 mod log_events;
 mod log_filter;

@@ -13,6 +13,7 @@ pub mod inline;
 pub mod last_error;
 pub mod log_output;
 pub mod low_priority;
+pub mod progress;
 pub mod serving;
 pub mod simulation;
 mod tasks;

@@ -1,17 +1,16 @@
 //! etcdserverpb.Maintenance/Snapshot: the state as an etcd database file, followed by its SHA-256.
 
-use crate::Service;
 use crate::auth::access::Access;
 use crate::body::Body;
 use crate::context::RequestContext;
 use crate::deadline::until;
 use crate::errors::{server_stopped, status, timed_out};
-use crate::migration;
 use crate::rpc::Rpc;
 use crate::status::{Code, Status};
 use crate::stream::{Requests, Responses};
+use crate::{Service, migration};
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use netsy_backup::EtcdSnapshot;
+use netsy_etcd_files::{EtcdSnapshot, KeyChange, KeyHistory, Outline};
 use netsy_node::Unavailable;
 use netsy_node::export::StateExport;
 use ring::digest;
@@ -81,13 +80,34 @@ fn not_read() -> Status {
 }
 
 fn write(state: StateExport, version: &'static str, blobs: mpsc::Sender<Body>) -> io::Result<()> {
-    let snapshot = EtcdSnapshot::plan(state, version)?;
+    let outline = Outline {
+        index: state.index,
+        term: state.term,
+        compact_revision: state.compact_revision,
+        leases: state.leases.iter().map(|(id, lease)| (*id, lease.granted_seconds)).collect(),
+        auth: &state.auth,
+        storage_version: version,
+    };
+    let snapshot = EtcdSnapshot::plan(&outline, Exported(&state))?;
+
     let hash = digest::Context::new(&digest::SHA256);
     let mut out = Blobs { blobs, version, buffer: vec![], remaining_bytes: snapshot.bytes(), hash };
     snapshot.write(&mut out)?;
     out.flush()?;
     out.buffer = out.hash.clone().finish().as_ref().to_vec();
     out.flush()
+}
+
+struct Exported<'a>(&'a StateExport);
+
+impl KeyHistory for Exported<'_> {
+    fn for_each_key(&self, visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()> {
+        self.0.for_each_key(visit)
+    }
+
+    fn for_each_value(&self, visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()> {
+        self.0.for_each_value(visit)
+    }
 }
 
 /// Cuts the file into responses.

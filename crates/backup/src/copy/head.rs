@@ -2,7 +2,6 @@
 
 use super::{Retention, plaintext};
 use crate::error::{Error, Result};
-use crate::progress::Progress;
 use crate::restore::{check_empty, random};
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce};
@@ -13,6 +12,7 @@ use netsy_bucket::log::ObjectLog;
 use netsy_bucket::read::ReadError;
 use netsy_objects::retry::retried;
 use netsy_objects::{Version, layout};
+use netsy_runtime::progress::Progress;
 
 pub(super) struct Head {
     log: ObjectLog,

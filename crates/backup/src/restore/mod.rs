@@ -8,7 +8,6 @@ mod rows;
 
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, now};
-use crate::progress::Progress;
 use crate::scan::{Batch, scan};
 use crate::source::Source;
 use crate::state::State;
@@ -28,6 +27,7 @@ use netsy_objects::layout::PROBE_PREFIX;
 use netsy_objects::retry::{delete_all, list_all, retried};
 use netsy_objects::{Bucket, Version, layout};
 use netsy_runtime::hold;
+use netsy_runtime::progress::Progress;
 use rows::{Rewriter, Unrestorable};
 use std::io;
 use tokio::sync::mpsc;
@@ -139,7 +139,7 @@ impl Target {
     }
 
     /// Makes the new cluster's manifest record this import.
-    pub(crate) fn recording(self, import: ImportRecord) -> Self {
+    pub fn recording(self, import: ImportRecord) -> Self {
         Self { import: Some(import), ..self }
     }
 
@@ -154,7 +154,8 @@ impl Target {
             Source::Etcd(file) if file.is_unchecked => {
                 let unreported = Progress::default();
                 let (checked, state) = tokio::join!(file.check_hash(progress), read_keys(&unreported));
-                Some(checked.and(state)?)
+                checked?;
+                Some(state?)
             }
             _ => None,
         };

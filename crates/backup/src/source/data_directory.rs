@@ -6,7 +6,6 @@ use crate::scan::Output;
 use netsy_api::ids::{Position, Revision};
 use netsy_bucket::control::replication::Replication;
 use netsy_localdb::{LocalDb, OpenOptions, Readers, Writer};
-use netsy_node::ClusterCache;
 use std::path::Path;
 
 const STEP_ROWS: usize = 4096;
@@ -25,7 +24,8 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     /// Opens the database as a node would, which migrates an older one. Fails while a node runs on it. Blocks.
-    pub fn open(path: &Path) -> Result<Self> {
+    /// `replication` is the setting that the node last knew its cluster to have.
+    pub fn open(path: &Path, replication: Option<Replication>) -> Result<Self> {
         let name = path.display().to_string();
         if !LocalDb::is_in(path) {
             return Err(Error::unusable(name, "it holds no netsy database"));
@@ -39,7 +39,6 @@ impl DataDirectory {
         if writer.end().index.0 == 0 {
             return Err(Error::unusable(name, "its database is empty: use the data directory of another node"));
         }
-        let replication = ClusterCache::read(path).map(|cache| cache.manifest.replication());
         Ok(Self { name, cluster_id, replication, readers, revision: writer.end().revision, _writer: Box::new(writer) })
     }
 

@@ -1,25 +1,22 @@
 //! What a restore can read.
 
 mod data_directory;
-mod etcd_directory;
 mod etcd_file;
 mod legacy_bucket;
 
 pub use data_directory::DataDirectory;
-pub(crate) use etcd_directory::DatabaseHasher;
-pub use etcd_directory::{EtcdDirectory, EtcdPaths};
-pub use etcd_file::EtcdFile;
 pub use legacy_bucket::LegacyBucket;
 
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, now};
-use crate::progress::Progress;
 use crate::scan::Output;
 use crate::timeline::Timeline;
 use netsy_api::ids::Revision;
 use netsy_api::revision_bump::unreachable_revision;
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::KeyedBucket;
+use netsy_etcd_files::EtcdFile;
+use netsy_runtime::progress::Progress;
 
 /// An opened source.
 pub enum Source {
@@ -94,7 +91,7 @@ impl Source {
         self.check_point(point)?;
         match self {
             Self::Bucket(timeline) => timeline.scan(point, &output).await,
-            Self::Etcd(file) => file.scan(output).await,
+            Self::Etcd(file) => etcd_file::scan(file.clone(), output).await,
             Self::DataDirectory(directory) => directory.scan(output).await,
             Self::Legacy(legacy) => legacy.scan(output).await,
         }

@@ -17,7 +17,6 @@ pub(crate) use replay::Replayed;
 
 use crate::error::{Error, Result};
 use crate::point::{Moment, Point, Range, now};
-use crate::progress::Progress;
 use crate::state::State;
 use completeness::Claims;
 use etcd_copy::EtcdCopy;
@@ -32,6 +31,7 @@ use netsy_bucket::log::{ObjectLog, Source};
 use netsy_bucket::read::ReadError;
 use netsy_objects::layout;
 use netsy_objects::retry::retried;
+use netsy_runtime::progress::Progress;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn header(revision: i64) -> ResponseHeader {
-        ResponseHeader { cluster_id: netsy_node::Identity::etcd_cluster_id("c"), revision, ..Default::default() }
+        ResponseHeader { cluster_id: netsy_api::hash::etcd_cluster_id("c"), revision, ..Default::default() }
     }
 
     #[test]

@@ -54,7 +54,7 @@ impl Plan {
     /// Checks that the plan's earlier state is from the running cluster's past. Copies of a bucket share its identity,
     /// and can still diverge. `cluster_id` is that of the state's source.
     pub fn check_history(&self, cluster_id: &str) -> Result<(), OtherHistory> {
-        if self.cluster_id != netsy_node::Identity::etcd_cluster_id(cluster_id) {
+        if self.cluster_id != netsy_api::hash::etcd_cluster_id(cluster_id) {
             return Err(OtherHistory::OtherCluster);
         }
         if self.at.revision > self.cluster_revision {

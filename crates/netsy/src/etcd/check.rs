@@ -64,8 +64,7 @@ pub fn settings(
 /// As in etcd, the `--initial-*` flags count only while the data directory has neither netsy's data nor etcd's.
 fn check_first_start(member: &Member) -> anyhow::Result<()> {
     // A directory that this user cannot read may have either.
-    let may_have_etcd_data =
-        netsy_backup::import::etcd_paths(&member.data_dir, None).member.try_exists().unwrap_or(true);
+    let may_have_etcd_data = crate::import::etcd_paths(&member.data_dir, None).member.try_exists().unwrap_or(true);
     if LocalDb::is_in(&member.data_dir) || may_have_etcd_data {
         return Ok(());
     }

@@ -109,7 +109,7 @@ impl Mode for EtcdMode {
         // Before it joins, so that a port that is taken leaves no trace in the bucket.
         let peers = endpoints::listen_for_peers(member, peer_tls, &cluster.config.encryption)?;
         // Last, so that a start that is refused leaves the directory to etcd.
-        netsy_backup::import::raise_fence(&member.data_dir)?;
+        crate::import::raise_fence(&member.data_dir)?;
         settings.has_asked_members = true;
         settings.peer_tls = Some(peers.tls.clone());
         Ok(Prepared { settings, peers: Some(peers) })

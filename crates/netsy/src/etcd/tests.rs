@@ -3,7 +3,7 @@ use super::flags::{self, Flags, Request};
 use super::member::Member;
 use super::security::{self, TlsPlan};
 use super::{catalog, check_unsupported, config_file};
-use netsy_backup::import::{EtcdDirectory, EtcdPaths};
+use netsy_etcd_files::{EtcdDirectory, EtcdPaths};
 use netsy_fuzz::Verdict;
 use netsy_net::tls::Allowed;
 use netsy_objects::Provider;

@@ -1,6 +1,6 @@
 //! The token with which an operator confirms a recovery from quorum loss (R12).
 
-use crate::cluster::identity::fnv1a;
+use netsy_api::hash::fnv1a;
 use netsy_api::ids::Term;
 use netsy_protocol::quorum::Voter;
 use std::collections::BTreeSet;

@@ -8,9 +8,10 @@ mod volumes;
 use super::index::Builder;
 use super::{Deletion, Index, Layout, Plan, Planned, Scope, Selection, Subject};
 use crate::scan::Batch;
-use crate::{Moment, Progress, Range};
+use crate::{Moment, Range};
 use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
 use netsy_api::log::{Mutation, Row};
+use netsy_runtime::progress::Progress;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

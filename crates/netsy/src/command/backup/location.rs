@@ -6,9 +6,10 @@ use crate::config::{self, ClusterConfig, document};
 use crate::{etcd, input, logs};
 use anyhow::{bail, ensure};
 use clap::Args;
-use netsy_backup::{Progress, Timeline};
+use netsy_backup::Timeline;
 use netsy_bucket::encryption::{KeySettings, KeyedBucket};
 use netsy_objects::{StorageConfig, layout};
+use netsy_runtime::progress::Progress;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 

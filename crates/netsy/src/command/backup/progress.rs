@@ -3,7 +3,8 @@
 use super::output::size;
 use crate::logs;
 use anyhow::Context;
-use netsy_backup::{Progress, Timeline};
+use netsy_backup::Timeline;
+use netsy_runtime::progress::Progress;
 use std::io::{IsTerminal, Write};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};

@@ -14,12 +14,12 @@ use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use netsy_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use netsy_backup::{
-    ClusterSettings, DataDirectory, EtcdFile, Point, Progress, RestoreOptions, Restored, Source, Target, Timeline, utc,
-};
+use netsy_backup::{ClusterSettings, DataDirectory, Point, RestoreOptions, Restored, Source, Target, Timeline, utc};
 use netsy_bucket::encryption::{KeyObject, KeySettings};
+use netsy_etcd_files::EtcdFile;
 use netsy_localdb::LocalDb;
 use netsy_node::{ClusterCache, restore_accepts_name};
+use netsy_runtime::progress::Progress;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -294,7 +294,10 @@ fn is_cluster_file(path: &Path) -> std::io::Result<bool> {
 async fn open(origin: Origin, args: &RestoreArgs, progress: &Progress) -> anyhow::Result<Source> {
     let file = match origin {
         Origin::Bucket(location) => return open_bucket(&location, args, progress).await,
-        Origin::DataDirectory(path) => return Ok(Source::DataDirectory(DataDirectory::open(&path)?)),
+        Origin::DataDirectory(path) => {
+            let replication = ClusterCache::read(&path).map(|cache| cache.manifest.replication());
+            return Ok(Source::DataDirectory(DataDirectory::open(&path, replication)?));
+        }
         Origin::EtcdFile(file) => file,
         Origin::RunningEtcd(etcd) => download(&etcd, progress).await?,
     };

@@ -11,7 +11,8 @@ use crate::logs;
 use anyhow::ensure;
 use clap::Args;
 use netsy_backup::undo::{Past, Planned, Scope, Subject, plan_revert};
-use netsy_backup::{Point, Progress, Timeline};
+use netsy_backup::{Point, Timeline};
+use netsy_runtime::progress::Progress;
 use std::ffi::OsString;
 
 #[derive(Args)]

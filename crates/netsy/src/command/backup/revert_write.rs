@@ -10,7 +10,7 @@ use anyhow::Context;
 use netsy_api::ids::Revision;
 use netsy_api::plan::plan_conflict::Reason;
 use netsy_api::plan::{WritePlanRequest, WritePlanResponse};
-use netsy_backup::Progress;
+use netsy_runtime::progress::Progress;
 use std::time::Duration;
 
 const WRITE_PLAN: &str = "/netsy.plan.Plans/WritePlan";

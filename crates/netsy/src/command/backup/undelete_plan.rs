@@ -11,7 +11,8 @@ use anyhow::{bail, ensure};
 use netsy_backup::undo::{
     Deletion, Latest, Losses, LostKeys, Past, Planned, Review, Scope, Selection, Subject, Undelete, plan_undelete,
 };
-use netsy_backup::{Point, Progress, State, Timeline, utc};
+use netsy_backup::{Point, State, Timeline, utc};
+use netsy_runtime::progress::Progress;
 use std::collections::BTreeSet;
 
 /// An earlier deletion that ended this shortly before may belong to the same mistake.

@@ -13,7 +13,8 @@ use netsy_api::etcdserverpb::PutRequest;
 use netsy_backup::undo::{
     Commits, Layout, Plan, Planned, RETAIN, Review, Scope, Selection, with_reclaim_policy, without_owners,
 };
-use netsy_backup::{Point, Progress, Timeline, Values};
+use netsy_backup::{Point, Timeline, Values};
+use netsy_runtime::progress::Progress;
 use std::ffi::OsString;
 use std::io::Write;
 

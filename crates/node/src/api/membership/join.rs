@@ -3,11 +3,11 @@
 use super::{name_of, node_id_like, share_a_url, unstarted};
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::founding::has_formed;
-use crate::cluster::identity::fnv1a;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::cluster::registrations::{Claim, add_lacking, publish};
 use crate::error::StartError;
 use crate::refusal::{Refusal, StartFailure};
+use netsy_api::hash::fnv1a;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::control::member::{Membership, UNSTARTED};

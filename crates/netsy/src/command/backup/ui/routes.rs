@@ -13,7 +13,8 @@ use netsy_backup::undo::{
     self, Action, Deletion, Difference, Index, Layout, Object, Part, Planned, Record, Revisions, Scope, Selection,
     Subject,
 };
-use netsy_backup::{Moment, Progress, utc};
+use netsy_backup::{Moment, utc};
+use netsy_runtime::progress::Progress;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use netsy_backup::Progress;
+use netsy_runtime::progress::Progress;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::net::IpAddr;

@@ -1,12 +1,13 @@
 //! A node's state as an etcd database file, which `etcdutl snapshot restore` accepts.
 
 use crate::bolt::{FilePlan, TreePlan};
-use crate::etcd_schema::{StoredLease, StoredRole, StoredUser, revision_key};
+use crate::schema::{StoredLease, StoredRole, StoredUser, revision_key};
 use netsy_api::authpb::UserAddOptions;
+use netsy_api::ids::{LeaseId, LogIndex, Revision, Term};
+use netsy_api::log::RowMeta;
 use netsy_api::mvccpb::KeyValue;
 use netsy_localdb::RowMutation;
 use netsy_mvcc::auth::AuthState;
-use netsy_node::export::{KeyChange, StateExport};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use std::collections::BTreeMap;
@@ -19,31 +20,54 @@ const LEASE_FIELD: u32 = 6;
 
 type Items = BTreeMap<Vec<u8>, Vec<u8>>;
 
+/// A put or a delete.
+pub type KeyChange<'a> = RowMeta<RowMutation<'a>>;
+
+/// All that a snapshot holds besides the keys.
+pub struct Outline<'a> {
+    pub index: LogIndex,
+    pub term: Term,
+    /// -1 if nothing was compacted.
+    pub compact_revision: Revision,
+    /// The granted TTLs, in seconds.
+    pub leases: Vec<(LeaseId, i64)>,
+    pub auth: &'a AuthState,
+    /// The etcd version that the file claims.
+    pub storage_version: &'a str,
+}
+
+/// The keys' uncompacted history. Both methods visit the same changes, in log order, and block.
+pub trait KeyHistory {
+    /// Leaves the values out.
+    fn for_each_key(&self, visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()>;
+    fn for_each_value(&self, visit: impl FnMut(KeyChange<'_>) -> io::Result<()>) -> io::Result<()>;
+}
+
 /// A file that is ready to be written. It has the keys with their uncompacted history, the leases, users and roles, but no
 /// members or alarms.
-pub struct EtcdSnapshot {
-    state: StateExport,
+pub struct EtcdSnapshot<H> {
+    history: H,
     small_buckets: BTreeMap<&'static str, Items>,
     plan: FilePlan,
 }
 
-impl EtcdSnapshot {
-    /// Reads the keys, but not their values. Blocks. `storage_version` is the etcd version that the file claims.
-    pub fn plan(state: StateExport, storage_version: &str) -> io::Result<Self> {
-        let small_buckets = small_buckets(&state, storage_version);
+impl<H: KeyHistory> EtcdSnapshot<H> {
+    /// Reads the keys, but not their values. Blocks.
+    pub fn plan(outline: &Outline<'_>, history: H) -> io::Result<Self> {
+        let small_buckets = small_buckets(outline);
         let mut plans = BTreeMap::new();
         for (name, items) in &small_buckets {
             plans.insert(*name, TreePlan::new(|add| items.iter().try_for_each(|(key, value)| add(key, value.len())))?);
         }
         let mut encoded = vec![];
         let keys = TreePlan::new(|add| {
-            state.for_each_key(|change| {
+            history.for_each_key(|change| {
                 let unread_bytes = encode_change(&change, &mut encoded);
                 add(&change_key(&change), encoded.len() + unread_bytes)
             })
         })?;
         plans.insert(KEYS, keys);
-        Ok(Self { state, small_buckets, plan: FilePlan::new(plans) })
+        Ok(Self { history, small_buckets, plan: FilePlan::new(plans) })
     }
 
     /// The size of the file.
@@ -56,7 +80,7 @@ impl EtcdSnapshot {
         let mut encoded = vec![];
         self.plan.write(out, |name, bucket| match self.small_buckets.get(name) {
             Some(items) => items.iter().try_for_each(|(key, value)| bucket.push(key, value)),
-            None => self.state.for_each_value(|change| {
+            None => self.history.for_each_value(|change| {
                 encode_change(&change, &mut encoded);
                 bucket.push(&change_key(&change), &encoded)
             }),
@@ -104,14 +128,14 @@ fn encode_change(change: &KeyChange<'_>, out: &mut Vec<u8>) -> usize {
     if value.is_some() { 0 } else { value_bytes }
 }
 
-fn small_buckets(state: &StateExport, storage_version: &str) -> BTreeMap<&'static str, Items> {
+fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
     let number = |number: u64| number.to_be_bytes().to_vec();
     let named =
         |items: Vec<(&str, Vec<u8>)>| items.into_iter().map(|(name, value)| (name.into(), value)).collect::<Items>();
     let mut meta = vec![
         ("consistent_index", number(state.index.0 + state.term.0)),
         ("term", number(state.term.0)),
-        ("storageVersion", storage_version.into()),
+        ("storageVersion", state.storage_version.into()),
     ];
     if state.compact_revision.0 >= 0 {
         meta.extend(
@@ -119,13 +143,11 @@ fn small_buckets(state: &StateExport, storage_version: &str) -> BTreeMap<&'stati
         );
     }
     // Without a remaining time, etcd gives a restored lease its whole TTL, as it does with its own snapshots.
-    let leases = state.leases.iter().map(|(id, lease)| {
-        (
-            id.0.to_be_bytes().into(),
-            StoredLease { id: id.0, ttl: lease.granted_seconds, remaining_ttl: 0 }.encode_to_vec(),
-        )
-    });
-    let auth = &state.auth;
+    let leases = state
+        .leases
+        .iter()
+        .map(|&(id, ttl)| (id.0.to_be_bytes().into(), StoredLease { id: id.0, ttl, remaining_ttl: 0 }.encode_to_vec()));
+    let auth = state.auth;
     BTreeMap::from([
         ("alarm", Items::new()),
         (

@@ -12,25 +12,26 @@ mod fence;
 mod lock;
 mod marker;
 
-pub use crate::source::{EtcdDirectory, EtcdPaths};
 pub use error::{HostError, ImportError};
 pub use fence::{etcd_paths, raise as raise_fence};
 
-use crate::{ClusterSettings, Point, Progress, RestoreOptions, Restored, Target};
 use agreement::{Choice, Relation, Reports};
 use error::Result;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use lock::{Contender, HeldLock, Turn};
 use netsy_api::ids::Nonce;
+use netsy_backup::{ClusterSettings, Point, RestoreOptions, Restored, Source, Target};
 use netsy_bucket::control::import::{EtcdMember, ImportRecord, ImportReport};
 use netsy_bucket::control::placeholder::{ClusterObject, Contents};
 use netsy_bucket::control::replication::Replication;
 use netsy_bucket::encryption::KeySettings;
 use netsy_bucket::read::ReadError;
+use netsy_etcd_files::EtcdDirectory;
 use netsy_net::tls::PeerTls;
 use netsy_node::StartError;
 use netsy_objects::layout::MemberId;
 use netsy_objects::{Buckets, Version, layout, probe};
+use netsy_runtime::progress::Progress;
 use std::path::Path;
 use std::time::Duration;
 
@@ -309,7 +310,8 @@ impl Import<'_> {
         let settings = ClusterSettings { cluster_id: self.cluster_id.to_owned(), quorum, copies_min };
         let target = Target::open(self.keys.attach(bucket.clone()), settings).await?.recording(record);
         let options = RestoreOptions { point: Point::Latest, bump_revision: None };
-        let restored = target.restore(&directory.source, options, progress).await?;
+        let source = Source::Etcd(directory.database.clone());
+        let restored = target.restore(&source, options, progress).await?;
         for member in &reports.comparison().outvoted {
             let member = comparison::name(*member, &directory.voters);
             tracing::warn!(

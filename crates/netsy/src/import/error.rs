@@ -26,7 +26,7 @@ pub enum ImportError {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(transparent)]
-    Restore(crate::Error),
+    Restore(netsy_backup::Error),
     #[error(transparent)]
     Host(HostError),
     #[error(transparent)]
@@ -120,17 +120,23 @@ impl From<StoreError> for ImportError {
     }
 }
 
-impl From<ReadError> for ImportError {
-    fn from(error: ReadError) -> Self {
-        crate::Error::Read(error).into()
+impl From<netsy_etcd_files::Error> for ImportError {
+    fn from(error: netsy_etcd_files::Error) -> Self {
+        Self::Restore(error.into())
     }
 }
 
-impl From<crate::Error> for ImportError {
-    fn from(error: crate::Error) -> Self {
+impl From<ReadError> for ImportError {
+    fn from(error: ReadError) -> Self {
+        netsy_backup::Error::Read(error).into()
+    }
+}
+
+impl From<netsy_backup::Error> for ImportError {
+    fn from(error: netsy_backup::Error) -> Self {
         match error {
-            crate::Error::Read(ReadError::Store(store))
-            | crate::Error::Write(WriteError::Read(ReadError::Store(store))) => store.into(),
+            netsy_backup::Error::Read(ReadError::Store(store))
+            | netsy_backup::Error::Write(WriteError::Read(ReadError::Store(store))) => store.into(),
             other => Self::Restore(other),
         }
     }
@@ -146,8 +152,8 @@ mod tests {
         let errors: [ImportError; 4] = [
             outage().into(),
             ReadError::Store(outage()).into(),
-            crate::Error::from(outage()).into(),
-            crate::Error::Write(outage().into()).into(),
+            netsy_backup::Error::from(outage()).into(),
+            netsy_backup::Error::Write(outage().into()).into(),
         ];
         for error in errors {
             assert!(matches!(&error, ImportError::Start(start) if start.storage_is_out()), "{error:?}");

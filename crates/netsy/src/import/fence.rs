@@ -9,7 +9,7 @@
 //! too, but also netsy 0.5, to which a cluster must be able to roll back.
 
 use super::error::{ImportError, Result};
-use crate::source::EtcdPaths;
+use netsy_etcd_files::EtcdPaths;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File};

@@ -14,6 +14,7 @@ mod tree;
 pub(crate) use read::{BoltFile, Storage, damaged};
 pub(crate) use tree::{TreePlan, TreeWriter};
 
+use netsy_api::hash::fnv1a;
 use node::{Node, PAGE_BYTES, page_header};
 use std::io::{self, Write};
 
@@ -78,9 +79,4 @@ impl FilePlan {
         meta.extend([ROOT_ID, 0, FREELIST_ID, self.pages, id].into_iter().flat_map(u64::to_le_bytes));
         [&page_header(id, META_PAGE, 0, 0)[..], &meta, &fnv1a(&meta).to_le_bytes()].concat()
     }
-}
-
-/// The checksum of a meta page.
-pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }

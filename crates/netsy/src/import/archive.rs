@@ -6,7 +6,6 @@
 use super::error::{ImportError, Result};
 use super::lock::HeldLock;
 use super::nonce;
-use crate::Progress;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_bucket::control::import::Archive;
 use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
@@ -14,6 +13,7 @@ use netsy_objects::retry::{delete_all, list_all, retried};
 use netsy_objects::settle::{Settled, create_settled};
 use netsy_objects::{Bucket, Version, layout};
 use netsy_runtime::hold;
+use netsy_runtime::progress::Progress;
 use std::sync::Arc;
 
 /// Objects in memory at a time.

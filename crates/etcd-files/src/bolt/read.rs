@@ -3,8 +3,9 @@
 //! It holds one node per tree level in memory. The available bbolt libraries map the file and trust its offsets.
 
 use super::node::{BRANCH_PAGE, BUCKET_ELEMENT, ELEMENT_BYTES, HEADER_BYTES, LEAF_PAGE};
-use super::{MAGIC, VERSION, fnv1a};
+use super::{MAGIC, VERSION};
 use bytes::Bytes;
+use netsy_api::hash::fnv1a;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -1,12 +1,12 @@
 //! A snapshot of a running etcd, to copy into a running cluster or to compare with it. Everything here blocks.
 
-use crate::progress::Progress;
-use crate::source::EtcdFile;
 use bytes::Bytes;
 use netsy_api::ids::{LeaseId, Revision};
 use netsy_api::log::Mutation;
+use netsy_etcd_files::EtcdFile;
 use netsy_localdb::RowMutation;
 use netsy_node::export::StateExport;
+use netsy_runtime::progress::Progress;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::hash::{Hash, Hasher};

@@ -5,10 +5,10 @@
 
 use super::comparison::{self, Comparison};
 use super::error::{ImportError, Result};
-use crate::source::DatabaseHasher;
 use netsy_api::ids::Nonce;
 use netsy_bucket::control::import::{DirectorySummary, EtcdMember, ImportRecord, ImportReport};
 use netsy_bucket::control::manifest::JsonObject;
+use netsy_etcd_files::DatabaseHasher;
 use netsy_objects::layout::MemberId;
 use netsy_objects::retry::{list_all, retried};
 use netsy_objects::settle::{Settled, swap_settled};

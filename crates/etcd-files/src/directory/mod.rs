@@ -6,16 +6,16 @@ mod members;
 mod request;
 mod wal;
 
-use super::{EtcdFile, Source};
 use crate::bolt::{BoltFile, damaged};
+use crate::database::EtcdFile;
 use crate::error::{Error, Result};
-use crate::etcd_schema::StoredLease;
-use crate::progress::Progress;
+use crate::schema::StoredLease;
 use effect::Item;
 use netsy_api::etcdserverpb::{AlarmMember, AlarmType};
 use netsy_api::ids::UnixMillis;
 use netsy_bucket::control::import::{Digests, DirectorySummary, EtcdMember, KeysDigest, Span};
 use netsy_objects::layout::MemberId;
+use netsy_runtime::progress::Progress;
 use prost::Message;
 use request::Database;
 use std::cell::OnceCell;
@@ -47,7 +47,7 @@ impl EtcdPaths {
     }
 
     /// For a `member` directory that may have been renamed.
-    pub(crate) fn at(member: PathBuf, wal_dir: Option<&Path>) -> Self {
+    pub fn at(member: PathBuf, wal_dir: Option<&Path>) -> Self {
         Self { wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned), member }
     }
 
@@ -83,27 +83,26 @@ pub struct EtcdDirectory {
     pub summary: DirectorySummary,
     /// The voting members, as far as this member knows.
     pub voters: Vec<EtcdMember>,
-    /// The database.
-    pub source: Source,
+    pub database: EtcdFile,
     /// The member for which etcd had raised the CORRUPT alarm when the restored snapshot was taken.
-    pub(crate) corrupt_member: Option<u64>,
-    pub(crate) hasher: DatabaseHasher,
+    pub corrupt_member: Option<u64>,
+    pub hasher: DatabaseHasher,
 }
 
 /// Computes what members compare. Its methods read the whole database, and block.
 #[derive(Clone)]
-pub(crate) struct DatabaseHasher {
+pub struct DatabaseHasher {
     name: String,
     bolt: Arc<BoltFile<File>>,
     progress: Progress,
 }
 
 impl DatabaseHasher {
-    pub(crate) fn outline(&self) -> Result<Digests> {
+    pub fn outline(&self) -> Result<Digests> {
         digest::outline(&*self.bolt, &self.progress).map_err(|error| Error::unusable(&self.name, error))
     }
 
-    pub(crate) fn keys(&self, span: Span) -> Result<KeysDigest> {
+    pub fn keys(&self, span: Span) -> Result<KeysDigest> {
         let hash =
             digest::keys(&*self.bolt, span, &self.progress).map_err(|error| Error::unusable(&self.name, error))?;
         Ok(KeysDigest { span, hash })
@@ -131,7 +130,7 @@ impl EtcdDirectory {
         }
 
         let hasher = DatabaseHasher { name: name.clone(), bolt: database.bolt.clone(), progress: progress.clone() };
-        Ok(Self { summary, voters, source: Source::Etcd(database), corrupt_member, hasher })
+        Ok(Self { summary, voters, database, corrupt_member, hasher })
     }
 }
 

@@ -4,7 +4,7 @@
 //! outcome is in doubt, the request counts as a write.
 
 use crate::bolt::{BoltFile, Storage, damaged};
-use crate::etcd_schema::{StoredRole, StoredUser, parse_revision_key};
+use crate::schema::{StoredRole, StoredUser, parse_revision_key};
 use bytes::Bytes;
 use netsy_api::authpb::permission;
 use netsy_api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

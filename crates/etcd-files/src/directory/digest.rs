@@ -2,10 +2,10 @@
 
 use super::request::Auth;
 use crate::bolt::{BoltFile, Storage, damaged};
-use crate::etcd_schema::{StoredLease, parse_revision_key};
-use crate::progress::Progress;
+use crate::schema::{StoredLease, parse_revision_key};
 use netsy_api::mvccpb::KeyValue;
 use netsy_bucket::control::import::{Digests, Span};
+use netsy_runtime::progress::Progress;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::io;
@@ -105,7 +105,7 @@ fn revision_of(key: &[u8]) -> io::Result<(i64, bool)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::etcd_schema::revision_key;
+    use crate::schema::revision_key;
     use netsy_api::ids::Revision;
 
     /// A revision, a key and a value. An empty value is a tombstone.
