@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Writes the names and numbers of Kubernetes' protobuf fields to crates/backup/src/undo/schema.txt.
+"""Writes the names and numbers of Kubernetes' protobuf fields to crates/undo/src/kubernetes/schema.txt.
 
 Usage: scripts/kubernetes_schema.py
 
 Needs Go, which downloads k8s.io/api and k8s.io/apimachinery. The table covers each version of Kubernetes that the tests
 use, because a newer version stores some kinds under another apiVersion, and drops fields.
-crates/backup/src/undo/schema.rs describes the format.
+crates/undo/src/kubernetes/schema.rs describes the format.
 """
 
 import json
@@ -14,7 +14,7 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-TABLE = ROOT / "crates/backup/src/undo/schema.txt"
+TABLE = ROOT / "crates/undo/src/kubernetes/schema.txt"
 # The API server stores no object in these groups' formats.
 UNSTORED = {"admission", "apidiscovery", "authentication", "authorization", "events", "extensions", "imagepolicy"}
 SCALARS = {"string": "string", "bytes": "bytes", "bool": "bool", "int32": "int", "int64": "int"}

@@ -65,7 +65,7 @@ impl Values {
     }
 
     /// `produce` must send the puts at these positions.
-    pub(crate) async fn read(
+    pub async fn read(
         timeline: &Timeline,
         positions: impl Iterator<Item = Position>,
         produce: impl AsyncFnOnce(Output) -> Result<Moment>,
@@ -93,7 +93,7 @@ impl Values {
         Ok(Self { file: file.finish().map_err(in_temporary)?, places })
     }
 
-    pub(crate) fn in_file(file: File, places: HashMap<Position, Option<(u64, usize)>>) -> Self {
+    pub fn in_file(file: File, places: HashMap<Position, Option<(u64, usize)>>) -> Self {
         Self { file, places }
     }
 
@@ -107,7 +107,7 @@ impl Values {
         self.at(version.position)
     }
 
-    pub(crate) fn at(&self, position: Position) -> io::Result<Vec<u8>> {
+    pub fn at(&self, position: Position) -> io::Result<Vec<u8>> {
         let (offset, length) = self.places.get(&position).copied().flatten().ok_or(io::ErrorKind::NotFound)?;
         let mut value = vec![0; length];
         self.file.read_exact_at(&mut value, offset).map(|()| value)

@@ -22,7 +22,7 @@ pub async fn history(
 
 /// Visits every put and delete from the last snapshot before `since`, including that snapshot's rows. `visit` also gets
 /// the key.
-pub(crate) async fn scan_changes(
+pub async fn scan_changes(
     timeline: &Timeline,
     since: Option<Point>,
     mut visit: impl FnMut(&[u8], &Row, Cause<'_>) -> io::Result<()>,
@@ -51,15 +51,15 @@ pub(crate) async fn scan_changes(
 
 /// Why a key changed.
 #[derive(Clone, Copy)]
-pub(crate) struct Cause<'a> {
-    pub(crate) writer: &'a Writer,
+pub struct Cause<'a> {
+    pub writer: &'a Writer,
     /// The lease that the change's entry revoked.
     revoked: Option<LeaseId>,
 }
 
 impl Cause<'_> {
     /// The lease whose end caused a delete. `attached` is the key's lease before, if that is known.
-    pub(crate) fn ended_lease(self, attached: Option<LeaseId>) -> Option<LeaseId> {
+    pub fn ended_lease(self, attached: Option<LeaseId>) -> Option<LeaseId> {
         match self.writer {
             Writer::Expiry(lease) => Some(*lease),
             _ => self.revoked.filter(|lease| attached.is_none_or(|attached| attached == *lease)),
@@ -69,7 +69,7 @@ impl Cause<'_> {
 
 /// Finds the cause of each key change in a scan. A writer's record holds until the next one.
 #[derive(Default)]
-pub(crate) struct Causes {
+pub struct Causes {
     writer: Writer,
     /// Below its compaction, a snapshot has kept keys without the records of their writers.
     writers_from: Revision,
@@ -77,7 +77,7 @@ pub(crate) struct Causes {
 
 impl Causes {
     /// Takes each batch of the scan, and returns its rows for [`each_change`](Self::each_change).
-    pub(crate) fn rows_of(&mut self, batch: Batch) -> Vec<Row> {
+    pub fn rows_of(&mut self, batch: Batch) -> Vec<Row> {
         if let Batch::Begin(snapshot) = &batch {
             self.writer = Writer::Unknown;
             self.writers_from = snapshot.as_ref().map_or(Revision(0), |snapshot| snapshot.compact_revision);
@@ -86,7 +86,7 @@ impl Causes {
     }
 
     /// Visits the puts and deletes among `rows`, each with its key.
-    pub(crate) fn each_change(
+    pub fn each_change(
         &mut self,
         rows: &[Row],
         mut visit: impl FnMut(&[u8], &Row, Cause<'_>) -> io::Result<()>,

@@ -7,16 +7,15 @@
 mod copy;
 mod diff;
 mod error;
-mod history;
+pub mod history;
 mod point;
 mod replica;
 mod restore;
-mod scan;
+pub mod scan;
 mod source;
 mod state;
-mod temporary;
+pub mod temporary;
 mod timeline;
-pub mod undo;
 mod verify;
 
 pub use copy::{BackedUp, Copied, Followed, Retention, Scrutiny, backup, follow};
@@ -27,5 +26,5 @@ pub use point::{Moment, Point, Range, now, utc};
 pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
 pub use source::{DataDirectory, LegacyBucket, Source};
 pub use state::{State, Version};
-pub use timeline::Timeline;
+pub use timeline::{Search, Timeline};
 pub use verify::{Verified, verify};

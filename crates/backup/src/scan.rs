@@ -14,7 +14,7 @@ const BATCH_ROWS_MAX: usize = 16 << 10;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Keys and values may be slices of large buffers: a consumer copies what it keeps.
-pub(crate) enum Batch {
+pub enum Batch {
     /// The scan starts, or starts again, from this snapshot or from nothing. Positions are the same each time.
     Begin(Option<Arc<SnapshotManifest>>),
     Rows(Vec<Row>),
@@ -23,7 +23,7 @@ pub(crate) enum Batch {
 }
 
 impl Batch {
-    pub(crate) fn into_rows(self) -> Vec<Row> {
+    pub fn into_rows(self) -> Vec<Row> {
         match self {
             Self::Begin(_) => vec![],
             Self::Rows(rows) => rows,
@@ -44,7 +44,7 @@ impl Batch {
 }
 
 /// The producer's end of a scan.
-pub(crate) struct Output(mpsc::Sender<Batch>);
+pub struct Output(mpsc::Sender<Batch>);
 
 impl Output {
     pub(crate) async fn send(&self, batch: Batch) -> Result<()> {
@@ -86,7 +86,7 @@ impl BlockingOutput {
 }
 
 /// Runs both ends until they finish or one fails.
-pub(crate) async fn scan<T>(
+pub async fn scan<T>(
     progress: &Progress,
     produce: impl AsyncFnOnce(Output) -> Result<T>,
     mut consume: impl AsyncFnMut(Batch) -> Result<()>,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// One value of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Version {
-    pub(crate) position: Position,
+    pub position: Position,
     value_hash: u128,
     /// As in etcd.
     pub create_revision: Revision,
@@ -24,7 +24,7 @@ pub struct Version {
 }
 
 impl Version {
-    pub(crate) fn new(
+    pub fn new(
         position: Position,
         value: &[u8],
         create_revision: Revision,
@@ -41,13 +41,13 @@ impl Version {
         self.value_hash == xxhash_rust::xxh3::xxh3_128(value)
     }
 
-    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
+    pub fn has_same_content(&self, other: &Self) -> bool {
         (self.value_hash, self.lease) == (other.value_hash, other.lease)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Lease {
+pub struct Lease {
     pub(crate) ttl_seconds: i64,
     /// 0: the whole TTL.
     pub(crate) remaining_seconds: i64,
@@ -60,12 +60,12 @@ pub struct State {
     pub at: Moment,
     /// The keys that exist there.
     pub keys: BTreeMap<Box<[u8]>, Version>,
-    pub(crate) leases: BTreeMap<LeaseId, Lease>,
-    pub(crate) records: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub leases: BTreeMap<LeaseId, Lease>,
+    pub records: BTreeMap<Vec<u8>, Vec<u8>>,
     /// 0: none.
-    pub(crate) compact_revision: Revision,
+    pub compact_revision: Revision,
     /// Puts and deletes that were read.
-    pub(crate) key_changes: u64,
+    pub key_changes: u64,
 }
 
 impl State {
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Like [`Self::read`], but ignores the changes of a key after `point_of` that key.
-    pub(crate) async fn read_each_at(
+    pub async fn read_each_at(
         progress: &Progress,
         prefix: &[u8],
         point_of: impl Fn(&[u8]) -> Revision,
@@ -107,7 +107,7 @@ impl State {
         Ok(Self { at, ..state })
     }
 
-    pub(crate) fn apply(&mut self, row: &Row, prefix: &[u8]) {
+    pub fn apply(&mut self, row: &Row, prefix: &[u8]) {
         if let Some(record) = row.mutation.as_record() {
             match record.value {
                 [] => self.records.remove(record.name),

@@ -8,22 +8,22 @@ use std::io::{self, BufWriter, Write};
 const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// A file that is written once, from its start.
-pub(crate) struct TemporaryFile {
+pub struct TemporaryFile {
     writer: BufWriter<File>,
     length: u64,
 }
 
 impl TemporaryFile {
-    pub(crate) fn new() -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         Ok(Self { writer: BufWriter::new(tempfile::tempfile()?), length: 0 })
     }
 
-    pub(crate) fn length(&self) -> u64 {
+    pub fn length(&self) -> u64 {
         self.length
     }
 
     /// Returns the offset of the bytes.
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<u64> {
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<u64> {
         let offset = self.length;
         self.length += bytes.len() as u64;
         check_growth(self.writer.get_ref(), offset, self.length)?;
@@ -32,13 +32,13 @@ impl TemporaryFile {
         Ok(offset)
     }
 
-    pub(crate) fn finish(self) -> io::Result<File> {
+    pub fn finish(self) -> io::Result<File> {
         self.writer.into_inner().map_err(io::IntoInnerError::into_error)
     }
 }
 
 /// Fails before a file takes more than half of the space that would be free without it.
-pub(crate) fn check_growth(file: &File, old_length: u64, new_length: u64) -> io::Result<()> {
+pub fn check_growth(file: &File, old_length: u64, new_length: u64) -> io::Result<()> {
     if old_length / CHECK_INTERVAL_BYTES == new_length / CHECK_INTERVAL_BYTES {
         return Ok(());
     }
@@ -57,7 +57,7 @@ fn require_half_free(free_bytes: u64, length: u64) -> io::Result<()> {
 }
 
 /// Explains a failure to write a temporary file.
-pub(crate) fn in_temporary(error: io::Error) -> Error {
+pub fn in_temporary(error: io::Error) -> Error {
     Error::unusable(std::env::temp_dir().display(), format_args!("{error}: set TMPDIR to a directory with free space"))
 }
 

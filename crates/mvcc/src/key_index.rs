@@ -61,7 +61,7 @@ const NO_HISTORY: u32 = u32::MAX;
 /// One version of a key: a put or a tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
-    pub(crate) position: Position,
+    pub position: Position,
     pub(crate) main: Revision,
     pub(crate) create: Revision,
     /// The number of puts since the key was created; 0 marks a tombstone.

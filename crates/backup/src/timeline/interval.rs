@@ -15,12 +15,12 @@ use netsy_bucket::snapshot::load_snapshot_backwards;
 use std::sync::Arc;
 
 /// Two points that an unbroken log connects.
-pub(crate) struct Interval {
+pub struct Interval {
     start: (Point, Stop),
     /// The later point; `None` if it is the same as the earlier.
-    pub(crate) end: Option<Moment>,
+    pub end: Option<Moment>,
     /// The first point is the later one.
-    pub(crate) is_reversed: bool,
+    pub is_reversed: bool,
     /// Where [`Timeline::search_start`] can look, unless only a whole scan can vouch for the earlier point.
     shortcut: Option<Shortcut>,
 }
@@ -33,7 +33,7 @@ struct Shortcut {
 }
 
 /// Receives the rows before a point: first the log's, and then those of each snapshot part, newest part first.
-pub(crate) trait Search {
+pub trait Search {
     /// Within the log or a part, rows come in ascending order.
     fn row(&mut self, row: &Row) -> Result<()>;
 
@@ -44,7 +44,7 @@ pub(crate) trait Search {
 impl Timeline {
     /// Visits the rows after the earlier point, up to the later. `None` if the log has a gap or lacks a point: a scan to each
     /// point then finds another way, or the reason.
-    pub(crate) async fn follow_between(
+    pub async fn follow_between(
         &self,
         points: [Point; 2],
         mut visit: impl FnMut(&Row) -> Result<()>,
@@ -115,7 +115,7 @@ impl Timeline {
 
     /// Reads back from the earlier point for as long as `search` needs, and returns that point. After `None`, use
     /// [`scan_start`](Self::scan_start), which finds a way around damage.
-    pub(crate) async fn search_start(&self, interval: &Interval, search: &mut impl Search) -> Result<Option<Moment>> {
+    pub async fn search_start(&self, interval: &Interval, search: &mut impl Search) -> Result<Option<Moment>> {
         let Some(Shortcut { snapshot, objects, start }) = &interval.shortcut else { return Ok(None) };
         let mut log = snapshot.covers();
         let mut pieces = self.log.read(objects.clone());
@@ -145,7 +145,7 @@ impl Timeline {
     }
 
     /// Sends the rows that make the state at the earlier point.
-    pub(crate) async fn scan_start(&self, interval: &Interval, output: &Output) -> Result<Moment> {
+    pub async fn scan_start(&self, interval: &Interval, output: &Output) -> Result<Moment> {
         self.scan_to(interval.start.0, interval.start.1, output).await
     }
 }

@@ -12,7 +12,7 @@ mod replay;
 mod windows;
 
 pub(crate) use catalog::{Base, Catalog, Plan, last_chunk, start_of};
-pub(crate) use interval::Search;
+pub use interval::Search;
 pub(crate) use replay::Replayed;
 
 use crate::error::{Error, Result};
@@ -42,7 +42,7 @@ const QUERY_READ_AHEAD_BYTES: u64 = 40 << 20;
 pub struct Timeline {
     pub(crate) log: ObjectLog,
     pub(crate) backup: Option<BackupState>,
-    pub(crate) progress: Progress,
+    pub progress: Progress,
     pub(crate) claims: Claims,
     /// The URL of the bucket for which the cluster has left this one (R31).
     moved_to: Option<String>,
@@ -281,7 +281,7 @@ impl Timeline {
         keys
     }
 
-    pub(crate) async fn unavailable(&self, point: Point, gap: Option<ReadError>) -> Error {
+    pub async fn unavailable(&self, point: Point, gap: Option<ReadError>) -> Error {
         match self.ranges().await {
             Ok(ranges) => {
                 let damage = self.damage().into_iter().chain(gap).collect();

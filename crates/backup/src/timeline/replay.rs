@@ -54,8 +54,8 @@ pub(super) fn last_before(bases: &[Base], point: Point) -> Option<&Base> {
 }
 
 /// How far a replay came.
-pub(crate) struct Replayed {
-    pub(crate) range: Range,
+pub struct Replayed {
+    pub range: Range,
     /// The last object that was read ends here.
     pub(crate) log: LogPoint,
     /// The last entry that was sent.
@@ -67,7 +67,7 @@ pub(crate) struct Replayed {
     /// Has seen what was sent.
     copy: EtcdCopy,
     /// What stopped it before the point and the end of the log.
-    pub(crate) gap: Option<ReadError>,
+    pub gap: Option<ReadError>,
 }
 
 impl Replayed {
@@ -143,11 +143,7 @@ impl Timeline {
     }
 
     /// Like [`Self::replay_all`], but starts at the newest base before `since`, if there is one.
-    pub(crate) async fn replay_since(
-        &self,
-        since: Option<Point>,
-        output: &Output,
-    ) -> Result<Vec<(ChunkSeq, Replayed)>> {
+    pub async fn replay_since(&self, since: Option<Point>, output: &Output) -> Result<Vec<(ChunkSeq, Replayed)>> {
         let mut stretches: Vec<(ChunkSeq, Replayed)> = vec![];
         while stretches.last().is_none_or(|(_, last)| last.gap.is_some()) {
             let catalog = self.catalog().await?;

@@ -25,7 +25,7 @@ impl Timeline {
     }
 
     /// Sends the last snapshot at or before `first`, and the log from there to `last`.
-    pub(crate) async fn scan_between(&self, first: Revision, last: Revision, output: &Output) -> Result<Moment> {
+    pub async fn scan_between(&self, first: Revision, last: Revision, output: &Output) -> Result<Moment> {
         self.scan_from(Stop::Revision(first), Point::Revision(last), Stop::Revision(last), output).await
     }
 }

@@ -3,8 +3,8 @@
 use super::output::{self, count, text};
 use super::shell::Commands;
 use netsy_api::printable;
-use netsy_backup::undo::{Deletion, Layout, Losses, Scope, Subject};
 use netsy_backup::{Point, Range, Timeline, utc};
+use netsy_undo::{Deletion, Layout, Losses, Scope, Subject};
 use serde_json::json;
 
 /// Of more namespaces, a line names only the first.

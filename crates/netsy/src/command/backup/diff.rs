@@ -7,8 +7,8 @@ use super::{freshness, output, point, progress};
 use crate::logs;
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{self, Comparison};
 use netsy_backup::{Change, Point, Values, Version};
+use netsy_undo::Comparison;
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -55,7 +55,7 @@ pub fn run(args: &DiffArgs) -> anyhow::Result<()> {
         let subject = args.subject.resolve_one(&timeline, args.name.as_ref(), args.prefix.as_ref()).await?;
         let outer = subject.outer_scopes();
         let Comparison { diff, values, has_keys } =
-            undo::compare(&timeline, points, outer.common_prefix(), &|key| subject.contains(key)).await?;
+            netsy_undo::compare(&timeline, points, outer.common_prefix(), &|key| subject.contains(key)).await?;
         if diff.changes.is_empty() && !has_keys && !outer.common_prefix().is_empty() {
             source::warn_of_unmatched(&timeline, Point::Revision(diff.to.revision), &subject.named_scopes()).await?;
         }
@@ -99,7 +99,8 @@ fn line(change: &Change, [old, new]: &[Values; 2], args: &DiffArgs) -> io::Resul
         );
     }
     let key = &change.key[..];
-    let manager = after.as_ref().and_then(|new| undo::manager(before.as_ref().map(|kv| &kv.value[..]), &new.value));
+    let manager =
+        after.as_ref().and_then(|new| netsy_undo::manager(before.as_ref().map(|kv| &kv.value[..]), &new.value));
     let summary = |kv: &KeyValue, manager| args.view.summary(key, &kv.value, kv.lease, manager);
     let values = [before.as_ref().map(|kv| summary(kv, None)), after.as_ref().map(|kv| summary(kv, manager))];
     let values: Vec<String> = values.into_iter().flatten().collect();

@@ -9,8 +9,8 @@ use crate::logs;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use netsy_api::printable;
-use netsy_backup::undo::{self, Scope};
 use netsy_backup::{Point, Values};
+use netsy_undo::Scope;
 use serde_json::Value;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
@@ -84,11 +84,11 @@ pub fn run(args: &GetArgs) -> anyhow::Result<()> {
     let mut out = std::io::stdout().lock();
     if let Some(format) = args.output {
         ensure!(
-            !undo::is_encrypted(&value),
+            !netsy_undo::is_encrypted(&value),
             "Kubernetes has encrypted {name}: bring it back with `netsy undelete` or `revert`"
         );
-        let object =
-            undo::manifest(&value).with_context(|| format!("{name} is no Kubernetes object: leave out --output"))?;
+        let object = netsy_undo::manifest(&value)
+            .with_context(|| format!("{name} is no Kubernetes object: leave out --output"))?;
         if let Some(warning) = check_applicable(&name, &object)? {
             logs::on_stderr(&format!("warning: {warning}"));
         }
@@ -125,7 +125,7 @@ fn check_applicable(name: &str, object: &Value) -> anyhow::Result<Option<String>
 
 /// Decoded, in lines, and without control characters.
 pub fn legible(value: &[u8]) -> String {
-    let text = match undo::decode(value) {
+    let text = match netsy_undo::decode(value) {
         Some(document) => format!("{document:#}").into_bytes(),
         None => value.strip_suffix(b"\n").unwrap_or(value).to_vec(),
     };

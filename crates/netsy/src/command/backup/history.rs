@@ -11,8 +11,8 @@ use clap::Args;
 use netsy_api::log::Mutation;
 use netsy_api::mvccpb::KeyValue;
 use netsy_api::printable;
-use netsy_backup::undo::{self, KeyChange, Subject};
 use netsy_backup::{Point, Range, Timeline, utc};
+use netsy_undo::{KeyChange, Subject};
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -90,7 +90,7 @@ async fn list_changes(
         progress::clear();
         writeln!(io::stdout(), "{line}")
     };
-    let ranges = undo::changes(timeline, subject, args.since, print).await?;
+    let ranges = netsy_undo::changes(timeline, subject, args.since, print).await?;
     Ok((changes, ranges))
 }
 
@@ -147,7 +147,7 @@ fn line(change: &KeyChange<'_>, args: &HistoryArgs, has_many_keys: bool) -> io::
     }
 
     let is_comparable = change.previous.is_some() || kv.version == 1;
-    let manager = if is_comparable { undo::manager(change.previous.as_deref(), &kv.value) } else { None };
+    let manager = if is_comparable { netsy_undo::manager(change.previous.as_deref(), &kv.value) } else { None };
     let summary = args.view.summary(key, &kv.value, kv.lease, manager);
     let details = args.view.details(key, change.previous.as_deref(), Some(&kv.value[..]))?;
     Ok(format!("{revision:>8}  {time}  put   {name}{cause}  {summary}{details}"))

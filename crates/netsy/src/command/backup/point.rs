@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use jiff::civil::Time;
 use jiff::tz::TimeZone;
 use netsy_api::ids::{Revision, UnixMillis};
-use netsy_backup::undo::Revisions;
 use netsy_backup::{Point, now};
+use netsy_undo::Revisions;
 use std::path::Path;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;

@@ -10,9 +10,9 @@ use crate::command::terminal::say;
 use crate::logs;
 use anyhow::ensure;
 use clap::Args;
-use netsy_backup::undo::{Past, Planned, Scope, Subject, plan_revert};
 use netsy_backup::{Point, Timeline};
 use netsy_runtime::progress::Progress;
+use netsy_undo::{Past, Planned, Scope, Subject, plan_revert};
 use std::ffi::OsString;
 
 #[derive(Args)]

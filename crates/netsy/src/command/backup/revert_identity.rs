@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use netsy_api::ids::ClusterUid;
 use netsy_api::operator::{ClusterRequest, ClusterView};
 use netsy_backup::Timeline;
-use netsy_backup::undo::{IdentityMatch, OtherHistory, Plan, shares_database};
+use netsy_undo::{IdentityMatch, OtherHistory, Plan, shares_database};
 use std::time::Duration;
 
 const REMEDY: &str = "correct --endpoints or the bucket. To take keys from another cluster on purpose, such as the one \

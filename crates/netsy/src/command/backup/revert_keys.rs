@@ -11,8 +11,8 @@ use netsy_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnResponse,
 };
 use netsy_api::ids::Revision;
-use netsy_backup::undo::Step;
 use netsy_runtime::progress::Progress;
+use netsy_undo::Step;
 use tokio::sync::Semaphore;
 
 const WRITES_PARALLEL: usize = 32;

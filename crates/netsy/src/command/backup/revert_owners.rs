@@ -8,7 +8,7 @@ use crate::command::node_connection::Connected;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{self, Object, Step};
+use netsy_undo::{Object, Step};
 
 const WRITES_PARALLEL: usize = 8;
 /// A controller may update an object meanwhile.
@@ -56,7 +56,7 @@ async fn attach(
         if Object::of(&kv.value).is_some_and(|object| !object.owners.is_empty()) {
             return Ok(Written::At(*created));
         }
-        let Some(value) = undo::with_owners_of(&kv.value, &original.value) else {
+        let Some(value) = netsy_undo::with_owners_of(&kv.value, &original.value) else {
             return failed("its encoding has changed");
         };
         let update = Step { key: step.key.clone(), mod_revision: Revision(kv.mod_revision), wanted: step.wanted };

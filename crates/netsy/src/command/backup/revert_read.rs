@@ -9,8 +9,8 @@ use netsy_api::etcdserverpb::{
 };
 use netsy_api::ids::LeaseId;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{Cluster, Scope, Selection};
 use netsy_runtime::progress::Progress;
+use netsy_undo::{Cluster, Scope, Selection};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const WRITE_PLAN: &str = "/netsy.plan.Plans/WritePlan";
 const UNKNOWN_WRITE: &str = "the response names a write that the plan does not have";
-/// See [`netsy_backup::undo::Commit::needs_pause`].
+/// See [`netsy_undo::Commit::needs_pause`].
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// The result of a step.

@@ -3,7 +3,6 @@
 use super::output::base64;
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo;
 use serde_json::{Value, json};
 
 #[derive(Args, Clone, Copy, Default)]
@@ -15,7 +14,7 @@ pub struct Secrets {
 
 impl Secrets {
     pub fn hides(self, key: &[u8], value: &[u8]) -> bool {
-        !self.show_secrets && undo::is_secret(key, value)
+        !self.show_secrets && netsy_undo::is_secret(key, value)
     }
 
     /// With the field names and encoding of `etcdctl -w json`. A hidden value is `null`, so that no script takes it for

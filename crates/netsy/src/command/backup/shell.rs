@@ -2,7 +2,7 @@
 
 use crate::command::backup::source::SourceArgs;
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{Layout, Revisions, Scope, Subject};
+use netsy_undo::{Layout, Revisions, Scope, Subject};
 
 /// One word for a shell. Bytes other than printable ASCII need `$'…'`, which bash, zsh and ksh read.
 fn quoted(word: &[u8]) -> String {

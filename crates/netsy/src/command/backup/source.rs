@@ -9,11 +9,11 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use netsy::launch::BUCKET_URL_FILE;
 use netsy_api::operator::{ClusterRequest, ClusterView};
-use netsy_backup::undo::Scope;
 use netsy_backup::{Point, Timeline};
 use netsy_node::ClusterCache;
 use netsy_objects::layout;
 use netsy_runtime::progress::Progress;
+use netsy_undo::Scope;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 

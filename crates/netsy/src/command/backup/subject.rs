@@ -6,7 +6,7 @@ use crate::logs;
 use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::Timeline;
-use netsy_backup::undo::{Layout, Scope, Selection, Subject};
+use netsy_undo::{Layout, Scope, Selection, Subject};
 use std::ffi::OsString;
 
 #[derive(Args)]

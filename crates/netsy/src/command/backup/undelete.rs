@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use netsy_api::ids::Revision;
 use netsy_backup::Point;
-use netsy_backup::undo::{ExpectedClaim, Layout, Revisions, Scope, Skip};
+use netsy_undo::{ExpectedClaim, Layout, Revisions, Scope, Skip};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 

@@ -6,8 +6,8 @@ use super::undo::Prepared;
 use crate::command::node_connection::Connected;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{Object, Review};
 use netsy_runtime::progress::Progress;
+use netsy_undo::{Object, Review};
 use std::time::Duration;
 
 /// The garbage collector and the token controller act at once.

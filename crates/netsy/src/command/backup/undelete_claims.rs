@@ -4,7 +4,7 @@ use super::output::text;
 use super::revert_read::current;
 use crate::command::node_connection::Connected;
 use futures::{StreamExt, TryStreamExt, stream};
-use netsy_backup::undo::{ClaimFault, ExpectedClaim, Layout};
+use netsy_undo::{ClaimFault, ExpectedClaim, Layout};
 use std::collections::BTreeMap;
 
 const READS_PARALLEL: usize = 32;

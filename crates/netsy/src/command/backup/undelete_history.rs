@@ -6,9 +6,9 @@ use crate::logs;
 use anyhow::ensure;
 use netsy_api::etcdserverpb::{RangeRequest, RangeResponse};
 use netsy_api::ids::{Revision, UnixMillis};
-use netsy_backup::undo::{Deletion, Latest, Losses, Revisions, Subject, Unrest};
 use netsy_backup::{Point, Timeline, now};
 use netsy_runtime::progress::Progress;
+use netsy_undo::{Deletion, Latest, Losses, Revisions, Subject, Unrest};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

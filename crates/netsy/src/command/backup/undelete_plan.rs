@@ -8,11 +8,11 @@ use super::undo::{Prepared, UndoArgs};
 use super::{progress, source, subject, undo_report};
 use crate::logs;
 use anyhow::{bail, ensure};
-use netsy_backup::undo::{
-    Deletion, Latest, Losses, LostKeys, Past, Planned, Review, Scope, Selection, Subject, Undelete, plan_undelete,
-};
 use netsy_backup::{Point, State, Timeline, utc};
 use netsy_runtime::progress::Progress;
+use netsy_undo::{
+    Deletion, Latest, Losses, LostKeys, Past, Planned, Review, Scope, Selection, Subject, Undelete, plan_undelete,
+};
 use std::collections::BTreeSet;
 
 /// An earlier deletion that ended this shortly before may belong to the same mistake.

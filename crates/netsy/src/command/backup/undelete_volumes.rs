@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use netsy_api::etcdserverpb::PutRequest;
 use netsy_api::ids::Revision;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{Layout, RETAIN, Rescue, Step, Volume, with_reclaim_policy};
+use netsy_undo::{Layout, RETAIN, Rescue, Step, Volume, with_reclaim_policy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;

@@ -10,11 +10,11 @@ use crate::logs;
 use anyhow::{Context, ensure};
 use clap::Args;
 use netsy_api::etcdserverpb::PutRequest;
-use netsy_backup::undo::{
-    Commits, Layout, Plan, Planned, RETAIN, Review, Scope, Selection, with_reclaim_policy, without_owners,
-};
 use netsy_backup::{Point, Timeline, Values};
 use netsy_runtime::progress::Progress;
+use netsy_undo::{
+    Commits, Layout, Plan, Planned, RETAIN, Review, Scope, Selection, with_reclaim_policy, without_owners,
+};
 use std::ffi::OsString;
 use std::io::Write;
 
@@ -138,7 +138,7 @@ impl UndoArgs {
             ensure!(self.allow_retired_key || self.dry_run, "{refusal}");
         }
 
-        let commits = netsy_backup::undo::commits(&plan.steps, &values, layout)?;
+        let commits = netsy_undo::commits(&plan.steps, &values, layout)?;
         let is_atomic = plan.steps.is_empty() || revert_write::accepts_plans(&self.connect().await?).await?;
         Ok((Prepared { plan, values, commits, is_atomic }, review))
     }

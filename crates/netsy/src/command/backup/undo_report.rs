@@ -5,7 +5,7 @@ use super::shell::Commands;
 use super::undo::Prepared;
 use crate::logs;
 use netsy_api::plan::{BYTES_MAX, WRITES_MAX};
-use netsy_backup::undo::{Plan, Remainder, Review, Skip, Warnings};
+use netsy_undo::{Plan, Remainder, Review, Skip, Warnings};
 
 /// Of a longer list, a message names only the start.
 const NAMED_MAX: usize = 5;

@@ -9,9 +9,9 @@ use crate::command::usage;
 use anyhow::{bail, ensure};
 use netsy_api::etcdserverpb::{StatusRequest, StatusResponse};
 use netsy_api::operator::{UsageRequest, UsageResponse};
-use netsy_backup::undo::Action;
 use netsy_node::PrefixQuota;
 use netsy_service::cluster_status::ClusterStatus;
+use netsy_undo::Action;
 use std::collections::BTreeMap;
 
 /// How to make space for deleted keys.

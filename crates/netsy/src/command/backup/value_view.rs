@@ -5,7 +5,7 @@ use super::secrets::Secrets;
 use crate::logs;
 use clap::Args;
 use netsy_api::mvccpb::KeyValue;
-use netsy_backup::undo::{self, Difference, Object, Part};
+use netsy_undo::{Difference, Object, Part};
 use serde_json::Value;
 use std::io::{self, IsTerminal, Seek, Write};
 use std::process::Command;
@@ -70,7 +70,7 @@ impl ChangeViewArgs {
     pub fn summary(&self, key: &[u8], value: &[u8], lease: i64, manager: Option<String>) -> String {
         let what = match Object::of(value) {
             Some(object) => object.kind + &manager.map(|name| format!(", manager {name}")).unwrap_or_default(),
-            None if undo::is_encrypted(value) => "encrypted by Kubernetes".to_owned(),
+            None if netsy_undo::is_encrypted(value) => "encrypted by Kubernetes".to_owned(),
             None if self.view.secrets.hides(key, value) => "hidden".to_owned(),
             None => return output::value(value, lease),
         };
@@ -86,10 +86,10 @@ impl ChangeViewArgs {
         let (mut found, is_legible) = match (before, after) {
             _ if self.view.decoder.is_some() && !hide => {
                 let decoded = |value: Option<&[u8]>| value.map_or(Ok(vec![]), |value| self.view.decoded(key, value));
-                (undo::differences(&decoded(before)?, &decoded(after)?, false), false)
+                (netsy_undo::differences(&decoded(before)?, &decoded(after)?, false), false)
             }
             (Some(before), Some(after)) => {
-                (undo::differences(before, after, hide), is_whole(before) && is_whole(after))
+                (netsy_undo::differences(before, after, hide), is_whole(before) && is_whole(after))
             }
             _ => return Ok(String::new()),
         };

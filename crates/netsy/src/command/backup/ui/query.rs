@@ -3,7 +3,7 @@
 use crate::command::backup::point;
 use anyhow::{anyhow, bail, ensure};
 use netsy_backup::Point;
-use netsy_backup::undo::{Revisions, Scope};
+use netsy_undo::{Revisions, Scope};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::collections::BTreeMap;
 

@@ -9,12 +9,11 @@ use crate::command::backup::shell::Commands;
 use crate::command::backup::{deleted, get, undo_report, yaml};
 use anyhow::{Context, bail};
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{
-    self, Action, Deletion, Difference, Index, Layout, Object, Part, Planned, Record, Revisions, Scope, Selection,
-    Subject,
-};
 use netsy_backup::{Moment, utc};
 use netsy_runtime::progress::Progress;
+use netsy_undo::{
+    Action, Deletion, Difference, Index, Layout, Object, Part, Planned, Record, Revisions, Scope, Selection, Subject,
+};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,12 +212,12 @@ impl History {
 
         let mut found: Vec<Difference> = vec![];
         let creates_key = record.version == 1;
-        let mut manager = if creates_key { undo::manager(None, &value) } else { None };
+        let mut manager = if creates_key { netsy_undo::manager(None, &value) } else { None };
         if let Some(previous) = previous.filter(|previous| previous.is_put() && record.is_put()) {
             let before = self.index.value(previous)?;
-            manager = undo::manager(Some(&before), &value);
+            manager = netsy_undo::manager(Some(&before), &value);
             let hide = self.secrets.hides(key, &before) || self.secrets.hides(key, &value);
-            found = undo::differences(&before, &value, hide);
+            found = netsy_undo::differences(&before, &value, hide);
         }
 
         let differences: Vec<Value> = found.iter().take(DIFFERENCES_MAX).map(difference).collect();
@@ -237,7 +236,7 @@ impl History {
             "cause": cause,
             "kind": kind,
             "manager": manager,
-            "is_encrypted": undo::is_encrypted(&value),
+            "is_encrypted": netsy_undo::is_encrypted(&value),
             "is_hidden": self.secrets.hides(key, &value),
             "differences": differences,
             "more_differences": found.len().saturating_sub(DIFFERENCES_MAX),
@@ -251,7 +250,7 @@ impl History {
         if self.secrets.hides(key, &value) {
             bail!("this is a Kubernetes Secret: start netsy ui with --show-secrets to see it");
         }
-        let mut object = Object::of(&value).and_then(|_| undo::decode(&value));
+        let mut object = Object::of(&value).and_then(|_| netsy_undo::decode(&value));
         if let Some(metadata) = object.as_mut().and_then(|object| object["metadata"].as_object_mut()) {
             metadata.shift_remove("managedFields");
         }

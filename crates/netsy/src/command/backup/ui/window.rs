@@ -1,8 +1,8 @@
 //! Chooses how much of the history the page shows. Its values all take temporary space.
 
 use netsy_api::ids::Revision;
-use netsy_backup::undo::{Index, Subject};
 use netsy_backup::{Point, Result, Timeline};
+use netsy_undo::{Index, Subject};
 
 /// A smaller window is doubled even if it has a deletion, since that costs next to nothing.
 const NEWEST_BYTES_MIN: u64 = 16 << 20;

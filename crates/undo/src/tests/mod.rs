@@ -1,0 +1,177 @@
+//! Finds deletions and plans their undoing in histories that the tests write, with the end of each as the cluster.
+
+mod deletions;
+mod generated;
+mod reverts;
+mod volumes;
+
+use super::deletions::Deletion;
+use super::kubernetes::Layout;
+use super::plan::Plan;
+use crate::history::index::{Builder, Index};
+use crate::kubernetes::selection::{Scope, Selection};
+use crate::kubernetes::subject::Subject;
+use crate::plan::cluster::Planned;
+use netsy_api::ids::{LeaseId, LogIndex, Position, Revision, Term, UnixMillis};
+use netsy_api::log::{Mutation, Row};
+use netsy_backup::scan::Batch;
+use netsy_backup::{Moment, Range};
+use netsy_runtime::progress::Progress;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const ROOT: &str = "/registry/";
+
+/// A history of one change for each revision. Keys are given without `ROOT`.
+#[derive(Default)]
+struct History {
+    rows: Vec<Row>,
+    now_ms: i64,
+    /// Each live key's value, create revision and version.
+    live: BTreeMap<String, (Value, Revision, i64)>,
+}
+
+impl History {
+    fn revision(&self) -> Revision {
+        Revision(self.rows.len() as i64 + 1)
+    }
+
+    fn pause(&mut self, seconds: i64) {
+        self.now_ms += seconds * 1000;
+    }
+
+    fn append(&mut self, mutation: Mutation) {
+        self.now_ms += 10;
+        let number = self.rows.len() as u64 + 1;
+        self.rows.push(Row {
+            position: Position(number),
+            index: LogIndex(number),
+            term: Term(1),
+            time: UnixMillis(self.now_ms),
+            revision: Revision(self.revision().0 + 1),
+            sub: 0,
+            mutation,
+        });
+    }
+
+    /// A string is stored as it is.
+    fn put(&mut self, key: &str, value: Value) {
+        let created = (Revision(self.revision().0 + 1), 1);
+        let (create_revision, version) = self.live.get(key).map_or(created, |live| (live.1, live.2 + 1));
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        self.live.insert(key.to_owned(), (value, create_revision, version));
+
+        let key = format!("{ROOT}{key}").into();
+        self.append(Mutation::Put { key, value: text.into(), create_revision, version, lease: LeaseId(0) });
+    }
+
+    /// The object's UID is its key.
+    fn create(&mut self, key: &str, fields: Value) {
+        let layout = Layout::new(ROOT);
+        let full_key = format!("{ROOT}{key}");
+        let namespace = layout.path(full_key.as_bytes()).unwrap().namespace;
+
+        let mut object = json!({ "apiVersion": "v1", "kind": "K", "metadata": { "uid": key, "namespace": namespace } });
+        merge(&mut object, fields);
+        self.put(key, object);
+    }
+
+    fn create_all(&mut self, keys: &[&str]) {
+        for key in keys {
+            self.create(key, json!({}));
+        }
+    }
+
+    fn create_controlled(&mut self, key: &str, controller: &str) {
+        let kind = if controller.starts_with("pods/") { "Pod" } else { "K" };
+        let owner = json!({ "kind": kind, "uid": controller, "controller": true });
+        self.create(key, json!({ "metadata": { "ownerReferences": [owner] } }));
+    }
+
+    fn patch(&mut self, key: &str, fields: Value) {
+        let mut object = self.live[key].0.clone();
+        merge(&mut object, fields);
+        self.put(key, object);
+    }
+
+    fn mark(&mut self, key: &str) {
+        self.patch(key, json!({ "metadata": { "deletionTimestamp": "2027-01-05T10:00:00Z" } }));
+    }
+
+    fn unmark(&mut self, key: &str) {
+        self.patch(key, json!({ "metadata": { "deletionTimestamp": null } }));
+    }
+
+    fn delete(&mut self, key: &str) {
+        self.live.remove(key).expect(key);
+        self.append(Mutation::Delete { key: format!("{ROOT}{key}").into() });
+    }
+
+    fn index(&self) -> Index {
+        let everything = everything();
+        let mut builder = Builder::new(&everything).unwrap();
+        builder.add_batch(Batch::Rows(self.rows.clone())).unwrap();
+
+        let first = Moment { revision: Revision(1), time: UnixMillis(0) };
+        let last = Moment { revision: self.revision(), time: UnixMillis(self.now_ms) };
+        builder.finish(String::new(), Range { first, last }, vec![]).unwrap()
+    }
+
+    fn deletions(&self) -> Vec<Deletion> {
+        self.index().losses.deletions(&everything())
+    }
+
+    /// Plans the command that a listing prints for the deletion.
+    fn undo(&self, listed: &Deletion) -> Planned {
+        let index = self.index();
+        let subject = Subject::of_scope(&listed.scope, Layout::new(ROOT));
+        plan(&index, &subject, &index.losses.deletions_in(&subject, listed.revisions))
+    }
+
+    /// Plans an undelete with only a selection.
+    fn undelete(&self, subject: &Subject) -> Planned {
+        let index = self.index();
+        let latest = index.losses.latest(subject, self.revision());
+        plan(&index, subject, &latest.deletions)
+    }
+}
+
+fn plan(index: &Index, subject: &Subject, deletions: &[Deletion]) -> Planned {
+    let planned = index.preview_undo(subject, deletions, &Progress::default()).unwrap().expect("a deletion");
+    assert_eq!(planned.plan.contradiction, None);
+    planned
+}
+
+fn merge(object: &mut Value, fields: Value) {
+    let Value::Object(fields) = fields else { return *object = fields };
+    for (name, value) in fields {
+        merge(&mut object[name], value);
+    }
+}
+
+fn everything() -> Subject {
+    Subject::of_scope(&Scope::Prefix(vec![]), Layout::new(ROOT))
+}
+
+fn namespaces(names: &[&str]) -> Subject {
+    let namespaces = names.iter().map(|name| (*name).to_owned()).collect();
+    Subject { namespaces, ..Subject::new(Selection::default(), Layout::new(ROOT)) }
+}
+
+fn short(key: &[u8]) -> &str {
+    std::str::from_utf8(key).unwrap().strip_prefix(ROOT).unwrap()
+}
+
+fn keys_of(plan: &Plan) -> Vec<&str> {
+    plan.steps.iter().map(|step| short(&step.key)).collect()
+}
+
+/// The values that the plan writes, in the form of [`History::put`].
+fn writes(planned: &Planned) -> BTreeMap<String, Value> {
+    let mut writes = BTreeMap::new();
+    for step in &planned.plan.steps {
+        let text = String::from_utf8(planned.values.get(&step.wanted.unwrap()).unwrap()).unwrap();
+        writes.insert(short(&step.key).to_owned(), serde_json::from_str(&text).unwrap_or(Value::String(text)));
+    }
+    writes
+}
