@@ -3,6 +3,25 @@
 //! A [`Timeline`] reads a bucket or backup at any [`Point`]; [`history`], [`diff`], [`verify`], [`backup`] and [`follow`]
 //! build on it.
 //! [`Target::restore`] fills an empty bucket from any [`Source`].
+//!
+//! Each module imports only those in its row or above it in this table.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `point` | A revision or a time |
+//! | `error` | Errors |
+//! | `retention` | How long a backup keeps its points |
+//! | `temporary` | Temporary files |
+//! | `scan` | Streams the rows of a source to a consumer |
+//! | `state` | The keys, leases and records at one point |
+//! | `timeline` | A bucket's history, at any point |
+//! | `history` | Lists changes |
+//! | `diff` | Compares two points |
+//! | `replica` | Replays rows as a node would |
+//! | `verify` | Checks that every point can be restored |
+//! | `source` | What a restore can read |
+//! | `restore` | Fills an empty bucket |
+//! | `copy` | Makes, follows and expires a backup |
 
 mod copy;
 mod diff;
@@ -11,6 +30,7 @@ pub mod history;
 mod point;
 mod replica;
 mod restore;
+mod retention;
 pub mod scan;
 mod source;
 mod state;
@@ -18,12 +38,13 @@ pub mod temporary;
 mod timeline;
 mod verify;
 
-pub use copy::{BackedUp, Copied, Followed, Retention, Scrutiny, backup, follow};
+pub use copy::{BackedUp, Copied, Followed, Scrutiny, backup, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
 pub use history::history;
 pub use point::{Moment, Point, Range, now, utc};
 pub use restore::{ClusterSettings, RestoreOptions, Restored, Target};
+pub use retention::Retention;
 pub use source::{DataDirectory, LegacyBucket, Source};
 pub use state::{State, Version};
 pub use timeline::{Search, Timeline};

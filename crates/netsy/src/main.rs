@@ -1,7 +1,20 @@
 //! The binary: command line, configuration, logs and signals. Everything else belongs in a library crate.
+//!
+//! Each module imports only those in its row or above it in this table.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `version`, `input`, `memory`, `help` | The version, text as people type it, the allocator and help texts |
+//! | `config` | The cluster file |
+//! | `traces` | Trace export |
+//! | `log_events`, `log_filter`, `log_queue` | What the log consists of |
+//! | `logs` | Sets the log up |
+//! | `launch` | One start and supervision for the binary and for embedders |
+//! | `embed` | The embedding API, in the library |
+//! | `import` | Starting from etcd's data directory |
+//! | `command` | Arguments and output |
 
 mod command;
-mod etcd;
 mod help;
 mod import;
 #[cfg(test)]
@@ -62,17 +75,17 @@ enum Command {
     /// Verify that a bucket or backup can be restored, and print its range of restore points.
     Verify(command::backup::verify::VerifyArgs),
     /// List the changes of a key or prefix that the bucket retains.
-    History(command::backup::history::HistoryArgs),
+    History(command::history::HistoryArgs),
     /// List the keys that differ between two points.
-    Diff(command::backup::diff::DiffArgs),
+    Diff(command::history::diff::DiffArgs),
     /// Print the value that a key had at an earlier point.
-    Get(command::backup::get::GetArgs),
+    Get(command::history::get::GetArgs),
     /// Recreate deleted keys, such as a Kubernetes namespace, and change nothing else.
-    Undelete(command::backup::undelete::UndeleteArgs),
+    Undelete(command::undo::undelete::UndeleteArgs),
     /// Revert keys to their state at an earlier point, as new writes to the running cluster.
-    Revert(command::backup::revert::RevertArgs),
+    Revert(command::undo::revert::RevertArgs),
     /// Browse keys, changes and undo plans in a local, read-only web page.
-    Ui(command::backup::ui::UiArgs),
+    Ui(command::ui::UiArgs),
     /// Create, list, rotate and rewrap the keys that encrypt the bucket.
     #[command(subcommand)]
     Keys(command::keys::KeysCommand),
@@ -132,7 +145,7 @@ unsafe fn parse_command() -> anyhow::Result<Command> {
     let mut warnings = vec![];
     let mut line: Vec<_> = std::env::args_os().collect();
     // etcd's flags follow Go's syntax, which neither clap nor the normalization of arguments knows.
-    if let Some(flags) = etcd::arguments(&line) {
+    if let Some(flags) = command::etcd::arguments(&line) {
         // SAFETY: guaranteed by the caller.
         unsafe { input::normalize_environment(&Cli::command(), &["etcd".into()], &mut warnings)? };
         return Ok(Command::Etcd { flags: flags.to_vec() });
@@ -168,7 +181,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Dev(args) => command::dev::run(args),
         Command::Server(args) => command::server::run(*args),
-        Command::Etcd { flags } => etcd::run(&flags),
+        Command::Etcd { flags } => command::etcd::run(&flags),
         Command::Status(args) => command::status::run(&args),
         Command::Usage(args) => command::usage::run(&args),
         Command::Top(args) => command::top::run(&args),
@@ -179,12 +192,12 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Restore(args) => command::backup::restore::run(args),
         Command::Backup(args) => command::backup::copy::run(&args),
         Command::Verify(args) => command::backup::verify::run(&args),
-        Command::History(args) => command::backup::history::run(&args),
-        Command::Diff(args) => command::backup::diff::run(&args),
-        Command::Get(args) => command::backup::get::run(&args),
-        Command::Undelete(args) => command::backup::undelete::run(&args),
-        Command::Revert(args) => command::backup::revert::run(&args),
-        Command::Ui(args) => command::backup::ui::run(&args),
+        Command::History(args) => command::history::run(&args),
+        Command::Diff(args) => command::history::diff::run(&args),
+        Command::Get(args) => command::history::get::run(&args),
+        Command::Undelete(args) => command::undo::undelete::run(&args),
+        Command::Revert(args) => command::undo::revert::run(&args),
+        Command::Ui(args) => command::ui::run(&args),
         Command::Keys(args) => command::keys::run(&args),
         Command::Config(args) => command::config::run(args),
         Command::Certs(args) => command::certs::run(args),

@@ -1,6 +1,6 @@
 //! A running node: drives the protocol engine, owns the tasks and threads, and executes requests.
 //!
-//! Each module imports only those above it in this table; `tests/layers.rs` checks that.
+//! Each module imports only those in its row or above it in this table; `tests/layers.rs` checks that.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -16,7 +16,7 @@
 //! | `apply` | The applied state, and applying entries on a replica |
 //! | `write` | The log thread, group commit and the Primary's per-term buffers |
 //! | `replication` | Replication streams |
-//! | `archive` | Uploads to the object log, and loading from it |
+//! | `object_log` | Uploads to the object log, and loading from it |
 //! | `driver` | Sole owner of the engine and the role; executes the engine's commands |
 //! | `latency` | The voters' latencies, and moving leadership to the fastest |
 //! | `read` | Reads and the response budget |
@@ -24,8 +24,9 @@
 //! | `lease` | Lease grants, renewals and expiry |
 //! | `compaction` | Automatic compaction and row deletion |
 //! | `integrity` | Scrubs and state digests |
-//! | `snapshot` | Snapshots, garbage collection, bucket checks and repair |
-//! | `api` | [`Node`] and its methods |
+//! | `upkeep` | Snapshots, garbage collection, bucket checks and repair |
+//! | `api`, `membership`, `status` | [`Node`]'s methods: for clients; for changes of the members; for the status and its verdicts |
+//! | `refill` | Refilling a bucket, and moving to another |
 //! | `lifecycle` | Startup, wiring, incoming peer traffic and shutdown |
 //!
 //! A component above `driver` reports to it through a trait of its own, such as `write::LogEvents`.
@@ -35,7 +36,6 @@
 pub mod admission;
 mod api;
 mod apply;
-mod archive;
 mod cluster;
 mod compaction;
 mod config;
@@ -47,26 +47,24 @@ mod latency;
 mod lease;
 mod lifecycle;
 mod log;
+pub mod membership;
+mod object_log;
 mod propose;
 mod read;
+mod refill;
 mod refusal;
 mod replication;
-mod snapshot;
+mod status;
 mod telemetry;
 #[cfg(test)]
 mod test_nodes;
+mod upkeep;
 pub mod watch;
 mod write;
 
 pub use api::forward::Forwarded;
 pub use api::maintenance::HashKvResult;
-pub use api::members::MemberInfo;
-pub use api::operator::{ClusterView, LogEnd, NodeView, RecoveredView};
-pub use api::recover::RecoveryPlan;
-pub use api::status::overview::{BucketView, KnownBy, Overview, Progress, Restorable};
-pub use api::status::snapshots::SnapshotSeen;
-pub use api::status::{NodeStatus, stats};
-pub use api::{Node, export, membership};
+pub use api::{Node, export};
 pub use cluster::cache::ClusterCache;
 pub use cluster::identity::Identity;
 pub use config::{NodeConfig, REQUEST_TIMEOUT};
@@ -81,30 +79,36 @@ pub use lifecycle::start::database::has_joined;
 pub use lifecycle::start::etcd_restore::{check_replaceable, refusal_if_running};
 pub use lifecycle::start::wait_for_storage;
 pub use lifecycle::stop::close::Exit;
+pub use membership::members::MemberInfo;
+pub use membership::operator::{ClusterView, LogEnd, NodeView, RecoveredView};
+pub use membership::recover::RecoveryPlan;
 pub use propose::WAITING_BYTES_MAX;
 pub use read::KEYS_PER_STEP;
 pub use read::budget::{Reservation, ResponseBudget};
 pub use read::pages::RangePages;
-pub use snapshot::check::ArchiveStatus;
+pub use status::overview::{BucketView, KnownBy, Overview, Progress, Restorable};
+pub use status::snapshots::SnapshotSeen;
+pub use status::{NodeStatus, stats};
 pub use telemetry::elections::ElectionSeen;
 pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};
+pub use upkeep::check::ArchiveStatus;
 pub use write::proposal::Written;
 
 pub use {
-    api::bucket_move::MoveView,
-    api::recover::RECOVERY_WARNING,
-    api::status::{health::NodeHealth, tolerance::Tolerance},
     cluster::name::{DEFAULT_CLUSTER_NAME, accepts_name, restore_accepts_name},
     cluster::token_keys::{TokenKey, TokenKeys},
     error::{ChangeError, RequestError},
     host::observation::Observation,
     lifecycle::settings::{NextStart, SettingsReader, StartFiles},
     lifecycle::start::ask_members::ask_members,
+    membership::recover::RECOVERY_WARNING,
     netsy_mvcc::PrefixQuota,
     netsy_protocol::delegation::Elections,
     read::budget::SHORT_BYTES_MAX,
+    refill::bucket_move::MoveView,
     refusal::{Refusal, StartFailure},
-    snapshot::verdict::{Restorability, RestoreState},
+    status::{health::NodeHealth, tolerance::Tolerance},
     telemetry::{conditions::Condition, probes::Probed},
+    upkeep::verdict::{Restorability, RestoreState},
 };

@@ -3,6 +3,18 @@
 //! are the subject of `netsy_bucket`.
 //!
 //! Start at [`Bucket`].
+//!
+//! Each module imports only those in its row or above it in this table.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `bucket` | The trait, and its errors |
+//! | `bucket_traits` | What a store's responses have shown of its features |
+//! | `layout` | The keys of all objects |
+//! | `wrapper` | Forwards requests to another bucket |
+//! | `fault`, `gated`, `slow` | Buckets that fail, refuse or delay requests |
+//! | `config`, `provider`, `credentials`, `retry`, `settle`, `calls`, `outage`, `responses` | The providers, with their credentials, retries, conditional writes and statistics |
+//! | `probe` | Tests whether a store is safe to use |
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 

@@ -5,9 +5,10 @@
 
 use super::copier::Copier;
 use super::head::Head;
-use super::{BackedUp, Copied, Retention, Scrutiny, catch_up, upkeep, vouch};
+use super::{BackedUp, Copied, Scrutiny, catch_up, upkeep, vouch};
 use crate::error::{Error, Result};
 use crate::point::Moment;
+use crate::retention::Retention;
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, Revision, UnixMillis};
 use netsy_bucket::encryption::KeyedBucket;

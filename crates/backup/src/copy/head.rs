@@ -1,8 +1,9 @@
 //! A backup's placeholder: whose backup it is, and how far it is complete.
 
-use super::{Retention, plaintext};
+use super::plaintext;
 use crate::error::{Error, Result};
 use crate::restore::{check_empty, random};
+use crate::retention::Retention;
 use crate::timeline::Timeline;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce};
 use netsy_bucket::control::placeholder::{BackupDetails, BackupState, ClusterObject, Contents, Placeholder};

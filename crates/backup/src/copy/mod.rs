@@ -13,10 +13,10 @@ mod upkeep;
 
 pub use follow::{Followed, follow};
 pub use repair::Scrutiny;
-pub use retention::Retention;
 
 use crate::error::{Error, Result};
 use crate::point::{Moment, now};
+use crate::retention::Retention;
 use crate::timeline::{Base, Catalog, Plan, Timeline, start_of};
 use copier::Copier;
 use head::{Head, hex};

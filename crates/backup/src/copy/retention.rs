@@ -6,6 +6,7 @@
 use super::head::{Head, first_seal};
 use crate::error::{Error, Result};
 use crate::point::{Moment, now};
+use crate::retention::Retention;
 use crate::timeline::{Catalog, Timeline, last_chunk};
 use futures::TryStreamExt;
 use netsy_api::ids::{ChunkSeq, UnixMillis};
@@ -17,45 +18,10 @@ use netsy_bucket::snapshot::load_snapshot;
 use netsy_objects::layout::{self, SnapshotKey};
 use netsy_objects::retry::{delete_all, list_all};
 use std::collections::HashSet;
-use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// History is deleted a snapshot at a time, so a backup exceeds its retention by up to this fraction of it.
-const SNAPSHOTS_PER_RETENTION: u64 = 4;
 /// Objects of the log that are read to confirm a snapshot's time.
 const TIMES_SAMPLED: usize = 8;
-
-/// How long a backup keeps a point.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Retention {
-    /// Nothing is deleted.
-    #[default]
-    Forever,
-    /// Points stay restorable for at least this long. The latest state always does.
-    For(Duration),
-}
-
-impl Retention {
-    /// That of a new backup. A backup keeps deleted secrets too, so it must not keep them forever unless asked to.
-    pub(super) const INITIAL: Self = Self::For(Duration::from_secs(30 * 86_400));
-
-    pub(crate) fn from_millis(millis: Option<u64>) -> Self {
-        millis.map_or(Self::Forever, |millis| Self::For(Duration::from_millis(millis)))
-    }
-
-    pub(super) fn millis(self) -> Option<u64> {
-        match self {
-            Self::Forever => None,
-            Self::For(duration) => Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)),
-        }
-    }
-
-    /// Whether a backup whose newest snapshot is from `current` needs the one from `offered`.
-    pub(super) fn needs_snapshot(self, current: Option<UnixMillis>, offered: UnixMillis) -> bool {
-        let is_due = |step| current.is_none_or(|current| current.0.abs_diff(offered.0) >= step);
-        self.millis().is_some_and(|millis| is_due(millis / SNAPSHOTS_PER_RETENTION))
-    }
-}
 
 /// Returns the backup's new first point, if older ones were deleted.
 pub(super) async fn expire(head: &Mutex<Head>, backup: &Timeline, retention: Retention) -> Result<Option<Moment>> {

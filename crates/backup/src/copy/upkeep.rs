@@ -3,10 +3,10 @@
 
 use super::copier::Copier;
 use super::head::Head;
-use super::repair;
-use super::retention::{self, Retention};
+use super::{repair, retention};
 use crate::error::{Error, Result};
 use crate::point::Moment;
+use crate::retention::Retention;
 use crate::timeline::{Timeline, start_of};
 use netsy_api::ids::ChunkSeq;
 use netsy_bucket::control::placeholder::BackupState;

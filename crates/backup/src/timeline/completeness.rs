@@ -1,9 +1,9 @@
 //! Whether a bucket or backup has all of its log, and until when that log has every acknowledged write.
 
 use super::{Catalog, Timeline};
-use crate::copy::Retention;
 use crate::error::{Result, listed};
 use crate::point::{Moment, now};
+use crate::retention::Retention;
 use netsy_api::ids::{ClusterUid, Incarnation, LogIndex, Revision, UnixMillis};
 use netsy_bucket::control::complete_until::CompleteUntil;
 use netsy_bucket::control::encryption_state::EncryptionState;

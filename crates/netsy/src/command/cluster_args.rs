@@ -1,9 +1,10 @@
 //! Names a cluster on the command line: by its file, or by just its bucket.
 
-use super::backup::location;
+use super::source::location;
+use crate::command::etcd;
 use crate::config::sources::{CLUSTER_ID, Overlap, Sources};
 use crate::config::{self, Loaded};
-use crate::{etcd, input};
+use crate::input;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
 use serde_json::json;

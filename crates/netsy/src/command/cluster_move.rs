@@ -1,9 +1,10 @@
 //! `netsy cluster move`: moves a running cluster to another bucket (R31).
 
 use super::cluster_args::ClusterArgs;
+use super::config_live;
 use super::node_client::NodeArgs;
+use super::source::location;
 use super::terminal::{confirms, say};
-use super::{backup, config_live};
 use crate::config;
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
@@ -30,7 +31,7 @@ pub struct MoveArgs {
 
 pub fn run(args: MoveArgs) -> anyhow::Result<()> {
     let loaded = ClusterArgs { config: None, cluster_id: None }.load_target(Some(&args.to))?.loaded;
-    let target = backup::location::prepared(loaded)?;
+    let target = location::prepared(loaded)?;
     let url = config::location::url(&target.storage);
     ensure!(url.len() <= Destination::URL_BYTES_MAX, "--to has over {} bytes: shorten it", Destination::URL_BYTES_MAX);
 

@@ -3,8 +3,9 @@
 use super::cluster_args::{ClusterArgs, as_url};
 use super::config_live;
 use super::terminal::say;
+use crate::command::etcd;
 use crate::config::{self, Effective, Source};
-use crate::{etcd, logs};
+use crate::logs;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 

@@ -1,8 +1,8 @@
 //! `netsy export`: writes the keys of a running etcd or netsy to a bootstrap file for a new cluster.
 
-use super::backup::output::count;
 use super::node_client::NodeArgs;
 use super::node_connection::{CallError, Cause, Connected};
+use super::output::count;
 use super::range_pages::RangePages;
 use super::terminal::say;
 use crate::logs::on_stderr;

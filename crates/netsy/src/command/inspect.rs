@@ -1,7 +1,7 @@
 //! `netsy inspect`: prints a file in any of netsy's formats.
 
-use super::backup::location;
-use super::backup::secrets::Secrets;
+use super::secrets::Secrets;
+use super::source::location;
 use super::terminal::quoted;
 use anyhow::{Context, anyhow, bail};
 use clap::Args;

@@ -1,9 +1,9 @@
 //! `netsy keys`: the keys that encrypt a bucket.
 
-use super::backup::location::{BucketArgs, Location};
-use super::backup::output::{count, size};
-use super::backup::progress;
 use super::node_client::NodeArgs;
+use super::output::{count, size};
+use super::progress;
+use super::source::location::{BucketArgs, Location};
 use super::terminal::say;
 use crate::logs;
 use anyhow::{Context, bail, ensure};

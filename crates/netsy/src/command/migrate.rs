@@ -1,7 +1,7 @@
 //! `netsy migrate`: moves from a running etcd. The Primary does the work, so a step outlives its command.
 
-use super::backup::output::{count, size};
 use super::node_client::NodeArgs;
+use super::output::{count, size};
 use super::terminal::{confirms, say};
 use crate::{input, logs};
 use anyhow::{Context, bail, ensure};

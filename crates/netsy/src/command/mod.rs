@@ -1,5 +1,6 @@
-//! One file per command.
+//! The arguments and the output of each command: one file, or one folder for a subject.
 
+mod accept;
 mod auth;
 pub mod backup;
 pub mod certs;
@@ -13,7 +14,9 @@ pub mod crashfs;
 pub mod dev;
 mod dev_log;
 mod dev_nodes;
+pub mod etcd;
 pub mod export;
+pub mod history;
 pub mod inspect;
 pub mod keys;
 mod listen;
@@ -23,17 +26,23 @@ mod member_names;
 pub mod migrate;
 mod node_client;
 mod node_connection;
+mod output;
+mod progress;
 mod range_pages;
 pub mod recover;
 pub mod reread;
 pub mod run_node;
+mod secrets;
 pub mod server;
+mod source;
 pub mod status;
 mod status_text;
 mod systemd;
 pub mod terminal;
 pub mod tls;
 pub mod top;
+pub mod ui;
+pub mod undo;
 pub mod usage;
 
 pub use terminal::say;

@@ -1,6 +1,6 @@
 //! A status as text for a terminal.
 
-use super::backup::output::escaped;
+use super::output::escaped;
 use super::terminal::format_time;
 use super::usage;
 use netsy_api::operator::PrefixesResponse;

@@ -1,11 +1,11 @@
 //! `netsy top`: what loads the cluster. Each node counts the requests that it receives, and this command merges the tables.
 
-use super::backup::output::{base64, escaped};
-use super::backup::revert_identity::running_identity;
 use super::node_client::NodeArgs;
 use super::node_connection::Connected;
+use super::output::{base64, escaped};
 use super::status_text::{aligned, binary_size, seconds};
 use super::terminal::say;
+use super::undo::identity::running_identity;
 use super::usage::explain_unknown_call;
 use anyhow::{Context, ensure};
 use clap::Args;

@@ -1,9 +1,9 @@
 //! `netsy usage`: what fills the database.
 
-use super::backup::output::{base64, escaped};
-use super::backup::progress;
 use super::node_client::NodeArgs;
 use super::node_connection::CallError;
+use super::output::{base64, escaped};
+use super::progress;
 use super::status::fetch_json;
 use super::status_text::{aligned, binary_size};
 use super::terminal::say;

@@ -1,22 +1,15 @@
 //! [`Node`], the handle through which a program uses a running node. Its methods are grouped into files by subject.
 
 mod auth;
-pub(crate) mod bucket_move;
 mod encryption;
 pub mod export;
 pub(crate) mod forward;
 mod kv;
 mod lease;
 pub(crate) mod maintenance;
-pub(crate) mod members;
-pub mod membership;
 mod migration;
-pub(crate) mod operator;
-pub(crate) mod recover;
-pub(crate) mod status;
 
 use crate::api::forward::Forwarded;
-use crate::api::status::StatusCache;
 use crate::apply::AppliedState;
 use crate::cluster::Registry;
 use crate::cluster::cache::CacheWriter;
@@ -35,11 +28,12 @@ use crate::log::LocalLog;
 use crate::propose::Proposer;
 use crate::read::Reader;
 use crate::replication::Streams;
-use crate::snapshot::check::{ArchiveStatus, BucketChecker};
+use crate::status::StatusCache;
 use crate::telemetry::BucketHealth;
 use crate::telemetry::conditions::Conditions;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::probes::Probes;
+use crate::upkeep::check::{ArchiveStatus, BucketChecker};
 use crate::watch::WatchHub;
 use crate::write::LogThread;
 use netsy_api::ids::{Revision, Term};
@@ -195,7 +189,7 @@ impl Node {
         self.0.registry.store.feature_level()
     }
 
-    fn require_level(&self, feature: &'static str, needed: FeatureLevel) -> Result<(), ChangeError> {
+    pub(crate) fn require_level(&self, feature: &'static str, needed: FeatureLevel) -> Result<(), ChangeError> {
         let level = self.feature_level();
         if level < needed { Err(ChangeError::FeatureLevel { feature, needed, level }) } else { Ok(()) }
     }

@@ -2,13 +2,13 @@
 
 use super::Output;
 use crate::apply::applier::ApplyEvents;
-use crate::archive::loader::LoadEvents;
-use crate::archive::uploader::{UploadEnd, UploadEvents};
 use crate::cluster::control::ControlEvents;
 use crate::driver::Driver;
 use crate::error::{Ended, Unavailable};
 use crate::host::observation::Observation;
 use crate::log::term_starts::TermStart;
+use crate::object_log::loader::LoadEvents;
+use crate::object_log::uploader::{UploadEnd, UploadEvents};
 use crate::replication::StreamEvents;
 use crate::write::LogEvents;
 use crate::write::primary::Primary;

@@ -22,8 +22,6 @@ mod waiting_reads;
 
 use crate::apply::AppliedState;
 use crate::apply::applier::Applier;
-use crate::archive::loader::Loader;
-use crate::archive::uploader::Uploader;
 use crate::cluster::Registry;
 use crate::cluster::control::ControlCalls;
 use crate::cluster::peers::PeerLinks;
@@ -35,6 +33,8 @@ use crate::host::clock::boot_millis;
 use crate::host::fail_stop::FailStop;
 use crate::log::LocalLog;
 use crate::log::commit_marker::CommitMarker;
+use crate::object_log::loader::Loader;
+use crate::object_log::uploader::Uploader;
 use crate::replication::Streams;
 use crate::telemetry::BucketHealth;
 use crate::telemetry::elections::Elections;

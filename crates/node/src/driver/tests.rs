@@ -1,9 +1,9 @@
 use crate::api::Components;
 use crate::apply::applier::Applier;
-use crate::archive::loader::Loader;
-use crate::archive::uploader::UploadEnd;
 use crate::driver::Driver;
 use crate::error::{NodeError, Unavailable};
+use crate::object_log::loader::Loader;
+use crate::object_log::uploader::UploadEnd;
 use crate::test_nodes::{HungDisk, alone, buckets, eventually, member, wait_for};
 use crate::write::primary::Primary;
 use crate::write::proposal::Written;

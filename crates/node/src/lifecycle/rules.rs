@@ -64,11 +64,6 @@ pub(super) fn holds_prefix(renewed: &ElectorLock, against_voter: bool) -> bool {
     !(against_voter && renewed.is_leaderless()) || is_mutant("LeaderlessElectorOwns")
 }
 
-/// R28: a Primary refills the bucket only after the voters have confirmed its term.
-pub(super) fn must_confirm_refill() -> bool {
-    !is_mutant("RefillsUnconfirmed")
-}
-
 /// R20: a process asks the members before it writes to the bucket.
 pub(super) fn must_ask_members() -> bool {
     !is_mutant("StartsUnasked")

@@ -1,7 +1,7 @@
 //! Everything that a node starts with.
 
-use crate::api::membership::MemberFlags;
 use crate::config::NodeConfig;
+use crate::membership::MemberFlags;
 use netsy_api::ids::ClusterUid;
 use netsy_bucket::control::durability::StatedDurability;
 use netsy_bucket::control::feature_level::FeatureLevel;

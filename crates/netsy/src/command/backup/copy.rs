@@ -1,9 +1,10 @@
 //! `netsy backup`.
 
 use super::freshness::{Freshness, Tolerance};
-use super::location::{self, BucketArgs};
-use super::output::{count, size};
-use super::{follow, freshness, progress};
+use super::{follow, freshness};
+use crate::command::output::{count, size};
+use crate::command::progress;
+use crate::command::source::location::{self, BucketArgs};
 use crate::command::terminal::say;
 use crate::config::values::{self, ValueError};
 use crate::{input, logs};

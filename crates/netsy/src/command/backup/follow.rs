@@ -2,8 +2,9 @@
 
 use super::follow_metrics::{self, Status};
 use super::freshness::Tolerance;
-use super::location::Location;
-use super::{copy, freshness, progress};
+use super::{copy, freshness};
+use crate::command::progress;
+use crate::command::source::location::Location;
 use crate::logs;
 use anyhow::Context;
 use netsy_api::ids::UnixMillis;

@@ -1,6 +1,6 @@
 //! The metrics of `netsy backup --follow`, which docs/reference/backups.md describes.
 
-use super::accept::serve_each;
+use crate::command::accept::serve_each;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode};

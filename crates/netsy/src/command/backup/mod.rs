@@ -1,42 +1,10 @@
-//! The commands that read a bucket's history, one file each, and what they share.
+//! `netsy backup`, `restore` and `verify`.
 
-mod accept;
 pub mod copy;
-mod deleted;
-pub mod diff;
 mod follow;
 mod follow_metrics;
-mod freshness;
-pub mod get;
-pub mod history;
-pub(super) mod location;
-pub(super) mod output;
-mod point;
-pub(super) mod progress;
+pub(crate) mod freshness;
 pub mod restore;
 mod restore_replication;
-pub mod revert;
-pub(super) mod revert_identity;
-mod revert_keys;
-mod revert_owners;
-mod revert_read;
-mod revert_write;
 mod running_source;
-pub(super) mod secrets;
-mod shell;
-mod source;
-mod subject;
-mod time;
-pub mod ui;
-pub mod undelete;
-mod undelete_check;
-mod undelete_claims;
-mod undelete_history;
-mod undelete_plan;
-mod undelete_volumes;
-mod undo;
-mod undo_report;
-mod undo_space;
-mod value_view;
 pub mod verify;
-mod yaml;

@@ -1,13 +1,15 @@
 //! `netsy restore`.
 
+use super::freshness;
 use super::freshness::Freshness;
-use super::location::Location;
-use super::output::{count, size};
 use super::restore_replication::{self, Wanted};
 use super::running_source::RunningSource;
-use super::{freshness, location, point, progress};
 use crate::command::cluster_args::{ClusterArgs, NewCluster};
 use crate::command::node_client::NodeArgs;
+use crate::command::output::{count, size};
+use crate::command::progress;
+use crate::command::source::location::Location;
+use crate::command::source::{location, point};
 use crate::command::terminal::say;
 use crate::config::ClusterConfig;
 use crate::logs;

@@ -1,8 +1,10 @@
 //! `netsy verify`.
 
-use super::location::Location;
-use super::output::count;
-use super::{freshness, location, progress};
+use super::freshness;
+use crate::command::output::count;
+use crate::command::progress;
+use crate::command::source::location;
+use crate::command::source::location::Location;
 use crate::command::terminal::say;
 use crate::logs;
 use anyhow::{bail, ensure};

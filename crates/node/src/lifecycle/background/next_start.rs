@@ -1,12 +1,12 @@
 //! Judges the settings of a node's next start by what the running node knows about its cluster.
 
-use super::moves;
 use crate::api::Components;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::encryption;
 use crate::cluster::name::accepts_name;
 use crate::config::NodeConfig;
 use crate::lifecycle::settings::NextStart;
+use crate::refill::moves;
 use crate::telemetry::conditions::Finding;
 use netsy_bucket::encryption::KeySettings;
 

@@ -1,7 +1,6 @@
 //! Routes incoming peer traffic to the node's components.
 
 use super::admission::Admission;
-use crate::api::status::{health, member_list, primary_view};
 use crate::api::{Components, Node};
 use crate::cluster::authority::Authority;
 use crate::cluster::description::Description;
@@ -10,6 +9,7 @@ use crate::cluster::{clock_skew, encryption, founding};
 use crate::error::StartError;
 use crate::host::open_files::ConnectionCaps;
 use crate::lifecycle::background::restart_check;
+use crate::status::{health, member_list, primary_view};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;

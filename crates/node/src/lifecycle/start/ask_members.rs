@@ -3,7 +3,6 @@
 //! The bucket alone cannot show that it is the wrong one: an old prefix, a copy and an emptied one all look usable.
 
 use super::owner;
-use crate::api::membership::{name_of, share_a_url};
 use crate::cluster::cache::{CacheFile, ClusterCache};
 use crate::cluster::description::{Description, describe_all};
 use crate::cluster::founding::has_formed;
@@ -11,6 +10,7 @@ use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::ManifestStore;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
+use crate::membership::{name_of, share_a_url};
 use crate::refusal::{Refusal, StartFailure};
 use futures::future::BoxFuture;
 use netsy_api::ids::ClusterUid;

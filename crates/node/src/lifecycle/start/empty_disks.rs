@@ -3,10 +3,10 @@
 use super::facts::BucketView;
 use super::owner::survey_cluster;
 use crate::api::Node;
-use crate::api::operator::end_at;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::host::clock::unix_millis;
 use crate::lifecycle::settings::NodeSettings;
+use crate::membership::operator::end_at;
 use crate::refusal::{Refusal, StartFailure};
 use netsy_bucket::control::import::ImportRecord;
 use netsy_bucket::control::manifest::Registration;

@@ -1,11 +1,11 @@
 //! Decides whether a restored etcd data directory may replace the cluster in a bucket.
 
 use super::owner::challenge_lock;
-use crate::api::membership::{name_of, share_a_url};
 use crate::cluster::description::survey;
 use crate::cluster::manifest_store::ManifestStore;
 use crate::error::StartError;
 use crate::lifecycle::rules;
+use crate::membership::{name_of, share_a_url};
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::member::UNSTARTED;
 use netsy_net::tls::PeerTls;

@@ -3,7 +3,6 @@
 use super::database::ClusterBinding;
 use super::owner::OwnerCheck;
 use super::plan::{Bucket, Disk, Facts, Owner, Registered};
-use crate::api::membership::name_of;
 use crate::cluster::cache::ClusterCache;
 use crate::cluster::guard::{Mismatch, position};
 use crate::cluster::manifest_store::ManifestStore;
@@ -12,6 +11,7 @@ use crate::error::StartError;
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
 use crate::log::term_starts::TermStart;
+use crate::membership::name_of;
 use crate::refusal::{Refusal, StartFailure};
 use futures::StreamExt;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Incarnation, LogIndex, Term};

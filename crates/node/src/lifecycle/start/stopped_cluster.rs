@@ -3,12 +3,12 @@
 //! A cluster whose members all kept their votes needs none of this. But its last Primary empties the voters if it stops while
 //! it commits through the bucket, as the second of two members does, or if it does not keep its vote.
 
-use crate::api::membership::name_of;
 use crate::api::{Components, Node};
 use crate::cluster::authority::Authority;
 use crate::cluster::description::{Description, DiskState, describe_nodes};
 use crate::lifecycle::rules;
 use crate::lifecycle::settings::NodeSettings;
+use crate::membership::name_of;
 use netsy_api::ids::Term;
 use netsy_bucket::control::manifest::Registration;
 use netsy_bucket::control::member::UNSTARTED;

@@ -73,7 +73,7 @@ fn uses_profile() -> bool {
 
 /// What becomes of the endpoint in an AWS profile, unless a setting or a variable names one.
 pub(crate) fn endpoint_note(config: &StorageConfig) -> Option<String> {
-    if config.provider != crate::Provider::S3 || configured_endpoint(config).is_some() {
+    if config.provider != crate::config::Provider::S3 || configured_endpoint(config).is_some() {
         return None;
     }
     // One with a password is refused, and must not be quoted.
@@ -309,7 +309,7 @@ mod tests {
             endpoint: Some(fake.endpoint()),
             region: Some("us-east-1".into()),
             allow_http: true,
-            ..StorageConfig::new(crate::Provider::S3)
+            ..StorageConfig::new(crate::config::Provider::S3)
         };
         let secret = AwsCredential { key_id: "test".into(), secret_key: "test".into(), token: None };
         let credentials: AwsCredentialProvider = Arc::new(StaticCredentialProvider::new(secret));
@@ -326,7 +326,7 @@ mod tests {
             bucket: bucket.into(),
             region: Some(region.into()),
             endpoint: endpoint.map(Into::into),
-            ..StorageConfig::new(crate::Provider::S3)
+            ..StorageConfig::new(crate::config::Provider::S3)
         }
     }
 

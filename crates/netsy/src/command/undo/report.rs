@@ -1,0 +1,170 @@
+//! Puts a plan, and what it leaves out or endangers, into words.
+
+use super::Prepared;
+use crate::command::output::{count, escaped, text};
+use crate::command::source::shell::Commands;
+use crate::logs;
+use netsy_api::plan::{BYTES_MAX, WRITES_MAX};
+use netsy_undo::{Plan, Remainder, Review, Skip, Warnings};
+
+/// Of a longer list, a message names only the start.
+const NAMED_MAX: usize = 5;
+const TRANSIENT: &str = "Events, IPAddresses, and Pods that a controller replaces";
+
+/// One line for each key.
+pub fn describe(plan: &Plan, review: &Review) -> String {
+    let mut lines = String::new();
+    for step in &plan.steps {
+        let lease = crate::command::output::lease(step.wanted.map_or(0, |wanted| wanted.lease.0));
+        lines += &format!("  {}  {}{lease}\n", step.action().name(), text(&step.key));
+    }
+    for (step, skip) in &plan.skipped {
+        lines += &format!("  skip    {} ({})\n", text(&step.key), reason(skip));
+    }
+    if review.transient > 0 {
+        lines += &format!("  skip    {} ({TRANSIENT})\n", count(review.transient, "key"));
+    }
+    lines
+}
+
+pub fn reason(skip: &Skip) -> String {
+    match skip {
+        Skip::LeaseEnded => "its lease has ended".to_owned(),
+        Skip::Leased => "it was attached to a lease, like a lock: name the key to write it".to_owned(),
+        Skip::HoldsVolume => "a disk may depend on it: name the key to write it".to_owned(),
+        Skip::AddressTaken { address, holder } => {
+            format!("{} has its {} now", text(holder), escaped(address.as_bytes()))
+        }
+    }
+}
+
+fn listed(names: impl ExactSizeIterator<Item = String>) -> String {
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let named = names.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    if more == 0 { named } else { format!("{named} and {more} more") }
+}
+
+fn keys<K: AsRef<[u8]>>(keys: &std::collections::BTreeSet<K>) -> Option<String> {
+    (!keys.is_empty()).then(|| listed(keys.iter().map(|key| text(key.as_ref()))))
+}
+
+/// Why Kubernetes would delete the plan's objects again.
+pub fn refusal(plan: &Plan, review: &Review) -> Option<String> {
+    if let Some(keys) = keys(&review.being_deleted) {
+        let example = review.before_deletion.map(|before| format!(" such as --to {before},")).unwrap_or_default();
+        return Some(format!(
+            "at {}, Kubernetes was already deleting {keys}, and would do so again: choose an earlier point,{example} or \
+             pass --exclude",
+            plan.at
+        ));
+    }
+    keys(&review.terminating).map(|keys| {
+        format!(
+            "{keys} is still terminating, so Kubernetes would delete its objects again: select it with --namespace or \
+             --crd, or wait until it is gone"
+        )
+    })
+}
+
+/// Why the API server may be unable to read values of the plan.
+pub fn retired_keys(hazards: &Warnings) -> Option<String> {
+    let encrypted = keys(&hazards.retired_keys)
+        .map(|names| format!("values under Kubernetes' encryption key {names}, which no live value uses any more"));
+    let plaintext = keys(&hazards.retired_plaintext)
+        .map(|resources| format!("plaintext values of {resources}, whose live values are all encrypted now"));
+
+    let found: Vec<String> = encrypted.into_iter().chain(plaintext).collect();
+    if found.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "the plan has {}. One value that it cannot read keeps the API server from listing that resource: check that \
+         every API server has the key, or the provider `identity` for plaintext, then pass --allow-retired-key",
+        found.join(", and ")
+    ))
+}
+
+/// Names what else a burst has cost, and the command that undoes all of it.
+fn remainder(remainder: &Remainder, commands: &Commands) -> String {
+    let Remainder { deletion, keys: lost } = remainder;
+    let command = commands.undo(&deletion.scope, deletion.revisions);
+    let advice = command.map(|command| format!(". If that was the same mistake, undo all of it: {command}"));
+    format!(
+        "{} outside the selection went in the same burst of deletes: {}{}",
+        count(lost.len(), "key"),
+        keys(lost).unwrap_or_default(),
+        advice.unwrap_or_default()
+    )
+}
+
+pub fn warnings(plan: &Plan, review: &Review, commands: &Commands) -> Vec<String> {
+    let owners = review.unknown_owners.iter().map(|owner| escaped(format!("{} {}", owner.kind, owner.name).as_bytes()));
+    let taken = plan.skipped.iter().filter(|(_, skip)| matches!(skip, Skip::AddressTaken { .. })).count();
+    let kept = plan.skipped.iter().filter(|(_, skip)| *skip == Skip::HoldsVolume).count();
+    let later = "leave out --to to get the keys as they were just before their deletion";
+    let all = [
+        keys(&review.changed_later).map(|keys| format!("the plan has outdated values of {keys}: {later}")),
+        keys(&review.created_later).map(|keys| format!("the plan lacks {keys}, created after its point: {later}")),
+        keys(&review.missing)
+            .map(|keys| format!("objects of the plan need {keys}, which the cluster lacks: add --namespace or --crd")),
+        (!review.unknown_owners.is_empty()).then(|| {
+            format!(
+                "the plan lacks the owners {}: if one is gone or has a new UID, Kubernetes deletes its dependents again",
+                listed(owners)
+            )
+        }),
+        keys(&review.owned_elsewhere)
+            .map(|keys| format!("objects of the plan owned {keys}, which the plan leaves deleted: select them too")),
+        (taken > 0).then(|| {
+            format!(
+                "the plan skips {} whose address or node port is taken: create each again from `netsy get -o yaml`, \
+                 without that field",
+                count(taken, "Service")
+            )
+        }),
+        review.hazards.has_encrypted_services.then(|| {
+            "Services are encrypted, so it is not known whether another has taken a restored address or node port".into()
+        }),
+        retired_keys(&review.hazards),
+        keys(&review.hazards.unconfirmed_keys).map(|names| {
+            format!("no live value of the same resource uses Kubernetes' encryption key {names}: check that every API \
+                 server still has it")
+        }),
+        keys(&plan.retained).map(|keys| {
+            format!("the plan gives {keys} the reclaim policy Retain, because its claim is not known to exist")
+        }),
+        keys(&review.encrypted_releases).map(|keys| {
+            format!("the status of the Helm release in {keys} is encrypted: if it is `uninstalling`, run `helm rollback`")
+        }),
+        (kept > 0).then(|| format!("the plan keeps {}: claims and volumes, and what they need", count(kept, "key"))),
+        review
+            .has_encrypted_claims
+            .then(|| "claims are encrypted, so their volumes cannot be checked: check that each is bound again".into()),
+    ];
+
+    let remainders = review.remainders.iter().map(|rest| remainder(rest, commands));
+    remainders.chain(all.into_iter().flatten()).collect()
+}
+
+/// Prints the [`warnings`], and those about how the plan will be written.
+pub fn warn(prepared: &Prepared, review: &Review, commands: &Commands) {
+    let Prepared { plan, commits, is_atomic, .. } = prepared;
+    let own = [
+        (!is_atomic && commits.objects.len() > 1).then(|| {
+            "this cluster cannot commit a plan at once, which needs feature level 5 and no pending migration. A running \
+             controller can replace or delete an object meanwhile: stop kube-controller-manager and any operators first"
+                .to_owned()
+        }),
+        (*is_atomic && commits.is_split).then(|| {
+            format!(
+                "the plan exceeds the {WRITES_MAX} keys or {} MiB of one commit, so it is written in {} parts, split by \
+                 namespace where possible. If one namespace is that large, stop kube-controller-manager first",
+                BYTES_MAX >> 20,
+                commits.commits.len()
+            )
+        }),
+    ];
+    for warning in warnings(plan, review, commands).into_iter().chain(own.into_iter().flatten()) {
+        logs::on_stderr(&format!("warning: {warning}"));
+    }
+}

@@ -1,0 +1,248 @@
+//! Makes the plan of an undelete from the bucket and the running cluster.
+
+use super::history::{Calm, History, Reader, Target};
+use super::volumes::Protection;
+use crate::command::output::{self, count, text};
+use crate::command::progress;
+use crate::command::source::{self, subject};
+use crate::command::undo::read::LiveCluster;
+use crate::command::undo::{Prepared, UndoArgs, report};
+use crate::logs;
+use anyhow::{bail, ensure};
+use netsy_backup::{Point, State, Timeline, utc};
+use netsy_runtime::progress::Progress;
+use netsy_undo::{
+    Deletion, Latest, Losses, LostKeys, Past, Planned, Review, Scope, Selection, Subject, Undelete, plan_undelete,
+};
+use std::collections::BTreeSet;
+
+/// An earlier deletion that ended this shortly before may belong to the same mistake.
+const RELATED_MS_MAX: i64 = 15 * 60 * 1000;
+
+/// A plan for the operator to confirm.
+pub struct Proposal {
+    pub prepared: Prepared,
+    pub review: Review,
+    pub selection: Selection,
+    /// Which deletion was chosen, and what is uncertain about it.
+    pub notes: Vec<String>,
+}
+
+/// A plan that may still be refused, with its notes.
+type Draft = (Planned, Vec<String>);
+
+/// Whether something must be written before the plan, given what has been written already.
+pub fn needs_rescue(review: &Review, protection: Option<&Protection>) -> bool {
+    match protection {
+        Some(protection) => protection.lacks_any_of(&review.rescue),
+        None => !review.rescue.is_empty(),
+    }
+}
+
+pub struct Planning<'a> {
+    pub args: &'a UndoArgs,
+    pub timeline: &'a Timeline,
+    pub subject: &'a Subject,
+    pub protection: Option<&'a Protection>,
+    pub progress: &'a Progress,
+}
+
+impl Planning<'_> {
+    /// Waits until Kubernetes has ceased deleting, unless a disk is in danger and has not been protected yet. Narrows
+    /// `target` to the deletion that it has found, so that a newer one cannot take its place.
+    pub async fn propose(&self, target: &mut Target) -> anyhow::Result<Proposal> {
+        let reader = &self.reader();
+        let mut calm = Calm::new(reader);
+        loop {
+            let is_current = reader.await_upload(*target).await?;
+
+            let (drafted, remaining) = match *target {
+                Target::Point(point) => {
+                    // A wrong point must be refused before the history is read from there.
+                    let earlier = self.state_at(point).await?;
+
+                    // Damage after the point need not keep the keys from coming back.
+                    let history = optional(reader.read(*target, is_current).await, "the changes after the point");
+                    let remaining = history.as_ref().map_or(Ok(None), |history| calm.remaining(history))?;
+                    (self.draft_point(point, earlier, history.as_ref()).await?, remaining)
+                }
+                Target::Latest { .. } | Target::Range(_) => {
+                    let history = reader.read(*target, is_current).await?;
+                    if let Target::Latest { until, .. } = target {
+                        *until = history.losses.range.last.revision.min(*until);
+                    }
+
+                    let remaining = calm.remaining(&history)?;
+                    let Some(drafted) = self.draft_deletions(*target, &history).await? else {
+                        // While Kubernetes deletes, a deletion may yet appear.
+                        let Some(remaining) = remaining else { return Err(self.no_deletion(*target, &history).await?) };
+                        calm.wait(remaining).await;
+                        continue;
+                    };
+                    (drafted, remaining)
+                }
+            };
+
+            // While Kubernetes deletes, a refusal may lapse. But no disk can wait for that.
+            let (planned, notes) = drafted;
+            match remaining {
+                Some(remaining) if !needs_rescue(&planned.review, self.protection) => calm.wait(remaining).await,
+                _ => return self.proposal(planned, notes).await,
+            }
+        }
+    }
+
+    fn reader(&self) -> Reader<'_> {
+        let Self { args, timeline, subject, progress, .. } = *self;
+        Reader { args, timeline, subject, progress }
+    }
+
+    async fn state_at(&self, point: Point) -> anyhow::Result<(Past<'_>, State)> {
+        let (past, earlier) = Past::at(self.timeline, point, &self.subject.state_prefix()).await?;
+        self.check_scopes(&earlier, self.subject.named_scopes()).await?;
+        Ok((past, earlier))
+    }
+
+    async fn draft_point(
+        &self,
+        point: Point,
+        (past, earlier): (Past<'_>, State),
+        history: Option<&History>,
+    ) -> anyhow::Result<Draft> {
+        let mut planned = self.plan(None, history, earlier, &past).await?;
+        self.args.check_source(self.timeline, &planned.plan, Some(point)).await?;
+
+        // To refuse with a better point, look for the start of the deletion, which may precede what was read.
+        let marked = &planned.review.being_deleted;
+        if !marked.is_empty() {
+            let start = |losses: &Losses| losses.first_marking(self.subject, marked, planned.plan.at.revision);
+            let has_start = |losses: &Losses| start(losses).is_some_and(|deletion| losses.has_beginning_of(&deletion));
+            let losses = Losses::read_back(self.timeline, self.subject, None, has_start).await;
+            if let Some(deletion) = optional(losses, "the start of the deletion").as_ref().and_then(start) {
+                planned.review.before_deletion = Some(deletion.before.revision);
+            }
+        }
+        Ok((planned, vec![]))
+    }
+
+    /// `None` if a part of the subject has no deletion.
+    async fn draft_deletions(&self, target: Target, history: &History) -> anyhow::Result<Option<Draft>> {
+        let History { losses, found, .. } = history;
+        let range = losses.range;
+        let mut notes = vec![];
+        if !history.is_current {
+            let behind =
+                format!("{} ends at {}, and may lack a part of the deletion", self.timeline.name(), range.last);
+            let remedy = "wait for the upload, correct the bucket, or give a point with --to";
+            ensure!(!self.reader().is_live(), "{behind}: {remedy}");
+            notes.push(format!("warning: {behind}"));
+        }
+
+        let (Some(lost), []) = (losses.lost_keys(self.subject, &found.deletions), &found.intact[..]) else {
+            return Ok(None);
+        };
+        notes.extend(announcement(target, found, self.subject));
+        if lost.before.revision < range.first.revision {
+            notes.push(format!("warning: the history is complete only from {}, so keys may be missing", range.first));
+        }
+
+        let (past, earlier) = Past::before(self.timeline, losses, &lost, &self.subject.state_prefix()).await?;
+        self.check_scopes(&earlier, vec![]).await?;
+        let planned = self.plan(Some((&found.deletions, &lost)), Some(history), earlier, &past).await?;
+        self.args.check_source(self.timeline, &planned.plan, None).await?;
+        Ok(Some((planned, notes)))
+    }
+
+    async fn no_deletion(&self, target: Target, history: &History) -> anyhow::Result<anyhow::Error> {
+        let intact = &history.found.intact;
+        let wanted = match target {
+            Target::Range(revisions) => format!("{} in the revisions {revisions}", subject::name(self.subject)),
+            _ => intact.iter().map(|scope| text(scope.bytes())).collect::<Vec<_>>().join(", "),
+        };
+
+        let hints = source::unmatched(self.timeline, Point::Latest, intact).await?;
+        let hints: String = hints.iter().map(|hint| format!("; {hint}")).collect();
+        Ok(anyhow::anyhow!(
+            "the history from {} has no deletion of {wanted}{hints}. Keys on leases, Events, finished Jobs and what a \
+             controller has deleted count only if they are named. `netsy history --deleted` lists the deletions",
+            history.losses.range
+        ))
+    }
+
+    /// Fails unless these scopes and the exclusions all have keys.
+    async fn check_scopes(&self, earlier: &State, mut scopes: Vec<Scope>) -> anyhow::Result<()> {
+        // A mistyped exclusion would recreate the keys that it was meant to leave.
+        scopes.extend(self.subject.selection.excluded.iter().cloned().map(Scope::Prefix));
+        scopes.retain(|scope| !earlier.keys.keys().any(|key| scope.contains(key)));
+
+        let mistakes = source::unmatched(self.timeline, Point::Revision(earlier.at.revision), &scopes).await?;
+        let remedy = "Correct the selection, or choose a point before the deletion";
+        ensure!(mistakes.is_empty(), "{}. {remedy}", mistakes.join("; "));
+        Ok(())
+    }
+
+    async fn plan(
+        &self,
+        deletions: Option<(&[Deletion], &LostKeys)>,
+        history: Option<&History>,
+        earlier: State,
+        past: &Past<'_>,
+    ) -> anyhow::Result<Planned> {
+        let none_revived = BTreeSet::new();
+        let request = Undelete {
+            subject: self.subject,
+            deletions,
+            losses: history.map(|history| &history.losses),
+            is_current: history.is_some_and(|history| history.is_current),
+            revived: self.protection.map_or(&none_revived, |protection| &protection.revived_namespaces),
+        };
+        plan_undelete(&request, earlier, past, &LiveCluster { args: self.args, progress: self.progress }).await
+    }
+
+    async fn proposal(&self, planned: Planned, notes: Vec<String>) -> anyhow::Result<Proposal> {
+        if let Some(refusal) = report::refusal(&planned.plan, &planned.review) {
+            bail!("{refusal}");
+        }
+
+        let (prepared, review) = self.args.prepare(planned, &self.subject.layout).await?;
+        Ok(Proposal { prepared, review, selection: self.subject.selection.clone(), notes })
+    }
+}
+
+fn optional<T>(read: netsy_backup::Result<T>, what: &str) -> Option<T> {
+    let warn = |error: &netsy_backup::Error| {
+        progress::clear();
+        logs::on_stderr(&format!("warning: {what} cannot be checked: {error:#}"));
+    };
+    read.inspect_err(warn).ok()
+}
+
+fn announcement(target: Target, found: &Latest, subject: &Subject) -> Vec<String> {
+    let Some(first) = found.deletions.iter().min_by_key(|deletion| deletion.before.revision) else { return vec![] };
+    let which = if matches!(target, Target::Range(_)) { "The deletion" } else { "The latest deletion" };
+    let ranges: BTreeSet<String> = found.deletions.iter().map(|deletion| deletion.revisions.to_string()).collect();
+    let by = output::cause(&first.writer, None).map(|cause| format!(", {cause}")).unwrap_or_default();
+
+    let mut lines = vec![format!(
+        "{which} in {} ({}) began at {}{by}.",
+        subject::name(subject),
+        Vec::from_iter(ranges).join(", "),
+        utc(first.before.time)
+    )];
+    if found.deletions.iter().any(|deletion| deletion.is_inferred) {
+        lines.push("Kubernetes has encrypted the values, so that was inferred from the order of the changes.".into());
+    }
+
+    let last = found.deletions.iter().map(|deletion| deletion.revisions.last).fold(first.revisions.last, Ord::max);
+    if let Some(earlier) = &found.earlier
+        && first.before.time.0 - earlier.last.time.0 < RELATED_MS_MAX
+    {
+        lines.push(format!(
+            "An earlier deletion of {} ended at {}. To undo it too, pass --range {}..{last}.",
+            count(earlier.count, "key"),
+            utc(earlier.last.time),
+            earlier.revisions.first.min(first.revisions.first)
+        ));
+    }
+    lines
+}

@@ -1,0 +1,99 @@
+//! Lists, adds, promotes and removes members, changes the quorum, and recovers from its loss.
+//!
+//! In etcd mode, each node has a [`Membership`] in the member list. MemberAdd lists the node before it exists, under a new node id, and
+//! the node finds the copy of that record in the bucket by its peer URL. Votes are still the engine's business: a member gets
+//! one when it has caught up, unless it is a learner, and gives it up if its stop would cost the quorum.
+
+mod change;
+mod copies;
+mod flags;
+mod join;
+pub(crate) mod members;
+pub(crate) mod operator;
+mod record;
+pub(crate) mod recover;
+mod remove;
+
+use crate::api::Node;
+use crate::cluster::members::MemberRole;
+use crate::error::StartError;
+use netsy_api::ids::{NODE_ID_CHARS_MAX, NodeId, Nonce};
+use netsy_bucket::control::feature_level::FeatureLevel;
+use netsy_bucket::control::manifest::{Registration, SCHEMA_VERSION};
+use netsy_bucket::control::member::{Membership, UNSTARTED};
+
+pub(crate) use crate::cluster::founding::share_a_url;
+pub use change::MemberError;
+pub use flags::MemberFlags;
+pub use join::{Join, Joined, cluster_id};
+
+impl Node {
+    /// Resolves once MemberRemove has removed this member. It should then stop gracefully.
+    pub async fn removed(&self) {
+        self.0.registry.removed().await;
+    }
+
+    /// Whether this node runs in etcd mode.
+    pub fn has_membership(&self) -> bool {
+        self.0.registry.is_etcd_mode()
+    }
+
+    /// Whether MemberList reports this node as a learner.
+    pub fn is_listed_as_learner(&self) -> bool {
+        let registry = &self.0.registry;
+        let role = registry.members().get(&registry.me.node_id).map(|member| member.decided.role);
+        match role {
+            Some(MemberRole::Learner) => true,
+            Some(MemberRole::Full) => false,
+            Some(MemberRole::Automatic) | None => self.is_learner(),
+        }
+    }
+
+    /// etcd's `--name` of a node. A member that was added has a generated node id, so this is what its operator knows.
+    pub fn member_name(&self, node_id: &NodeId) -> Option<String> {
+        let members = self.0.registry.members();
+        let member = members.get(node_id)?;
+        let has_name = member.is_etcd_member() && !member.announced.name.is_empty();
+        has_name.then(|| member.announced.name.clone())
+    }
+
+    /// The node with this member id, among the registrations last read.
+    pub fn node_of_member(&self, id: u64) -> Option<NodeId> {
+        let members = self.0.registry.members();
+        members.known().map(|member| &member.id).find(|node_id| self.0.registry.member_id(node_id) == id).cloned()
+    }
+}
+
+/// The name that an operator knows a node by: etcd's `--name`, or else its node id.
+pub(crate) fn name_of(registration: &Registration) -> String {
+    registration.membership().map_or_else(|| registration.node_id.to_string(), |member| member.name)
+}
+
+/// The registration of a member that has not started.
+fn unstarted(cluster_id: &str, node_id: NodeId, peer_urls: &[String], member: &Membership) -> Registration {
+    let mut registration = Registration {
+        schema_version: SCHEMA_VERSION,
+        cluster_id: cluster_id.to_owned(),
+        node_id,
+        incarnation: UNSTARTED,
+        boot: 1,
+        stopped: true,
+        client_urls: vec![],
+        peer_urls: peer_urls.to_vec(),
+        version: String::new(),
+        nonce: Nonce(0),
+        extra: Default::default(),
+    };
+    registration.set_membership(member);
+    registration.set_feature_level_max(FeatureLevel::MAX);
+    registration
+}
+
+/// A node id that resembles `text` and ends with `suffix` in hexadecimal.
+fn node_id_like(text: &str, suffix: u32) -> Result<NodeId, StartError> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let mut stem = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    stem.truncate(NODE_ID_CHARS_MAX - "-00000000".len());
+    let name = format!("{}-{suffix:08x}", stem.trim_end_matches('-'));
+    NodeId::new(name.trim_start_matches('-')).map_err(|error| StartError::Config(error.to_string()))
+}

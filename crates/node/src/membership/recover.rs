@@ -1,0 +1,291 @@
+//! Recovery from quorum loss, at an operator's request (R12).
+
+use crate::api::{Components, Node};
+use crate::cluster::convert::from_stored;
+use crate::cluster::description::responding_voters;
+use crate::cluster::recovery_token::confirmation_token;
+use crate::cluster::registrations::mark_lost;
+use crate::driver::requests::OperatorRequest;
+use crate::error::StartError;
+use crate::membership::operator::{ClusterView, LogEnd, end_at};
+use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
+use netsy_api::printable;
+use netsy_bucket::log::ObjectLog;
+use netsy_bucket::read::ReadError;
+use netsy_protocol::manifest::Manifest;
+use netsy_protocol::quorum::Voter;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long a request waits for a recovery, which may continue afterwards.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most chunks that are searched backwards for the newest entry.
+const CHUNKS_SEARCHED_MAX: u64 = 64;
+/// In a plan's [`ClusterView::quorum_lost`], begins each line that has a sign that the lost voters are running. The command
+/// of every release prints that field.
+pub const RECOVERY_WARNING: &str = "WARNING: ";
+
+/// What a recovery would keep if the given voters were declared lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveryPlan {
+    /// The current state of the cluster.
+    pub view: ClusterView,
+    /// The end of the object log.
+    pub object_log: LogEnd,
+    /// The recovery keeps at least the entries up to here, judging by the object log and this node's log.
+    pub kept: LogEnd,
+    /// The confirmation token for [`Node::recover`].
+    pub confirm: String,
+}
+
+/// The databases that are declared lost along with these nodes.
+fn lost_databases<'a>(manifest: &'a Manifest, lost: &[NodeId]) -> BTreeSet<&'a Voter> {
+    manifest.election_participants().filter(|v| lost.contains(&v.node_id)).collect()
+}
+
+impl Node {
+    /// Reports what a recovery without the voting databases of the `lost` nodes would keep. Changes nothing.
+    pub async fn plan_recovery(&self, lost: &[NodeId]) -> Result<RecoveryPlan, String> {
+        let node = &self.0;
+        let manifest = node.read_manifest().await?;
+        check(node, &manifest, lost)?;
+        check_silent(node, &manifest, lost).await?;
+        let (object_log, term) =
+            end_of(&node.object_log).await.map_err(|e| format!("the object log cannot be read: {e}"))?;
+        let confirm = confirmation_token(&node.config.cluster_id, manifest.term, &lost_databases(&manifest, lost));
+        let mut view = self.cluster_view().await;
+        add_warnings(node, lost, &mut view);
+        let own_term = node.driver.term_at(object_log.index);
+        let kept = longer(object_log, term, view.own_log, own_term);
+        Ok(RecoveryPlan { view, object_log, kept, confirm })
+    }
+
+    /// Declares the voting databases of the `lost` nodes lost, and waits until the cluster serves again. `confirm` is
+    /// the token from [`RecoveryPlan`].
+    pub async fn recover(&self, lost: Vec<NodeId>, confirm: &str) -> Result<ClusterView, String> {
+        let node = &self.0;
+        let manifest = node.read_manifest().await?;
+        let cluster = &node.config.cluster_id;
+        let term = manifest.term;
+        if !confirm.starts_with(&format!("{cluster}/{term}/")) {
+            return Err(format!(
+                "--confirm {confirm} does not match cluster {cluster} in term {term}: run the command without --confirm \
+                 for a current plan"
+            ));
+        }
+        check(node, &manifest, &lost)?;
+        check_silent(node, &manifest, &lost).await?;
+        let databases = lost_databases(&manifest, &lost);
+        if confirm != confirmation_token(cluster, term, &databases) {
+            // The same format as in the printed plan.
+            let describe = |v: &&Voter| format!("{} ({:08x})", v.node_id, v.incarnation.0 >> 96);
+            return Err(format!(
+                "--confirm {confirm} does not match the lost databases {}: run the command without --confirm for a \
+                 current plan",
+                databases.iter().map(describe).collect::<Vec<_>>().join(", ")
+            ));
+        }
+        tracing::warn!(
+            event = "voters_given_up",
+            lost = ?lost.iter().map(NodeId::as_str).collect::<Vec<_>>(),
+            term = term.0,
+            "an operator declared voters lost"
+        );
+        let done = || {
+            let recovered = node.registry.manifest().and_then(|m| m.recovered).filter(|r| r.term > term);
+            (recovered.is_some() && node.driver.role().has_leader()).then_some(())
+        };
+        let recovery = async {
+            node.driver
+                .operate(OperatorRequest::Recover { lost: lost.clone() }, done)
+                .await
+                .map_err(|error| error.to_string())?;
+            // Wait until this node serves, so that its own log determines what was kept.
+            self.serving()
+                .await
+                .map_err(|e| format!("the voters were declared lost, but the new Primary does not respond: {e}"))
+        };
+        match tokio::time::timeout(RECOVERY_TIMEOUT, recovery).await {
+            Ok(done) => done?,
+            Err(_) => {
+                let kept = node.registry.manifest().filter(|m| m.term > term).and_then(|m| m.kept.clone());
+                let kept = kept.map(|v| format!(". It needs the log of {}", v.node_id));
+                return Err(format!(
+                    "the recovery has started, but the cluster is not serving after {RECOVERY_TIMEOUT:?}: check the nodes' \
+                     logs{}",
+                    kept.unwrap_or_default()
+                ));
+            }
+        }
+        self.unlist(&lost).await.map_err(|error| {
+            format!(
+                "the cluster serves again, but the lost nodes are still listed ({error}): use `netsy member remove`"
+            )
+        })?;
+        let mut view = self.cluster_view().await;
+        if let Some(recovered) = &mut view.recovered {
+            // The manifest may still name the end of the elected log, which the object log may have replaced since
+            // (R4).
+            let index = node.driver.log_before(recovered.term);
+            recovered.kept = end_at(node, index).await;
+        }
+        Ok(view)
+    }
+
+    /// Takes the lost nodes that are not running off the member list, until they start again.
+    async fn unlist(&self, lost: &[NodeId]) -> Result<(), StartError> {
+        let node = &self.0;
+        let connected = self.0.peers.connected();
+        let is_running = |name: &NodeId| *name == node.config.node_id || connected.iter().any(|to| to.node_id == *name);
+        let members = node.registry.members();
+        for member in members.known() {
+            if lost.contains(&member.id) && !is_running(&member.id) {
+                mark_lost(&node.registry.store, member).await?;
+            }
+        }
+        self.announce_membership().await;
+        Ok(())
+    }
+}
+
+impl Components {
+    /// Reads the manifest from the bucket, bypassing the cache.
+    async fn read_manifest(&self) -> Result<Manifest, String> {
+        let found = self.registry.store.read().await.map_err(|e| format!("cluster.json cannot be read: {e}"))?;
+        let found = found.ok_or(
+            "the bucket has no cluster.json: if it was deleted, put it back or restore the cluster (docs/disasters.md)",
+        )?;
+        let manifest = from_stored(&found);
+        self.registry.observe_manifest(&manifest);
+        Ok(manifest)
+    }
+}
+
+/// Warns if the `lost` voters may be running. That is no reason to refuse: a proxy may keep a dead voter's port open.
+fn add_warnings(node: &Components, lost: &[NodeId], view: &mut ClusterView) {
+    let responds = |id: &NodeId| view.nodes.iter().any(|other| other.node_id == *id && other.answers);
+    let silent: Vec<NodeId> = lost.iter().filter(|id| !responds(id)).cloned().collect();
+
+    for sign in node.driver.signs_of_running(lost, &silent) {
+        // A sign may quote a peer, which must not add lines of its own.
+        let line = format!("\n{RECOVERY_WARNING}{}", printable::line(&sign));
+        view.quorum_lost.get_or_insert_default().push_str(&line);
+    }
+}
+
+/// Checks that these nodes can be declared lost, as far as this node knows. The engine checks the rest.
+fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), String> {
+    let names = || {
+        let voters = manifest.voters.iter().map(|v| v.node_id.as_str()).collect::<Vec<_>>().join(", ");
+        // The cluster also waits for a kept database that is not a voter.
+        let kept = manifest.election_participants().find(|v| !manifest.is_voter(v));
+        let kept = kept.map(|v| format!(", and the cluster needs the log of {}", v.node_id));
+        format!("the voters are {voters}{}", kept.unwrap_or_default())
+    };
+    if let Some(primary) = node.driver.role().leader().as_ref() {
+        return Err(format!(
+            "the cluster has Primary {primary} in term {}, so there is nothing to recover: remove a lost node with \
+             `netsy member remove`",
+            manifest.term
+        ));
+    }
+    if lost.is_empty() {
+        return Err(format!("no node is named: {}", names()));
+    }
+    let stranger = lost.iter().find(|name| manifest.election_participants().all(|v| v.node_id != **name));
+    if let Some(stranger) = stranger {
+        return Err(format!("{stranger} is not a voter: {}", names()));
+    }
+    let connected = node.peers.connected();
+    let there = manifest.election_participants().filter(|v| lost.contains(&v.node_id)).find(|v| {
+        let me = v.node_id == node.config.node_id && v.incarnation == node.registry.me.incarnation;
+        me || connected.iter().any(|r| r.node_id == v.node_id && r.incarnation == v.incarnation)
+    });
+    match there {
+        Some(v) => Err(format!(
+            "node {} is running with its voting database, so it is not lost: remove it from --lost",
+            v.node_id
+        )),
+        None => Ok(()),
+    }
+}
+
+/// R20: a voter that responds is not lost, even if it is not connected. It may be serving from another copy of the bucket.
+async fn check_silent(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), String> {
+    let voters: Vec<_> = lost_databases(manifest, lost).into_iter().collect();
+    let Some(running) = responding_voters(&node.registry, &node.peers, &voters).await.pop() else { return Ok(()) };
+    Err(format!(
+        "node {} responds with its voting database and uses {:?}, so it is not lost, and a recovery would split the cluster: \
+         give all nodes the same bucket and prefix. For a separate cluster, make a copy with `netsy restore`",
+        running.node_id, running.store
+    ))
+}
+
+/// The end of the longer of the object log and this node's log.
+///
+/// `term` and `own_term` are their terms at the object log's last index. If those differ, the local log loses however
+/// long it is, because it will be truncated (R7).
+fn longer(object_log: LogEnd, term: Option<Term>, own: LogEnd, own_term: Option<Term>) -> LogEnd {
+    let is_object_log_empty = object_log.index == LogIndex(0);
+    let terms_match = own_term.is_some() && own_term == term;
+    let is_prefix_of_own = is_object_log_empty || terms_match;
+    if is_prefix_of_own && own.index > object_log.index { own } else { object_log }
+}
+
+/// The end of the object log, with its last entry's revision, time and term if a recent chunk contains that entry.
+async fn end_of(log: &ObjectLog) -> Result<(LogEnd, Option<Term>), ReadError> {
+    let newest = log.list(ChunkSeq(0)).await?.end();
+    let mut end = LogEnd::default();
+    let mut term = None;
+    for seq in (1..=newest.0).rev().take(usize::try_from(CHUNKS_SEARCHED_MAX).unwrap_or(usize::MAX)) {
+        // Chunks before the newest may have been merged into a segment.
+        let Some(chunk) = log.read_chunk(ChunkSeq(seq)).await? else { break };
+        if seq == newest.0 {
+            end.index = LogIndex(chunk.meta.last_index.0);
+        }
+        if let Some(last) = chunk.entries.last() {
+            end.revision = Some(last.revision);
+            end.time = Some(last.time);
+            term = Some(last.term);
+            break;
+        }
+    }
+    Ok((end, term))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use netsy_api::ids::Incarnation;
+
+    #[test]
+    fn a_recovery_plan_ignores_a_log_that_conflicts_with_the_object_log() {
+        let end = |index| LogEnd { index: LogIndex(index), ..LogEnd::default() };
+        let of = |object_log, term, own, own_term: Option<u64>| {
+            longer(end(object_log), Some(Term(term)), end(own), own_term.map(Term)).index.0
+        };
+        assert_eq!(of(90, 2, 100, Some(2)), 100, "it goes on from the object log");
+        assert_eq!(of(90, 2, 80, None), 90, "it is behind");
+        assert_eq!(of(90, 2, 100, Some(1)), 90, "a Primary that was cut off went on alone");
+        assert_eq!(longer(end(0), None, end(7), Some(Term(0))), end(7), "nothing was uploaded yet");
+    }
+
+    #[test]
+    fn the_confirmation_token_is_specific_to_the_lost_databases() {
+        let voter = |name: &str, database| Voter {
+            node_id: NodeId::new(name).expect("a name"),
+            incarnation: Incarnation(database),
+        };
+        let a = voter("a", 1);
+        let b = voter("b", 2);
+        let c = voter("c", 3);
+        let b_replaced = voter("b", 4);
+        let token = |lost: &[&Voter]| confirmation_token("dev", Term(7), &lost.iter().copied().collect());
+        let planned = token(&[&a, &b]);
+        assert!(planned.starts_with("dev/7/") && planned.len() == "dev/7/".len() + 8, "{planned}");
+        assert_eq!(planned, token(&[&b, &a]), "in whatever order they are named");
+        for other in [&[&a][..], &[&a, &b, &c], &[&a, &c], &[&a, &b_replaced]] {
+            assert_ne!(planned, token(other), "{other:?}");
+        }
+    }
+}

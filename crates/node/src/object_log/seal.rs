@@ -1,0 +1,96 @@
+//! Seals the object log, which fences earlier Primaries (R4).
+
+use super::loader::fact;
+use super::restore_sink::EngineSink;
+use super::rules;
+use crate::cluster::convert::failed_call;
+use crate::error::StartError;
+use crate::host::failpoint;
+use crate::object_log::chunk::ChunkWriter;
+use crate::object_log::loader::{LoadEvents, Loader};
+use crate::telemetry::settle;
+use netsy_api::ids::{ChunkSeq, Term};
+use netsy_bucket::log::reader::LogPiece as ReadPiece;
+use netsy_bucket::log::{Created, NewChunk};
+use netsy_objects::layout;
+use netsy_protocol::event::{CallId, StoreResult};
+
+impl Loader {
+    /// Creates the seal at the sequence number after the log's end (R4).
+    pub(crate) async fn create_seal(
+        &self,
+        driver: &dyn LoadEvents,
+        call: CallId,
+        seq: ChunkSeq,
+        term: Term,
+    ) -> StoreResult {
+        if rules::seal_awaits_truncation() && self.log_thread.with(|_| ()).await.is_err() {
+            return StoreResult::Unknown;
+        }
+        let state = &self.progress;
+        let Some(mut point) = *state.loaded.lock() else {
+            return StoreResult::Refused("cannot seal the object log before reading it".to_string());
+        };
+        if point.seq.next() != seq {
+            return StoreResult::Refused(format!(
+                "the object log was read to chunk {}, which does not directly precede {seq}",
+                point.seq
+            ));
+        }
+        // Every attempt uses the same bytes (R3). A seal after a gap may have the same number and another index (R29).
+        let wanted = (seq, term, point.last_index);
+        let known = state.seal.lock().clone().filter(|(_, after)| (after.seq, after.term, after.last_index) == wanted);
+        let (seal, after) = match known {
+            Some(known) => known,
+            None => {
+                let writer = ChunkWriter::new(&self.registry, term);
+                let seal = match NewChunk::encode(writer.meta_after(&point), &[]) {
+                    Ok(seal) => seal,
+                    Err(error) => return StoreResult::Refused(error.to_string()),
+                };
+                let encoded = (seal, writer.point_after(&point, &[]));
+                *state.seal.lock() = Some(encoded.clone());
+                encoded
+            }
+        };
+        let mut waiting = self.health.log.call();
+        let created = self.object_log.create(&seal).await.map_err(StartError::from);
+        settle(&mut waiting, created.as_ref().err());
+        match created {
+            Ok(Created::Landed) => {
+                failpoint::hit("start.sealed");
+                StoreResult::Sealed(fact(&after))
+            }
+            Ok(Created::CleanedUp) => StoreResult::SealCleanedUp,
+            Ok(Created::Taken(chunk)) => {
+                let piece = ReadPiece::from_chunk(layout::chunk(chunk.meta.seq), *chunk);
+                let taken = async {
+                    let skip = point.follow(&piece)?;
+                    let entries = piece.entries.get(skip..).unwrap_or_default();
+                    let mut sink = EngineSink::new(self, driver, call, &mut waiting);
+                    sink.entries(entries, &piece.chunks, &point).await?;
+                    sink.stored().await
+                };
+                match taken.await {
+                    Ok(()) => {
+                        *state.loaded.lock() = Some(point);
+                        StoreResult::SealTaken(fact(&point))
+                    }
+                    Err(error) => failed_call(error),
+                }
+            }
+            Err(error) => failed_call(error),
+        }
+    }
+
+    /// R4: lists again after the seal. The seal is void if a later chunk exists.
+    pub(crate) async fn check_seal(&self, seq: ChunkSeq) -> StoreResult {
+        let mut waiting = self.health.log.call();
+        let found = self.object_log.anything_after(seq).await.map_err(StartError::from);
+        settle(&mut waiting, found.as_ref().err());
+        match found {
+            Ok(found) => StoreResult::AnythingAfter(found),
+            Err(error) => failed_call(error),
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The decision of a refill that the simulator breaks.
+
+use netsy_runtime::simulation::is_mutant;
+
+/// R28: a Primary refills the bucket only after the voters have confirmed its term.
+pub(super) fn must_confirm_refill() -> bool {
+    !is_mutant("RefillsUnconfirmed")
+}

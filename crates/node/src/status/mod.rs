@@ -1,0 +1,142 @@
+//! What a node reports about itself and its cluster.
+
+mod derived_conditions;
+pub(crate) mod health;
+pub(crate) mod member_list;
+pub(crate) mod overview;
+pub(crate) mod primary_view;
+mod problems;
+pub(crate) mod snapshots;
+pub mod stats;
+pub(crate) mod tolerance;
+
+use crate::api::Node;
+use crate::upkeep::verdict::is_inside;
+use netsy_api::ids::{LogIndex, Term};
+use netsy_api::log::AlarmKind;
+use std::sync::atomic::Ordering;
+use tokio::time::Instant;
+
+const BUCKET_TESTS_MAX: usize = 3;
+
+/// What Status and health checks report.
+#[derive(Clone, Debug)]
+pub struct NodeStatus {
+    /// The size of the local database's file, in bytes.
+    pub db_size: u64,
+    /// Bytes of that file that count against the quota.
+    pub db_size_in_use: u64,
+    /// `limits.db_bytes_max`.
+    pub db_quota: u64,
+    /// The Primary's member id; 0 if none is known.
+    pub leader_member_id: u64,
+    /// Index of the newest entry known to be committed.
+    pub index: LogIndex,
+    /// Index of the newest applied entry.
+    pub applied_index: LogIndex,
+    /// The newest term that is known to have a Primary.
+    pub term: Term,
+    /// Active alarms, by member.
+    pub alarms: Vec<(u64, AlarmKind)>,
+    /// Keys that exist.
+    pub keys: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// Whether the node is ready, or the reason why not.
+    pub ready: Result<(), String>,
+    /// Set if object storage is unreachable while this node needs it, or if this node cannot store what it reads from
+    /// there.
+    pub storage_missed: Option<String>,
+    /// R12: why no Primary can be elected, and what the operator should do.
+    pub quorum_lost: Option<String>,
+    /// R12: how many voters the cluster waits for.
+    pub missing_voters: usize,
+}
+
+/// Bounds the work that status requests cause: the health port is unauthenticated.
+pub(crate) struct StatusCache {
+    started: Instant,
+    /// Held while an overview reads the database.
+    reading: tokio::sync::Mutex<()>,
+    health: health::Cache,
+    primary_view: primary_view::Cache,
+    snapshots: snapshots::SnapshotList,
+}
+
+impl StatusCache {
+    pub(crate) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            reading: Default::default(),
+            health: Default::default(),
+            primary_view: Default::default(),
+            snapshots: Default::default(),
+        }
+    }
+}
+
+impl Node {
+    /// The node's current status.
+    pub fn status(&self) -> NodeStatus {
+        let node = &self.0;
+        let metrics = &node.metrics;
+        let fault = metrics.local_fault().map(|e| format!("local database: {e}"));
+        let storage_missed = self.storage_missed();
+        let fault = fault.or_else(|| storage_missed.clone());
+        let lost = node.driver.quorum_lost();
+        let fault = fault.or_else(|| lost.as_ref().map(|(text, _)| text.clone()));
+        let fault = fault.or_else(|| self.migration()?.refusal().map(str::to_owned));
+        let fault = fault.or_else(|| self.stall().map(|reason| format!("local database: {reason}")));
+        let fault = fault.or_else(|| self.refuses_writes().then(|| "local database: it stores no writes".to_owned()));
+        let stopping = node.host.is_stopping();
+        let committed = node.driver.committed();
+        let store = node.state.store.read();
+        NodeStatus {
+            db_size: metrics.db_bytes.load(Ordering::Relaxed),
+            db_size_in_use: metrics.db_bytes_in_use.load(Ordering::Relaxed),
+            db_quota: node.config.db_bytes_max,
+            leader_member_id: self.leader_member_id(),
+            index: committed.max(store.visible_index()),
+            applied_index: store.visible_index(),
+            term: self.term(),
+            alarms: store.alarms(),
+            keys: store.live_key_count() as u64,
+            leases: store.lease_count() as u64,
+            ready: if stopping { Err("the node is stopping".into()) } else { fault.map_or(Ok(()), Err) },
+            missing_voters: lost.as_ref().map_or(0, |(_, missing)| *missing),
+            storage_missed,
+            quorum_lost: lost.map(|(text, _)| text),
+        }
+    }
+
+    /// Whether the bucket is a directory inside the data directory, and would be lost with it.
+    pub fn is_store_in_data_dir(&self) -> bool {
+        is_inside(&self.0.object_log.bucket().describe(), &self.0.config.data_dir)
+    }
+
+    /// Reads, lists and writes the bucket now. An idle node may not have written for minutes, so it knows of no fault.
+    pub async fn test_bucket(&self) -> Result<(), String> {
+        // A test fails if another one rewrites this node's registration meanwhile.
+        for _ in 0..BUCKET_TESTS_MAX {
+            if self.0.driver.is_bucket_usable().await.map_err(|error| error.to_string())? {
+                return Ok(());
+            }
+        }
+        Err("it lacks the manifest, the end of the log or this node's registration".to_owned())
+    }
+
+    /// The bucket's failure, if this node needs the bucket now: to commit writes or for an election. A damaged object
+    /// is reported by every node that needs it.
+    fn storage_missed(&self) -> Option<String> {
+        let role = self.0.driver.role();
+        let health = &self.0.health;
+        let primary = role.primary();
+        let leaderless = !role.has_leader();
+        if primary.is_some() && self.0.driver.is_delegated() {
+            return None;
+        }
+        let fault = health.faults.current(primary.is_some() || leaderless);
+        let needed = primary.map_or(leaderless, |primary| primary.uploads.is_immediate());
+        fault.or_else(|| if needed { health.outage() } else { None })
+    }
+}

@@ -1,0 +1,355 @@
+//! Decides when to merge chunks, write a snapshot and collect garbage.
+
+use super::Last;
+use crate::error::TaskError;
+use crate::host::clock::unix_millis;
+use crate::host::{Host, failpoint};
+use crate::upkeep::Snapshotter;
+use netsy_api::ids::ChunkSeq;
+use netsy_api::record::migration::State;
+use netsy_bucket::format::LogPoint;
+use netsy_bucket::snapshot::CheckedSnapshot;
+use netsy_bucket::upkeep::gc::{GarbageCollector, GcPolicy};
+use netsy_bucket::upkeep::merge::{MergePolicy, merge_all};
+use netsy_runtime::hold;
+use netsy_runtime::last_error::LastError;
+use netsy_runtime::simulation::limit;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::Instant;
+/// A snapshot reads the whole state, so it is due by size only once the state's size divided by this has changed. Until
+/// then the object log holds the changes, and a restore has that much more to read (decision 0028).
+const CHANGED_DIVISOR: u64 = 4;
+/// Interval between threshold checks.
+const TICK: Duration = Duration::from_secs(1);
+/// Pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 100 } else { 10_000 });
+/// Consecutive failures after which snapshots are delegated to another node.
+const FAILURES_MAX: u32 = 3;
+/// Base timeout for one round of snapshot, merge and garbage collection.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
+/// The timeout grows by the time that the database takes at this rate. A slower round counts as stalled.
+const SLOWEST_BYTES_PER_SECOND: u64 = 1 << 20;
+/// Garbage collection runs this often even without a new segment or snapshot, because retention is time-based.
+const GC_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// What fails in the upkeep of the bucket. Most rounds neither merge nor collect garbage, so the success of a round says
+/// nothing about those steps.
+#[derive(Default)]
+pub(crate) struct Errors {
+    round: LastError,
+    merge: LastError,
+    garbage_collection: LastError,
+}
+
+impl Errors {
+    pub(crate) fn first(&self) -> Option<String> {
+        self.round.get().or(self.merge.get()).or(self.garbage_collection.get())
+    }
+
+    fn clear(&self) {
+        self.round.clear();
+        self.merge.clear();
+        self.garbage_collection.clear();
+    }
+}
+
+impl Snapshotter {
+    pub(crate) async fn run(self: Arc<Self>, host: Arc<Host>) {
+        let usual = MergePolicy::default();
+        let policy = limit(usual, MergePolicy { run_chunks_min: 3, run_chunks_max: 12, ..usual });
+        let mut cleaner = GarbageCollector::new(self.object_log.clone()).limit_history(self.history_bytes_max);
+        self.metrics.history_bytes_max.store(self.history_bytes_max.unwrap_or(0), Ordering::Relaxed);
+
+        let mut knows_history = false;
+        let mut history_warned = None;
+        let mut last: Option<Last> = None;
+        let mut merged_to = ChunkSeq(0);
+        let mut last_gc = Instant::now();
+        let mut pause = TICK;
+        let mut failures = 0;
+        loop {
+            let is_stepped_by_test = tokio::select! {
+                biased;
+                () = host.stopping() => return,
+                tick = hold::round("snapshots", tokio::time::sleep(pause)) => tick.is_none(),
+            };
+            if is_stepped_by_test && let Some(last) = &mut last {
+                // A step also ends the rest after the last snapshot, whose length depends on the machine's speed.
+                last.next = Instant::now();
+            }
+            pause = TICK;
+
+            if !self.driver.makes_snapshots() {
+                // Another node writes the snapshots. Look up its newest one before this node resumes.
+                last = None;
+                knows_history = false;
+                *self.metrics.history_bytes.lock() = None;
+                *self.metrics.newest_snapshot.lock() = None;
+                self.errors.clear();
+                continue;
+            }
+
+            let work = async {
+                let last = match &mut last {
+                    Some(last) => last,
+                    none => none.insert(self.newest().await?),
+                };
+                let tail = self.local.uploaded();
+                let mut gc_due = last_gc.elapsed() >= GC_INTERVAL;
+
+                // A failed step must not block the others, or one damaged object would make the bucket grow forever.
+                let mut first_error = None;
+                if !knows_history {
+                    match self.adopt_history(&mut cleaner, last).await {
+                        Ok(is_due) => {
+                            knows_history = true;
+                            gc_due |= is_due;
+                        }
+                        Err(reason) => first_error = Some(reason),
+                    }
+                }
+
+                if self.due(last, &tail) {
+                    let began = Instant::now();
+                    let written = self.snapshot(last).await;
+                    self.metrics.snapshot_times.ended(began, &written);
+                    match written {
+                        Ok(Some(new)) => {
+                            *last = new;
+                            gc_due = true;
+                        }
+                        Ok(None) => {
+                            *last = self.newest().await?;
+                            knows_history = false;
+                        }
+                        Err(reason) => first_error = Some(reason),
+                    }
+                }
+
+                if tail.seq.0.saturating_sub(merged_to.0) > policy.run_chunks_min as u64 {
+                    failpoint::hit("segment.before-fold");
+                    let (segments, failed) = match merge_all(&self.object_log, &policy).await {
+                        Ok(segments) => (segments, None),
+                        Err(partial) => (partial.folded, Some(partial.error)),
+                    };
+                    // Advance even if some chunks failed to merge. They are retried once enough new chunks have
+                    // accumulated.
+                    merged_to = tail.seq;
+                    let merged = failed.map(TaskError::in_step("merging chunks")).map_or(Ok(()), Err);
+                    self.errors.merge.record(&merged);
+                    first_error = first_error.or(merged.err());
+                    if !segments.is_empty() {
+                        failpoint::hit("segment.created");
+                        self.metrics.segments.fetch_add(segments.len() as u64, Ordering::Relaxed);
+                        gc_due = true;
+                    }
+                }
+
+                if gc_due {
+                    let began = Instant::now();
+                    let done = self.collect_garbage(&mut cleaner, last.checked.as_ref()).await;
+                    self.metrics.clean_ups.ended(began, &done);
+                    self.errors.garbage_collection.record(&done);
+                    match done {
+                        Ok(()) => {
+                            last_gc = Instant::now();
+                            first_error =
+                                first_error.or(self.report_history(&mut cleaner, &mut history_warned).await.err());
+                        }
+                        Err(reason) => first_error = first_error.or(Some(reason)),
+                    }
+                }
+                first_error.map_or(Ok(()), Err)
+            };
+
+            let size = self.metrics.db_bytes.load(Ordering::Relaxed);
+            let limit = ROUND_TIMEOUT + Duration::from_secs(size / SLOWEST_BYTES_PER_SECOND);
+            let done = tokio::time::timeout(limit, work).await;
+            let timed_out = done.is_err();
+            let done = done.unwrap_or(Err(TaskError::TimedOut(limit)));
+            self.errors.round.record(&done);
+            let Err(reason) = done else {
+                failures = 0;
+                continue;
+            };
+
+            tracing::warn!(
+                event = "bucket_work_failed",
+                %reason,
+                "a background task on the bucket failed; retrying"
+            );
+            self.metrics.background_failures.fetch_add(1, Ordering::Relaxed);
+            pause = RETRY_PAUSE;
+            failures += 1;
+            if timed_out || failures >= FAILURES_MAX {
+                failures = 0;
+                self.delegate_snapshots();
+            }
+        }
+    }
+
+    /// Delegates snapshots to another node, if there is one. The Primary writes them only if no replica can.
+    fn delegate_snapshots(&self) {
+        if !self.driver.role().is_primary() {
+            tracing::warn!(
+                event = "snapshots_handed_back",
+                "snapshots failed; delegating them to another node for at least 10 minutes"
+            );
+        }
+        self.driver.snapshots_failed();
+    }
+
+    fn due(&self, last: &Last, tail: &LogPoint) -> bool {
+        let config = &self.config;
+        let records = tail.next_position.0.saturating_sub(last.covers.next_position.0);
+        let bytes = self.entry_bytes().saturating_sub(last.bytes);
+        let (rows, rows_bytes) = last.size;
+
+        // The last plaintext expires only once two encrypted snapshots exist.
+        let has_plaintext = self.registry.store.encryption().is_some_and(|state| state.plaintext_remains);
+        let is_plaintext_overdue = has_plaintext && last.at.elapsed() >= config.snapshot_retention;
+        let reaches_threshold = is_enough(records, config.snapshot_records, rows)
+            || is_enough(bytes, config.snapshot_bytes, rows_bytes)
+            || last.at.elapsed() >= age_max(config.snapshot_age, config.snapshot_bytes, rows_bytes)
+            || is_plaintext_overdue;
+
+        // Until a snapshot has the current key, everything under an earlier key, or under none, is still needed.
+        let has_old_key = self.registry.store.keyring.current().is_some_and(|key| Some(key) != last.key);
+        // A copy of etcd compacts too often for `CompactionHistory`, and its snapshot would be outdated at once.
+        let is_copying =
+            self.state.store.records().migration().is_some_and(|migration| migration.state() == State::Copying);
+
+        records > 0
+            && !is_copying
+            && ((reaches_threshold && Instant::now() >= last.next)
+                || has_old_key
+                || self.history_needs_snapshot(last, bytes))
+    }
+
+    async fn collect_garbage(
+        &self,
+        cleaner: &mut GarbageCollector,
+        newest: Option<&CheckedSnapshot>,
+    ) -> Result<(), TaskError> {
+        hold::point("garbage-collection").await;
+
+        let policy = GcPolicy { retention_ms: self.config.snapshot_retention.as_millis() as i64, now: unix_millis() };
+        let report = cleaner.run(newest, &policy).await.map_err(TaskError::in_step("garbage collection"))?;
+        failpoint::hit(if newest.is_some() { "snapshot.cleaned" } else { "segment.cleaned" });
+        for wrong in &report.bad {
+            tracing::warn!(
+                event = "object_wrong_in_cleanup",
+                %wrong,
+                "garbage collection: an object is corrupt; keeping the objects it covers"
+            );
+        }
+        tracing::debug!(
+            chunks = report.chunks,
+            segments = report.segments,
+            snapshots = report.snapshots,
+            parts = report.parts,
+            "garbage collection"
+        );
+        Ok(())
+    }
+}
+
+/// Whether `changed` reaches both the threshold and the minimum fraction of `all`.
+pub(super) fn is_enough(changed: u64, threshold: u64, all: u64) -> bool {
+    changed >= threshold.max(all / CHANGED_DIVISOR)
+}
+
+/// The age at which a snapshot of `bytes` is due. It grows with the size, so that snapshots by age read at most
+/// `threshold_bytes` in each `age`.
+fn age_max(age: Duration, threshold_bytes: u64, bytes: u64) -> Duration {
+    age.saturating_mul(u32::try_from(bytes.div_ceil(threshold_bytes.max(1)).max(1)).unwrap_or(u32::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_nodes::{buckets, eventually, member};
+    use netsy_api::etcdserverpb::PutRequest;
+    use netsy_bucket::snapshot::newest_snapshot;
+    use netsy_mvcc::WriteRequest;
+    use netsy_objects::Buckets;
+    use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
+
+    #[tokio::test]
+    async fn a_replica_that_cannot_write_snapshots_leaves_them_to_another_node() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let shared = buckets(directory.path()).await;
+        let refuses = FaultBucket::new(shared.data.clone());
+        let refused = refuses.inject(BucketOp::Create, "snapshots/", 0, u64::MAX, BucketFault::Refused);
+        let often = |config: &mut crate::NodeConfig| config.snapshot_records = 1;
+        let a = member(directory.path(), "a", shared.clone(), often).await;
+        let b = member(
+            directory.path(),
+            "b",
+            Buckets { data: Arc::new(refuses), ..buckets(directory.path()).await },
+            often,
+        );
+        let b = b.await;
+        let put = || WriteRequest::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        // A snapshot is due only when a share of the rows has changed, so the writes go on until the last one.
+        let began = Instant::now();
+        let write = async |awaited: &str| {
+            assert!(began.elapsed() < Duration::from_secs(120), "timed out waiting for {awaited}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            a.write(put()).await.expect("a write").revision
+        };
+        // The replica is assigned the snapshots once it has caught up.
+        while refused.load(Ordering::Relaxed) == 0 {
+            write("the replica's first snapshot").await;
+        }
+        let end = write("a write").await;
+        let newest = loop {
+            let newest =
+                newest_snapshot(&netsy_bucket::encryption::KeyedBucket::without_keys(shared.data.clone()), "c")
+                    .await
+                    .expect("a bucket");
+            if let Some(newest) = newest.filter(|newest| newest.revision >= end) {
+                break newest;
+            }
+            write("the Primary's snapshot").await;
+        };
+        assert_eq!(newest.node_id, a.identity().node_id);
+        assert_eq!(refused.load(Ordering::Relaxed), u64::from(FAILURES_MAX), "then it makes no further attempt");
+        eventually("the end of the replica's error", || b.0.bucket_checker.snapshotter.errors.first().is_none()).await;
+        b.finish().await;
+        a.finish().await;
+    }
+
+    #[tokio::test]
+    async fn a_failing_snapshot_is_reported_until_one_succeeds() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let shared = buckets(directory.path()).await;
+        let refuses = Arc::new(FaultBucket::new(shared.data.clone()));
+        refuses.inject(BucketOp::Create, "snapshots/", 0, u64::MAX, BucketFault::Refused);
+
+        let buckets = Buckets { data: refuses.clone(), ..shared };
+        let node = member(directory.path(), "a", buckets, |config| config.snapshot_records = 1).await;
+        let errors = &node.0.bucket_checker.snapshotter.errors;
+
+        let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+        node.write(WriteRequest::Put(put)).await.expect("a write");
+        eventually("the error", || errors.first().is_some()).await;
+
+        refuses.clear();
+        eventually("a snapshot", || errors.first().is_none()).await;
+        node.finish().await;
+    }
+
+    #[test]
+    fn snapshot_thresholds_scale_with_the_size_of_the_state() {
+        assert!(is_enough(10_000, 10_000, 0));
+        assert!(is_enough(10_000, 10_000, 40_000));
+        assert!(!is_enough(249_999, 10_000, 1_000_000));
+        assert!(is_enough(250_000, 10_000, 1_000_000));
+        let hour = Duration::from_secs(3600);
+        assert_eq!([0, 256, 20_480].map(|mib| age_max(hour, 256 << 20, mib << 20)), [hour, hour, 80 * hour]);
+        assert!(!is_enough(9_999, 10_000, 50));
+    }
+}
