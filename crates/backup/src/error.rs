@@ -4,7 +4,7 @@ use crate::point::{Moment, Point, Range, utc};
 use netsy_api::ids::{Revision, UnixMillis};
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::WriteError;
-use netsy_objects::StoreError;
+use netsy_objects::BucketError;
 use std::fmt::Display;
 
 /// The result of this crate's calls.
@@ -112,8 +112,8 @@ impl From<netsy_etcd_files::Error> for Error {
     }
 }
 
-impl From<StoreError> for Error {
-    fn from(error: StoreError) -> Self {
+impl From<BucketError> for Error {
+    fn from(error: BucketError) -> Self {
         Self::Read(error.into())
     }
 }

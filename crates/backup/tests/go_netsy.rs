@@ -4,7 +4,7 @@ use netsy_api::legacy::{FileFooter, FileHeader, Record};
 use netsy_backup::{ClusterSettings, Point, RestoreOptions, Restored, Source, State, Target, Timeline};
 use netsy_bucket::encryption::KeyedBucket;
 use netsy_bucket::format::legacy_stream::LegacyReader;
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_runtime::progress::Progress;
 use prost::Message;
 use std::path::Path;
@@ -36,7 +36,7 @@ fn records() -> Vec<Record> {
 
 async fn restore(objects: &[(&str, &[u8])]) -> netsy_backup::Result<(Restored, State)> {
     let directory = tempfile::tempdir().unwrap();
-    let open = async |name: &Path| netsy_objects::open(&StorageConfig::file(name)).await.unwrap().data;
+    let open = async |name: &Path| netsy_objects::open(&BucketConfig::file(name)).await.unwrap().data;
     let old = open(&directory.path().join("old")).await;
     let new = open(&directory.path().join("new")).await;
     for (key, bytes) in objects {

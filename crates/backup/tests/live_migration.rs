@@ -7,7 +7,7 @@ use netsy_api::record::Migration;
 use netsy_api::record::migration::State;
 use netsy_backup::{Point, Timeline, history, now};
 use netsy_bucket::encryption::KeyedBucket;
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_runtime::progress::Progress;
 use prost::Message;
 use tempfile::TempDir;
@@ -37,7 +37,7 @@ impl Log {
         let directory = tempfile::tempdir().unwrap();
         let start = now().0 - 3_600_000;
         let bucket =
-            KeyedBucket::without_keys(netsy_objects::open(&StorageConfig::file(directory.path())).await.unwrap().data);
+            KeyedBucket::without_keys(netsy_objects::open(&BucketConfig::file(directory.path())).await.unwrap().data);
         let mut revision = Revision(1);
         for (number, step) in (1u64..).zip(steps) {
             let mutation = match *step {

@@ -5,7 +5,7 @@ use netsy_api::ids::{LeaseId, LogIndex, Revision, Term, UnixMillis};
 use netsy_api::log::{Entry, Mutation};
 use netsy_backup::{Error, Point, Timeline, now};
 use netsy_bucket::encryption::KeyedBucket;
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_runtime::progress::Progress;
 
 /// The revision at `minute` of a log that began an hour ago, and has one put at each of `minutes`.
@@ -14,7 +14,7 @@ async fn revision_at(minutes: &[i64], minute: i64) -> Result<i64, Error> {
     let start = now().0 - 3_600_000;
     let time = |minute: i64| UnixMillis(start + minute * 60_000);
     let bucket =
-        KeyedBucket::without_keys(netsy_objects::open(&StorageConfig::file(directory.path())).await.unwrap().data);
+        KeyedBucket::without_keys(netsy_objects::open(&BucketConfig::file(directory.path())).await.unwrap().data);
     for (number, minute) in (1u64..).zip(minutes) {
         let index = LogIndex(number);
         let revision = Revision(number as i64 + 1);

@@ -3,7 +3,7 @@
 use crate::format::{Fault, FormatError};
 use bytes::Bytes;
 use netsy_api::ids::ChunkSeq;
-use netsy_objects::bucket::{Bucket, StoreError};
+use netsy_objects::bucket::{Bucket, BucketError};
 use netsy_objects::retry::retried;
 use std::future::Future;
 
@@ -12,7 +12,7 @@ use std::future::Future;
 pub enum ReadError {
     /// The store timed out or rejected the request.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BucketError),
     /// An object is damaged, or does not belong at its key.
     #[error("object {key}: {reason}")]
     Bad {

@@ -11,7 +11,7 @@ use netsy_bucket::format::crc;
 use netsy_bucket::log::ObjectLog;
 use netsy_bucket::snapshot::bootstrap::{self, InitialData, LogStart, begin};
 use netsy_objects::calls::ObjectKind;
-use netsy_objects::{StorageConfig, layout};
+use netsy_objects::{BucketConfig, layout};
 use prost::Message;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -146,7 +146,7 @@ async fn an_unusable_file_is_refused_with_a_remedy() {
 #[tokio::test]
 async fn a_foreign_file_is_not_read_whole() {
     let dir = tempfile::tempdir().expect("a directory");
-    let buckets = netsy_objects::open(&StorageConfig::file(dir.path())).await.expect("a bucket");
+    let buckets = netsy_objects::open(&BucketConfig::file(dir.path())).await.expect("a bucket");
     std::fs::write(dir.path().join(layout::BOOTSTRAP), vec![7u8; 1 << 20]).expect("put there");
     begin(&ObjectLog::new(KeyedBucket::without_keys(buckets.data), CLUSTER)).await.expect_err("it is no file of ours");
     let read = &buckets.metrics.of(ObjectKind::Other).reads.bytes;

@@ -8,7 +8,7 @@ use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::WriteError;
 use netsy_bucket::snapshot::restore::RestoreError;
 use netsy_localdb as localdb;
-use netsy_objects::{StoreError, probe};
+use netsy_objects::{BucketError, probe};
 use netsy_protocol::rejection::Rejection;
 use std::time::Duration;
 use thiserror::Error;
@@ -24,7 +24,7 @@ pub enum NodeError {
     Unavailable(#[from] Unavailable),
     /// The local database could not be read.
     #[error("local database: {0}")]
-    Storage(String),
+    Database(String),
 }
 
 /// Kinds of unavailability. The messages are etcd's, because clients match on them.
@@ -49,7 +49,7 @@ pub enum Unavailable {
     /// Object storage could not confirm that this node is still the Primary. etcd has no such case, so this uses its
     /// message for a quorum timeout, which clients know.
     #[error("etcdserver: request timed out")]
-    Storage(String),
+    Bucket(String),
 }
 
 /// Why the Primary did not complete a change of the cluster's settings or of a migration.
@@ -100,7 +100,7 @@ pub(crate) enum TaskError {
     #[error(transparent)]
     Shared(#[from] StartError),
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BucketError),
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
@@ -161,7 +161,7 @@ impl From<LogStopped> for NodeError {
 pub enum ManifestStoreError {
     /// Object storage did not respond, or rejected the request.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BucketError),
     /// The stored object cannot be decoded, or the one to be written is invalid.
     #[error("{0}")]
     Invalid(#[from] ManifestError),
@@ -184,7 +184,7 @@ pub enum StartError {
     Thread(std::io::Error),
     /// Object storage did not respond, or rejected the request.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BucketError),
     /// An object is corrupt or missing.
     #[error(transparent)]
     Read(#[from] ReadError),

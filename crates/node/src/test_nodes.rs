@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 
 /// The bucket that all nodes below `directory` share.
 pub(crate) async fn buckets(directory: &Path) -> Buckets {
-    let storage = netsy_objects::StorageConfig::file(directory.join("store"));
+    let storage = netsy_objects::BucketConfig::file(directory.join("store"));
     netsy_objects::open(&storage).await.expect("a bucket")
 }
 

@@ -110,7 +110,7 @@ pub enum ErrorKind {
 /// A failed call to the store.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{}: {op} {key:?}: {reason}", subject(.op))]
-pub struct StoreError {
+pub struct BucketError {
     pub kind: ErrorKind,
     /// `get`, `create`, `swap`, `list`, `delete`, `upload`, `download`.
     pub op: &'static str,
@@ -123,9 +123,9 @@ fn subject(op: &str) -> &'static str {
     if matches!(op, "wrap" | "unwrap") { "encryption" } else { "object storage" }
 }
 
-impl StoreError {
+impl BucketError {
     pub fn new(kind: ErrorKind, op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
-        StoreError { kind, op, key: key.into(), reason: reason.to_string() }
+        BucketError { kind, op, key: key.into(), reason: reason.to_string() }
     }
 
     pub fn outcome_unknown(op: &'static str, key: impl Into<String>, reason: impl fmt::Display) -> Self {
@@ -152,7 +152,7 @@ impl StoreError {
     }
 }
 
-pub type Result<T, E = StoreError> = std::result::Result<T, E>;
+pub type Result<T, E = BucketError> = std::result::Result<T, E>;
 
 /// Retry limits for [`crate::settle`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -305,7 +305,7 @@ pub(crate) fn untagged(listing: Vec<Tagged>) -> Vec<Listed> {
 pub fn check_key(op: &'static str, key: &str) -> Result<()> {
     match key_error(key) {
         None => Ok(()),
-        Some(fault) => Err(StoreError::refused(op, key, format_args!("not a valid object key: {fault}"))),
+        Some(fault) => Err(BucketError::refused(op, key, format_args!("not a valid object key: {fault}"))),
     }
 }
 
@@ -316,7 +316,7 @@ pub fn check_prefix(op: &'static str, prefix: &str) -> Result<()> {
     }
     match prefix.strip_suffix('/') {
         Some(key) => check_key(op, key),
-        None => Err(StoreError::refused(op, prefix, "a prefix to list must be empty or end in '/'")),
+        None => Err(BucketError::refused(op, prefix, "a prefix to list must be empty or end in '/'")),
     }
 }
 

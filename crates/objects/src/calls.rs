@@ -164,7 +164,7 @@ pub struct KindCounts {
 
 /// All object storage statistics.
 #[derive(Debug, Default)]
-pub struct StoreMetrics {
+pub struct BucketMetrics {
     kinds: [KindCounts; ObjectKind::ALL.len()],
     /// HTTP requests.
     pub requests: Requests,
@@ -174,7 +174,7 @@ pub struct StoreMetrics {
     pub(crate) credential_errors: Arc<credentials::Errors>,
 }
 
-impl StoreMetrics {
+impl BucketMetrics {
     /// What the responses for the probe's objects have revealed.
     pub fn bucket_traits(&self) -> BucketTraits {
         self.traits.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
@@ -271,11 +271,11 @@ impl Drop for Call<'_> {
 #[derive(Debug)]
 pub(crate) struct CountedBucket {
     inner: Arc<dyn Bucket>,
-    metrics: Arc<StoreMetrics>,
+    metrics: Arc<BucketMetrics>,
 }
 
 impl CountedBucket {
-    pub(crate) fn new(inner: Arc<dyn Bucket>, metrics: Arc<StoreMetrics>) -> Self {
+    pub(crate) fn new(inner: Arc<dyn Bucket>, metrics: Arc<BucketMetrics>) -> Self {
         Self { inner, metrics }
     }
 
@@ -427,7 +427,7 @@ struct CountedUpload {
 }
 
 struct UploadStats {
-    metrics: Arc<StoreMetrics>,
+    metrics: Arc<BucketMetrics>,
     kind: ObjectKind,
     began: Instant,
     bytes: usize,

@@ -26,7 +26,7 @@ pub enum Encryption {
 
 /// Parsed but unvalidated settings. [`crate::open`] validates them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StorageConfig {
+pub struct BucketConfig {
     pub provider: Provider,
     /// S3, GCS: the bucket's name. Azure: the container's.
     pub bucket: String,
@@ -52,10 +52,10 @@ pub struct StorageConfig {
     pub extra_latency: Duration,
 }
 
-impl StorageConfig {
+impl BucketConfig {
     /// The defaults of the cluster file.
     pub fn new(provider: Provider) -> Self {
-        StorageConfig {
+        BucketConfig {
             provider,
             bucket: String::new(),
             path: PathBuf::new(),
@@ -84,6 +84,6 @@ impl StorageConfig {
 
     /// The settings for a local directory.
     pub fn file(path: impl Into<PathBuf>) -> Self {
-        StorageConfig { path: path.into(), ..Self::new(Provider::File) }
+        BucketConfig { path: path.into(), ..Self::new(Provider::File) }
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
+    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload,
     Version,
 };
 
@@ -176,8 +176,8 @@ impl FaultBucket {
     }
 }
 
-fn injected(kind: ErrorKind, op: &'static str, key: &str) -> StoreError {
-    StoreError::new(kind, op, key, "injected fault")
+fn injected(kind: ErrorKind, op: &'static str, key: &str) -> BucketError {
+    BucketError::new(kind, op, key, "injected fault")
 }
 
 #[async_trait]

@@ -1,6 +1,6 @@
 //! A bucket that is unavailable while a gate is closed.
 
-use crate::bucket::{Bucket, Result, StoreError};
+use crate::bucket::{Bucket, BucketError, Result};
 use crate::wrapper::{Wrapper, forward_requests};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl Wrapper for GatedBucket {
     }
 
     async fn before(&self, op: &'static str, key: &str) -> Result<()> {
-        self.gate.closed.lock().as_ref().map_or(Ok(()), |reason| Err(StoreError::unavailable(op, key, reason)))
+        self.gate.closed.lock().as_ref().map_or(Ok(()), |reason| Err(BucketError::unavailable(op, key, reason)))
     }
 }
 

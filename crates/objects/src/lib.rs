@@ -38,10 +38,10 @@ pub mod slow;
 mod wrapper;
 
 pub use bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
+    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload,
     Version,
 };
-pub use config::{Encryption, Provider, StorageConfig};
+pub use config::{BucketConfig, Encryption, Provider};
 pub use provider::{
     Buckets, LATENCY_VARIABLE, Wire, chain, check_ca_bundle, dns_suffix, fs_ops, open, open_over, open_read_only,
 };

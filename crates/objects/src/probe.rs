@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 
-use crate::bucket::{Bucket, ErrorKind, Object, StoreError, SwapOutcome, Version};
+use crate::bucket::{Bucket, BucketError, ErrorKind, Object, SwapOutcome, Version};
 use crate::provider::is_not_implemented;
 use crate::settle::{Backoff, Settled, create_settled, swap_probing};
 
@@ -125,7 +125,7 @@ impl Probe<'_> {
         fail(self.bucket, check, found.into(), unfit_remedy(self.is_versioned.load(Ordering::Relaxed)), false)
     }
 
-    fn error(&self, check: &'static str, e: &StoreError) -> ProbeFailed {
+    fn error(&self, check: &'static str, e: &BucketError) -> ProbeFailed {
         let remedy = match e.kind {
             ErrorKind::Refused if is_not_implemented(e) => UNSUITABLE,
             ErrorKind::Refused => {
@@ -337,7 +337,7 @@ impl Probe<'_> {
     }
 }
 
-async fn settled_create(bucket: &dyn Bucket, key: &str, body: &'static str) -> Result<Settled, StoreError> {
+async fn settled_create(bucket: &dyn Bucket, key: &str, body: &'static str) -> Result<Settled, BucketError> {
     create_settled(bucket, key, Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
 }
 
@@ -346,6 +346,6 @@ async fn settled_swap(
     key: &str,
     from: &Version,
     body: &'static str,
-) -> Result<Settled, StoreError> {
+) -> Result<Settled, BucketError> {
     swap_probing(bucket, key, from, Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
 }

@@ -10,7 +10,7 @@ use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::bucket::{Result, StoreError};
+use crate::bucket::{BucketError, Result};
 use crate::calls::ObjectKind;
 use crate::provider::is_silence;
 
@@ -66,7 +66,7 @@ struct Request {
 struct Ended {
     request: Request,
     at: Instant,
-    error: Option<StoreError>,
+    error: Option<BucketError>,
 }
 
 impl Responses {
@@ -154,7 +154,7 @@ impl State {
 
         match newest_first().find_map(|ended| ended.error.as_ref()) {
             Some(error) if is_silence(error) => Some(Outcome::Silence),
-            Some(StoreError { op, key, reason, .. }) => Some(Outcome::Error(format!("{op} {key:?}: {reason}"))),
+            Some(BucketError { op, key, reason, .. }) => Some(Outcome::Error(format!("{op} {key:?}: {reason}"))),
             None => {
                 let newest = newest_first().next()?;
                 let is_later = |request: &Request| kinds.contains(&request.kind) && request.began > newest.at;
@@ -221,7 +221,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_store_serves_only_reads_while_its_last_write_alone_has_failed() {
-        let refused = || Err(StoreError::unavailable("put", "k", "status code: 403"));
+        let refused = || Err(BucketError::unavailable("put", "k", "status code: 403"));
         let responses = Responses::default();
         for (access, result, expected) in [
             (Access::Write, refused(), false),
@@ -254,11 +254,11 @@ mod tests {
 
         let responses = Responses::default();
         for reason in silent {
-            end_with(&responses, Access::Write, Err(StoreError::unavailable("create", "k", reason))).await;
+            end_with(&responses, Access::Write, Err(BucketError::unavailable("create", "k", reason))).await;
             assert_eq!(responses.outcome(CHUNKS), Some(Outcome::Silence), "{reason}");
         }
         for reason in others {
-            end_with(&responses, Access::Write, Err(StoreError::unavailable("create", "k", reason))).await;
+            end_with(&responses, Access::Write, Err(BucketError::unavailable("create", "k", reason))).await;
             assert_eq!(responses.outcome(CHUNKS), Some(Outcome::Error(format!("create \"k\": {reason}"))));
         }
     }
@@ -279,7 +279,7 @@ mod tests {
     async fn a_failure_lasts_until_a_like_request_succeeds_or_it_expires() {
         let responses = Responses::default();
         let error = Some(Outcome::Error("create \"k\": denied".to_owned()));
-        end_with(&responses, Access::Write, Err(StoreError::refused("create", "k", "denied"))).await;
+        end_with(&responses, Access::Write, Err(BucketError::refused("create", "k", "denied"))).await;
         end_with(&responses, Access::Read, Ok(())).await;
         assert_eq!(responses.outcome(CHUNKS), error);
         assert_eq!(responses.outcome(&[ObjectKind::Cluster]), None);

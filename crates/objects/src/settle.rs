@@ -13,7 +13,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::bucket::{Bucket, CreateOutcome, ErrorKind, Object, Result, RetryPolicy, StoreError, SwapOutcome, Version};
+use crate::bucket::{Bucket, BucketError, CreateOutcome, ErrorKind, Object, Result, RetryPolicy, SwapOutcome, Version};
 use crate::provider::{is_throttled, timeout_for};
 
 /// How long a small write may go without a response before a copy is sent on another connection.
@@ -144,7 +144,7 @@ async fn settle(
                     false_conflicts += 1;
                     let persists = false_conflicts >= FALSE_CONFLICTS_MAX;
                     let kind = if persists { ErrorKind::Refused } else { ErrorKind::Unavailable };
-                    StoreError::new(kind, "swap", key, FALSE_CONFLICT)
+                    BucketError::new(kind, "swap", key, FALSE_CONFLICT)
                 }
                 Ok(found) => return Ok(classify(found, unclear, is_mine)),
                 Err(e) => e,
@@ -235,7 +235,7 @@ fn classify(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) 
 }
 
 /// Keeps a later attempt's error from hiding that an earlier attempt may have been applied.
-fn with_unknown_outcome(mut error: StoreError, unclear: bool) -> StoreError {
+fn with_unknown_outcome(mut error: BucketError, unclear: bool) -> BucketError {
     if unclear && error.kind != ErrorKind::Unclear {
         error.reason = format!("{} (an earlier attempt got no response and may have succeeded)", error.reason);
         error.kind = ErrorKind::Unclear;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use common::fake::{DIALECTS, start};
 use netsy_fakestore::{Calls, Fault, FaultKind, Op};
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_objects::calls::{CallCounts, CallOutcome, ObjectKind};
 use netsy_objects::settle::{Settled, create_settled};
 
@@ -44,7 +44,7 @@ async fn a_retried_write_counts_both_attempts() {
 #[tokio::test]
 async fn each_kind_of_object_is_counted_separately() {
     let dir = tempfile::tempdir().expect("a directory");
-    let buckets = netsy_objects::open(&StorageConfig::file(dir.path())).await.expect("a bucket");
+    let buckets = netsy_objects::open(&BucketConfig::file(dir.path())).await.expect("a bucket");
     let keys =
         ["cluster.json", "elector.json", "nodes/a.json", KEY, "segments/1-2", "snapshots/1/x", "bootstrap.netsy"];
     for (key, kind) in keys.into_iter().zip(ObjectKind::ALL) {

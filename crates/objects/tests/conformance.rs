@@ -7,7 +7,7 @@ use bytes::Bytes;
 use common::fake::{config, start};
 use common::{Effort, Versions};
 use netsy_fakestore::{Calls, Dialect, FakeStore, Op};
-use netsy_objects::{CreateOutcome, Encryption, StorageConfig, open};
+use netsy_objects::{BucketConfig, CreateOutcome, Encryption, open};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fake_s3_conforms() {
@@ -34,7 +34,7 @@ async fn the_control_buckets_conform_below_a_prefix() {
     for (dialect, versions) in [(Dialect::S3, Versions::OfContent), (Dialect::Gcs, Versions::Unique)] {
         let fake = FakeStore::start(dialect).await.unwrap();
         fake.set_page_size(3);
-        let config = StorageConfig { key_prefix: "team/one".into(), ..config(&fake) };
+        let config = BucketConfig { key_prefix: "team/one".into(), ..config(&fake) };
         let effort = Effort { listed_keys: 20, race_rounds: 3, ..Effort::FULL };
         common::conforms(open(&config).await.unwrap().control, effort, versions).await;
         assert!(!fake.keys().is_empty());
@@ -47,7 +47,7 @@ async fn every_object_creation_names_the_customer_managed_key() {
     for dialect in [Dialect::S3, Dialect::Gcs] {
         let fake = FakeStore::start(dialect).await.unwrap();
         let encryption = Encryption::CustomerManaged { kms_key_id: "projects/p/keys/k".into() };
-        let buckets = open(&StorageConfig { encryption, ..config(&fake) }).await.unwrap();
+        let buckets = open(&BucketConfig { encryption, ..config(&fake) }).await.unwrap();
         let created = buckets.data.create("one", Bytes::from_static(b"1")).await.unwrap();
         let CreateOutcome::Created(version) = created else { panic!("it was there") };
         buckets.control.swap("one", Some(&version), Bytes::from_static(b"2")).await.unwrap();
@@ -78,7 +78,7 @@ async fn objects_do_not_inherit_the_buckets_default_class() {
         (Dialect::Azure, "x-ms-access-tier", "PREMIUM", None, None),
     ] {
         let fake = FakeStore::start(dialect).await.unwrap();
-        let buckets = open(&StorageConfig { class: Some(class.into()), ..config(&fake) }).await.unwrap();
+        let buckets = open(&BucketConfig { class: Some(class.into()), ..config(&fake) }).await.unwrap();
         for (bucket, expected) in [(buckets.data, data), (buckets.control, control)] {
             bucket.create("key", Bytes::new()).await.unwrap();
             assert_eq!(fake.last_header(header).as_deref(), expected, "{dialect:?} {class}");
@@ -101,7 +101,7 @@ async fn uploads_carry_a_checksum() {
 async fn azure_writes_name_the_encryption_scope() {
     let fake = FakeStore::start(Dialect::Azure).await.unwrap();
     let encryption = Encryption::CustomerManaged { kms_key_id: "scope1".into() };
-    let buckets = open(&StorageConfig { encryption, ..config(&fake) }).await.unwrap();
+    let buckets = open(&BucketConfig { encryption, ..config(&fake) }).await.unwrap();
     buckets.control.create("key", Bytes::new()).await.unwrap();
     buckets.control.get("key").await.unwrap();
     assert_eq!(fake.customer_keys(), [(Op::Put, "scope1".to_string())]);
@@ -113,10 +113,10 @@ async fn validate_and_open_reject_the_same_settings() {
         let fake = FakeStore::start(dialect).await.unwrap();
         assert_eq!(config(&fake).validate(), Ok(()));
         for (key, bad) in [
-            ("storage.bucket_name", StorageConfig { bucket: String::new(), ..config(&fake) }),
-            ("storage.key_prefix", StorageConfig { key_prefix: "a b".into(), ..config(&fake) }),
-            ("storage.endpoint", StorageConfig { allow_http: false, ..config(&fake) }),
-            ("storage.class", StorageConfig { class: Some("GLACIER".into()), ..config(&fake) }),
+            ("storage.bucket_name", BucketConfig { bucket: String::new(), ..config(&fake) }),
+            ("storage.key_prefix", BucketConfig { key_prefix: "a b".into(), ..config(&fake) }),
+            ("storage.endpoint", BucketConfig { allow_http: false, ..config(&fake) }),
+            ("storage.class", BucketConfig { class: Some("GLACIER".into()), ..config(&fake) }),
         ] {
             let reason = bad.validate().unwrap_err();
             assert!(reason.starts_with(key), "{reason}");

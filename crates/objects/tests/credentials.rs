@@ -14,7 +14,7 @@ use std::process::{Command, Output};
 use bytes::Bytes;
 use netsy_fakestore::{BUCKET, Calls, Dialect, FakeStore, Fault, FaultKind};
 use netsy_objects::retry::retried;
-use netsy_objects::{Encryption, Provider, StorageConfig, open};
+use netsy_objects::{BucketConfig, Encryption, Provider, open};
 
 use crate::common::token_server::TokenServer;
 
@@ -39,13 +39,13 @@ async fn child_writes() {
         (_, true) => Provider::Gcs,
         _ => Provider::S3,
     };
-    let config = StorageConfig {
+    let config = BucketConfig {
         bucket: BUCKET.into(),
         endpoint: Some(endpoint).filter(|endpoint| !endpoint.is_empty()),
         allow_http: true,
         encryption: Encryption::None,
         retry_max_age: std::time::Duration::from_secs(2),
-        ..StorageConfig::new(provider)
+        ..BucketConfig::new(provider)
     };
     if is_set(CHILD_WARNS) {
         println!("outcome: {}", config.endpoint_warning().unwrap_or("no warning".into()));

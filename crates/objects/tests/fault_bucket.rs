@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
-use netsy_objects::{Bucket, ErrorKind, RetryPolicy, StorageConfig, open};
+use netsy_objects::{Bucket, BucketConfig, ErrorKind, RetryPolicy, open};
 
 const POLICY: RetryPolicy = RetryPolicy {
     max_age: Duration::from_millis(300),
@@ -18,11 +18,11 @@ const POLICY: RetryPolicy = RetryPolicy {
 };
 
 async fn bucket(dir: &tempfile::TempDir) -> (Arc<dyn Bucket>, FaultBucket) {
-    let inner = open(&StorageConfig::file(dir.path())).await.unwrap().data;
+    let inner = open(&BucketConfig::file(dir.path())).await.unwrap().data;
     (Arc::clone(&inner), FaultBucket::new(inner).with_retry_policy(POLICY))
 }
 
-async fn create(bucket: &FaultBucket) -> Result<Settled, netsy_objects::StoreError> {
+async fn create(bucket: &FaultBucket) -> Result<Settled, netsy_objects::BucketError> {
     create_settled(bucket, "k", Bytes::from_static(b"mine"), &|b| b == b"mine").await
 }
 

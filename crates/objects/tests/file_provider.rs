@@ -11,14 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::sim_fs::SimFs;
 use common::{Effort, Versions};
-use netsy_objects::{Bucket, CreateOutcome, ErrorKind, StorageConfig, SwapOutcome, open, open_over};
+use netsy_objects::{Bucket, BucketConfig, CreateOutcome, ErrorKind, SwapOutcome, open, open_over};
 
 const CHILD_DIR: &str = "NETSY_TEST_COUNTER_FOLDER";
 const PROCESSES: usize = 4;
 const STEPS: usize = 100;
 
 async fn bucket(path: &std::path::Path) -> std::sync::Arc<dyn Bucket> {
-    open(&StorageConfig::file(path)).await.unwrap().data
+    open(&BucketConfig::file(path)).await.unwrap().data
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,7 +30,7 @@ async fn conforms() {
 #[tokio::test(flavor = "multi_thread")]
 async fn conforms_below_a_prefix() {
     let dir = tempfile::tempdir().unwrap();
-    let config = StorageConfig { key_prefix: "team/one".into(), ..StorageConfig::file(dir.path().join("new/folder")) };
+    let config = BucketConfig { key_prefix: "team/one".into(), ..BucketConfig::file(dir.path().join("new/folder")) };
     let buckets = open(&config).await.unwrap();
     common::conforms(buckets.data, Effort { listed_keys: 50, race_rounds: 5, ..Effort::FULL }, Versions::Unique).await;
     assert!(dir.path().join("new/folder/team/one/s/one").exists());
@@ -40,7 +40,7 @@ async fn conforms_below_a_prefix() {
 async fn an_emptied_directory_takes_writes_again() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store");
-    let config = StorageConfig { key_prefix: "prod".into(), ..StorageConfig::file(&path) };
+    let config = BucketConfig { key_prefix: "prod".into(), ..BucketConfig::file(&path) };
     let bucket = open(&config).await.unwrap().data;
     let deletions: [&[&str]; 4] = [&[], &["prod", ".netsy"], &["prod", ".netsy/locks"], &[""]];
     for deleted in deletions {
@@ -252,10 +252,10 @@ async fn an_unusable_directory_is_refused_with_the_reason() {
     for (path, expected_text) in
         [(file.join("below"), "below"), (file.clone(), "file"), (std::path::PathBuf::new(), "storage.path is empty")]
     {
-        let e = open(&StorageConfig::file(&path)).await.unwrap_err();
+        let e = open(&BucketConfig::file(&path)).await.unwrap_err();
         assert!(e.to_string().contains(expected_text), "{e}");
     }
-    let config = StorageConfig { key_prefix: "../up".into(), ..StorageConfig::file(dir.path()) };
+    let config = BucketConfig { key_prefix: "../up".into(), ..BucketConfig::file(dir.path()) };
     assert!(open(&config).await.unwrap_err().to_string().contains("storage.key_prefix"));
 }
 
@@ -280,7 +280,7 @@ async fn files_put_there_by_hand_are_objects() {
 async fn the_timeout_grows_with_the_object_size() {
     ignore_stalls();
     let dir = tempfile::tempdir().unwrap();
-    let config = StorageConfig { timeout: Duration::from_millis(300), ..StorageConfig::file(dir.path()) };
+    let config = BucketConfig { timeout: Duration::from_millis(300), ..BucketConfig::file(dir.path()) };
     let disk = SimFs::new().slow(Duration::from_millis(10));
     let bucket = open_over(&config, Arc::new(disk)).await.unwrap().data;
     // 64 pieces.

@@ -10,18 +10,18 @@ use common::fake::{DIALECTS, config, start, start_all};
 use futures::future::join_all;
 use netsy_fakestore::{Calls, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::settle::{Settled, swap_settled};
-use netsy_objects::{Bucket, StorageConfig, StoreError, Version, open};
+use netsy_objects::{Bucket, BucketConfig, BucketError, Version, open};
 
 const TRAEFIK: &str = "404 page not found\n";
 
-async fn upload(bucket: &dyn Bucket, bytes: usize) -> Result<(), StoreError> {
+async fn upload(bucket: &dyn Bucket, bytes: usize) -> Result<(), BucketError> {
     let mut upload = bucket.upload("key").await?;
     upload.write(vec![0; bytes].into()).await?;
     upload.finish().await
 }
 
 /// Makes every kind of call, and expects each to fail.
-async fn errors(bucket: &dyn Bucket) -> Vec<StoreError> {
+async fn errors(bucket: &dyn Bucket) -> Vec<BucketError> {
     vec![
         bucket.get("key").await.unwrap_err(),
         bucket.get_range("key", 0..1).await.unwrap_err(),
@@ -78,7 +78,7 @@ async fn calls_outlast_a_short_outage_behind_a_proxy() {
 async fn a_missing_bucket_is_a_permanent_error_for_every_call() {
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
-        let bucket = open(&StorageConfig { bucket: "nowhere".into(), ..config(&fake) }).await.unwrap().data;
+        let bucket = open(&BucketConfig { bucket: "nowhere".into(), ..config(&fake) }).await.unwrap().data;
         for error in errors(&*bucket).await {
             assert!(error.reason.contains("does not exist"), "{dialect:?}: {error}");
             assert!(!error.is_retryable(), "{dialect:?}: {error}");

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use common::sim_fs::SimFs;
 use netsy_objects::fs_ops::FsOps;
-use netsy_objects::{Bucket, CreateOutcome, StorageConfig, SwapOutcome, open_over};
+use netsy_objects::{Bucket, BucketConfig, CreateOutcome, SwapOutcome, open_over};
 use parking_lot::Mutex;
 
 const KEYS: [&str; 6] = ["cluster.json", "log/1", "log/2", "nodes/a/deep.json", "part/x", "part/y"];
@@ -19,7 +19,7 @@ const KEYS: [&str; 6] = ["cluster.json", "log/1", "log/2", "nodes/a/deep.json", 
 const DELETED: [&str; 2] = ["nodes/a/deep.json", "part/y"];
 const SEEDS_PER_CUT: u64 = 6;
 
-async fn bucket(fs: &SimFs, config: &StorageConfig) -> Option<Arc<dyn Bucket>> {
+async fn bucket(fs: &SimFs, config: &BucketConfig) -> Option<Arc<dyn Bucket>> {
     Some(open_over(config, Arc::new(fs.clone())).await.ok()?.data)
 }
 
@@ -101,7 +101,7 @@ enum Observation {
 /// Returns the history's number of operations, if it finished before the cut.
 async fn run(cut: u64, observation: Observation) -> Option<u64> {
     let dir = tempfile::tempdir().unwrap();
-    let config = StorageConfig::file(dir.path());
+    let config = BucketConfig::file(dir.path());
     let fs = SimFs::new();
     // The observer opens the store first.
     let observer = bucket(&fs.bystander(), &config).await.unwrap();
@@ -190,7 +190,7 @@ async fn large_objects_are_synced_incrementally() {
     const MIB: usize = 1 << 20;
     let dir = tempfile::tempdir().unwrap();
     let fs = SimFs::new();
-    let bucket = bucket(&fs, &StorageConfig::file(dir.path())).await.expect("a bucket");
+    let bucket = bucket(&fs, &BucketConfig::file(dir.path())).await.expect("a bucket");
     let body = Bytes::from(vec![7; 4 * MIB]);
     assert!(matches!(bucket.create("log/1", body.clone()).await, Ok(CreateOutcome::Created(_))));
     let mut upload = bucket.upload("part/x").await.expect("an upload");

@@ -8,7 +8,7 @@ use common::fake::{DIALECTS, config, start, stop};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::probe::live::{self, Permission, Step};
 use netsy_objects::probe::{ConditionCheck, probe};
-use netsy_objects::{StorageConfig, SwapOutcome, open};
+use netsy_objects::{BucketConfig, SwapOutcome, open};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn suitable_stores_pass_and_are_left_clean() {
@@ -38,7 +38,7 @@ async fn the_probe_objects_of_a_node_whose_clock_is_hours_behind_are_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_file_provider_needs_no_probe() {
     let dir = tempfile::tempdir().unwrap();
-    let bucket = open(&StorageConfig::file(dir.path())).await.unwrap().data;
+    let bucket = open(&BucketConfig::file(dir.path())).await.unwrap().data;
     probe(&*bucket).await.unwrap();
     assert!(bucket.list("", None, 1).await.unwrap().is_empty());
 }
@@ -84,7 +84,7 @@ async fn damage_and_missing_versions_are_found() {
 async fn an_unavailable_store_is_distinguished_from_an_unsuitable_one() {
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
-        let config = StorageConfig { retry_max_age: Duration::from_millis(500), ..config(&fake) };
+        let config = BucketConfig { retry_max_age: Duration::from_millis(500), ..config(&fake) };
         let bucket = open(&config).await.unwrap().data;
         fake.inject(Fault::new(Calls::all(), FaultKind::StatusBefore(403)));
         let failed = probe(&*bucket).await.unwrap_err();
@@ -225,7 +225,7 @@ async fn the_repeated_check_raises_no_false_alarm_and_leaves_at_most_one_object(
 
 async fn live_steps(fake: &FakeStore) -> Vec<Step> {
     // An overloaded machine needs longer than the usual timeout for the large object.
-    let patient = StorageConfig { timeout: Duration::from_secs(30), ..config(fake) };
+    let patient = BucketConfig { timeout: Duration::from_secs(30), ..config(fake) };
     let buckets = open(&patient).await.unwrap();
     let mut steps = vec![];
     live::check(&*buckets.data, 8 << 20, &mut |step| steps.push(step)).await;

@@ -8,19 +8,19 @@ use common::{Effort, Versions};
 use netsy_fakestore::BUCKET;
 use netsy_fakestore::real::RealServer as Server;
 use netsy_objects::probe::{ProbeFailed, probe};
-use netsy_objects::{Bucket, Encryption, Provider, StorageConfig, open};
+use netsy_objects::{Bucket, BucketConfig, Encryption, Provider, open};
 
 /// A small workload, because SeaweedFS queues contending writers, for seconds if there are many.
 const FEW: Effort = Effort { listed_keys: 2_500, race_rounds: 5, race_width: 3, counter_tasks: 2, counter_steps: 10 };
 
-fn config(server: &Server) -> StorageConfig {
+fn config(server: &Server) -> BucketConfig {
     common::fake::credentials();
-    StorageConfig {
+    BucketConfig {
         bucket: BUCKET.into(),
         endpoint: Some(server.endpoint()),
         allow_http: true,
         encryption: Encryption::None,
-        ..StorageConfig::new(Provider::S3)
+        ..BucketConfig::new(Provider::S3)
     }
 }
 
@@ -37,7 +37,7 @@ async fn assert_empty(bucket: &dyn Bucket) {
 }
 
 /// The server's 404s must have the error codes that distinguish them from a proxy's.
-async fn assert_404s_are_believed(config: &StorageConfig) {
+async fn assert_404s_are_believed(config: &BucketConfig) {
     let bucket = open(config).await.unwrap().data;
     assert!(bucket.get("absent/key").await.unwrap().is_none());
     assert!(bucket.download("absent/key").await.unwrap().is_none());
@@ -45,7 +45,7 @@ async fn assert_404s_are_believed(config: &StorageConfig) {
         assert_eq!(bucket.get_range("absent/key", range).await.unwrap(), None);
     }
     bucket.delete("absent/key").await.unwrap();
-    let missing = open(&StorageConfig { bucket: "missing".into(), ..config.clone() }).await.unwrap().data;
+    let missing = open(&BucketConfig { bucket: "missing".into(), ..config.clone() }).await.unwrap().data;
     for error in [missing.get("key").await.unwrap_err(), missing.get_range("key", 0..0).await.unwrap_err()] {
         assert!(!error.is_retryable() && error.reason.contains("correct storage.bucket_name"), "{error}");
     }
@@ -58,7 +58,7 @@ async fn the_404s_of_seaweedfs_and_other_real_servers_are_believed() {
         assert_404s_are_believed(&config(&server)).await;
     }
     let server = Server::azurite();
-    assert_404s_are_believed(&StorageConfig { provider: Provider::Azure, ..config(&server) }).await;
+    assert_404s_are_believed(&BucketConfig { provider: Provider::Azure, ..config(&server) }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,13 +89,13 @@ async fn rclones_server_is_refused_as_it_ignores_conditions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn azurite_conforms_and_passes_the_probe() {
     let server = Server::azurite();
-    let config = StorageConfig { provider: Provider::Azure, ..config(&server) };
+    let config = BucketConfig { provider: Provider::Azure, ..config(&server) };
     let buckets = open(&config).await.unwrap();
     probe(&*buckets.data).await.unwrap();
     assert_empty(&*buckets.data).await;
     common::conforms(buckets.data, Effort { listed_keys: 200, ..FEW }, Versions::Unique).await;
 
-    let missing = open(&StorageConfig { bucket: "missing".into(), ..config }).await.unwrap().data;
+    let missing = open(&BucketConfig { bucket: "missing".into(), ..config }).await.unwrap().data;
     for error in [missing.get("key").await.unwrap_err(), missing.delete("key").await.unwrap_err()] {
         assert!(!error.is_retryable() && error.reason.contains("correct storage.bucket_name"), "{error}");
     }

@@ -11,22 +11,22 @@ use bytes::Bytes;
 use common::fake::{DIALECTS, RETRY_MAX_AGE, config, start, start_all, stop};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
-use netsy_objects::{Bucket, CreateOutcome, ErrorKind, StorageConfig, StoreError, SwapOutcome, Version, open};
+use netsy_objects::{Bucket, BucketConfig, BucketError, CreateOutcome, ErrorKind, SwapOutcome, Version, open};
 use tokio::time::Instant;
 
 /// The request timeout. Short enough to wait for, so the tests use a clock that ignores stalls.
 const TIMEOUT: Duration = Duration::from_secs(1);
 const KEY: &str = "log/00000000000000000001.netsy";
 
-async fn create(bucket: &dyn Bucket, text: &'static str) -> Result<Settled, StoreError> {
+async fn create(bucket: &dyn Bucket, text: &'static str) -> Result<Settled, BucketError> {
     create_settled(bucket, KEY, Bytes::from_static(text.as_bytes()), &move |b| b == text.as_bytes()).await
 }
 
-async fn swap(bucket: &dyn Bucket, from: &Version, text: &'static str) -> Result<Settled, StoreError> {
+async fn swap(bucket: &dyn Bucket, from: &Version, text: &'static str) -> Result<Settled, BucketError> {
     swap_settled(bucket, KEY, Some(from), Bytes::from_static(text.as_bytes()), &move |b| b == text.as_bytes()).await
 }
 
-fn mine(settled: Result<Settled, StoreError>) -> Version {
+fn mine(settled: Result<Settled, BucketError>) -> Version {
     match settled {
         Ok(Settled::Mine(version)) => version,
         other => panic!("not mine: {other:?}"),
@@ -264,7 +264,7 @@ async fn no_connection_is_unavailable_and_certainly_not_written() {
     ignore_stalls();
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
-        let config = StorageConfig { retry_max_age: Duration::from_millis(400), ..config(&fake) };
+        let config = BucketConfig { retry_max_age: Duration::from_millis(400), ..config(&fake) };
         let bucket = open(&config).await.unwrap().data;
         stop(fake).await;
         assert_eq!(bucket.create(KEY, Bytes::new()).await.unwrap_err().kind, ErrorKind::Unavailable);
@@ -346,7 +346,7 @@ async fn permanent_errors_are_not_retried() {
     .await;
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
-        let bucket = open(&StorageConfig { bucket: "nowhere".into(), ..config(&fake) }).await.unwrap().data;
+        let bucket = open(&BucketConfig { bucket: "nowhere".into(), ..config(&fake) }).await.unwrap().data;
         for error in [
             bucket.get(KEY).await.unwrap_err(),
             bucket.list("log/", None, 1).await.unwrap_err(),
@@ -500,7 +500,7 @@ async fn any_fault_on_any_write_gives_the_same_final_state() {
         for dialect in DIALECTS {
             for kind in &kinds {
                 let fake = FakeStore::start(dialect).await.unwrap();
-                let buckets = open(&StorageConfig { timeout: TIMEOUT, ..config(&fake) }).await.unwrap();
+                let buckets = open(&BucketConfig { timeout: TIMEOUT, ..config(&fake) }).await.unwrap();
                 runs.push((dialect, kind.clone(), (fake, buckets)));
             }
         }
@@ -558,7 +558,7 @@ async fn a_locked_azure_blob_is_an_error_and_not_a_lost_race() {
 async fn a_throttled_write_is_retried_without_back_off_at_first() {
     ignore_stalls();
     let fake = FakeStore::start(Dialect::Gcs).await.unwrap();
-    let buckets = open(&StorageConfig { retry_max_age: Duration::from_secs(4), ..config(&fake) }).await.unwrap();
+    let buckets = open(&BucketConfig { retry_max_age: Duration::from_secs(4), ..config(&fake) }).await.unwrap();
     fake.inject(put_fault(FaultKind::StatusBefore(429)).times(9));
     mine(create(&*buckets.control, "mine").await);
 }

@@ -39,9 +39,9 @@ pub enum LocalOp {
     Led(Session, Term),
 }
 
-/// An object storage request. Each ends with exactly one [`StoreDone`](crate::event::Event::StoreDone).
+/// An object storage request. Each ends with exactly one [`BucketDone`](crate::event::Event::BucketDone).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StoreCall {
+pub enum BucketCall {
     /// Reads `cluster.json`. Every attempt must be a new read that starts after this command (R9).
     ReadManifest,
     /// Compare-and-swaps `cluster.json`.
@@ -207,17 +207,17 @@ pub enum Command {
     },
     /// Starts an object storage request.
     Store {
-        /// Identifies the request in its `StoreDone`.
+        /// Identifies the request in its `BucketDone`.
         call: CallId,
         /// The request.
-        what: StoreCall,
+        what: BucketCall,
     },
     /// A hint that a takeover's `LoadLog` will probably follow the manifest read, so its first LIST may start now.
     ///
     /// `LoadLog` lists again if this listing is old, failed, or ends before the part of the object log that the local
     /// log is known to match (decision 0012).
     ListAhead,
-    /// Cancels a `LoadLog` or `CreateSeal`. It still ends with `StoreDone`.
+    /// Cancels a `LoadLog` or `CreateSeal`. It still ends with `BucketDone`.
     Abandon(CallId),
     /// Replica: opens a stream to the Primary, closing any older one.
     Follow {

@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::election::failover::Failover;
 use crate::election::steady::Steadiness;
 use crate::election::stop::BucketCheck;
-use crate::event::{CallId, Event, LocalSeq, StoreResult};
+use crate::event::{BucketResult, CallId, Event, LocalSeq};
 use crate::invariants::Watermarks;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
@@ -197,7 +197,7 @@ impl Engine {
             Event::PeerDown(node) => self.on_peer_down(node),
             Event::LocalDone(seq) => self.on_local_done(seq),
             Event::LogPiece { call, piece } => self.on_log_piece(call, piece),
-            Event::StoreDone { call, result } => self.on_store(call, result),
+            Event::BucketDone { call, result } => self.on_store(call, result),
             Event::StreamHello { stream, hello } => self.on_hello(stream, *hello),
             Event::FromReplica { stream, frame: ToPrimary::Receipt(receipt) } => self.on_receipt(stream, receipt),
             Event::FromReplica { stream, frame: ToPrimary::Alive(alive) } => {
@@ -319,7 +319,7 @@ impl Engine {
 
     // ---- object storage responses ----
 
-    fn on_store(&mut self, call: CallId, result: StoreResult) {
+    fn on_store(&mut self, call: CallId, result: BucketResult) {
         let Some(purpose) = self.outbox.complete(call) else { return };
         self.store.record(self.now, &result);
         match purpose {

@@ -53,7 +53,7 @@ pub enum LogPiece {
 /// The result of an object storage request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // Few exist at a time.
-pub enum StoreResult {
+pub enum BucketResult {
     /// The result of `ReadManifest`, or `None` if there is no manifest.
     Manifest(Option<Manifest>),
     /// The result of `ReadLock`, or `None` if there is no lock.
@@ -109,11 +109,11 @@ pub enum Event {
         piece: LogPiece,
     },
     /// An object storage request ended.
-    StoreDone {
+    BucketDone {
         /// The request.
         call: CallId,
         /// Its result.
-        result: StoreResult,
+        result: BucketResult,
     },
     /// Primary: a replica opened a stream.
     StreamHello {

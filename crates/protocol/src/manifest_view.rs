@@ -1,10 +1,10 @@
 //! This node's view of the manifest, and how it learns of new terms (R1).
 
-use crate::command::StoreCall;
+use crate::command::BucketCall;
 use crate::config::{Config, Millis};
 use crate::delegation::Elections;
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::manifest::{Manifest, ProcessId};
 use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
@@ -31,13 +31,13 @@ impl ManifestRead {
     }
 }
 
-impl From<StoreResult> for ManifestRead {
-    fn from(result: StoreResult) -> Self {
+impl From<BucketResult> for ManifestRead {
+    fn from(result: BucketResult) -> Self {
         match result {
-            StoreResult::Manifest(Some(manifest)) => {
+            BucketResult::Manifest(Some(manifest)) => {
                 Self::Found(ClusterState { manifest, elections: Elections::Bucket, moved_here: None })
             }
-            StoreResult::Manifest(None) => Self::Absent,
+            BucketResult::Manifest(None) => Self::Absent,
             _ => Self::Failed,
         }
     }
@@ -143,7 +143,7 @@ impl ManifestView {
             if let Some(term) = self.pending_term.take() {
                 self.refreshed_term = self.refreshed_term.max(term);
             }
-            outbox.store(Purpose::RefreshManifest, StoreCall::ReadManifest);
+            outbox.store(Purpose::RefreshManifest, BucketCall::ReadManifest);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The engine's outputs for the driver, in order, and the object storage calls that await a response.
 
-use crate::command::{Command, LocalOp, Report, StoreCall};
+use crate::command::{BucketCall, Command, LocalOp, Report};
 use crate::config::Millis;
 use crate::delegation::{Elections, NoOp};
 use crate::event::{CallId, LocalSeq, StreamId};
@@ -104,7 +104,7 @@ impl Outbox {
     }
 
     /// Starts an object storage call. It is in flight until it is completed or abandoned.
-    pub(crate) fn store(&mut self, purpose: Purpose, what: StoreCall) -> CallId {
+    pub(crate) fn store(&mut self, purpose: Purpose, what: BucketCall) -> CallId {
         let call = self.begin_call(purpose);
         self.push(Command::Store { call, what });
         call

@@ -192,7 +192,7 @@ pub enum Output {
     /// Tests whether the bucket takes writes and has the end of the log, for the Primary of this term. Ends with
     /// [`Input::BucketTested`].
     TestBucket(Term),
-    /// Compare-and-swaps `cluster.json`, and ends with `Event::StoreDone`.
+    /// Compare-and-swaps `cluster.json`, and ends with `Event::BucketDone`.
     SwapManifest {
         call: CallId,
         /// The nonce of the expected manifest, or `None` if there must be none.

@@ -2,7 +2,7 @@
 
 use crate::config::Millis;
 use crate::election::health::STORE_TIMEOUT;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 
 /// Requests that have failed for this long are an outage.
 const FAILING_MAX: Millis = 1_000;
@@ -46,15 +46,15 @@ impl StoreHealth {
     }
 
     /// Records the result of one of the engine's own calls.
-    pub(crate) fn record(&mut self, now: Millis, result: &StoreResult) {
+    pub(crate) fn record(&mut self, now: Millis, result: &BucketResult) {
         match result {
-            StoreResult::Unknown | StoreResult::Refused(_) => {
+            BucketResult::Unknown | BucketResult::Refused(_) => {
                 self.failing_since.get_or_insert(now);
                 self.calls_failing_since.get_or_insert(now);
             }
             _ => self.record_success(now),
         }
-        if *result == StoreResult::Done {
+        if *result == BucketResult::Done {
             self.last_write = Some(now);
         }
     }

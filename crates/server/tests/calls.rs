@@ -15,7 +15,7 @@ use netsy_clients::health_client::HealthClient;
 use netsy_mvcc::WriteRequest;
 use netsy_mvcc::auth::{AuthChange, Caller};
 use netsy_node::NodeConfig;
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_server::ServerConfig;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -494,7 +494,7 @@ async fn a_client_whose_calls_are_rejected_may_ping() {
 #[tokio::test]
 async fn deadlines_of_client_and_server() {
     // Nothing commits before its chunk is in the bucket, and the bucket is slow.
-    let slow = |node: &mut NodeConfig, storage: &mut StorageConfig| {
+    let slow = |node: &mut NodeConfig, storage: &mut BucketConfig| {
         node.quorum = 0;
         node.copies_min = 2;
         storage.extra_latency = Duration::from_millis(400);
@@ -565,7 +565,7 @@ async fn the_servers_timeout_does_not_limit_a_scan() {
 #[tokio::test]
 async fn renewals_of_one_stream_share_leadership_confirmations() {
     // Each leadership confirmation is a read of the bucket.
-    let slow = |node: &mut NodeConfig, storage: &mut StorageConfig| {
+    let slow = |node: &mut NodeConfig, storage: &mut BucketConfig| {
         node.quorum = 0;
         node.copies_min = 2;
         storage.extra_latency = Duration::from_millis(100);

@@ -12,7 +12,7 @@ use flate2::write::GzEncoder;
 use http::HeaderMap;
 use netsy_api::etcdserverpb::*;
 use netsy_node::NodeConfig;
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_server::ServerConfig;
 use prost::Message;
 use std::io::Write;
@@ -241,7 +241,7 @@ fn long_renewal() -> Bytes {
 /// response blocks on flow control.
 #[tokio::test]
 async fn an_unread_stream_does_not_block_other_compressed_calls() {
-    let change = |node: &mut NodeConfig, storage: &mut StorageConfig| {
+    let change = |node: &mut NodeConfig, storage: &mut BucketConfig| {
         // Each leadership confirmation then needs object storage.
         node.copies_min = 2;
         storage.extra_latency = Duration::from_millis(10);

@@ -13,7 +13,7 @@ use netsy_clients::operator_client::OperatorClient;
 use netsy_node::watch::NewWatch;
 use netsy_node::{Node, NodeConfig, Opened};
 use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
-use netsy_objects::{Buckets, StorageConfig};
+use netsy_objects::{BucketConfig, Buckets};
 use netsy_server::ServerConfig;
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, VecDeque};
@@ -117,7 +117,7 @@ async fn opened(change: impl FnOnce(&mut NodeConfig)) -> (Opened, Arc<FaultBucke
     let data = tempfile::tempdir().unwrap();
     let mut config = node_config(data.path());
     change(&mut config);
-    let buckets = netsy_objects::open(&StorageConfig::file(data.path().join("bucket"))).await.unwrap();
+    let buckets = netsy_objects::open(&BucketConfig::file(data.path().join("bucket"))).await.unwrap();
     let bucket = Arc::new(FaultBucket::new(buckets.data));
     let buckets = Buckets { data: bucket.clone(), control: bucket.clone(), metrics: buckets.metrics };
     (common::open(config, buckets).await, bucket, data)

@@ -71,7 +71,7 @@ async fn change<T>(
         let code = match error {
             MemberError::NotFound => Code::NotFound,
             MemberError::InvalidUrls => Code::InvalidArgument,
-            MemberError::Unhealthy | MemberError::Storage(_) | MemberError::VoteStays(_) => Code::Unavailable,
+            MemberError::Unhealthy | MemberError::Bucket(_) | MemberError::VoteStays(_) => Code::Unavailable,
             _ => Code::FailedPrecondition,
         };
         Status::new(code, error.to_string())

@@ -60,7 +60,7 @@ pub fn status(error: NodeError) -> Status {
         NodeError::Unavailable(Unavailable::NotPrimary) => Status::new(Code::Unavailable, NOT_PRIMARY),
         NodeError::Unavailable(reason) => Status::new(Code::Unavailable, reason.to_string()),
         // Another node can serve the request, and clients retry only this code.
-        NodeError::Storage(_) => Status::new(Code::Unavailable, error.to_string()),
+        NodeError::Database(_) => Status::new(Code::Unavailable, error.to_string()),
     }
 }
 

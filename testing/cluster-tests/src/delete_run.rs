@@ -3,7 +3,7 @@
 //! It opens the bucket with netsy's own client, so that it finds the same credentials and endpoint as the nodes did.
 
 use anyhow::{Result, bail, ensure};
-use netsy_objects::{Provider, StorageConfig};
+use netsy_objects::{BucketConfig, Provider};
 use std::time::Duration;
 
 const UUID_CHARACTERS: usize = 36;
@@ -40,7 +40,7 @@ pub async fn delete(location: &Location) -> Result<()> {
     let prefix = &location.prefix;
     ensure!(is_prefix_of_run(prefix), "the prefix {prefix:?} is not a run's: give one that ends in netsy-test-UUID");
 
-    let mut config = StorageConfig::new(location.provider);
+    let mut config = BucketConfig::new(location.provider);
     config.bucket = location.bucket.clone();
     config.key_prefix = prefix.clone();
     let bucket = netsy_objects::open(&config).await?.data;

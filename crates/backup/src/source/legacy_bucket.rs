@@ -11,7 +11,7 @@ use netsy_api::log::{Mutation, Row};
 use netsy_bucket::format::legacy_stream::LegacyReader;
 use netsy_bucket::read::{ReadError, get};
 use netsy_objects::retry::{list_all, retried};
-use netsy_objects::{Bucket, StoreError, layout};
+use netsy_objects::{Bucket, BucketError, layout};
 use std::io::{self, Read};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -111,7 +111,7 @@ fn row(record: Record, Moment { revision, time }: Moment) -> Row {
 
 struct Download<'a> {
     runtime: &'a Handle,
-    body: BoxStream<'static, Result<Bytes, StoreError>>,
+    body: BoxStream<'static, Result<Bytes, BucketError>>,
     piece: Bytes,
 }
 

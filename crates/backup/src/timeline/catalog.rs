@@ -11,7 +11,7 @@ use netsy_bucket::log::{LogListing, Source};
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::{list_snapshots, read_snapshot_manifest};
 use netsy_objects::retry::retried;
-use netsy_objects::{StoreError, layout};
+use netsy_objects::{BucketError, layout};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -159,7 +159,7 @@ impl Timeline {
         self.damage().iter().any(|known| matches!(known, ReadError::Store(_)))
     }
 
-    fn record_earlier_key(&self, error: StoreError) {
+    fn record_earlier_key(&self, error: BucketError) {
         if !self.lacks_earlier_key() {
             self.record_damage(error.into());
         }

@@ -5,7 +5,7 @@ use crate::control::feature_level::FeatureLevel;
 use crate::control::manifest::{CHECKSUMMED_SCHEMA_VERSION, ClusterManifest, JsonObject, ManifestError};
 use netsy_api::destination::Destination;
 use netsy_api::ids::{ClusterUid, Nonce};
-use netsy_objects::bucket::{Bucket, StoreError, Version};
+use netsy_objects::bucket::{Bucket, BucketError, Version};
 use netsy_objects::layout;
 use netsy_objects::layout::PROBE_PREFIX;
 use netsy_objects::retry::retried;
@@ -52,7 +52,7 @@ pub enum ClaimError {
     #[error("{bucket} has changed during this command: run it again")]
     Changed { bucket: String },
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(#[from] BucketError),
     #[error(transparent)]
     Encoding(#[from] ManifestError),
 }
@@ -64,7 +64,7 @@ impl Claim {
     }
 
     /// The claim in `bucket`, if its `cluster.json` is one.
-    pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, StoreError> {
+    pub async fn read(bucket: &dyn Bucket) -> Result<Option<(Self, Version)>, BucketError> {
         let Some(object) = retried(bucket, || bucket.get(layout::CLUSTER)).await? else { return Ok(None) };
         Ok(Self::from_json(&object.bytes).ok().map(|claim| (claim, object.version)))
     }

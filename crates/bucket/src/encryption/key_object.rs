@@ -2,7 +2,7 @@
 
 use crate::control::manifest::{JsonObject, ManifestError};
 use netsy_api::ids::UnixMillis;
-use netsy_objects::bucket::{Bucket, Result, StoreError, Version};
+use netsy_objects::bucket::{Bucket, BucketError, Result, Version};
 use netsy_objects::layout;
 use netsy_objects::layout::KeyId;
 use netsy_objects::retry::{list_all, retried};
@@ -74,12 +74,12 @@ impl KeyObject {
         let remedy = "copy it back from a backup, because the objects that it encrypts need it";
         let Some(object) = retried(bucket, || bucket.get(&key)).await? else {
             let reason = format!("data key {id} is missing in {}: {remedy}", bucket.describe());
-            return Err(StoreError::refused("get", key, reason));
+            return Err(BucketError::refused("get", key, reason));
         };
         match Self::from_json(&object.bytes) {
             Ok(found) if found.id == id => Ok((found, object.version)),
-            Ok(found) => Err(StoreError::refused("get", key, format_args!("it is data key {}: {remedy}", found.id))),
-            Err(error) => Err(StoreError::refused("get", key, format_args!("{error}: {remedy}"))),
+            Ok(found) => Err(BucketError::refused("get", key, format_args!("it is data key {}: {remedy}", found.id))),
+            Err(error) => Err(BucketError::refused("get", key, format_args!("{error}: {remedy}"))),
         }
     }
 
@@ -95,7 +95,7 @@ impl KeyObject {
         expected: Option<&Version>,
     ) -> Result<bool> {
         let key = format!("{prefix}{}", layout::data_key(self.id));
-        let bytes = self.to_json().map_err(|error| StoreError::refused("swap", &key, error))?;
+        let bytes = self.to_json().map_err(|error| BucketError::refused("swap", &key, error))?;
         let settled = swap_settled(bucket, &key, expected, bytes.clone().into(), &|found| found == bytes).await?;
         Ok(matches!(settled, Settled::Mine(_)))
     }

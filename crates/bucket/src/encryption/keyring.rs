@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
 use netsy_api::ids::UnixMillis;
-use netsy_objects::bucket::{Bucket, ErrorKind, Result, StoreError};
+use netsy_objects::bucket::{Bucket, BucketError, ErrorKind, Result};
 use netsy_objects::layout;
 use netsy_objects::layout::KeyId;
 use netsy_objects::retry::retried;
@@ -108,12 +108,12 @@ impl KeySettings {
                 };
                 wrapped.await.map_err(|failure| {
                     let reason = format!("wrapping key {}: {}", wrapping_key.name(), failure.reason);
-                    StoreError::new(failure.kind, "wrap", layout::data_key(key.id()), reason)
+                    BucketError::new(failure.kind, "wrap", layout::data_key(key.id()), reason)
                 })
             };
             if self.is_empty() {
                 let reason = format!("no wrapping key is configured: set {SETTING}");
-                return Err(StoreError::refused("wrap", layout::data_key(key.id()), reason));
+                return Err(BucketError::refused("wrap", layout::data_key(key.id()), reason));
             }
             try_join_all(self.wrapping_keys.iter().map(wrap)).await
         })
@@ -145,7 +145,7 @@ impl KeySettings {
             let wrapped_by = object.wrapped_by().join(" or ");
             let problem = if reasons.is_empty() { format!("add it to {SETTING}") } else { reasons.join("; ") };
             let reason = format!("data key {id} needs the wrapping key {wrapped_by}: {problem}");
-            Err(StoreError::new(kind, "unwrap", layout::data_key(id), reason))
+            Err(BucketError::new(kind, "unwrap", layout::data_key(id), reason))
         })
     }
 }
@@ -166,7 +166,7 @@ pub struct Keyring {
     /// A copy from the data directory, for when the bucket lacks it.
     recalled: Mutex<Option<KeyObject>>,
     /// The last failure, which those who waited for that attempt share. Held during an attempt.
-    loading: tokio::sync::Mutex<Option<(KeyId, Instant, StoreError)>>,
+    loading: tokio::sync::Mutex<Option<(KeyId, Instant, BucketError)>>,
     current: watch::Sender<Option<KeyId>>,
     /// The manifest says that no plaintext remains, so the cluster has not written any that turns up.
     refuses_plaintext: AtomicBool,
@@ -234,7 +234,7 @@ impl Keyring {
             };
             Ok(self.remember(self.settings.unwrap(&object).await?, object))
         };
-        load.await.inspect_err(|error: &StoreError| *failure = Some((id, Instant::now(), error.clone())))
+        load.await.inspect_err(|error: &BucketError| *failure = Some((id, Instant::now(), error.clone())))
     }
 
     /// Makes `object` stand in for the bucket's if that cannot be read.
@@ -337,7 +337,7 @@ impl Keyring {
 }
 
 fn generate() -> Result<DataKey> {
-    DataKey::generate().map_err(|reason| StoreError::refused("wrap", layout::DATA_KEYS, reason))
+    DataKey::generate().map_err(|reason| BucketError::refused("wrap", layout::DATA_KEYS, reason))
 }
 
 /// The key with which to write the object `name`, if the cluster encrypts.
@@ -348,7 +348,7 @@ pub(crate) async fn key_to_write(bucket: &KeyedBucket, name: &str) -> Result<Opt
         None if keyring.settings.required => {
             let reason =
                 "storage.encryption_required is set, but the cluster has no data key: unset it until it has one";
-            Err(StoreError::refused("create", name, reason))
+            Err(BucketError::refused("create", name, reason))
         }
         None => Ok(None),
     }
@@ -368,7 +368,7 @@ pub(super) async fn key_by_id(bucket: &KeyedBucket, name: &str, id: KeyId) -> Re
     match bucket.keyring() {
         Some(keyring) => retried(&**bucket, || keyring.key(id)).await,
         None => {
-            Err(StoreError::refused("get", name, format_args!("it is encrypted with data key {id}: set {SETTING}")))
+            Err(BucketError::refused("get", name, format_args!("it is encrypted with data key {id}: set {SETTING}")))
         }
     }
 }
@@ -383,5 +383,5 @@ pub(super) fn check_plaintext_allowed(bucket: &KeyedBucket, name: &str) -> Resul
     } else {
         return Ok(());
     };
-    Err(StoreError::refused("get", name, reason))
+    Err(BucketError::refused("get", name, reason))
 }

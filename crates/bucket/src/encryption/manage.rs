@@ -3,7 +3,7 @@
 use super::key_object::WRAPPINGS_MAX;
 use super::{KeyObject, KeySettings, Keyring, Wrapping};
 use crate::control::manifest::{JsonObject, ManifestError, Registration};
-use netsy_objects::bucket::{Bucket, Result, StoreError};
+use netsy_objects::bucket::{Bucket, BucketError, Result};
 use netsy_objects::layout;
 use netsy_objects::layout::KeyId;
 use netsy_objects::retry::{list_all, retried};
@@ -39,7 +39,7 @@ pub async fn create(
                 "the wrapping key {left_out} opens the current data key but is not configured, so it would not open the \
                  new one: configure it too, or pass --drop-others"
             );
-            return Err(StoreError::refused("wrap", layout::data_key(previous.id), reason));
+            return Err(BucketError::refused("wrap", layout::data_key(previous.id), reason));
         }
     }
 
@@ -55,7 +55,7 @@ pub struct Rewrapped {
     /// The wrapping keys that have lost access.
     pub dropped: Vec<String>,
     /// The refusals of the wrapping keys that can only unwrap. They keep their earlier wrappings.
-    pub not_renewed: Vec<StoreError>,
+    pub not_renewed: Vec<BucketError>,
 }
 
 /// Every stored data key with its prefix: the bucket's own, then those of the clusters under `replaced/`.
@@ -80,13 +80,13 @@ pub async fn check_nodes_keep_access(bucket: &dyn Bucket, settings: &KeySettings
         }
         let Some(object) = retried(bucket, || bucket.get(&name)).await? else { continue };
         let node = Registration::from_json(&object.bytes)
-            .map_err(|error| StoreError::refused("get", name.as_str(), format!("object {name}: {error}")))?;
+            .map_err(|error| BucketError::refused("get", name.as_str(), format!("object {name}: {error}")))?;
         let own = node.wrapping_keys();
         if !node.stopped && !node.is_removed() && !own.is_empty() && !own.iter().any(|key| kept.contains(key)) {
             locked_out.push(format!("node {} started with only {}", node.node_id, own.join(" and ")));
         }
     }
-    if locked_out.is_empty() { Ok(()) } else { Err(StoreError::refused("wrap", layout::NODES, locked_out.join("; "))) }
+    if locked_out.is_empty() { Ok(()) } else { Err(BucketError::refused("wrap", layout::NODES, locked_out.join("; "))) }
 }
 
 /// Wraps a stored data key with the configured wrapping keys.
@@ -108,7 +108,7 @@ pub async fn rewrap_below(
 
     let mut new = Vec::<Wrapping>::new();
     let mut kept = Vec::<Wrapping>::new();
-    let mut not_renewed: Vec<StoreError> = vec![];
+    let mut not_renewed: Vec<BucketError> = vec![];
     for alone in settings.each() {
         let refusal = match alone.wrap(&key).await {
             Ok(wrappings) => {
@@ -173,7 +173,7 @@ pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
             }
             own
         }
-        Some(Err(error @ ManifestError::Unsupported(_))) => return Err(StoreError::refused("get", &name, error)),
+        Some(Err(error @ ManifestError::Unsupported(_))) => return Err(BucketError::refused("get", &name, error)),
         // Missing or damaged.
         _ => object.clone(),
     };
@@ -181,6 +181,6 @@ pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
     if is_written { Ok(()) } else { Err(changed_meanwhile(object.id)) }
 }
 
-fn changed_meanwhile(id: KeyId) -> StoreError {
-    StoreError::unavailable("swap", layout::data_key(id), "another command wrote it meanwhile: try again")
+fn changed_meanwhile(id: KeyId) -> BucketError {
+    BucketError::unavailable("swap", layout::data_key(id), "another command wrote it meanwhile: try again")
 }

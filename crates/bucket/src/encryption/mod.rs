@@ -3,7 +3,7 @@
 //! A *data key* encrypts objects, and is stored in the bucket only as *wrapping keys* have encrypted it. A [`Keyring`]
 //! unwraps data keys on demand. It travels with its bucket, in a [`KeyedBucket`], so every reader and writer of that bucket uses it.
 //!
-//! A key that cannot be obtained is a [`StoreError`](netsy_objects::StoreError), never damage.
+//! A key that cannot be obtained is a [`BucketError`](netsy_objects::BucketError), never damage.
 
 mod key_object;
 mod keyed_bucket;
@@ -32,6 +32,6 @@ pub fn key_id_of(object: &bytes::Bytes) -> Option<KeyId> {
 }
 
 /// Whether a read failed for good because of one data key, so that objects under other keys may still be readable.
-pub fn lacks_key(error: &netsy_objects::StoreError) -> bool {
+pub fn lacks_key(error: &netsy_objects::BucketError) -> bool {
     !error.is_retryable() && netsy_objects::layout::parse_data_key(&error.key).is_some()
 }

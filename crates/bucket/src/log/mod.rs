@@ -12,7 +12,7 @@ use crate::read::{ReadError, get, twice};
 use bytes::Bytes;
 use netsy_api::ids::ChunkSeq;
 use netsy_api::log::Entry;
-use netsy_objects::bucket::StoreError;
+use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
 use netsy_objects::retry::list_all;
 use netsy_objects::settle::{Settled, create_hedged};
@@ -200,7 +200,7 @@ impl ObjectLog {
     /// Lists the log from after chunk `after` to its end (R4).
     ///
     /// The greatest chunk returned was the log's end at some moment after the call started.
-    pub async fn list(&self, after: ChunkSeq) -> Result<LogListing, StoreError> {
+    pub async fn list(&self, after: ChunkSeq) -> Result<LogListing, BucketError> {
         // List chunks before segments: a chunk is deleted only after its segment exists, so none is missed.
         let mut listing = self.list_chunks(after).await?;
         self.list_segments(after, &mut listing).await?;
@@ -208,7 +208,7 @@ impl ObjectLog {
     }
 
     /// Lists only the chunks after `after`. That suffices if none of them has been merged and deleted.
-    pub async fn list_chunks(&self, after: ChunkSeq) -> Result<LogListing, StoreError> {
+    pub async fn list_chunks(&self, after: ChunkSeq) -> Result<LogListing, BucketError> {
         let after_key = (after.0 > 0).then(|| layout::chunk(after));
         let listed = list_all(&*self.bucket, layout::LOG, after_key.as_deref()).await?;
         let chunks = listed
@@ -218,7 +218,7 @@ impl ObjectLog {
     }
 
     /// Adds the segments to an earlier listing of chunks.
-    pub(crate) async fn list_segments(&self, after: ChunkSeq, listing: &mut LogListing) -> Result<(), StoreError> {
+    pub(crate) async fn list_segments(&self, after: ChunkSeq, listing: &mut LogListing) -> Result<(), BucketError> {
         let listed = list_all(&*self.bucket, layout::SEGMENTS, None).await?;
         let segments = listed.iter().filter_map(|listed| {
             let (first, last) = layout::parse_segment(&listed.key)?;
@@ -231,7 +231,7 @@ impl ObjectLog {
     /// Whether a chunk above `seq` exists: the second LIST of R4.
     ///
     /// If one follows the caller's own seal, that seal was written into a gap left by garbage collection and is void.
-    pub async fn anything_after(&self, seq: ChunkSeq) -> Result<bool, StoreError> {
+    pub async fn anything_after(&self, seq: ChunkSeq) -> Result<bool, BucketError> {
         // Ignore foreign keys, such as a manual copy of a chunk. Otherwise one of them would void every seal.
         Ok(!self.list_chunks(seq).await?.chunks.is_empty())
     }
@@ -266,9 +266,9 @@ impl ObjectLog {
             encrypt(file, key.as_deref())
         } else {
             let encrypted = netsy_runtime::spawn_blocking(move || encrypt(file, key.as_deref())).await;
-            encrypted.map_err(|error| StoreError::unavailable("create", &name, error))?
+            encrypted.map_err(|error| BucketError::unavailable("create", &name, error))?
         };
-        Ok(encrypted.map_err(|error| StoreError::unavailable("create", &name, error.reason))?)
+        Ok(encrypted.map_err(|error| BucketError::unavailable("create", &name, error.reason))?)
     }
 
     async fn create_as_is(&self, chunk: &NewChunk) -> Result<Created, ReadError> {

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use netsy_api::ids::{ChunkSeq, LogIndex};
 use netsy_api::log::{Entry, Row};
-use netsy_objects::bucket::StoreError;
+use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -77,8 +77,8 @@ pub enum RestoreError {
     Sink(#[from] SinkError),
 }
 
-impl From<StoreError> for RestoreError {
-    fn from(error: StoreError) -> Self {
+impl From<BucketError> for RestoreError {
+    fn from(error: BucketError) -> Self {
         RestoreError::Read(error.into())
     }
 }

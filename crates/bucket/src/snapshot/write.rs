@@ -12,7 +12,7 @@ use crate::read::ReadError;
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
 use netsy_api::ids::{LogIndex, NodeId, Revision, Session, UnixMillis};
 use netsy_api::log::Row;
-use netsy_objects::bucket::StoreError;
+use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
 use netsy_objects::settle::{Settled, create_settled};
 use netsy_runtime::low_priority::spawn_throttled;
@@ -93,8 +93,8 @@ pub enum WriteError {
     NotChecked(#[from] NotChecked),
 }
 
-impl From<StoreError> for WriteError {
-    fn from(error: StoreError) -> Self {
+impl From<BucketError> for WriteError {
+    fn from(error: BucketError) -> Self {
         WriteError::Read(ReadError::Store(error))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::encryption::{KeyObject, KeySettings, KeyedBucket, key_id_of};
 use futures::future::BoxFuture;
-use netsy_objects::bucket::{Bucket, ErrorKind, Result, StoreError};
+use netsy_objects::bucket::{Bucket, BucketError, ErrorKind, Result};
 use netsy_objects::layout::{self, KeyId, SnapshotKey};
 use netsy_objects::retry::{list_all, retried};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub enum Tried {
 #[derive(Clone, Debug, Default)]
 pub struct KeyFindings {
     /// Why a data key that a restore needs cannot be obtained.
-    pub unusable: Option<StoreError>,
+    pub unusable: Option<BucketError>,
     /// A sentence for each wrapping key that does not unwrap the current data key. Empty after [`Tried::Any`].
     pub failing: Vec<String>,
 }
@@ -134,6 +134,6 @@ async fn newest_snapshot_key(bucket: &dyn Bucket) -> Result<Option<KeyId>> {
     let Some(name) = listed.into_iter().map(|object| object.key).filter(is_manifest).max() else { return Ok(None) };
     match retried(bucket, || bucket.get(&name)).await? {
         Some(object) => Ok(key_id_of(&object.bytes)),
-        None => Err(StoreError::unavailable("get", name.as_str(), "it was deleted after the listing")),
+        None => Err(BucketError::unavailable("get", name.as_str(), "it was deleted after the listing")),
     }
 }

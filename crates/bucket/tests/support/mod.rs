@@ -99,7 +99,7 @@ impl MemBucket {
         key: &str,
         act: impl FnOnce(&mut BTreeMap<String, (Bytes, u64)>) -> T,
     ) -> Result<T> {
-        let stopped = || StoreError::refused(op, key, "stopped");
+        let stopped = || BucketError::refused(op, key, "stopped");
         match self.fate() {
             Fate::Fine => Ok(act(&mut self.objects.lock().unwrap())),
             Fate::AppliedWithoutResponse => {
@@ -141,7 +141,7 @@ impl Bucket for MemBucket {
             CreateOutcome::Created(Version::new(version.to_string()))
         })?;
         if self.lose_responses.fetch_sub(1, SeqCst) > 0 {
-            return Err(StoreError::outcome_unknown("create", key, "the answer is lost"));
+            return Err(BucketError::outcome_unknown("create", key, "the answer is lost"));
         }
         Ok(outcome)
     }
@@ -177,11 +177,11 @@ impl Bucket for MemBucket {
     }
 
     async fn upload(&self, key: &str) -> Result<Box<dyn Upload>> {
-        Err(StoreError::refused("upload", key, "not used by these tests"))
+        Err(BucketError::refused("upload", key, "not used by these tests"))
     }
 
     async fn download(&self, key: &str) -> Result<Option<Download>> {
-        Err(StoreError::refused("download", key, "not used by these tests"))
+        Err(BucketError::refused("download", key, "not used by these tests"))
     }
 
     fn retry_policy(&self) -> RetryPolicy {

@@ -12,7 +12,7 @@ use netsy_api::destination::Destination;
 use netsy_api::ids::Nonce;
 use netsy_api::operator::{MoveBucketRequest, MoveBucketResponse};
 use netsy_bucket::control::claim::Claim;
-use netsy_objects::{Provider, StorageConfig};
+use netsy_objects::{BucketConfig, Provider};
 use std::path::PathBuf;
 
 const METHOD: &str = "MoveBucket";
@@ -56,7 +56,7 @@ pub fn run(args: MoveArgs) -> anyhow::Result<()> {
 }
 
 /// Fails unless the target is empty, or holds an unused claim of this cluster.
-async fn check_target(claim: &Claim, storage: &StorageConfig) -> anyhow::Result<()> {
+async fn check_target(claim: &Claim, storage: &BucketConfig) -> anyhow::Result<()> {
     let is_new_directory = storage.provider == Provider::File && !storage.path.join(&storage.key_prefix).exists();
     if !is_new_directory {
         claim.check_target(&*netsy_objects::open_read_only(storage).await?).await?;

@@ -10,7 +10,7 @@ use netsy_bucket::control::placeholder::ClusterObject;
 use netsy_bucket::snapshot::PART_BYTES_TARGET;
 use netsy_node::accepts_name;
 use netsy_objects::probe::live::{self, Step};
-use netsy_objects::{Buckets, Provider, StorageConfig, layout};
+use netsy_objects::{BucketConfig, Buckets, Provider, layout};
 use std::time::{Duration, Instant};
 
 const MONTH: Duration = Duration::from_secs(30 * 86_400);
@@ -103,8 +103,8 @@ async fn check(config: &ClusterConfig, is_named: bool) -> anyhow::Result<()> {
 }
 
 /// Prints where requests go, and fails promptly if nothing responds there. A refusal is left to the tests, which explain it.
-async fn contact(storage: &StorageConfig) -> anyhow::Result<()> {
-    let impatient = StorageConfig { retry_max_age: storage.retry_max_age.min(CONTACT_RETRY_MAX), ..storage.clone() };
+async fn contact(storage: &BucketConfig) -> anyhow::Result<()> {
+    let impatient = BucketConfig { retry_max_age: storage.retry_max_age.min(CONTACT_RETRY_MAX), ..storage.clone() };
     let buckets = netsy_objects::open(&impatient).await?;
     let began = Instant::now();
     let problem = buckets.control.get(layout::CLUSTER).await.err().filter(|error| error.is_retryable());
@@ -150,7 +150,7 @@ async fn check_cluster(config: &ClusterConfig, buckets: &Buckets) -> anyhow::Res
 }
 
 /// A temporary directory on the store's file system. Opening the store itself would create it, owned by this user.
-fn scratch_directory(storage: &StorageConfig) -> anyhow::Result<tempfile::TempDir> {
+fn scratch_directory(storage: &BucketConfig) -> anyhow::Result<tempfile::TempDir> {
     let store = std::path::absolute(storage.path.join(&storage.key_prefix)).context("storage.path")?;
     let parent = store.ancestors().find(|path| path.exists()).unwrap_or(&store);
     tempfile::tempdir_in(parent)

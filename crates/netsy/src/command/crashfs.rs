@@ -7,7 +7,7 @@
 use anyhow::{Context, anyhow, ensure};
 use netsy_localdb::crash_vfs::{self, Loss, files};
 use netsy_objects::fs_ops::{DirEntry, FsOps, HostFs, NewFile, ReadFile, Stat};
-use netsy_objects::{Buckets, Provider, StorageConfig};
+use netsy_objects::{BucketConfig, Buckets, Provider};
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -52,7 +52,7 @@ pub fn track(data_dir: &Path) -> anyhow::Result<String> {
 }
 
 /// Opens the bucket, with tracking if it uses the `file` provider.
-pub async fn open(storage: &StorageConfig) -> anyhow::Result<Buckets> {
+pub async fn open(storage: &BucketConfig) -> anyhow::Result<Buckets> {
     if storage.provider != Provider::File {
         return Ok(netsy_objects::open(storage).await?);
     }

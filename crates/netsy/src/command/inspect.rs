@@ -9,7 +9,7 @@ use netsy_bucket::encryption::{Keyring, key_id_of};
 use netsy_bucket::format::{DataKey, FILE_BYTES_MAX};
 use netsy_bucket::inspect::{InspectFormat, inspect_with};
 use netsy_objects::layout::KeyId;
-use netsy_objects::{StorageConfig, layout};
+use netsy_objects::{BucketConfig, layout};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -97,7 +97,7 @@ fn read_object(url: &str, scheme: &str, rest: &str) -> anyhow::Result<Vec<u8>> {
         .filter(|(b, k)| !b.is_empty() && !k.is_empty())
         .ok_or_else(|| anyhow!("{url}: write {scheme}://bucket/key"))?;
     // The endpoint, credentials and permission to use plain HTTP come from the provider's usual environment variables.
-    let mut storage = StorageConfig::new(provider);
+    let mut storage = BucketConfig::new(provider);
     storage.bucket = bucket.to_string();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("starting the runtime")?;
     runtime.block_on(async {

@@ -17,7 +17,7 @@ use netsy_bucket::encryption::{KeyObject, KeySettings, Keyring};
 use netsy_bucket::verify::usage::{self, Usage};
 use netsy_objects::layout::KeyId;
 use netsy_objects::retry::retried;
-use netsy_objects::{Bucket, Provider, StorageConfig};
+use netsy_objects::{Bucket, BucketConfig, Provider};
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -233,7 +233,7 @@ fn rewrap(args: &WrapArgs, force: bool) -> anyhow::Result<()> {
 }
 
 /// Fails unless each of a node's wrapping keys works. Must not be called within a runtime.
-pub fn check(storage: &StorageConfig, settings: &KeySettings) -> anyhow::Result<()> {
+pub fn check(storage: &BucketConfig, settings: &KeySettings) -> anyhow::Result<()> {
     if settings.is_empty() {
         return Ok(());
     }
@@ -262,7 +262,7 @@ pub(super) struct StoredKey {
 
 impl StoredKey {
     /// `None` without an encrypted cluster, or with a warning if the bucket cannot be read.
-    pub(super) async fn find(storage: &StorageConfig) -> Option<Self> {
+    pub(super) async fn find(storage: &BucketConfig) -> Option<Self> {
         if storage.provider == Provider::File && !storage.path.join(&storage.key_prefix).exists() {
             return None;
         }
@@ -278,7 +278,7 @@ impl StoredKey {
         None
     }
 
-    async fn read(storage: &StorageConfig) -> anyhow::Result<Option<Self>> {
+    async fn read(storage: &BucketConfig) -> anyhow::Result<Option<Self>> {
         let bucket = netsy_objects::open_read_only(storage).await?;
         let Some((ClusterObject::Manifest(manifest), _)) = ClusterObject::read(&*bucket).await? else {
             return Ok(None);

@@ -3,7 +3,7 @@
 use crate::{config, traces};
 use anyhow::Context;
 use netsy_node::{NextStart, SettingsReader};
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,15 +26,15 @@ pub fn settings_reader(
 
 /// Fails unless the `next` start could open the store. Returns its URL, unless it is one of the `own` settings, each of which
 /// leads to the node's present bucket.
-pub fn changed_bucket(own: &[StorageConfig], next: &StorageConfig) -> anyhow::Result<Option<String>> {
+pub fn changed_bucket(own: &[BucketConfig], next: &BucketConfig) -> anyhow::Result<Option<String>> {
     netsy_objects::check_ca_bundle(next).context("object storage")?;
     let is_unchanged = own.iter().any(|own| is_same_location(own, next));
     Ok((!is_unchanged).then(|| config::location::url(next)))
 }
 
 /// The endpoint does not count, because only a request could show whether another one leads to the same bucket.
-fn is_same_location(a: &StorageConfig, b: &StorageConfig) -> bool {
-    let root = |storage: &StorageConfig| storage.path.join(&storage.key_prefix);
+fn is_same_location(a: &BucketConfig, b: &BucketConfig) -> bool {
+    let root = |storage: &BucketConfig| storage.path.join(&storage.key_prefix);
     a.provider == b.provider && a.bucket == b.bucket && is_same_directory(&root(a), &root(b))
 }
 

@@ -14,7 +14,7 @@ use netsy::launch::{Launch, Listen};
 use netsy_api::ids::{ClusterUid, NodeId};
 use netsy_bucket::control::feature_level::FeatureLevel;
 use netsy_node::{NextStart, SettingsReader};
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_server::Options;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
@@ -200,7 +200,7 @@ fn settings_reader(
     cluster: ClusterArgs,
     auth: AuthArgs,
     options: &Options,
-    own_storage: [StorageConfig; 2],
+    own_storage: [BucketConfig; 2],
 ) -> Option<SettingsReader> {
     let files: Vec<_> = cluster.config.iter().chain(options.auth.key_files()).cloned().collect();
     reread::settings_reader(files, move || {

@@ -7,7 +7,7 @@ use super::{Loaded, storage};
 use anyhow::bail;
 use netsy_bucket::control::claim::Claim;
 use netsy_bucket::control::manifest::{ClusterManifest, JsonObject};
-use netsy_objects::{Provider, StorageConfig, layout};
+use netsy_objects::{BucketConfig, Provider, layout};
 use serde_json::Value;
 use std::path::PathBuf;
 
@@ -15,7 +15,7 @@ const REMEDY: &str = "write the location that holds the data as nested keys insi
                           (rename a directory whose name starts or ends with whitespace)";
 
 /// The location the first release used for this file, if it was usable and differs from `configured`.
-pub fn previous(unexpanded: &Value, configured: &StorageConfig) -> Option<StorageConfig> {
+pub fn previous(unexpanded: &Value, configured: &BucketConfig) -> Option<BucketConfig> {
     let section = &unexpanded["storage"];
     let text = |key: &str| section[key].as_str().map(str::to_owned);
     let provider = match section["provider"].as_str() {
@@ -25,7 +25,7 @@ pub fn previous(unexpanded: &Value, configured: &StorageConfig) -> Option<Storag
         Some("file") => Provider::File,
         Some(_) => return None,
     };
-    let mut previous = if provider == configured.provider { configured.clone() } else { StorageConfig::new(provider) };
+    let mut previous = if provider == configured.provider { configured.clone() } else { BucketConfig::new(provider) };
     previous.key_prefix = text("key_prefix").unwrap_or_default().trim_matches('/').to_owned();
     if provider == Provider::File {
         previous.path = text("path")?.into();
@@ -42,7 +42,7 @@ pub fn previous(unexpanded: &Value, configured: &StorageConfig) -> Option<Storag
     previous.validate().is_ok().then_some(previous)
 }
 
-pub fn warning(previous: &StorageConfig, configured: &StorageConfig) -> String {
+pub fn warning(previous: &BucketConfig, configured: &BucketConfig) -> String {
     let differences = [
         ("storage.provider", previous.provider != configured.provider),
         ("storage.path", previous.path != configured.path),
@@ -59,7 +59,7 @@ pub fn warning(previous: &StorageConfig, configured: &StorageConfig) -> String {
 }
 
 /// The URL of a location, in one spelling. It has no endpoint.
-pub fn url(storage: &StorageConfig) -> String {
+pub fn url(storage: &BucketConfig) -> String {
     if storage.provider == Provider::File {
         let root = storage.path.join(&storage.key_prefix);
         let root: PathBuf = std::path::absolute(&root).unwrap_or(root).components().collect();
@@ -70,7 +70,7 @@ pub fn url(storage: &StorageConfig) -> String {
     url.trim_end_matches('/').to_owned()
 }
 
-fn describe(storage: &StorageConfig) -> String {
+fn describe(storage: &BucketConfig) -> String {
     let root = match storage.provider {
         Provider::File => storage.path.display().to_string(),
         provider => format!("{}://{}", storage::scheme(provider), storage.bucket),
@@ -104,7 +104,7 @@ pub async fn keep_existing(loaded: &mut Loaded) -> anyhow::Result<Option<String>
 }
 
 /// The manifest at this location, unless there is none or it belongs to another cluster.
-async fn find_manifest(storage: &StorageConfig, cluster_id: &str) -> anyhow::Result<Option<ClusterManifest>> {
+async fn find_manifest(storage: &BucketConfig, cluster_id: &str) -> anyhow::Result<Option<ClusterManifest>> {
     // Opening a file store would create its directory.
     if storage.provider == Provider::File && !storage.path.join(&storage.key_prefix).try_exists()? {
         return Ok(None);

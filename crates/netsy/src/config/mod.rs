@@ -23,7 +23,7 @@ pub use storage::cloud_provider;
 use netsy_bucket::control::durability::StatedDurability;
 use netsy_bucket::encryption::KeySettings;
 use netsy_node::{Elections, NodeSettings};
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use reader::Reader;
 use serde_json::Value;
 use std::fmt;
@@ -34,7 +34,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
     pub cluster_id: String,
-    pub storage: StorageConfig,
+    pub storage: BucketConfig,
     pub quorum: i32,
     pub copies_min: usize,
     /// Those of `quorum` and `copies_min` that are no defaults.
@@ -99,7 +99,7 @@ pub struct Loaded {
     pub effective: Vec<Effective>,
     pub warnings: Vec<String>,
     /// Another location where this file's cluster may have its data; see [`location`].
-    previous_storage: Option<StorageConfig>,
+    previous_storage: Option<BucketConfig>,
 }
 
 /// The problems of a cluster file. They are displayed one per line, each with the file's name.

@@ -2,7 +2,7 @@
 
 use super::reader::{Reader, Source};
 use crate::input;
-use netsy_objects::{Encryption, Provider, StorageConfig};
+use netsy_objects::{BucketConfig, Encryption, Provider};
 use std::time::Duration;
 
 const S3_CLASSES: &[&str] = &["STANDARD", "STANDARD_IA", "INTELLIGENT_TIERING", "EXPRESS_ONEZONE"];
@@ -52,7 +52,7 @@ pub fn cloud_provider(name: &str) -> Option<Provider> {
         .find(|provider| name.eq_ignore_ascii_case(scheme(*provider)))
 }
 
-pub fn read(r: &mut Reader<'_>) -> StorageConfig {
+pub fn read(r: &mut Reader<'_>) -> BucketConfig {
     let earlier_problems = r.problems.len();
     let name = r.one_of("storage.provider", "s3", &["s3", "gcs", "azure", "file"]);
     let (provider, unused): (_, &[&str]) = match name.as_str() {
@@ -70,7 +70,7 @@ pub fn read(r: &mut Reader<'_>) -> StorageConfig {
         }
     }
 
-    let mut storage = StorageConfig::new(provider);
+    let mut storage = BucketConfig::new(provider);
     if provider == Provider::File {
         storage.path = r.required("storage.path", "set the directory the cluster keeps its data in", any_text).into();
         r.warnings.extend(input::path_warning("storage.path", &storage.path));

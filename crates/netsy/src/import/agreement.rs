@@ -289,7 +289,7 @@ mod tests {
     #[tokio::test]
     async fn a_report_from_an_earlier_attempt_does_not_count() {
         let folder = tempfile::tempdir().unwrap();
-        let bucket = netsy_objects::open(&netsy_objects::StorageConfig::file(folder.path())).await.unwrap().data;
+        let bucket = netsy_objects::open(&netsy_objects::BucketConfig::file(folder.path())).await.unwrap().data;
         let start = async |id, applied, nonce| {
             Reports::open(bucket.clone(), ImportReport::new(directory(id, applied, 0), Nonce(nonce))).await.unwrap()
         };

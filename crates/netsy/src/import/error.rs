@@ -4,7 +4,7 @@ use netsy_bucket::control::manifest::ManifestError;
 use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::WriteError;
 use netsy_node::StartError;
-use netsy_objects::StoreError;
+use netsy_objects::BucketError;
 use std::io;
 use std::path::PathBuf;
 
@@ -114,8 +114,8 @@ pub enum ImportError {
     Task(#[from] tokio::task::JoinError),
 }
 
-impl From<StoreError> for ImportError {
-    fn from(error: StoreError) -> Self {
+impl From<BucketError> for ImportError {
+    fn from(error: BucketError) -> Self {
         Self::Start(StartError::Store(error))
     }
 }
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn an_outage_can_be_retried_whichever_call_met_it() {
-        let outage = || StoreError::unavailable("get", "key", "timed out");
+        let outage = || BucketError::unavailable("get", "key", "timed out");
         let errors: [ImportError; 4] = [
             outage().into(),
             ReadError::Store(outage()).into(),

@@ -8,7 +8,7 @@ use netsy_bucket::control::manifest::JsonObject;
 use netsy_objects::layout::MemberId;
 use netsy_objects::retry::retried;
 use netsy_objects::settle::{Settled, swap_settled};
-use netsy_objects::{Bucket, StoreError, Version, layout};
+use netsy_objects::{Bucket, BucketError, Version, layout};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,7 +132,7 @@ impl HeldLock {
 
     /// Counts as an outage, so that the start is retried.
     fn lost(&self) -> ImportError {
-        StoreError::unavailable("swap", layout::IMPORT_LOCK, "the lock could not be renewed in time").into()
+        BucketError::unavailable("swap", layout::IMPORT_LOCK, "the lock could not be renewed in time").into()
     }
 
     /// Returns false if another member has written the lock.
@@ -157,7 +157,7 @@ mod tests {
     #[tokio::test]
     async fn an_abandoned_lock_passes_on_with_its_archive_and_fences_its_holder() {
         let folder = tempfile::tempdir().unwrap();
-        let bucket = netsy_objects::open(&netsy_objects::StorageConfig::file(folder.path())).await.unwrap().data;
+        let bucket = netsy_objects::open(&netsy_objects::BucketConfig::file(folder.path())).await.unwrap().data;
         let [mut first, mut second] = [1, 2].map(|id| Contender::new(bucket.clone(), MemberId(id)));
         let Turn::Mine(abandoned) = first.poll(true).await.unwrap() else { panic!("the lock is free") };
         let archive = Some(Archive { prefix: "replaced/a".into(), is_complete: false });

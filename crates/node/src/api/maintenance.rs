@@ -95,7 +95,7 @@ impl Node {
                 hasher.rows(&store.read(), &rows);
             }
         });
-        let failed = |e: String| NodeError::Storage(e);
+        let failed = |e: String| NodeError::Database(e);
         let hash = hashed.await.map_err(|e| failed(e.to_string()))?.map_err(|e| failed(e.to_string()))?;
         Ok((HashKvResult { hash, compact_revision, hash_revision }, state))
     }

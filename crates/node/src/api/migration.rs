@@ -59,7 +59,7 @@ impl Node {
             .await
         {
             Ok(_) => Ok(()),
-            Err(NodeError::Storage(why)) => Err(ChangeError::Declined(why)),
+            Err(NodeError::Database(why)) => Err(ChangeError::Declined(why)),
             Err(error) => Err(error.into()),
         }
     }

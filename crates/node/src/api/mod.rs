@@ -100,7 +100,7 @@ impl Node {
     pub async fn serving(&self) -> Result<(), NodeError> {
         while let Err(error) = self.read_index().await {
             // A stall fails reads, but it ends by itself.
-            if !matches!(error, NodeError::Storage(_)) || self.0.host.is_ended() {
+            if !matches!(error, NodeError::Database(_)) || self.0.host.is_ended() {
                 return Err(error);
             }
             tokio::time::sleep(STALL_PAUSE).await;

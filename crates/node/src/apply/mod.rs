@@ -109,7 +109,7 @@ impl AppliedState {
     }
 
     pub(crate) fn check_not_stalled(&self) -> Result<(), NodeError> {
-        self.stall.reason().map_or(Ok(()), |reason| Err(NodeError::Storage(reason.to_owned())))
+        self.stall.reason().map_or(Ok(()), |reason| Err(NodeError::Database(reason.to_owned())))
     }
 
     pub(crate) fn set_stall(&self, reason: Option<&'static str>) {

@@ -23,9 +23,9 @@ use netsy_bucket::snapshot::bootstrap;
 use netsy_bucket::snapshot::bootstrap::LogStart;
 use netsy_bucket::snapshot::restore::listed_after;
 use netsy_objects::{Version, layout};
-use netsy_protocol::command::StoreCall;
+use netsy_protocol::command::BucketCall;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::event::StoreResult;
+use netsy_protocol::event::BucketResult;
 use netsy_protocol::manifest::{ElectorLock, Manifest};
 use netsy_protocol::step::ClusterState;
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ pub(crate) trait ControlEvents: Sync {
 #[allow(clippy::large_enum_variant)] // Few exist at a time.
 pub(crate) enum Response {
     Manifest(ClusterState),
-    Other(StoreResult),
+    Other(BucketResult),
 }
 
 /// Objects that were read or written, by nonce. Keeps the version for compare-and-swap, and fields unknown to this
@@ -103,40 +103,40 @@ impl ControlCalls {
     /// Executes a coordination request. `elections` is the setting that a swap of the manifest writes.
     pub(crate) async fn call(
         &self,
-        request: StoreCall,
+        request: BucketCall,
         elections: Option<Elections>,
         driver: &dyn ControlEvents,
     ) -> Response {
-        if let StoreCall::SwapManifest { manifest, .. } = &request
+        if let BucketCall::SwapManifest { manifest, .. } = &request
             && !self.may_elect(manifest, driver).await
         {
             // An election that must wait is reported as a lost compare-and-swap, so the engine reads again and retries.
-            return Response::Other(StoreResult::Lost);
+            return Response::Other(BucketResult::Lost);
         }
 
         // The outage detector tracks the request until `settle` reports its outcome.
         let mut waiting = self.health.control.call();
         let result = match request {
-            StoreCall::ReadManifest => match self.read_manifest(driver).await {
+            BucketCall::ReadManifest => match self.read_manifest(driver).await {
                 Ok(Some(state)) => {
                     settle(&mut waiting, None);
                     return Response::Manifest(state);
                 }
-                Ok(None) => Ok(StoreResult::Manifest(None)),
+                Ok(None) => Ok(BucketResult::Manifest(None)),
                 Err(error) => Err(error),
             },
-            StoreCall::SwapManifest { expected, manifest } => {
+            BucketCall::SwapManifest { expected, manifest } => {
                 self.swap_manifest(expected, *manifest, elections, driver).await
             }
-            StoreCall::ReadLock => self.read_lock().await,
-            StoreCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock, driver).await,
-            StoreCall::ListNodes => self.list_nodes(driver).await,
-            StoreCall::MarkStopped { node_id, incarnation } => {
-                mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| StoreResult::Done)
+            BucketCall::ReadLock => self.read_lock().await,
+            BucketCall::SwapLock { expected, lock } => self.swap_lock(expected, *lock, driver).await,
+            BucketCall::ListNodes => self.list_nodes(driver).await,
+            BucketCall::MarkStopped { node_id, incarnation } => {
+                mark_stopped(&self.registry.store, &node_id, incarnation).await.map(|()| BucketResult::Done)
             }
-            StoreCall::LoadLog | StoreCall::CreateSeal { .. } | StoreCall::CheckSeal { .. } => {
+            BucketCall::LoadLog | BucketCall::CreateSeal { .. } | BucketCall::CheckSeal { .. } => {
                 let why = "not a coordination call: it belongs to the object log";
-                return Response::Other(StoreResult::Refused(why.to_string()));
+                return Response::Other(BucketResult::Refused(why.to_string()));
             }
         };
 
@@ -252,7 +252,7 @@ impl ControlCalls {
         wanted: Manifest,
         elections: Option<Elections>,
         driver: &dyn ControlEvents,
-    ) -> Result<StoreResult, StartError> {
+    ) -> Result<BucketResult, StartError> {
         let store = &self.registry.store;
         let has_old_disk = driver.has_entries() || driver.has_promiser_with_entries();
         let mut replaced = None;
@@ -261,7 +261,7 @@ impl ControlCalls {
         if let Some(nonce) = expected {
             replaced = self.manifest_with_nonce(nonce).await?;
             if replaced.is_none() {
-                return Ok(StoreResult::Lost);
+                return Ok(BucketResult::Lost);
             }
         } else {
             // The data key is chosen first, because the bootstrap file becomes the first chunk and may need encrypting.
@@ -269,7 +269,7 @@ impl ControlCalls {
             let bootstrapped = bootstrap::begin(&self.object_log).await;
             if bootstrapped.is_err() && matches!(store.read().await, Ok(Some(_))) {
                 // Another node has created the cluster in the meantime, so the bootstrap file no longer matters.
-                return Ok(StoreResult::Lost);
+                return Ok(BucketResult::Lost);
             }
             new_log = Some(bootstrapped?);
         }
@@ -288,7 +288,7 @@ impl ControlCalls {
 
         let expected_version = replaced.as_ref().map(|(_, version)| version);
         let Swapped::Won(version) = store.swap(expected_version, &next).await? else {
-            return Ok(StoreResult::Lost);
+            return Ok(BucketResult::Lost);
         };
         self.registry.observe_manifest(&wanted);
         self.manifests.put(next.nonce, next, version);
@@ -302,7 +302,7 @@ impl ControlCalls {
             );
             log_bootstrap(new_log);
         }
-        Ok(StoreResult::Done)
+        Ok(BucketResult::Done)
     }
 
     /// The additional fields of the object that a write replaces, with the *reach* brought up to date. R14: each write
@@ -342,9 +342,9 @@ impl ControlCalls {
     }
 
     /// Reads the elector lock, and caches its version for a later compare-and-swap.
-    async fn read_lock(&self) -> Result<StoreResult, StartError> {
+    async fn read_lock(&self) -> Result<BucketResult, StartError> {
         let Some((lock, version)) = self.registry.store.read_lock().await? else {
-            return Ok(StoreResult::Lock(None));
+            return Ok(BucketResult::Lock(None));
         };
 
         let converted = ElectorLock {
@@ -355,7 +355,7 @@ impl ControlCalls {
             nonce: lock.nonce,
         };
         self.locks.put(lock.nonce, lock, version);
-        Ok(StoreResult::Lock(Some(converted)))
+        Ok(BucketResult::Lock(Some(converted)))
     }
 
     /// Replaces the elector lock whose nonce is `expected` with `wanted`, or creates the lock if `expected` is `None`.
@@ -365,10 +365,10 @@ impl ControlCalls {
         expected: Option<Nonce>,
         wanted: ElectorLock,
         driver: &dyn ControlEvents,
-    ) -> Result<StoreResult, StartError> {
+    ) -> Result<BucketResult, StartError> {
         let store = &self.registry.store;
         let replaced = if let Some(nonce) = expected {
-            let Some(current) = self.lock_with_nonce(nonce).await? else { return Ok(StoreResult::Lost) };
+            let Some(current) = self.lock_with_nonce(nonce).await? else { return Ok(BucketResult::Lost) };
             Some(current)
         } else {
             self.check_own_prefix().await?;
@@ -401,10 +401,10 @@ impl ControlCalls {
 
         let expected_version = replaced.as_ref().map(|(_, version)| version);
         let Swapped::Won(version) = store.swap_lock(expected_version, &next).await? else {
-            return Ok(StoreResult::Lost);
+            return Ok(BucketResult::Lost);
         };
         self.locks.put(next.nonce, next, version);
-        Ok(StoreResult::Done)
+        Ok(BucketResult::Done)
     }
 
     /// R23: a node creates a missing elector lock only while the bucket has its cluster's manifest. The prefix may have been
@@ -429,7 +429,7 @@ impl ControlCalls {
     }
 
     /// Lists the registrations for the engine, and checks this node's own registration on the way.
-    async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<StoreResult, StartError> {
+    async fn list_nodes(&self, driver: &dyn ControlEvents) -> Result<BucketResult, StartError> {
         let began = Instant::now();
         let registry = &self.registry;
         let Registry { me, store, .. } = &*self.registry;
@@ -447,7 +447,7 @@ impl ControlCalls {
         let nodes = listing.iter().map(registered).collect();
         let under_own_name = listing.iter().find(|listed| listed.node_id == me.node_id).cloned();
         driver.registrations_read(began, listing);
-        let Some(stored) = under_own_name else { return Ok(StoreResult::Nodes(nodes)) };
+        let Some(stored) = under_own_name else { return Ok(BucketResult::Nodes(nodes)) };
 
         // The registry has just adopted the listing, except for old registrations that a rollback of the bucket brought
         // back. Those must not stop this node.
@@ -461,7 +461,7 @@ impl ControlCalls {
         if stored.stopped && self.peers.any_connected() && !driver.is_leaving() {
             store.amend(&me.node_id, |current| self.clear_stopped_mark(current, driver)).await?;
         }
-        Ok(StoreResult::Nodes(nodes))
+        Ok(BucketResult::Nodes(nodes))
     }
 
     /// Marks `registration` as running again, unless it belongs to another process or this node has begun to shut down.

@@ -5,19 +5,19 @@ use netsy_bucket::control::manifest as stored;
 use netsy_objects::layout::MemberId;
 use netsy_protocol::config::RegisteredNode;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::event::StoreResult;
+use netsy_protocol::event::BucketResult;
 use netsy_protocol::manifest::{Manifest, ProcessId, Recovered};
 use netsy_protocol::quorum::Voter;
 
 /// Converts an error to the engine's result type. A storage outage or a failure to draw a random nonce is transient, so it
 /// becomes an unknown outcome, which the engine retries.
-pub(crate) fn failed_call(error: StartError) -> StoreResult {
+pub(crate) fn failed_call(error: StartError) -> BucketResult {
     let retryable = error.storage_is_out() || matches!(error, StartError::Random(_));
     if retryable {
         tracing::debug!(%error, "an object storage request got no response");
-        StoreResult::Unknown
+        BucketResult::Unknown
     } else {
-        StoreResult::Refused(error.to_string())
+        BucketResult::Refused(error.to_string())
     }
 }
 

@@ -12,7 +12,7 @@ use netsy_bucket::control::manifest::ClusterManifest;
 use netsy_bucket::encryption::{KeySettings, Keyring};
 use netsy_bucket::verify::usage;
 use netsy_objects::layout::KeyId;
-use netsy_objects::{Bucket, StoreError};
+use netsy_objects::{Bucket, BucketError};
 use netsy_peer::ForwardReply;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ pub(crate) fn check_requirement(settings: &KeySettings, manifest: &ClusterManife
 
 /// The encryption state for a new cluster's first manifest, or `None` if the cluster will not encrypt. The state's data key
 /// is in the bucket afterwards.
-pub(crate) async fn begin(store: &ManifestStore, bucket: &dyn Bucket) -> Result<Option<EncryptionState>, StoreError> {
+pub(crate) async fn begin(store: &ManifestStore, bucket: &dyn Bucket) -> Result<Option<EncryptionState>, BucketError> {
     let key = store.keyring.begin().await?;
 
     // Another node may have created the cluster meanwhile, and its choice stands.

@@ -19,7 +19,7 @@ use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::encryption::{KeySettings, Keyring};
 use netsy_objects::bucket::Tagged;
 use netsy_objects::settle::{Settled, create_settled, swap_settled};
-use netsy_objects::{Bucket, Object, StoreError, Version, layout};
+use netsy_objects::{Bucket, BucketError, Object, Version, layout};
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -347,7 +347,7 @@ impl ManifestStore {
                 self.guard.set_mismatch(Some(mismatch), &self.describe());
                 self.guard.suspected.notify_one();
             }
-            return Err(StoreError::unavailable("get", layout::CLUSTER, problem).into());
+            return Err(BucketError::unavailable("get", layout::CLUSTER, problem).into());
         }
 
         self.accept(&fetched)?;

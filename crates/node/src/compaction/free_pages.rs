@@ -71,7 +71,7 @@ async fn size_and_in_use(local: &LocalLog) -> Result<(u64, u64), StartError> {
 
 /// Reclaims all free pages, and truncates the file.
 pub(crate) async fn reclaim(local: &LocalLog, log_thread: &LogThread, pace: Pace) -> Result<(), NodeError> {
-    let failed = |error: netsy_localdb::Error| NodeError::Storage(error.to_string());
+    let failed = |error: netsy_localdb::Error| NodeError::Database(error.to_string());
     // A simulation must not depend on the real clock, or on the checkpoint thread.
     let is_real = simulation::current().is_none();
     let mut pages = 1;

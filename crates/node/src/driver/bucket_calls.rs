@@ -5,9 +5,9 @@ use crate::driver::{Driver, Workers};
 use crate::error::StartError;
 use crate::telemetry::faults::Subject;
 use netsy_api::ids::Term;
-use netsy_protocol::command::StoreCall;
+use netsy_protocol::command::BucketCall;
 use netsy_protocol::delegation::Elections;
-use netsy_protocol::event::{CallId, Event, StoreResult};
+use netsy_protocol::event::{BucketResult, CallId, Event};
 use netsy_protocol::step::Input;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -18,13 +18,13 @@ const CREATE_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 impl Driver {
     /// `elections` is the setting that a swap of the manifest writes, if it does not keep the stored one.
-    pub(super) fn begin_call(&self, call: CallId, request: StoreCall, elections: Option<Elections>) {
+    pub(super) fn begin_call(&self, call: CallId, request: BucketCall, elections: Option<Elections>) {
         let (cancel, mut cancelled) = oneshot::channel();
         let subject = Subject::of(&request);
         self.context.health.faults.begun(subject);
-        let loads = matches!(request, StoreCall::LoadLog);
-        let creates_cluster = matches!(request, StoreCall::SwapManifest { expected: None, .. });
-        let cancellable = loads || matches!(request, StoreCall::CreateSeal { .. });
+        let loads = matches!(request, BucketCall::LoadLog);
+        let creates_cluster = matches!(request, BucketCall::SwapManifest { expected: None, .. });
+        let cancellable = loads || matches!(request, BucketCall::CreateSeal { .. });
         if cancellable {
             self.cancellations.lock().insert(call, cancel);
         }
@@ -32,10 +32,10 @@ impl Driver {
             let response = tokio::select! {
                 biased;
                 response = driver.call(call, request, elections) => response,
-                Ok(()) = &mut cancelled, if cancellable => Response::Other(StoreResult::Unknown),
+                Ok(()) = &mut cancelled, if cancellable => Response::Other(BucketResult::Unknown),
             };
             let result = match &response {
-                Response::Manifest(_) => &StoreResult::Done,
+                Response::Manifest(_) => &BucketResult::Done,
                 Response::Other(result) => result,
             };
             let progress = &driver.workers.loader.progress;
@@ -44,13 +44,13 @@ impl Driver {
             if !pause.is_zero() {
                 let _ = tokio::time::timeout(pause, cancelled).await;
             }
-            if creates_cluster && matches!(result, StoreResult::Refused(_)) {
+            if creates_cluster && matches!(result, BucketResult::Refused(_)) {
                 tokio::time::sleep(CREATE_RETRY_PAUSE).await;
             }
             driver.cancellations.lock().remove(&call);
             driver.handle(match response {
                 Response::Manifest(state) => Input::ManifestRead(call, state),
-                Response::Other(result) => Event::StoreDone { call, result }.into(),
+                Response::Other(result) => Event::BucketDone { call, result }.into(),
             });
         });
     }
@@ -81,12 +81,12 @@ impl Driver {
         }
     }
 
-    async fn call(&self, call: CallId, request: StoreCall, elections: Option<Elections>) -> Response {
+    async fn call(&self, call: CallId, request: BucketCall, elections: Option<Elections>) -> Response {
         let Workers { loader, control, .. } = &self.workers;
         Response::Other(match request {
-            StoreCall::LoadLog => loader.load_log(self, call).await,
-            StoreCall::CreateSeal { seq, term } => loader.create_seal(self, call, seq, term).await,
-            StoreCall::CheckSeal { seq } => loader.check_seal(seq).await,
+            BucketCall::LoadLog => loader.load_log(self, call).await,
+            BucketCall::CreateSeal { seq, term } => loader.create_seal(self, call, seq, term).await,
+            BucketCall::CheckSeal { seq } => loader.check_seal(seq).await,
             other => return control.call(other, elections, self).await,
         })
     }

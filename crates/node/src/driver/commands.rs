@@ -10,7 +10,7 @@ use crate::write::primary::Primary;
 use crate::write::upload_buffer::UploadBuffer;
 use netsy_api::ids::{ChunkSeq, LogIndex, Revision, Term};
 use netsy_peer::message_wire;
-use netsy_protocol::command::{Command, StoreCall};
+use netsy_protocol::command::{BucketCall, Command};
 use netsy_protocol::event::Event;
 use netsy_protocol::step::Output;
 use netsy_runtime::simulation::observe;
@@ -24,7 +24,7 @@ impl Driver {
             Output::Command(command) => self.execute_command(command),
             Output::Send(to, message) => self.workers.peers.send(&to, message_wire::encode(&message)),
             Output::SwapManifest { call, expected, manifest, elections } => {
-                self.begin_call(call, StoreCall::SwapManifest { expected, manifest }, elections);
+                self.begin_call(call, BucketCall::SwapManifest { expected, manifest }, elections);
             }
             Output::TestBucket(term) => self.test_bucket(term),
             // These are in the log thread's queue.

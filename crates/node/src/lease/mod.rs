@@ -70,7 +70,7 @@ impl Leases {
         if id.0 == 0 {
             for _ in 0..LEASE_CANDIDATES {
                 let random =
-                    random_128().map_err(|e| NodeError::Storage(format!("cannot generate random bytes: {e}")))?;
+                    random_128().map_err(|e| NodeError::Database(format!("cannot generate random bytes: {e}")))?;
                 candidates.push(LeaseId((random as u64 >> 1) as i64));
             }
         }

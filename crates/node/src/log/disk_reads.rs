@@ -59,7 +59,7 @@ fn stalled(waited: Duration) -> String {
 }
 
 fn failed(error: impl ToString) -> NodeError {
-    NodeError::Storage(error.to_string())
+    NodeError::Database(error.to_string())
 }
 
 /// For one dedicated thread that has other work too. While a read is overdue, the next ones fail at once.

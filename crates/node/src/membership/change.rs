@@ -41,7 +41,7 @@ pub enum MemberError {
     CopiesMin(String),
     /// The bucket or the quorum failed; the change may have been made.
     #[error("netsy: cannot change the membership: {0}")]
-    Storage(#[from] StartError),
+    Bucket(#[from] StartError),
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
     /// The removal has changed nothing.

@@ -16,8 +16,8 @@ use netsy_bucket::read::ReadError;
 use netsy_bucket::snapshot::newest_snapshot;
 use netsy_bucket::snapshot::restore::RestoreError;
 use netsy_localdb::{Readers, Uploaded};
-use netsy_objects::StoreError;
-use netsy_protocol::event::StoreResult;
+use netsy_objects::BucketError;
+use netsy_protocol::event::BucketResult;
 
 /// Chunk numbers that are skipped, for the chunks of an earlier Primary that this node never learned of. A longer gap would
 /// keep a log that someone else continues from ever reaching a seal that arrives late.
@@ -97,7 +97,7 @@ async fn has_other_time(readers: Readers, index: LogIndex, time: UnixMillis) -> 
 
 /// An object that nobody can read any more is evidence of nothing.
 fn unless_lost<T>(read: Result<Option<T>, ReadError>) -> Result<Option<T>, ReadError> {
-    let is_keyless = |error: &StoreError| lacks_key(error) && !error.is_retryable();
+    let is_keyless = |error: &BucketError| lacks_key(error) && !error.is_retryable();
     match read {
         Err(ReadError::Store(error)) if is_keyless(&error) => Ok(None),
         Err(error) if is_damage(&error) => Ok(None),
@@ -111,10 +111,10 @@ impl Loader {
         &self,
         term: Term,
         driver: &dyn LoadEvents,
-    ) -> Result<StoreResult, StartError> {
+    ) -> Result<BucketResult, StartError> {
         // Until then, an earlier Primary may have uploaded more than this node has applied.
         if !driver.serves() {
-            return Ok(StoreResult::Unknown);
+            return Ok(BucketResult::Unknown);
         }
         let term_at = |index| driver.term_at(index);
         let remains =
@@ -123,7 +123,7 @@ impl Loader {
         self.registry.store.read().await?;
         if let Some(found) = remains.ahead {
             driver.bucket_is_ahead(term, &found);
-            return Ok(StoreResult::Unknown);
+            return Ok(BucketResult::Unknown);
         }
         let seq = ChunkSeq(remains.seq.max(self.local.uploaded().seq).0 + GAP_CHUNKS);
         let applied = self.state.applied_index();
@@ -131,7 +131,7 @@ impl Loader {
         // No chunk has this number, so its term only has to be one that does not depose this node.
         let end = move |index| Uploaded { seq, term: Term(term.0 - 1), index };
         let point = self.log_thread.with(move |db| point_at(db, &readers, end(applied.min(db.end().index)))).await??;
-        let Some(point) = point else { return Ok(StoreResult::Unknown) };
+        let Some(point) = point else { return Ok(BucketResult::Unknown) };
         tracing::warn!(
             event = "log_gap_skipped",
             revision = point.revision.0,
@@ -139,6 +139,6 @@ impl Loader {
         );
         *self.progress.loaded.lock() = Some(point);
         self.registry.store.guard.damaged.notify_one();
-        Ok(StoreResult::Loaded(Some(fact(&point))))
+        Ok(BucketResult::Loaded(Some(fact(&point))))
     }
 }

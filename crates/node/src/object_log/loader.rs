@@ -24,7 +24,7 @@ use netsy_api::ids::{ChunkSeq, LogIndex, NodeId, Term};
 use netsy_bucket::format::LogPoint;
 use netsy_bucket::log::{ListedChunk, LogListing, NewChunk, ObjectLog};
 use netsy_bucket::snapshot::restore::{CaughtUp, catch_up, listed_after, restore};
-use netsy_protocol::event::{CallId, ChunkMeta, LocalSeq, LogPiece, StoreResult};
+use netsy_protocol::event::{BucketResult, CallId, ChunkMeta, LocalSeq, LogPiece};
 use netsy_protocol::reconcile::Run;
 use netsy_runtime::low_priority::Urgent;
 use parking_lot::Mutex;
@@ -115,9 +115,9 @@ impl LoadProgress {
     }
 
     /// How long to wait before reporting a load's `result`.
-    pub(crate) fn pause_after(&self, result: &StoreResult) -> Duration {
+    pub(crate) fn pause_after(&self, result: &BucketResult) -> Duration {
         let mut pause = self.pause.lock();
-        let refused = matches!(result, StoreResult::Refused(_));
+        let refused = matches!(result, BucketResult::Refused(_));
         *pause = if refused { (*pause * 2).clamp(REFUSED_PAUSE, REFUSED_PAUSE_MAX) } else { Duration::ZERO };
         *pause
     }
@@ -197,7 +197,7 @@ impl Loader {
     /// Loads the part of the object log that the local database lacks.
     ///
     /// Where the voters elect, a replica that cannot reach the bucket reads a snapshot from its Primary instead.
-    pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
+    pub(crate) async fn load_log(&self, driver: &dyn LoadEvents, call: CallId) -> BucketResult {
         if self.registry.store.authority() == Authority::Bucket {
             return self.load_from_bucket(driver, call).await;
         }
@@ -217,21 +217,21 @@ impl Loader {
         self.load_from_primary(&peer, driver, call).await
     }
 
-    async fn load_from_primary(&self, peer: &NodeId, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
+    async fn load_from_primary(&self, peer: &NodeId, driver: &dyn LoadEvents, call: CallId) -> BucketResult {
         let Err(error) = self.load_from_peer(peer, driver, call, &mut self.health.log.call_to_peer()).await else {
             self.progress.disk_full.store(false, Ordering::Relaxed);
-            return StoreResult::Unknown;
+            return BucketResult::Unknown;
         };
         tracing::warn!(event = "peer_snapshot_failed", %peer, %error, "could not restore from a peer; retrying");
         // A refusal is retried with a backoff, and readiness reports it.
         if !self.host.is_ended() && self.progress.record_failure(&error) {
             failed_call(error)
         } else {
-            StoreResult::Unknown
+            BucketResult::Unknown
         }
     }
 
-    async fn load_from_bucket(&self, driver: &dyn LoadEvents, call: CallId) -> StoreResult {
+    async fn load_from_bucket(&self, driver: &dyn LoadEvents, call: CallId) -> BucketResult {
         let _awaited = driver.is_elected().then(Urgent::begin);
         let mut waiting = self.health.log.call();
         let began = Instant::now();
@@ -276,12 +276,12 @@ impl Loader {
                 *state.loaded.lock() = Some(point);
                 self.local.observe_uploaded(point);
                 failpoint::hit("start.adopted");
-                StoreResult::Loaded((point.seq.0 > 0).then(|| fact(&point)))
+                BucketResult::Loaded((point.seq.0 > 0).then(|| fact(&point)))
             }
             // The node is stopping; neither the bucket nor the database is at fault.
             Err(StartError::Local(why)) if self.host.is_ended() => {
                 tracing::debug!(%why, "stopped reading the object log");
-                StoreResult::Unknown
+                BucketResult::Unknown
             }
             Err(error) => {
                 state.record_failure(&error);

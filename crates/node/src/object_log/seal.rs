@@ -13,7 +13,7 @@ use netsy_api::ids::{ChunkSeq, Term};
 use netsy_bucket::log::reader::LogPiece as ReadPiece;
 use netsy_bucket::log::{Created, NewChunk};
 use netsy_objects::layout;
-use netsy_protocol::event::{CallId, StoreResult};
+use netsy_protocol::event::{BucketResult, CallId};
 
 impl Loader {
     /// Creates the seal at the sequence number after the log's end (R4).
@@ -23,16 +23,16 @@ impl Loader {
         call: CallId,
         seq: ChunkSeq,
         term: Term,
-    ) -> StoreResult {
+    ) -> BucketResult {
         if rules::seal_awaits_truncation() && self.log_thread.with(|_| ()).await.is_err() {
-            return StoreResult::Unknown;
+            return BucketResult::Unknown;
         }
         let state = &self.progress;
         let Some(mut point) = *state.loaded.lock() else {
-            return StoreResult::Refused("cannot seal the object log before reading it".to_string());
+            return BucketResult::Refused("cannot seal the object log before reading it".to_string());
         };
         if point.seq.next() != seq {
-            return StoreResult::Refused(format!(
+            return BucketResult::Refused(format!(
                 "the object log was read to chunk {}, which does not directly precede {seq}",
                 point.seq
             ));
@@ -46,7 +46,7 @@ impl Loader {
                 let writer = ChunkWriter::new(&self.registry, term);
                 let seal = match NewChunk::encode(writer.meta_after(&point), &[]) {
                     Ok(seal) => seal,
-                    Err(error) => return StoreResult::Refused(error.to_string()),
+                    Err(error) => return BucketResult::Refused(error.to_string()),
                 };
                 let encoded = (seal, writer.point_after(&point, &[]));
                 *state.seal.lock() = Some(encoded.clone());
@@ -59,9 +59,9 @@ impl Loader {
         match created {
             Ok(Created::Landed) => {
                 failpoint::hit("start.sealed");
-                StoreResult::Sealed(fact(&after))
+                BucketResult::Sealed(fact(&after))
             }
-            Ok(Created::CleanedUp) => StoreResult::SealCleanedUp,
+            Ok(Created::CleanedUp) => BucketResult::SealCleanedUp,
             Ok(Created::Taken(chunk)) => {
                 let piece = ReadPiece::from_chunk(layout::chunk(chunk.meta.seq), *chunk);
                 let taken = async {
@@ -74,7 +74,7 @@ impl Loader {
                 match taken.await {
                     Ok(()) => {
                         *state.loaded.lock() = Some(point);
-                        StoreResult::SealTaken(fact(&point))
+                        BucketResult::SealTaken(fact(&point))
                     }
                     Err(error) => failed_call(error),
                 }
@@ -84,12 +84,12 @@ impl Loader {
     }
 
     /// R4: lists again after the seal. The seal is void if a later chunk exists.
-    pub(crate) async fn check_seal(&self, seq: ChunkSeq) -> StoreResult {
+    pub(crate) async fn check_seal(&self, seq: ChunkSeq) -> BucketResult {
         let mut waiting = self.health.log.call();
         let found = self.object_log.anything_after(seq).await.map_err(StartError::from);
         settle(&mut waiting, found.as_ref().err());
         match found {
-            Ok(found) => StoreResult::AnythingAfter(found),
+            Ok(found) => BucketResult::AnythingAfter(found),
             Err(error) => failed_call(error),
         }
     }

@@ -12,7 +12,7 @@ use netsy_bucket::log::{Created, NewChunk};
 use netsy_bucket::snapshot::restore::RestoreSink;
 use netsy_mvcc::WriteRequest;
 use netsy_peer::ForwardReply;
-use netsy_protocol::event::{CallId, StoreResult};
+use netsy_protocol::event::{BucketResult, CallId};
 use prost::Message;
 use std::sync::atomic::Ordering;
 
@@ -26,7 +26,7 @@ async fn the_object_log_is_read_no_further_once_the_node_ended() {
     let taken = sink.entries(&[], &[], &LogPoint::START).await;
     assert!(taken.is_err(), "{taken:?}");
     let loaded = node.0.driver.loader().load_log(&*node.0.driver, CallId(0)).await;
-    assert!(matches!(loaded, StoreResult::Unknown), "{loaded:?}: that is not a fault to report");
+    assert!(matches!(loaded, BucketResult::Unknown), "{loaded:?}: that is not a fault to report");
 }
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn a_chunk_at_the_seals_number_does_not_advance_the_uploaded_point() {
     assert!(matches!(node.0.object_log.create(&other).await, Ok(Created::Landed)));
     *node.0.driver.loader().progress.loaded.lock() = Some(tail);
     let sealed = node.0.driver.loader().create_seal(&*node.0.driver, CallId(0), tail.seq.next(), term.next()).await;
-    assert!(matches!(sealed, StoreResult::SealTaken(_)), "{sealed:?}");
+    assert!(matches!(sealed, BucketResult::SealTaken(_)), "{sealed:?}");
     assert_eq!(node.0.local.uploaded(), tail, "only the LIST after the seal decides");
     node.finish().await;
 }

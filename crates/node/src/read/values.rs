@@ -134,7 +134,7 @@ impl Reader {
                 for value in read {
                     let value = value.ok_or_else(|| ReadFailure::RowMissing {
                         state: epoch.state(),
-                        error: NodeError::Storage(format!("the row at position {} is missing", at[unread.start])),
+                        error: NodeError::Database(format!("the row at position {} is missing", at[unread.start])),
                     })?;
                     unread.start += 1;
                     bytes += value.len() + VALUE_OVERHEAD_BYTES;
@@ -209,7 +209,7 @@ impl Reader {
         outcome_refs(outcome, &mut stored);
         self.fill(stored, &epoch, reservation).await.map_err(|failure| match failure {
             // The write is committed, so the error must not say that it was refused.
-            ReadFailure::Failed(NodeError::Unavailable(Unavailable::TooManyRequests) | NodeError::Storage(_)) => {
+            ReadFailure::Failed(NodeError::Unavailable(Unavailable::TooManyRequests) | NodeError::Database(_)) => {
                 Unavailable::TimedOut.into()
             }
             // This node is no longer Primary, and the write's result cannot be read again.

@@ -231,7 +231,7 @@ fn heartbeats_continue_while_entries_are_read_back_for_a_replica() {
 #[tokio::test]
 async fn a_stream_ends_with_its_connection() {
     let directory = tempfile::tempdir().expect("a directory");
-    let storage = netsy_objects::StorageConfig::file(directory.path().join("store"));
+    let storage = netsy_objects::BucketConfig::file(directory.path().join("store"));
     let buckets = netsy_objects::open(&storage).await.expect("a bucket");
     let config = crate::config::tests::config(&directory.path().join("node"));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

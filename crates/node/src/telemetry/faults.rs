@@ -5,8 +5,8 @@
 //! changes, and then once a minute.
 
 use netsy_objects::layout;
-use netsy_protocol::command::StoreCall;
-use netsy_protocol::event::StoreResult;
+use netsy_protocol::command::BucketCall;
+use netsy_protocol::event::BucketResult;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -28,16 +28,16 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    pub(crate) fn of(call: &StoreCall) -> Self {
+    pub(crate) fn of(call: &BucketCall) -> Self {
         let (name, writes, is_object_log) = match call {
-            StoreCall::ReadManifest => (layout::CLUSTER, false, false),
-            StoreCall::SwapManifest { .. } => (layout::CLUSTER, true, false),
-            StoreCall::ReadLock => (layout::ELECTOR, false, false),
-            StoreCall::SwapLock { .. } => (layout::ELECTOR, true, false),
-            StoreCall::ListNodes => (layout::NODES, false, false),
-            StoreCall::MarkStopped { .. } => (layout::NODES, true, false),
-            StoreCall::LoadLog | StoreCall::CheckSeal { .. } => (layout::LOG, false, true),
-            StoreCall::CreateSeal { .. } => (layout::LOG, true, true),
+            BucketCall::ReadManifest => (layout::CLUSTER, false, false),
+            BucketCall::SwapManifest { .. } => (layout::CLUSTER, true, false),
+            BucketCall::ReadLock => (layout::ELECTOR, false, false),
+            BucketCall::SwapLock { .. } => (layout::ELECTOR, true, false),
+            BucketCall::ListNodes => (layout::NODES, false, false),
+            BucketCall::MarkStopped { .. } => (layout::NODES, true, false),
+            BucketCall::LoadLog | BucketCall::CheckSeal { .. } => (layout::LOG, false, true),
+            BucketCall::CreateSeal { .. } => (layout::LOG, true, true),
         };
         Self { name, writes, is_object_log }
     }
@@ -76,7 +76,7 @@ impl Faults {
     }
 
     /// Records a call's result. `local` means that a refusal came from the local database.
-    pub(crate) fn ended(&self, subject: Subject, result: &StoreResult, local: bool) {
+    pub(crate) fn ended(&self, subject: Subject, result: &BucketResult, local: bool) {
         let mut faults = self.0.lock();
         let was_local = faults.get(&subject).is_some_and(|fault| fault.local);
         let what = if subject.writes { "writing" } else { "reading" };
@@ -141,12 +141,12 @@ impl Faults {
 fn record(
     faults: &mut HashMap<Subject, Fault>,
     subject: Subject,
-    result: &StoreResult,
+    result: &BucketResult,
     local: bool,
     now: Instant,
 ) -> LogAction {
     match result {
-        StoreResult::Refused(why) => {
+        BucketResult::Refused(why) => {
             let new = || Fault { why: String::new(), since: now, logged_at: now, last: now, in_flight: false, local };
             let fault = faults.entry(subject).or_insert_with(new);
             fault.last = now;
@@ -160,7 +160,7 @@ fn record(
             LogAction::Failing(now.saturating_duration_since(fault.since))
         }
         // Neither result shows whether the fault persists.
-        StoreResult::Unknown | StoreResult::Lost => {
+        BucketResult::Unknown | BucketResult::Lost => {
             if let Some(fault) = faults.get_mut(&subject) {
                 fault.in_flight = false;
             }
@@ -216,10 +216,10 @@ mod tests {
         let mut faults = HashMap::new();
         let begun = Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);
-        let of = Subject::of(&StoreCall::LoadLog);
-        let refused = |why: &str| StoreResult::Refused(why.to_owned());
+        let of = Subject::of(&BucketCall::LoadLog);
+        let refused = |why: &str| BucketResult::Refused(why.to_owned());
         let record = |faults: &mut _, result, seconds| record(faults, of, &result, false, at(seconds));
-        assert_eq!(record(&mut faults, StoreResult::Loaded(None), 0), LogAction::Nothing);
+        assert_eq!(record(&mut faults, BucketResult::Loaded(None), 0), LogAction::Nothing);
         assert_eq!(record(&mut faults, refused("chunk 7"), 0), LogAction::Failing(Duration::ZERO));
         for second in 1..50 {
             assert_eq!(record(&mut faults, refused("chunk 7"), second), LogAction::Nothing);
@@ -229,10 +229,13 @@ mod tests {
             LogAction::Failing(Duration::from_secs(50)),
             "it changed"
         );
-        assert_eq!(record(&mut faults, StoreResult::Unknown, 51), LogAction::Nothing);
+        assert_eq!(record(&mut faults, BucketResult::Unknown, 51), LogAction::Nothing);
         assert_eq!(record(&mut faults, refused("chunk 8"), 109), LogAction::Nothing);
         assert_eq!(record(&mut faults, refused("chunk 8"), 110), LogAction::Failing(Duration::from_secs(110)));
-        assert_eq!(record(&mut faults, StoreResult::Loaded(None), 111), LogAction::Recovered(Duration::from_secs(111)));
+        assert_eq!(
+            record(&mut faults, BucketResult::Loaded(None), 111),
+            LogAction::Recovered(Duration::from_secs(111))
+        );
         assert!(faults.is_empty());
     }
 
@@ -240,14 +243,14 @@ mod tests {
     fn errors_that_differ_only_in_request_id_and_duration_are_one_fault() {
         let mut faults = HashMap::new();
         let begun = Instant::now();
-        let of = Subject::of(&StoreCall::ReadLock);
+        let of = Subject::of(&BucketCall::ReadLock);
         let mut record = |code: &str, took: &str, id: &str, seconds| {
             let why = format!(
                 "object storage: get \"elector.json\": Error performing GET https://b.s3.amazonaws.com/elector.json in \
                  {took} - Server returned non-2xx status code: 403 Forbidden: <Error><Code>{code}</Code>\
                  <RequestId>{id}</RequestId><HostId>{id}/+=</HostId></Error>"
             );
-            record(&mut faults, of, &StoreResult::Refused(why), false, begun + Duration::from_secs(seconds))
+            record(&mut faults, of, &BucketResult::Refused(why), false, begun + Duration::from_secs(seconds))
         };
         assert_eq!(record("AccessDenied", "31.337ms", "4442587FB7D0A2F9", 0), LogAction::Failing(Duration::ZERO));
         assert_eq!(record("AccessDenied", "1.2s", "0A49CE4060975EAC", 1), LogAction::Nothing);
@@ -263,17 +266,17 @@ mod tests {
         let mut faults = HashMap::new();
         let begun = Instant::now();
         let at = |seconds| begun + Duration::from_secs(seconds);
-        let log = Subject::of(&StoreCall::LoadLog);
-        let lock = Subject::of(&StoreCall::ReadLock);
-        record(&mut faults, lock, &StoreResult::Refused("elector.json: no JSON".to_owned()), false, at(0));
+        let log = Subject::of(&BucketCall::LoadLog);
+        let lock = Subject::of(&BucketCall::ReadLock);
+        record(&mut faults, lock, &BucketResult::Refused("elector.json: no JSON".to_owned()), false, at(0));
         assert_eq!(current(&faults, false, at(1)), None, "whoever follows a Primary needs no Elector");
         assert_eq!(current(&faults, true, at(1)).unwrap(), "object storage: elector.json: no JSON");
         assert_eq!(current(&faults, true, at(20)), None, "not retried since");
-        record(&mut faults, log, &StoreResult::Refused("chunk 7".to_owned()), false, at(20));
+        record(&mut faults, log, &BucketResult::Refused("chunk 7".to_owned()), false, at(20));
         assert_eq!(current(&faults, false, at(21)).unwrap(), "object storage: chunk 7");
         faults.get_mut(&log).unwrap().in_flight = true;
         assert_eq!(current(&faults, false, at(99)).unwrap(), "object storage: chunk 7", "a long load");
-        record(&mut faults, log, &StoreResult::Unknown, false, at(100));
+        record(&mut faults, log, &BucketResult::Unknown, false, at(100));
         assert_eq!(current(&faults, true, at(100)), None, "abandoned");
     }
 
@@ -281,11 +284,11 @@ mod tests {
     fn only_a_success_of_the_same_call_is_a_recovery() {
         let mut faults = HashMap::new();
         let now = Instant::now();
-        let log = Subject::of(&StoreCall::LoadLog);
-        let lock = Subject::of(&StoreCall::ReadLock);
-        record(&mut faults, lock, &StoreResult::Refused("denied".to_owned()), false, now);
+        let log = Subject::of(&BucketCall::LoadLog);
+        let lock = Subject::of(&BucketCall::ReadLock);
+        record(&mut faults, lock, &BucketResult::Refused("denied".to_owned()), false, now);
         for (subject, result) in
-            [(lock, StoreResult::Unknown), (lock, StoreResult::Lost), (log, StoreResult::Loaded(None))]
+            [(lock, BucketResult::Unknown), (lock, BucketResult::Lost), (log, BucketResult::Loaded(None))]
         {
             assert_eq!(record(&mut faults, subject, &result, false, now), LogAction::Nothing);
         }
@@ -295,12 +298,12 @@ mod tests {
     #[test]
     fn a_full_disk_is_no_fault_of_the_bucket() {
         let faults = Faults::default();
-        let log = Subject::of(&StoreCall::LoadLog);
-        faults.ended(log, &StoreResult::Refused("no space left".to_owned()), true);
+        let log = Subject::of(&BucketCall::LoadLog);
+        faults.ended(log, &BucketResult::Refused("no space left".to_owned()), true);
         assert_eq!(faults.current(false).as_deref(), Some("local database: no space left"));
         assert_eq!(faults.of_bucket(), None);
         assert_eq!(faults.of_local_database(), faults.current(false));
-        faults.ended(log, &StoreResult::Refused("chunk 7".to_owned()), false);
+        faults.ended(log, &BucketResult::Refused("chunk 7".to_owned()), false);
         assert_eq!(faults.current(false).as_deref(), Some("object storage: chunk 7"));
         assert_eq!(faults.of_bucket(), faults.current(false));
         assert_eq!(faults.of_local_database(), None);

@@ -6,7 +6,7 @@ use crate::error::{NodeError, Unavailable};
 use crate::host::disk::Disk;
 use netsy_api::ids::NodeId;
 use netsy_mvcc::Outcome;
-use netsy_objects::calls::StoreMetrics;
+use netsy_objects::calls::BucketMetrics;
 use netsy_peer::CallError;
 use netsy_protocol::command::ElectionEnd;
 use netsy_runtime::histogram::{Calls, Count, Histogram, Work};
@@ -156,7 +156,7 @@ pub static QUARANTINED: QuarantineCounts = QuarantineCounts { backups: AtomicU64
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Calls to object storage.
-    pub store: Arc<StoreMetrics>,
+    pub store: Arc<BucketMetrics>,
     /// Writes served as Primary, indexed by [`WritePath`].
     paths: [PathMetrics; WritePath::ALL.len()],
     /// Times the quorum was late.
@@ -243,7 +243,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// Creates metrics that share the bucket's call counters.
-    pub(crate) fn with(store: Arc<StoreMetrics>) -> Self {
+    pub(crate) fn with(store: Arc<BucketMetrics>) -> Self {
         Self { store, ..Self::default() }
     }
 

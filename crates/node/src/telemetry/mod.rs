@@ -15,7 +15,7 @@ pub mod trace;
 use crate::error::StartError;
 use crate::telemetry::faults::Faults;
 use crate::telemetry::outage::{Call, Outage, Restriction};
-use netsy_objects::calls::{ObjectKind, StoreMetrics};
+use netsy_objects::calls::{BucketMetrics, ObjectKind};
 use std::sync::Arc;
 
 const CONTROL_OBJECTS: &[ObjectKind] = &[ObjectKind::Cluster, ObjectKind::Elector, ObjectKind::Node];
@@ -32,7 +32,7 @@ pub(crate) struct BucketHealth {
 }
 
 impl BucketHealth {
-    pub(crate) fn new(guard: Arc<dyn Restriction>, store: Arc<StoreMetrics>) -> Self {
+    pub(crate) fn new(guard: Arc<dyn Restriction>, store: Arc<BucketMetrics>) -> Self {
         let control = Outage::new("the cluster's small objects", CONTROL_OBJECTS, guard.clone(), store.clone());
         let log = Outage::new("the object log", LOG_OBJECTS, guard, store);
         Self { control, log, faults: Faults::default() }

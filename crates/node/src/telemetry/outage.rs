@@ -4,7 +4,7 @@
 //! result ends it, even a rejection that the caller does not retry. The store need not be silent during an outage, so the
 //! message names the [`Cause`].
 
-use netsy_objects::calls::{ObjectKind, StoreMetrics};
+use netsy_objects::calls::{BucketMetrics, ObjectKind};
 use netsy_objects::responses::Outcome;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) struct Outage {
     /// The objects that the class's calls access.
     kinds: &'static [ObjectKind],
     guard: Arc<dyn Restriction>,
-    store: Arc<StoreMetrics>,
+    store: Arc<BucketMetrics>,
     state: Mutex<State>,
 }
 
@@ -122,7 +122,7 @@ impl Outage {
         of: &'static str,
         kinds: &'static [ObjectKind],
         guard: Arc<dyn Restriction>,
-        store: Arc<StoreMetrics>,
+        store: Arc<BucketMetrics>,
     ) -> Self {
         Self { of, kinds, guard, store, state: Mutex::default() }
     }

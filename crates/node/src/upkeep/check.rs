@@ -16,7 +16,7 @@ use crate::write::primary::Primary;
 use netsy_bucket::log::ObjectLog;
 use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
 use netsy_bucket::verify::{Auditor, HistoryStart, ScrubBudget, Verdict};
-use netsy_objects::StoreError;
+use netsy_objects::BucketError;
 use netsy_objects::probe::ConditionCheck;
 use netsy_runtime::hold;
 use parking_lot::Mutex;
@@ -201,7 +201,7 @@ impl BucketChecker {
     }
 
     /// The check reads with the keys in memory, so it would not notice that the bucket has lost them.
-    async fn repair_data_keys(&self) -> Result<(), StoreError> {
+    async fn repair_data_keys(&self) -> Result<(), BucketError> {
         let bucket = self.object_log.bucket();
         let Some(keyring) = bucket.keyring() else { return Ok(()) };
         for key in keyring.repair(&**bucket).await? {
@@ -211,7 +211,7 @@ impl BucketChecker {
     }
 
     /// Whatever damaged the data may have hit the other objects too, so a repair counts only once they are checked.
-    async fn check_other_objects(&self, with_control: bool) -> Result<(), StoreError> {
+    async fn check_other_objects(&self, with_control: bool) -> Result<(), BucketError> {
         let awaits_repair = self.audit.findings.lock().awaited_repair.is_some();
         let has_control_fault = self.audit.findings.lock().control.is_some();
         if with_control || awaits_repair || has_control_fault {

@@ -3,13 +3,13 @@
 use crate::error::ManifestStoreError;
 use crate::upkeep::check::{BucketChecker, INTERVAL_MAX, INTERVAL_MIN};
 use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
-use netsy_objects::{ErrorKind, StoreError, layout};
+use netsy_objects::{BucketError, ErrorKind, layout};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 impl BucketChecker {
     /// Fails if the bucket does not respond.
-    pub(super) async fn check_control_objects(&self) -> Result<(), StoreError> {
+    pub(super) async fn check_control_objects(&self) -> Result<(), BucketError> {
         let found = match self.find_control_fault().await {
             Ok(found) => found,
             Err(ManifestStoreError::Invalid(error)) => Some(error.to_string()),
@@ -49,7 +49,7 @@ impl BucketChecker {
         loop {
             self.check_keys(&mut check, Tried::Each).await;
             // The verdict should not outlast an outage of the key service by a minute.
-            if self.audit.findings.lock().keys.unusable.as_ref().is_some_and(StoreError::is_retryable) {
+            if self.audit.findings.lock().keys.unusable.as_ref().is_some_and(BucketError::is_retryable) {
                 interval = INTERVAL_MIN;
             }
             tokio::time::sleep(interval).await;

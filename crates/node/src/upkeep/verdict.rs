@@ -240,13 +240,13 @@ pub(crate) fn durability(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use netsy_objects::StoreError;
+    use netsy_objects::BucketError;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
     fn every_combination_of_faults_is_reported_and_only_none_is_an_all_clear() {
-        let dead = KeyFindings { unusable: Some(StoreError::refused("unwrap", "k", "disabled")), failing: vec![] };
+        let dead = KeyFindings { unusable: Some(BucketError::refused("unwrap", "k", "disabled")), failing: vec![] };
         for faults in 0..1_u32 << 7 {
             let has = |bit: u32| (faults >> bit) & 1 == 1;
             let verdict = Evidence {

@@ -211,7 +211,7 @@ impl Evaluator {
                 let list_changed_since_proposal = *store.head_members() != **expected;
                 if list_changed_since_proposal {
                     return Err(
-                        NodeError::Storage("another change of the member list is in progress".to_owned()).into()
+                        NodeError::Database("another change of the member list is in progress".to_owned()).into()
                     );
                 }
                 append_records(store, primary.term, std::mem::take(records))?
@@ -365,7 +365,7 @@ impl Evaluator {
         };
         let mut mirror = Mirror { store, term, time: unix_millis(), now_ms: boot_millis(), appended };
         for step in steps {
-            mirror.step(step).map_err(|error| NodeError::Storage(error.to_string()))?;
+            mirror.step(step).map_err(|error| NodeError::Database(error.to_string()))?;
         }
 
         let revision = store.head_revision();
@@ -499,7 +499,7 @@ fn refused(store: &LockedStore, term: Term, refusal: AuthError) -> Written {
 fn append_records(store: &mut LockedStore, term: Term, mutations: Vec<Mutation>) -> Result<Evaluated, NodeError> {
     let revision = store.head_revision();
     let entry = Arc::new(Entry { index: store.last_index().next(), term, time: unix_millis(), revision, mutations });
-    let applied = store.apply(entry.clone()).map_err(|error| NodeError::Storage(error.to_string()))?;
+    let applied = store.apply(entry.clone()).map_err(|error| NodeError::Database(error.to_string()))?;
 
     let first_position = applied.first_position;
     let outcome = Outcome::Txn(TxnResult::default());

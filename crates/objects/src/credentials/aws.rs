@@ -15,7 +15,7 @@ use futures::FutureExt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 
 use super::{Errors, Files, TrialSlot, env, rebuilt_after_suspend, retry};
-use crate::bucket::{Result, StoreError};
+use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain, dns_suffix};
 
 pub(crate) const DEFAULT_REGION: &str = "us-east-1";
@@ -57,7 +57,7 @@ fn check_variables() -> Result<()> {
             && value.to_string_lossy().contains(char::is_control)
         {
             let why = format!("{name} has a line break or another control character: remove it");
-            return Err(StoreError::refused("open", "", why));
+            return Err(BucketError::refused("open", "", why));
         }
     }
     Ok(())
@@ -98,7 +98,7 @@ async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
     }
     let provider = rebuilt_after_suspend(move || {
-        let store = builder.clone().build().map_err(|e| StoreError::refused("open", "", chain(&e)))?;
+        let store = builder.clone().build().map_err(|e| BucketError::refused("open", "", chain(&e)))?;
         Ok(Arc::clone(store.credentials()))
     })?;
     Ok(Found { provider, region: profile_region().await })
@@ -166,7 +166,7 @@ pub(crate) fn profile_endpoint() -> Result<Option<String>> {
 async fn sdk_chain(why: &str, _: Option<String>, _: &Wire) -> Result<Found> {
     let what = "this build of netsy cannot read AWS profiles (cargo feature aws-profile): set AWS_ACCESS_KEY_ID and \
                 AWS_SECRET_ACCESS_KEY, or build it with the feature";
-    Err(StoreError::refused("open", "", format_args!("{why}, but {what}")))
+    Err(BucketError::refused("open", "", format_args!("{why}, but {what}")))
 }
 
 #[cfg(feature = "aws-profile")]

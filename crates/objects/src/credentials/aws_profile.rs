@@ -24,7 +24,7 @@ use tokio::sync::Mutex;
 
 use super::aws::{Found, named_profile};
 use super::{TIMEOUT, env};
-use crate::bucket::{Result, StoreError};
+use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain};
 
 /// Credentials are refreshed this long before they expire.
@@ -47,7 +47,7 @@ fn profiles() -> Result<ProfileSet> {
     // The function is async, but reads its files synchronously.
     futures::executor::block_on(load).map_err(|error| {
         let error = chain(&error).replace("\n ", "");
-        StoreError::refused("open", "", format_args!("{error}: write [SECTION] or NAME = VALUE, without indentation"))
+        BucketError::refused("open", "", format_args!("{error}: write [SECTION] or NAME = VALUE, without indentation"))
     })
 }
 
@@ -82,7 +82,7 @@ pub(crate) async fn provider(why: &str, region: Option<String>, wire: &Wire) -> 
     }
     let config = loader.load().await;
     let Some(provider) = config.credentials_provider() else {
-        return Err(StoreError::refused("open", "", format_args!("{why}, but it provides no credentials")));
+        return Err(BucketError::refused("open", "", format_args!("{why}, but it provides no credentials")));
     };
     Ok(Found {
         provider: Arc::new(Bridge { provider, why: why.to_string(), cached: Mutex::new(None) }),

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use object_store::azure::{AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
 
 use super::{Errors, Files, env, rebuilt_after_suspend, retry};
-use crate::bucket::{Result, StoreError};
+use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain};
 
 const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
@@ -99,6 +99,6 @@ fn check_usable(builder: &MicrosoftAzureBuilder) -> Result<()> {
     }
 }
 
-fn refuse(why: impl std::fmt::Display) -> StoreError {
-    StoreError::refused("open", "", why)
+fn refuse(why: impl std::fmt::Display) -> BucketError {
+    BucketError::refused("open", "", why)
 }

@@ -13,7 +13,7 @@ use object_store::StaticCredentialProvider;
 use object_store::gcp::{GcpCredential, GcpCredentialProvider, GoogleCloudStorageBuilder};
 
 use super::{Errors, Files, TrialSlot, env, rebuilt_after_suspend, retry};
-use crate::bucket::{Result, StoreError};
+use crate::bucket::{BucketError, Result};
 use crate::provider::{Wire, chain};
 
 pub(crate) const STORAGE_SCOPE: &str = "https://www.googleapis.com/auth/devstorage.read_write";
@@ -53,7 +53,7 @@ fn from_chain(scope: &'static str, wire: &Wire) -> Result<GcpCredentialProvider>
             .with_retry(retry())
             .with_http_connector(wire.clone())
             .build();
-        let store = built.map_err(|e| StoreError::refused("open", "", chain(&e)))?;
+        let store = built.map_err(|e| BucketError::refused("open", "", chain(&e)))?;
         Ok(Arc::clone(store.credentials()))
     })
 }
@@ -70,7 +70,7 @@ fn default_file() -> Option<(PathBuf, bool)> {
 fn file_kind() -> Result<Option<(PathBuf, String)>> {
     let Some((path, named)) = default_file() else { return Ok(None) };
     let refuse =
-        |why: String| StoreError::refused("open", "", format_args!("Google credentials {}: {why}", path.display()));
+        |why: String| BucketError::refused("open", "", format_args!("Google credentials {}: {why}", path.display()));
     let text = match std::fs::read(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && !named => return Ok(None),
         read => read.map_err(|e| refuse(e.to_string()))?,
@@ -88,7 +88,7 @@ fn file_kind() -> Result<Option<(PathBuf, String)>> {
 fn other_kind(path: &std::path::Path, kind: &str, _: &str) -> Result<GcpCredentialProvider> {
     let what = "which this build of netsy cannot read (cargo feature gcp-external-account): name a service account key \
                 in GOOGLE_APPLICATION_CREDENTIALS, or build it with the feature";
-    Err(StoreError::refused("open", "", format_args!("Google credentials {}: type {kind:?}, {what}", path.display())))
+    Err(BucketError::refused("open", "", format_args!("Google credentials {}: type {kind:?}, {what}", path.display())))
 }
 
 #[cfg(feature = "gcp-external-account")]
@@ -110,7 +110,7 @@ mod external {
     use parking_lot::Mutex;
     use serde_json::Value;
 
-    use crate::bucket::{Result, StoreError};
+    use crate::bucket::{BucketError, Result};
     use crate::provider::chain;
 
     pub(super) fn provider(path: &Path, kind: &str, scope: &'static str) -> Result<GcpCredentialProvider> {
@@ -129,7 +129,7 @@ mod external {
         let Some(url) = urls(&file).into_iter().find(is_exposed) else { return Ok(()) };
         let host = url.host().unwrap_or_default();
         let why = format!("{name}: tokens of {host} would pass the proxy without TLS: add {host} to NO_PROXY");
-        Err(StoreError::refused("open", "", why))
+        Err(BucketError::refused("open", "", why))
     }
 
     /// The services that a credentials file names, at any depth.
@@ -159,7 +159,7 @@ mod external {
                 return Ok(credentials.clone());
             }
             let built = Builder::default().with_scopes([self.scope]).build_access_token_credentials();
-            let built = built.map_err(|e| StoreError::refused("open", "", format!("{}: {}", self.name, chain(&e))))?;
+            let built = built.map_err(|e| BucketError::refused("open", "", format!("{}: {}", self.name, chain(&e))))?;
             Ok(current.insert(built).clone())
         }
     }

@@ -190,12 +190,12 @@ mod tests {
     use object_store::StaticCredentialProvider;
 
     use super::*;
-    use crate::bucket::StoreError;
+    use crate::bucket::BucketError;
 
     /// The credential is the number in the file.
     fn read(path: &Path) -> Result<Provider<u8>> {
         let text = std::fs::read_to_string(path).unwrap_or_default();
-        let number: u8 = text.parse().map_err(|_| StoreError::refused("open", "", "no number"))?;
+        let number: u8 = text.parse().map_err(|_| BucketError::refused("open", "", "no number"))?;
         Ok(Arc::new(StaticCredentialProvider::new(number)))
     }
 
@@ -212,7 +212,7 @@ mod tests {
         let trial: Trial<u8> = Box::new(|provider| {
             Box::pin(async move {
                 let number = *provider.get_credential().await.unwrap();
-                (number % 2 == 1 || number == 22).then_some(()).ok_or(StoreError::refused("get", "", "unknown key"))
+                (number % 2 == 1 || number == 22).then_some(()).ok_or(BucketError::refused("get", "", "unknown key"))
             })
         });
         let provider = files.watch(read(&path).unwrap(), make, Arc::new(OnceLock::from(trial)));

@@ -1,7 +1,7 @@
 //! Cheaper checks of a store's write conditions than the whole probe.
 
 use super::{ProbeFailed, Scope, probe_with, settled_create, unfit_remedy, unique_dir};
-use crate::bucket::{Bucket, StoreError};
+use crate::bucket::{Bucket, BucketError};
 use crate::layout::PROBE_PREFIX;
 use crate::settle::Settled;
 
@@ -26,16 +26,16 @@ pub struct ConditionCheck {
 
 impl ConditionCheck {
     /// Returns the finding and its remedy if the store ignores the condition. Costs two PUTs, a GET and a DELETE.
-    pub async fn run(&mut self, bucket: &dyn Bucket) -> Result<Option<String>, StoreError> {
+    pub async fn run(&mut self, bucket: &dyn Bucket) -> Result<Option<String>, BucketError> {
         if !bucket.needs_probe() {
             return Ok(None);
         }
         self.clean_up(bucket).await?;
         // A new key each time: a delayed DELETE of a reused one would look like an ignored condition.
         let dir = unique_dir(netsy_runtime::unix_time().as_secs());
-        let key = dir.map_err(|why| StoreError::unavailable("create", PROBE_PREFIX, why))? + "recheck";
+        let key = dir.map_err(|why| BucketError::unavailable("create", PROBE_PREFIX, why))? + "recheck";
         self.leftover = Some(key.clone());
-        let vanished = || StoreError::unavailable("create", &key, "the object cannot be found after it was written");
+        let vanished = || BucketError::unavailable("create", &key, "the object cannot be found after it was written");
         let Settled::Mine(_) = settled_create(bucket, &key, "first").await? else { return Err(vanished()) };
         let mut repeated = settled_create(bucket, &key, "second").await?;
         if matches!(repeated, Settled::Mine(_)) {
@@ -57,7 +57,7 @@ impl ConditionCheck {
         Ok(finding)
     }
 
-    async fn clean_up(&mut self, bucket: &dyn Bucket) -> Result<(), StoreError> {
+    async fn clean_up(&mut self, bucket: &dyn Bucket) -> Result<(), BucketError> {
         if let Some(key) = &self.leftover {
             bucket.delete(key).await?;
         }

@@ -1,7 +1,7 @@
 //! The probe as a report for an operator: each kind of request with its latency, and the permissions that are missing.
 
 use super::{Probe, ProbeFailed, settled_create, unique_dir};
-use crate::bucket::{Bucket, StoreError};
+use crate::bucket::{Bucket, BucketError};
 use crate::config::Provider;
 use crate::provider::is_denied;
 use crate::settle::{Settled, create_settled};
@@ -69,7 +69,7 @@ impl Report<'_> {
     }
 
     /// Reports a request that needs one permission. `None` if it failed in a way that the next one would too.
-    fn request(&mut self, name: &'static str, needs: Permission, error: Option<StoreError>) -> Option<()> {
+    fn request(&mut self, name: &'static str, needs: Permission, error: Option<BucketError>) -> Option<()> {
         let missing = error.as_ref().is_some_and(is_denied).then_some(needs);
         let continues = error.is_none() || missing.is_some();
         self.is_denied |= missing.is_some();
@@ -111,7 +111,7 @@ async fn permissions(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
     let can_list = !report.is_denied;
     let unwritten = settled_create(bucket, &key, "first").await.err();
     let is_written = unwritten.is_none();
-    let may_exist = unwritten.as_ref().is_none_or(StoreError::is_outcome_unknown);
+    let may_exist = unwritten.as_ref().is_none_or(BucketError::is_outcome_unknown);
     let mut continues = report.request("write an object", Permission::Write, unwritten).is_some();
     // To those who may not list, S3 denies the read of an object that does not exist.
     if continues && (is_written || can_list) {
@@ -171,13 +171,13 @@ async fn large_object(probe: &Probe<'_>, bytes: usize) -> Result<(), ProbeFailed
 }
 
 /// Unlike the startup probe's cleanup, it reports a failure, and leaves other probes' objects alone.
-async fn remove_all(probe: &Probe<'_>) -> Result<(), StoreError> {
+async fn remove_all(probe: &Probe<'_>) -> Result<(), BucketError> {
     let listed = probe.bucket.list(&probe.dir, None, super::STALE_OBJECTS_MAX).await?;
     let keys: Vec<String> = listed.into_iter().map(|object| object.key).collect();
     probe.bucket.delete_many(&keys).await
 }
 
-fn left_behind(probe: &Probe<'_>, mut error: StoreError) -> StoreError {
+fn left_behind(probe: &Probe<'_>, mut error: BucketError) -> BucketError {
     error.reason = format!("{}. Delete what is left under {}", error.reason, probe.dir);
     error
 }

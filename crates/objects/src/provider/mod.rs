@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
-use crate::bucket::{Bucket, Result, StoreError};
-use crate::calls::{CountedBucket, StoreMetrics};
-use crate::config::{Provider, StorageConfig};
+use crate::bucket::{Bucket, BucketError, Result};
+use crate::calls::{BucketMetrics, CountedBucket};
+use crate::config::{BucketConfig, Provider};
 use crate::slow::SlowBucket;
 
 pub use cloud::{Wire, chain, dns_suffix};
@@ -26,7 +26,7 @@ pub(crate) fn timeout_for(timeout: Duration, bytes: u64) -> Duration {
 }
 
 /// Whether the store did not respond or could not be reached, as opposed to responding with `error`.
-pub(crate) fn is_silence(error: &StoreError) -> bool {
+pub(crate) fn is_silence(error: &BucketError) -> bool {
     cloud::is_silence(error) || file::is_timeout(error)
 }
 
@@ -39,24 +39,24 @@ pub struct Buckets {
     /// use. For the file provider, the same as `data`.
     pub control: Arc<dyn Bucket>,
     /// The statistics of both.
-    pub metrics: Arc<StoreMetrics>,
+    pub metrics: Arc<BucketMetrics>,
 }
 
 impl Buckets {
     /// Wraps both buckets to count their calls.
-    pub fn counted(data: Arc<dyn Bucket>, control: Arc<dyn Bucket>, metrics: Arc<StoreMetrics>) -> Buckets {
+    pub fn counted(data: Arc<dyn Bucket>, control: Arc<dyn Bucket>, metrics: Arc<BucketMetrics>) -> Buckets {
         let counted = |bucket| Arc::new(CountedBucket::new(bucket, Arc::clone(&metrics)));
         Buckets { data: counted(data), control: counted(control), metrics }
     }
 }
 
 /// A variable that adds a delay (such as `30ms`) to every call, to simulate a distant store in benchmarks.
-/// [`StorageConfig::extra_latency`] takes precedence.
+/// [`BucketConfig::extra_latency`] takes precedence.
 pub const LATENCY_VARIABLE: &str = "NETSY_TEST_STORE_LATENCY";
 
 /// Sets the provider up. Call [`crate::probe::probe`] before relying on the store: this function sends no
 /// request to it, unless the file and the environment name different S3 endpoints.
-pub async fn open(config: &StorageConfig) -> Result<Buckets> {
+pub async fn open(config: &BucketConfig) -> Result<Buckets> {
     let metrics = Arc::default();
     let (data, control) = open_provider(config, &metrics).await?;
     let latency = match std::env::var(LATENCY_VARIABLE) {
@@ -69,12 +69,12 @@ pub async fn open(config: &StorageConfig) -> Result<Buckets> {
 }
 
 /// Fails if [`open`] could not use the file with the store's CAs. It sends no request. Blocks.
-pub fn check_ca_bundle(config: &StorageConfig) -> Result<()> {
+pub fn check_ca_bundle(config: &BucketConfig) -> Result<()> {
     if config.provider == Provider::S3 { cloud::check_ca_bundle() } else { Ok(()) }
 }
 
 /// Opens a bucket that will only be read. A directory must exist, and may be read-only or on a network file system.
-pub async fn open_read_only(config: &StorageConfig) -> Result<Arc<dyn Bucket>> {
+pub async fn open_read_only(config: &BucketConfig) -> Result<Arc<dyn Bucket>> {
     match config.provider {
         Provider::File => Ok(Arc::new(file::FileBucket::open_read_only(config)?)),
         _ => Ok(open(config).await?.data),
@@ -82,13 +82,13 @@ pub async fn open_read_only(config: &StorageConfig) -> Result<Arc<dyn Bucket>> {
 }
 
 /// Like [`open`] for the file provider, with custom file operations.
-pub async fn open_over(config: &StorageConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Buckets> {
+pub async fn open_over(config: &BucketConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Buckets> {
     let (data, control) = file_bucket(config, fs).await?;
     Ok(Buckets::counted(data, control, Arc::default()))
 }
 
 /// Boxed, so that the crates that call [`open`] do not compile the providers' setup again.
-fn open_provider<'a>(config: &'a StorageConfig, metrics: &'a Arc<StoreMetrics>) -> BoxFuture<'a, Result<Pair>> {
+fn open_provider<'a>(config: &'a BucketConfig, metrics: &'a Arc<BucketMetrics>) -> BoxFuture<'a, Result<Pair>> {
     Box::pin(async move {
         match config.provider {
             Provider::File => file_bucket(config, Arc::new(fs_ops::HostFs)).await,
@@ -102,14 +102,14 @@ fn open_provider<'a>(config: &'a StorageConfig, metrics: &'a Arc<StoreMetrics>) 
 /// The data bucket and the control bucket.
 type Pair = (Arc<dyn Bucket>, Arc<dyn Bucket>);
 
-async fn file_bucket(config: &StorageConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Pair> {
+async fn file_bucket(config: &BucketConfig, fs: Arc<dyn fs_ops::FsOps>) -> Result<Pair> {
     let bucket: Arc<dyn Bucket> = Arc::new(file::FileBucket::open_over(config, fs).await?);
     Ok((Arc::clone(&bucket), bucket))
 }
 
 fn parse_latency(text: &str) -> Result<Duration> {
     text.strip_suffix("ms").and_then(|n| n.parse().ok()).map(Duration::from_millis).ok_or_else(|| {
-        StoreError::refused(
+        BucketError::refused(
             "open",
             "",
             format_args!("{LATENCY_VARIABLE} is {text:?}: give milliseconds, as in \"30ms\""),

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use netsy_fakestore::{BUCKET, Dialect, FakeStore, azure};
-use netsy_objects::{Buckets, Encryption, Provider, StorageConfig, open};
+use netsy_objects::{BucketConfig, Buckets, Encryption, Provider, open};
 
 use crate::timing::{PATIENCE, wait_for};
 
@@ -13,7 +13,7 @@ pub const DIALECTS: [Dialect; 3] = [Dialect::S3, Dialect::Gcs, Dialect::Azure];
 
 pub const RETRY_MAX_AGE: Duration = Duration::from_secs(8);
 
-pub fn config(fake: &FakeStore) -> StorageConfig {
+pub fn config(fake: &FakeStore) -> BucketConfig {
     // Explicit credentials, so that nothing contacts the machine's metadata service.
     credentials();
     let provider = match fake.dialect() {
@@ -21,14 +21,14 @@ pub fn config(fake: &FakeStore) -> StorageConfig {
         Dialect::Gcs => Provider::Gcs,
         Dialect::Azure => Provider::Azure,
     };
-    StorageConfig {
+    BucketConfig {
         bucket: BUCKET.into(),
         endpoint: Some(fake.endpoint()),
         allow_http: true,
         encryption: Encryption::None,
         timeout: PATIENCE,
         retry_max_age: RETRY_MAX_AGE,
-        ..StorageConfig::new(provider)
+        ..BucketConfig::new(provider)
     }
 }
 
@@ -58,7 +58,7 @@ pub async fn start_all(timeout: Duration, retry_max_age: Duration) -> Vec<(FakeS
     let mut stores = Vec::new();
     for dialect in DIALECTS {
         let fake = FakeStore::start(dialect).await.unwrap();
-        let buckets = open(&StorageConfig { timeout, retry_max_age, ..config(&fake) }).await.unwrap();
+        let buckets = open(&BucketConfig { timeout, retry_max_age, ..config(&fake) }).await.unwrap();
         stores.push((fake, buckets));
     }
     stores

@@ -56,7 +56,7 @@ impl Engine {
     }
 
     /// The node from which a replica's `LoadLog` should read a snapshot, because the bucket is unreachable. Such a load
-    /// ends with `StoreResult::Unknown`, as it shows nothing about the bucket.
+    /// ends with `BucketResult::Unknown`, as it shows nothing about the bucket.
     pub fn snapshot_source(&self) -> Option<NodeId> {
         let primary = self.followed()?;
         let cannot_use_bucket = self.lacks_bucket() || self.witness.unregistered;

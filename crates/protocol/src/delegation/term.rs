@@ -10,7 +10,7 @@ use super::{Delegation, DelegationMessage, DelegationRecord, Elections, NoOp};
 use crate::command::ElectionEnd;
 use crate::election::INCOMPLETE_REASON;
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::manifest::Manifest;
 use crate::message::Message;
 use crate::outbox::Purpose;
@@ -168,8 +168,8 @@ impl Engine {
         self.outbox.swap_manifest(Purpose::Announce(Box::new(new.clone())), Some(known.nonce), new, None);
     }
 
-    pub(crate) fn on_announced(&mut self, manifest: Manifest, result: &StoreResult) {
-        if *result == StoreResult::Done {
+    pub(crate) fn on_announced(&mut self, manifest: Manifest, result: &BucketResult) {
+        if *result == BucketResult::Done {
             self.observe_manifest(manifest);
             return self.announce_term();
         }

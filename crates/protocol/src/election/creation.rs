@@ -1,7 +1,7 @@
 //! The creation of a cluster: the Elector writes the first manifest (R1).
 
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::manifest::{Manifest, default_member_id};
 use crate::outbox::Purpose;
 use netsy_api::ids::Term;
@@ -49,9 +49,9 @@ impl Engine {
 
     /// Handles the result of writing the first manifest. Unless the write succeeded, a read shows who created the
     /// cluster.
-    pub(crate) fn on_first_manifest(&mut self, manifest: Manifest, result: StoreResult) {
-        self.manifest.creation_in_doubt |= result == StoreResult::Unknown;
-        if result == StoreResult::Done {
+    pub(crate) fn on_first_manifest(&mut self, manifest: Manifest, result: BucketResult) {
+        self.manifest.creation_in_doubt |= result == BucketResult::Unknown;
+        if result == BucketResult::Done {
             self.observe_cluster(self.manifest.replaced_by(manifest, self.config.initial_elections));
         } else {
             self.manifest.refresh(self.now, &mut self.outbox);

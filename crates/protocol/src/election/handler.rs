@@ -8,7 +8,7 @@ use crate::config::Millis;
 use crate::delegation::rules::{elector_term, recovery_term, votes_needed};
 use crate::delegation::{DelegationMessage, DelegationRecord};
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::manifest::{Manifest, ProcessId};
 use crate::manifest_view::ManifestRead;
 use crate::message::Message;
@@ -295,14 +295,14 @@ impl Engine {
     }
 
     /// Handles the result of the compare-and-swap that writes the winner of election `id` into the manifest.
-    pub(crate) fn on_election_swap(&mut self, id: u64, result: StoreResult) {
+    pub(crate) fn on_election_swap(&mut self, id: u64, result: BucketResult) {
         let Some(election) = self.failover.election_with_id(id) else { return };
-        if result == StoreResult::Done {
+        if result == BucketResult::Done {
             return self.elected();
         }
 
         // The swap was rejected or its outcome is unknown. A read shows whose write took effect.
-        election.outcome_was_unknown |= result == StoreResult::Unknown;
+        election.outcome_was_unknown |= result == BucketResult::Unknown;
         election.read_outcome(&mut self.outbox);
     }
 

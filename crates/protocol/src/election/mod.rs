@@ -19,7 +19,7 @@ pub(crate) mod stop;
 mod take_over;
 pub(crate) mod transfer;
 
-use crate::command::{ElectionEnd, Report, StoreCall};
+use crate::command::{BucketCall, ElectionEnd, Report};
 use crate::config::{Config, Millis};
 use crate::delegation::{DelegationMessage, DelegationRecord};
 use crate::election::failover::Failover;
@@ -180,7 +180,7 @@ impl Election {
     /// Reads the manifest to learn whether the swap took effect.
     fn read_outcome(&mut self, outbox: &mut Outbox) {
         self.step = Step::Swapping;
-        outbox.store(Purpose::ElectionRead(self.id), StoreCall::ReadManifest);
+        outbox.store(Purpose::ElectionRead(self.id), BucketCall::ReadManifest);
     }
 }
 

@@ -1,11 +1,11 @@
 //! The takeover of the object log at the start of a term (R4), and stepping down.
 
-use crate::command::{Command, Report, StoreCall};
+use crate::command::{BucketCall, Command, Report};
 use crate::config::{Config, Millis};
 use crate::delegation::authority::Delegating;
 use crate::election::rules;
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::message::Message;
 use crate::mutant::is_mutant;
 use crate::outbox::{Outbox, Purpose};
@@ -38,12 +38,12 @@ impl Primary {
     /// Whether this Primary-elect may continue after the attempt to create its `seal`. Another chunk in the seal's
     /// place deposes it only if that chunk has a later term (R4). A chunk that was garbage-collected shows no term
     /// (R3).
-    fn survives(&self, seal: &StoreResult, config: &Config) -> Result<(), Deposed> {
-        if is_mutant!(config.mutant, CleanedUpDeposes) && *seal == StoreResult::SealCleanedUp {
+    fn survives(&self, seal: &BucketResult, config: &Config) -> Result<(), Deposed> {
+        if is_mutant!(config.mutant, CleanedUpDeposes) && *seal == BucketResult::SealCleanedUp {
             return Err(Deposed(None));
         }
         match seal {
-            StoreResult::SealTaken(other) if self.is_deposed_by(other.term, config) => Err(Deposed(Some(other.term))),
+            BucketResult::SealTaken(other) if self.is_deposed_by(other.term, config) => Err(Deposed(Some(other.term))),
             _ => Ok(()),
         }
     }
@@ -51,7 +51,7 @@ impl Primary {
     /// Starts to read the object log to its end, where the seal belongs.
     pub(crate) fn load_object_log(&mut self, outbox: &mut Outbox) {
         self.seal = Seal::Loading;
-        outbox.store(Purpose::Load(Some(self.term)), StoreCall::LoadLog);
+        outbox.store(Purpose::Load(Some(self.term)), BucketCall::LoadLog);
     }
 
     fn retry_load_later(&mut self, now: Millis) {
@@ -87,24 +87,24 @@ impl SealHandler<'_> {
         let seq = self.primary.seq.next();
         self.primary.seal = Seal::Creating;
         self.primary.seal_tried = true;
-        self.outbox.store(Purpose::Seal(term), StoreCall::CreateSeal { seq, term });
+        self.outbox.store(Purpose::Seal(term), BucketCall::CreateSeal { seq, term });
     }
 
     /// Handles the result of the create-only write of the seal. Fails if a later term's chunk has taken the seal's
     /// number.
-    fn on_seal(&mut self, result: StoreResult) -> Result<(), Deposed> {
+    fn on_seal(&mut self, result: BucketResult) -> Result<(), Deposed> {
         self.primary.survives(&result, self.config)?;
 
         let term = self.primary.term;
         match result {
-            StoreResult::Sealed(seal) => self.check_seal(seal.seq),
+            BucketResult::Sealed(seal) => self.check_seal(seal.seq),
             // Only this process writes in this term, so the chunk is an earlier attempt at the same seal.
-            StoreResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
-            StoreResult::SealTaken(other) => self.seal_after_lost_race(other.seq, other.last_index),
+            BucketResult::SealTaken(other) if other.term == term => self.check_seal(other.seq),
+            BucketResult::SealTaken(other) => self.seal_after_lost_race(other.seq, other.last_index),
             // The chunk with the seal's number was garbage-collected, so the object log ends later.
-            StoreResult::SealCleanedUp => self.primary.load_object_log(self.outbox),
+            BucketResult::SealCleanedUp => self.primary.load_object_log(self.outbox),
             // The object log differs from what was loaded, so reload it. The same seal would be rejected again.
-            StoreResult::Refused(_) => self.primary.retry_load_later(self.now),
+            BucketResult::Refused(_) => self.primary.retry_load_later(self.now),
             // The outcome is unknown, and writing the same seal again is idempotent.
             _ => self.retry_seal_later(),
         }
@@ -138,20 +138,20 @@ impl SealHandler<'_> {
         }
 
         self.primary.seal = Seal::Checking;
-        self.outbox.store(Purpose::CheckSeal(term, seq), StoreCall::CheckSeal { seq });
+        self.outbox.store(Purpose::CheckSeal(term, seq), BucketCall::CheckSeal { seq });
     }
 
     /// Handles the listing that shows whether any chunk follows the seal at `seq`. A failed listing is repeated.
-    fn on_check_seal(&mut self, seq: ChunkSeq, result: StoreResult) {
+    fn on_check_seal(&mut self, seq: ChunkSeq, result: BucketResult) {
         match result {
-            StoreResult::AnythingAfter(false) => self.sealed(),
-            StoreResult::AnythingAfter(true) => {
+            BucketResult::AnythingAfter(false) => self.sealed(),
+            BucketResult::AnythingAfter(true) => {
                 // The seal is void: it was created in a hole left by garbage collection.
                 self.outbox.report(Report::SealInHole(seq));
                 self.primary.load_object_log(self.outbox);
             }
             _ => {
-                self.outbox.store(Purpose::CheckSeal(self.primary.term, seq), StoreCall::CheckSeal { seq });
+                self.outbox.store(Purpose::CheckSeal(self.primary.term, seq), BucketCall::CheckSeal { seq });
             }
         }
     }
@@ -211,14 +211,14 @@ impl Engine {
 
     /// Handles the end of a load of the object log, which the Primary of `term` then seals. A replica's load has no
     /// term.
-    pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: StoreResult) {
+    pub(crate) fn on_loaded(&mut self, term: Option<Term>, result: BucketResult) {
         let Some(term) = term else { return self.follower_handler().on_loaded(&result) };
         let Some(primary) = &mut self.primary else { return };
         let is_awaited = primary.term == term && primary.seal == Seal::Loading;
         if !is_awaited {
             return;
         }
-        let StoreResult::Loaded(last_chunk) = result else { return self.on_load_failed(&result) };
+        let BucketResult::Loaded(last_chunk) = result else { return self.on_load_failed(&result) };
 
         // R4: a later term in the object log deposes this Primary. The load skips a snapshot that the local log already
         // covers, so only the last chunk may reveal that term.
@@ -241,7 +241,7 @@ impl Engine {
     }
 
     /// Retries a Primary's failed load of the object log, or steps down if another Primary could do better.
-    fn on_load_failed(&mut self, result: &StoreResult) {
+    fn on_load_failed(&mut self, result: &BucketResult) {
         let voters_can_elect = self.delegation().is_some();
         let Some(primary) = &mut self.primary else { return };
 
@@ -254,7 +254,7 @@ impl Engine {
         let was_chosen_by_elector = !primary.replicates();
         let yields_to_voters = voters_can_elect && was_chosen_by_elector;
 
-        let is_permanent_failure = matches!(result, StoreResult::Refused(_));
+        let is_permanent_failure = matches!(result, BucketResult::Refused(_));
         if is_permanent_failure && (longer_log_waits || yields_to_voters) {
             return self.step_down();
         }
@@ -300,7 +300,7 @@ impl Engine {
     }
 
     /// Handles the result of writing the seal of `term`, unless this process has stepped down since.
-    pub(crate) fn on_seal(&mut self, term: Term, result: StoreResult) {
+    pub(crate) fn on_seal(&mut self, term: Term, result: BucketResult) {
         let Some(mut handler) = self.seal_handler() else { return };
         let is_awaited = handler.primary.term == term && handler.primary.seal == Seal::Creating;
         if !is_awaited {
@@ -315,7 +315,7 @@ impl Engine {
     }
 
     /// Handles the check that no chunk follows the seal of `term`, unless this process has stepped down since.
-    pub(crate) fn on_check_seal(&mut self, term: Term, seq: ChunkSeq, result: StoreResult) {
+    pub(crate) fn on_check_seal(&mut self, term: Term, seq: ChunkSeq, result: BucketResult) {
         let Some(mut handler) = self.seal_handler() else { return };
         let is_awaited = handler.primary.term == term && handler.primary.seal == Seal::Checking;
         if !is_awaited {

@@ -2,14 +2,14 @@
 //!
 //! A change stays joint from its start until the outcome of its manifest swap is known.
 
-use crate::command::{Command, Report, StoreCall};
+use crate::command::{BucketCall, Command, Report};
 use crate::commit::{CommitTracker, VoterConfig};
 use crate::config::{Config, Millis};
 use crate::delegation::authority::Authority;
 use crate::delegation::{Delegation, Elections};
 use crate::election::rules::nonce_of;
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::Manifest;
 use crate::manifest_view::{ManifestRead, ManifestView};
@@ -113,7 +113,7 @@ impl Change {
 
     fn read_outcome(&mut self, outbox: &mut Outbox) {
         self.step = Step::Swapping;
-        outbox.store(Purpose::ChangeRead(self.new.nonce), StoreCall::ReadManifest);
+        outbox.store(Purpose::ChangeRead(self.new.nonce), BucketCall::ReadManifest);
     }
 }
 
@@ -227,13 +227,13 @@ impl Engine {
         Some(ChangeHandler { primary, manifest, random, outbox, log, stamps, nodes, lifecycle, store, config, now })
     }
 
-    pub(crate) fn on_change_swap(&mut self, nonce: Nonce, result: StoreResult) {
+    pub(crate) fn on_change_swap(&mut self, nonce: Nonce, result: BucketResult) {
         let Some(change) = self.primary.as_mut().and_then(|p| p.change_of(nonce)) else { return };
-        if result == StoreResult::Done {
+        if result == BucketResult::Done {
             return self.change_done(nonce);
         }
         // A read determines the outcome. Even `Lost` may be the response to a retry of a swap that succeeded.
-        change.outcome_was_unknown |= result == StoreResult::Unknown;
+        change.outcome_was_unknown |= result == BucketResult::Unknown;
         change.read_outcome(&mut self.outbox);
     }
 

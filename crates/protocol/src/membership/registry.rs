@@ -1,8 +1,8 @@
 //! The nodes that this node knows, from their registrations (R11) and from its peers.
 
-use crate::command::{Command, StoreCall};
+use crate::command::{BucketCall, Command};
 use crate::config::{Millis, RegisteredNode};
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::manifest::ProcessId;
 use crate::message::NodeReport;
 use crate::outbox::{Outbox, Purpose};
@@ -175,13 +175,13 @@ impl Registry {
         if now >= due && !outbox.in_flight(|p| matches!(p, Purpose::Nodes)) {
             self.next_refresh = now + interval;
             self.urgent = false;
-            outbox.store(Purpose::Nodes, StoreCall::ListNodes);
+            outbox.store(Purpose::Nodes, BucketCall::ListNodes);
         }
     }
 
-    pub(crate) fn on_listed(&mut self, now: Millis, result: StoreResult, outbox: &mut Outbox) {
+    pub(crate) fn on_listed(&mut self, now: Millis, result: BucketResult, outbox: &mut Outbox) {
         match result {
-            StoreResult::Nodes(nodes) => self.merge(nodes, outbox),
+            BucketResult::Nodes(nodes) => self.merge(nodes, outbox),
             // An Elector sends no heartbeats to a node that it does not know, and so gets no reports from it.
             _ => {
                 self.next_refresh = self.next_refresh.min(now + REFRESH_RETRY);
@@ -225,7 +225,7 @@ mod tests {
         let mut outbox = Outbox::new(node_id);
         let mut lists = |now, result| {
             registry.tick(now, false, true, &mut outbox);
-            let Some(crate::step::Output::Command(Command::Store { call, what: StoreCall::ListNodes })) =
+            let Some(crate::step::Output::Command(Command::Store { call, what: BucketCall::ListNodes })) =
                 outbox.next_output()
             else {
                 return false;
@@ -234,9 +234,9 @@ mod tests {
             registry.on_listed(now, result, &mut outbox);
             true
         };
-        assert!(lists(0, StoreResult::Unknown));
-        assert!(!lists(REFRESH_RETRY - 1, StoreResult::Unknown));
-        assert!(lists(REFRESH_RETRY, StoreResult::Nodes(Vec::new())));
-        assert!(!lists(REFRESH_RETRY + REFRESH_INTERVAL, StoreResult::Unknown), "a success restores the delay");
+        assert!(lists(0, BucketResult::Unknown));
+        assert!(!lists(REFRESH_RETRY - 1, BucketResult::Unknown));
+        assert!(lists(REFRESH_RETRY, BucketResult::Nodes(Vec::new())));
+        assert!(!lists(REFRESH_RETRY + REFRESH_INTERVAL, BucketResult::Unknown), "a success restores the delay");
     }
 }

@@ -1,6 +1,6 @@
 //! Plans changes of the voters (R10, R11): automatic ones, and those that an operator or a replica requests.
 
-use crate::command::{Report, StoreCall};
+use crate::command::{BucketCall, Report};
 use crate::config::{Millis, Settings};
 use crate::delegation::Elections;
 use crate::engine::Engine;
@@ -375,7 +375,7 @@ impl ChangeHandler<'_> {
         }
         if let Some(known) = self.nodes.get(&node) {
             let incarnation = known.incarnation;
-            self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id: node, incarnation });
+            self.outbox.store(Purpose::MarkOther, BucketCall::MarkStopped { node_id: node, incarnation });
         }
     }
 

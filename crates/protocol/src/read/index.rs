@@ -2,7 +2,7 @@
 //!
 //! Reads are numbered in arrival order. One ID stands for all earlier reads, so the engine keeps no state per read.
 
-use crate::command::{Command, StoreCall};
+use crate::command::{BucketCall, Command};
 use crate::config::{Config, Millis};
 use crate::engine::Engine;
 use crate::manifest::Manifest;
@@ -369,7 +369,7 @@ impl ReadHandler<'_> {
         // One read at a time, unless the newest has stalled.
         if !self.outbox.in_flight(|p| matches!(p, Purpose::ReadConfirmation { sent, .. } if now < *sent + READ_STALLED))
         {
-            self.outbox.store(Purpose::ReadConfirmation { term, covers, sent: now }, StoreCall::ReadManifest);
+            self.outbox.store(Purpose::ReadConfirmation { term, covers, sent: now }, BucketCall::ReadManifest);
         }
     }
 

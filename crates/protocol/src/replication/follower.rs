@@ -1,11 +1,11 @@
 //! Following a Primary (R7, R8) and loading the object log (section 5).
 
-use crate::command::{Command, StoreCall};
+use crate::command::{BucketCall, Command};
 use crate::config::{Config, Millis};
 use crate::election::health::Peers;
 use crate::election::rules::{may_accept, snapshot_term};
 use crate::engine::Engine;
-use crate::event::{CallId, LogPiece, StoreResult, StreamId};
+use crate::event::{BucketResult, CallId, LogPiece, StreamId};
 use crate::lifecycle::Lifecycle;
 use crate::manifest::{ProcessId, Recovered};
 use crate::message::{Append, Hello, Message, ReplicaHeartbeat, ToPrimary, ToReplica, Welcome};
@@ -140,7 +140,7 @@ impl FollowerHandler<'_> {
             self.follower.close_stream(self.now + RETRY, self.outbox);
         }
         if self.follower.load_wanted && self.follower.load.is_none() && self.follower.stream.is_none() {
-            self.follower.load = Some(self.outbox.store(Purpose::Load(None), StoreCall::LoadLog));
+            self.follower.load = Some(self.outbox.store(Purpose::Load(None), BucketCall::LoadLog));
         }
         self.follow();
         if self.follower.stream.as_ref().is_some_and(|s| s.welcomed) && self.now >= self.follower.next_alive {
@@ -198,13 +198,13 @@ impl FollowerHandler<'_> {
         self.outbox.push(Command::Follow { stream: id, primary: primary.node_id, hello: Box::new(hello) });
     }
 
-    pub(crate) fn on_loaded(&mut self, result: &StoreResult) {
+    pub(crate) fn on_loaded(&mut self, result: &BucketResult) {
         self.follower.load = None;
         self.follower.load_wanted = false;
         // Set after a failure too, because the Primary may still have all the entries.
         self.follower.loaded = true;
         self.follower.retry_at = match result {
-            StoreResult::Loaded(_) => self.now,
+            BucketResult::Loaded(_) => self.now,
             _ => self.now + RETRY_MAX,
         };
         self.tick();

@@ -13,7 +13,7 @@ use netsy_node::Elections;
 use netsy_node::metrics::{Metrics, QUARANTINED, WritePath};
 use netsy_node::stats::{ElectionEnd, Expiry, Health, NodeStats, Role};
 use netsy_node::trace::SPANS;
-use netsy_objects::calls::{CallCounts, CallOutcome, KindCounts, ObjectKind, StoreMetrics};
+use netsy_objects::calls::{BucketMetrics, CallCounts, CallOutcome, KindCounts, ObjectKind};
 use netsy_service::{Service, alarm_name, versions};
 use prometheus::proto::MetricType;
 use std::sync::atomic::Ordering;
@@ -468,7 +468,7 @@ fn elections(metrics: &Metrics, stats: &NodeStats, page: &mut Page) {
     }
 }
 
-fn object_storage(store: &StoreMetrics, page: &mut Page) {
+fn object_storage(store: &BucketMetrics, page: &mut Page) {
     type Of = fn(&KindCounts) -> &CallCounts;
     let kinds = || ObjectKind::ALL.into_iter().map(move |kind| (kind.label(), store.of(kind)));
     let writes: Of = |of| &of.writes;

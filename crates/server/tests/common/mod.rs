@@ -10,7 +10,7 @@ use netsy_clients::lease_client::LeaseClient;
 use netsy_clients::maintenance_client::MaintenanceClient;
 use netsy_net::Address;
 use netsy_node::{Node, NodeConfig};
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use netsy_server::{Endpoint, Endpoints, Security, Server, ServerConfig, Sockets};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -67,9 +67,9 @@ pub async fn start() -> Running {
     start_with(|_, _| {}, ServerConfig::default()).await
 }
 
-pub async fn start_with(change: impl FnOnce(&mut NodeConfig, &mut StorageConfig), server: ServerConfig) -> Running {
+pub async fn start_with(change: impl FnOnce(&mut NodeConfig, &mut BucketConfig), server: ServerConfig) -> Running {
     let data = tempfile::tempdir().unwrap();
-    let mut storage = StorageConfig::file(data.path().join("bucket"));
+    let mut storage = BucketConfig::file(data.path().join("bucket"));
     let mut config = node_config(data.path());
     change(&mut config, &mut storage);
     let buckets = netsy_objects::open(&storage).await.unwrap();

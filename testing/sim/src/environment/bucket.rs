@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use netsy_objects::bucket::Tagged;
 use netsy_objects::{
-    Bucket, Buckets, CreateOutcome, Download, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Upload,
+    Bucket, BucketError, Buckets, CreateOutcome, Download, Listed, Object, Result, RetryPolicy, SwapOutcome, Upload,
     Version, layout,
 };
 use std::fmt;
@@ -60,7 +60,7 @@ impl Client {
             self.respond(key).await;
             return Ok(found);
         }
-        Err(StoreError::unavailable(op, key, "no response"))
+        Err(BucketError::unavailable(op, key, "no response"))
     }
 
     /// The write takes effect in a task of its own, so neither a cancellation nor a crash stops it.
@@ -77,7 +77,7 @@ impl Client {
         self.check_accepted(op, key, true).await?;
         if self.is_cut() && world.chance(500) {
             sleep(5).await;
-            return Err(StoreError::unavailable(op, key, "connection refused"));
+            return Err(BucketError::unavailable(op, key, "connection refused"));
         }
         let (timeout, is_late) = (world.between(TIMEOUT_MS), world.chance(weather.store_late));
         let (sender, applied) = oneshot::channel();
@@ -102,9 +102,9 @@ impl Client {
         if is_lost || is_late || world.chance(weather.store_unanswered) {
             drop(applied);
             sleep(timeout).await;
-            return Err(StoreError::outcome_unknown(op, key, "no response"));
+            return Err(BucketError::outcome_unknown(op, key, "no response"));
         }
-        let result = applied.await.map_err(|_| StoreError::outcome_unknown(op, key, "the run has ended"))?;
+        let result = applied.await.map_err(|_| BucketError::outcome_unknown(op, key, "the run has ended"))?;
         self.respond(key).await;
         result
     }
@@ -116,7 +116,7 @@ impl Client {
         }
         self.process.state.lock().was_refused = true;
         sleep(self.one_way()).await;
-        Err(StoreError::refused(op, key, "status code: 403"))
+        Err(BucketError::refused(op, key, "status code: 403"))
     }
 
     fn uses_other_store(&self) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use netsy_api::ids::NodeId;
 use netsy_bucket::control::manifest::{JsonObject, Registration};
 use netsy_objects::bucket::Tagged;
-use netsy_objects::{Listed, Object, Result, StoreError, Version, layout};
+use netsy_objects::{BucketError, Listed, Object, Result, Version, layout};
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Store {
     ) -> Result<Option<Version>> {
         if self.next_write.get(key).is_some_and(|at| world.now() < *at) {
             world.journal.count("write throttled");
-            return Err(StoreError::unavailable("swap", key, "status code: 429"));
+            return Err(BucketError::unavailable("swap", key, "status code: 429"));
         }
         if self.objects.get(key).map(|object| &object.version) != expected {
             return Ok(None);

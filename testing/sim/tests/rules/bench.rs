@@ -1,11 +1,11 @@
 //! A test bench that drives a single engine, shared by the scripted schedules.
 
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Nonce, Session, Term};
-use netsy_protocol::command::{Command, LocalOp, StoreCall};
+use netsy_protocol::command::{BucketCall, Command, LocalOp};
 use netsy_protocol::config::{RegisteredNode, Settings, Start, Stored};
 use netsy_protocol::delegation::{DelegationMessage, DelegationRecord, Elections, NoOp};
 use netsy_protocol::engine::Engine;
-use netsy_protocol::event::{CallId, ChunkMeta, Event, LocalSeq, LogPiece, StoreResult, StreamId};
+use netsy_protocol::event::{BucketResult, CallId, ChunkMeta, Event, LocalSeq, LogPiece, StreamId};
 use netsy_protocol::manifest::{ElectorLock, Manifest, ProcessId};
 use netsy_protocol::message::{Hello, Message, Receipt, ToPrimary, ToReplica, Welcome};
 use netsy_protocol::mutant::Mutant;
@@ -81,7 +81,7 @@ pub(crate) struct Bench {
     pub(crate) manifest: Manifest,
     pub(crate) elections: Elections,
     /// Overrides the result of manifest swaps, which then have no effect.
-    pub(crate) swap: Option<StoreResult>,
+    pub(crate) swap: Option<BucketResult>,
     pub(crate) swaps: Vec<Manifest>,
     pub(crate) hold_disk: bool,
     pub(crate) held: Vec<LocalSeq>,
@@ -100,7 +100,7 @@ pub(crate) struct Bench {
     /// Whether each successive listing after a seal finds a later chunk. False once these are used up.
     pub(crate) after_seal: Vec<bool>,
     /// The results of the first attempts to create a seal. Later attempts succeed.
-    pub(crate) seal_results: Vec<StoreResult>,
+    pub(crate) seal_results: Vec<BucketResult>,
     pub(crate) seals: Vec<ChunkSeq>,
     pub(crate) pieces: Vec<LogPiece>,
     pub(crate) log_end: ChunkMeta,
@@ -212,7 +212,7 @@ impl Bench {
                 return Some(Command::Local { seq: no_op.seq, op });
             }
             Output::SwapManifest { call, expected, manifest, .. } => {
-                return Some(Command::Store { call, what: StoreCall::SwapManifest { expected, manifest } });
+                return Some(Command::Store { call, what: BucketCall::SwapManifest { expected, manifest } });
             }
         }
         None
@@ -244,57 +244,57 @@ impl Bench {
         }
     }
 
-    pub(crate) fn respond(&mut self, call: CallId, what: StoreCall) {
+    pub(crate) fn respond(&mut self, call: CallId, what: BucketCall) {
         let result = match what {
-            _ if self.bucket_down => StoreResult::Unknown,
-            StoreCall::ReadManifest if self.hold_reads => return self.held_reads.push(call),
-            StoreCall::ReadManifest => {
+            _ if self.bucket_down => BucketResult::Unknown,
+            BucketCall::ReadManifest if self.hold_reads => return self.held_reads.push(call),
+            BucketCall::ReadManifest => {
                 let state =
                     ClusterState { manifest: self.manifest.clone(), elections: self.elections, moved_here: None };
                 return self.engine.step(self.now, Input::ManifestRead(call, state));
             }
-            StoreCall::SwapManifest { .. } | StoreCall::SwapLock { .. } if self.read_only => StoreResult::Unknown,
-            StoreCall::SwapManifest { expected, manifest } => {
+            BucketCall::SwapManifest { .. } | BucketCall::SwapLock { .. } if self.read_only => BucketResult::Unknown,
+            BucketCall::SwapManifest { expected, manifest } => {
                 self.swaps.push((*manifest).clone());
                 match self.swap.clone() {
                     Some(result) => result,
                     None if expected == Some(self.manifest.nonce) => {
                         self.manifest = *manifest;
-                        StoreResult::Done
+                        BucketResult::Done
                     }
-                    None => StoreResult::Lost,
+                    None => BucketResult::Lost,
                 }
             }
-            StoreCall::ReadLock if self.hold_lock_reads => return self.held_lock_reads.push(call),
-            StoreCall::ReadLock => StoreResult::Lock(Some(ElectorLock {
+            BucketCall::ReadLock if self.hold_lock_reads => return self.held_lock_reads.push(call),
+            BucketCall::ReadLock => BucketResult::Lock(Some(ElectorLock {
                 node_id: node(u8::from(!self.elector)),
                 session: process(u8::from(!self.elector)).session,
                 address: String::new(),
                 counter: self.now,
                 nonce: Nonce(u128::from(self.now)),
             })),
-            StoreCall::SwapLock { .. } if self.elector => StoreResult::Done,
-            StoreCall::SwapLock { .. } => StoreResult::Lost,
-            StoreCall::ListNodes => StoreResult::Nodes(self.stopped.iter().map(|n| registered(*n, true)).collect()),
-            StoreCall::MarkStopped { .. } => StoreResult::Done,
-            StoreCall::LoadLog => {
+            BucketCall::SwapLock { .. } if self.elector => BucketResult::Done,
+            BucketCall::SwapLock { .. } => BucketResult::Lost,
+            BucketCall::ListNodes => BucketResult::Nodes(self.stopped.iter().map(|n| registered(*n, true)).collect()),
+            BucketCall::MarkStopped { .. } => BucketResult::Done,
+            BucketCall::LoadLog => {
                 for piece in std::mem::take(&mut self.pieces) {
                     self.engine.step(self.now, Input::Event(Event::LogPiece { call, piece }));
                     self.pump();
                 }
-                StoreResult::Loaded(Some(self.log_end))
+                BucketResult::Loaded(Some(self.log_end))
             }
-            StoreCall::CreateSeal { .. } if !self.seal_results.is_empty() => self.seal_results.remove(0),
-            StoreCall::CreateSeal { seq, term } => {
+            BucketCall::CreateSeal { .. } if !self.seal_results.is_empty() => self.seal_results.remove(0),
+            BucketCall::CreateSeal { seq, term } => {
                 self.seals.push(seq);
-                StoreResult::Sealed(ChunkMeta { seq, term, last_index: self.log_end.last_index })
+                BucketResult::Sealed(ChunkMeta { seq, term, last_index: self.log_end.last_index })
             }
-            StoreCall::CheckSeal { .. } => {
+            BucketCall::CheckSeal { .. } => {
                 let more = if self.after_seal.is_empty() { false } else { self.after_seal.remove(0) };
-                StoreResult::AnythingAfter(more)
+                BucketResult::AnythingAfter(more)
             }
         };
-        self.engine.step(self.now, Input::Event(Event::StoreDone { call, result }));
+        self.engine.step(self.now, Input::Event(Event::BucketDone { call, result }));
     }
 
     pub(crate) fn leads(&self) -> bool {

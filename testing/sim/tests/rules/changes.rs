@@ -2,7 +2,7 @@
 
 use crate::rules::bench::{Bench, holds, manifest, primary, process, runs};
 use netsy_api::ids::{Incarnation, LogIndex, Session, Term};
-use netsy_protocol::event::{Event, StoreResult, StreamId};
+use netsy_protocol::event::{BucketResult, Event, StreamId};
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::message::{Hello, Receipt, ToPrimary};
 use netsy_protocol::mutant::Mutant;
@@ -30,13 +30,13 @@ fn reading_the_old_manifest_does_not_mean_that_a_swap_failed() {
     // The swap may still take effect after a read shows the old manifest, so the change stays joint and repeats it.
     holds(Mutant::OldManifestMeansFailed, |mutant| {
         let mut bench = primary(mutant);
-        bench.swap = Some(StoreResult::Unknown);
+        bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.handle(Event::SetCluster { quorum: Some(1), copies_min: None });
         let reads = std::mem::take(&mut bench.held_reads);
         let old = bench.manifest.clone();
         for call in reads {
-            bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(old.clone())) });
+            bench.handle(Event::BucketDone { call, result: BucketResult::Manifest(Some(old.clone())) });
         }
         bench.engine.status(bench.now).changing && bench.swaps.len() == 2 && bench.swaps[0] == bench.swaps[1]
     });
@@ -60,7 +60,7 @@ fn a_joint_change_needs_both_quorums_and_waits_for_the_new_one() {
     }
     holds(Mutant::NoJoint, |mutant| {
         let mut bench = primary(mutant);
-        bench.swap = Some(StoreResult::Unknown);
+        bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.hold_uploads = true;
         bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });

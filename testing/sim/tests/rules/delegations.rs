@@ -2,9 +2,9 @@
 
 use crate::rules::bench::{Bench, boot, holds, manifest, node, process, run, start, welcome};
 use netsy_api::ids::{ChunkSeq, LogIndex, Nonce, Term};
-use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::delegation::{Delegation, DelegationMessage, DelegationRecord, Elections, PrimaryState};
-use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
+use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::Manifest;
 use netsy_protocol::message::{Message, NodeReport, PrimaryHeartbeat, ToReplica};
 use netsy_protocol::mutant::Mutant;
@@ -170,7 +170,7 @@ fn there_is_no_delegation_while_a_swap_may_still_change_the_voters() {
     holds(Mutant::DelegatesDuringChange, |mutant| {
         let mut bench = revoked(mutant);
         bench.hold_reads = true;
-        bench.swap = Some(StoreResult::Unknown);
+        bench.swap = Some(BucketResult::Unknown);
         bench.handle(Event::SetCluster { quorum: Some(2), copies_min: None });
         assert!(bench.append(11) && bench.swaps.len() == 1);
         bench.receipt(1, 1, 11);
@@ -345,7 +345,7 @@ fn an_old_copy_of_the_bucket_stops_uploads_but_not_service() {
     });
     bench.advance(2_000);
     let writes = |command: &Command| {
-        matches!(command, Command::Store { what: StoreCall::SwapManifest { .. } | StoreCall::CreateSeal { .. }, .. })
+        matches!(command, Command::Store { what: BucketCall::SwapManifest { .. } | BucketCall::CreateSeal { .. }, .. })
     };
     assert!(bench.leads() && !bench.seen.iter().any(writes));
 }
@@ -599,7 +599,7 @@ fn a_stopping_primary_waits_briefly_for_its_delegation() {
 #[test]
 fn an_announcement_is_retried_after_a_read_within_the_same_millisecond() {
     let mut bench = serving_when_the_bucket_returns(None);
-    bench.swap = Some(StoreResult::Lost);
+    bench.swap = Some(BucketResult::Lost);
     for _ in 0..10 {
         bench.receipt(2, 1, 11);
         bench.advance(50);

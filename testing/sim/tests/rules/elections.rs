@@ -2,8 +2,8 @@
 
 use crate::rules::bench::{Bench, election, holds, manifest, node, process, run};
 use netsy_api::ids::{Nonce, Term};
-use netsy_protocol::command::{Command, StoreCall};
-use netsy_protocol::event::{Event, StoreResult};
+use netsy_protocol::command::{BucketCall, Command};
+use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::manifest::{ElectorLock, Manifest};
 use netsy_protocol::message::{Message, TransferReason};
 use netsy_protocol::mutant::Mutant;
@@ -84,7 +84,7 @@ fn an_elector_that_cannot_renew_its_lock_leaves_it_to_others() {
     assert!(!bench.engine.status(bench.now).is_elector);
     let before = bench.seen.len();
     bench.advance(3_000);
-    let swaps = |c: &&Command| matches!(c, Command::Store { what: StoreCall::SwapLock { .. }, .. });
+    let swaps = |c: &&Command| matches!(c, Command::Store { what: BucketCall::SwapLock { .. }, .. });
     assert!((1..12).contains(&bench.seen[before..].iter().filter(swaps).count()), "it tries, with pauses");
     bench.read_only = false;
     bench.advance(500);
@@ -106,7 +106,7 @@ fn an_elector_ignores_a_lock_read_older_than_its_swap() {
     for call in std::mem::take(&mut bench.held_lock_reads) {
         let (node_id, session, nonce) = (node(1), process(1).session, Nonce(1_000));
         let old = ElectorLock { node_id, session, address: String::new(), counter: 1_000, nonce };
-        bench.handle(Event::StoreDone { call, result: StoreResult::Lock(Some(old)) });
+        bench.handle(Event::BucketDone { call, result: BucketResult::Lock(Some(old)) });
     }
     let loses = |c: &Command| matches!(c, Command::Report(netsy_protocol::command::Report::NoElector));
     assert!(!bench.seen.iter().any(loses));
@@ -183,7 +183,7 @@ fn an_election_announced_during_a_manifest_read_triggers_another_read() {
     let before = bench.manifest.clone();
     let respond = |bench: &mut Bench, manifest: &Manifest| {
         let call = bench.held_reads.remove(0);
-        bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(manifest.clone())) });
+        bench.handle(Event::BucketDone { call, result: BucketResult::Manifest(Some(manifest.clone())) });
     };
     let elected = Message::Elected { term: Term(6), primary: process(0) };
     bench.message(1, elected.clone());
@@ -224,7 +224,7 @@ fn a_hung_manifest_read_does_not_block_a_primary_elect() {
     bench.advance(600);
     assert_eq!(bench.held_reads.len(), 2, "another one beside it");
     let (call, elected) = (bench.held_reads[1], Manifest { config_version: 11, ..manifest(6, 0, &[0, 1, 2], -1) });
-    bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(elected)) });
+    bench.handle(Event::BucketDone { call, result: BucketResult::Manifest(Some(elected)) });
     assert!(bench.leads());
     // While no read completes, at most one starts every 500 ms.
     let mut bench = Bench::with(manifest(5, 1, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.hold_reads = true);
@@ -264,10 +264,10 @@ fn nodes_that_stopped_before_the_elector_was_lost_are_not_waited_for() {
     let lock = ElectorLock { node_id, session, address: String::new(), counter: 7, nonce: Nonce(7) };
     for _ in 0..50 {
         for call in std::mem::take(&mut bench.held_lock_reads) {
-            bench.handle(Event::StoreDone { call, result: StoreResult::Lock(Some(lock.clone())) });
+            bench.handle(Event::BucketDone { call, result: BucketResult::Lock(Some(lock.clone())) });
         }
         bench.advance(100);
     }
-    let takes = |c: &Command| matches!(c, Command::Store { what: StoreCall::SwapLock { .. }, .. });
+    let takes = |c: &Command| matches!(c, Command::Store { what: BucketCall::SwapLock { .. }, .. });
     assert!(bench.seen.iter().any(takes), "a majority of the others would never answer");
 }

@@ -2,7 +2,7 @@
 
 use crate::rules::bench::{Bench, boot, election_with, holds, manifest, process, run, start};
 use netsy_api::ids::{Session, Term};
-use netsy_protocol::event::{Event, StoreResult};
+use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::manifest::{Manifest, ProcessId};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
@@ -62,7 +62,7 @@ fn a_lease_counts_from_when_the_read_was_sent() {
         bench.now += 1_900;
         let shown = bench.manifest.clone();
         for call in calls {
-            bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(Some(shown.clone())) });
+            bench.handle(Event::BucketDone { call, result: BucketResult::Manifest(Some(shown.clone())) });
         }
         bench.now += 200;
         matches!(bench.read(), ReadStart::Wait(_))
@@ -78,7 +78,7 @@ fn no_lease_while_a_change_is_undecided() {
         bench.follow(2, 2, &[(1, 10)], 10);
         let _ = bench.read();
         assert!(matches!(bench.read(), ReadStart::Now(_)), "the lease is in force");
-        bench.swap = Some(StoreResult::Unknown);
+        bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.handle(Event::SetCluster { quorum: Some(1), copies_min: None });
         matches!(bench.read(), ReadStart::Wait(_))
@@ -89,7 +89,7 @@ fn no_lease_while_a_change_is_undecided() {
 fn a_released_lease_is_not_used_again_while_the_release_stands() {
     // This process released its lease in an earlier term. A successor that reads the release would not wait.
     let mut bench = bucket_only(None, |m| (m.previous, m.released) = (None, Some(process(0).session)));
-    bench.swap = Some(StoreResult::Unknown);
+    bench.swap = Some(BucketResult::Unknown);
     let _ = bench.read();
     assert!(matches!(bench.read(), ReadStart::Wait(_)), "the release stands");
     bench.swap = None;
@@ -114,7 +114,7 @@ fn a_new_primary_waits_for_the_lease_duration_in_the_manifest() {
     });
     // Nor does a Primary take a longer lease than the manifest's, which is all that its successor waits for.
     let mut bench = bucket_only(None, |m| (m.released, m.read_lease) = (Some(process(9).session), Some(500)));
-    bench.swap = Some(StoreResult::Unknown);
+    bench.swap = Some(BucketResult::Unknown);
     let _ = bench.read();
     bench.now += 600;
     assert!(matches!(bench.read(), ReadStart::Wait(_)));

@@ -3,7 +3,7 @@
 use crate::rules::bench::{Bench, holds, manifest, node, primary, replica, run, runs};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
 use netsy_protocol::command::Command;
-use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
+use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
 use netsy_protocol::message::{Append, Message, ToPrimary, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::reconcile::Run;
@@ -12,7 +12,7 @@ use netsy_protocol::reconcile::Run;
 fn no_replica_is_welcomed_before_the_seal() {
     holds(Mutant::ServeBeforeSeal, |mutant| {
         let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-            bench.seal_results = vec![StoreResult::Unknown];
+            bench.seal_results = vec![BucketResult::Unknown];
         });
         bench.hello(1, 1, &[(1, 12)], false);
         assert!(!bench.leads());
@@ -36,7 +36,7 @@ fn a_garbage_collected_chunk_at_the_seal_does_not_depose() {
     // The chunk that took the seal's number was garbage-collected. The node lists again and seals at the new end.
     holds(Mutant::CleanedUpDeposes, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
-            bench.seal_results = vec![StoreResult::SealCleanedUp];
+            bench.seal_results = vec![BucketResult::SealCleanedUp];
         });
         bench.leads()
     });
@@ -48,7 +48,7 @@ fn an_old_primary_that_races_the_seal_is_notified_and_stops() {
     holds(Mutant::SealRaceUntold, |mutant| {
         let bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, mutant, |bench| {
             let taken = ChunkMeta { seq: ChunkSeq(4), term: Term(1), last_index: LogIndex(10) };
-            bench.seal_results = vec![StoreResult::SealTaken(taken)];
+            bench.seal_results = vec![BucketResult::SealTaken(taken)];
         });
         assert!(bench.leads());
         bench.seen.iter().any(|c| {

@@ -5,7 +5,7 @@ use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, Session, Term};
 use netsy_protocol::command::{Command, LocalOp, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::StreamId;
-use netsy_protocol::event::{ChunkMeta, Event, LogPiece, StoreResult};
+use netsy_protocol::event::{BucketResult, ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::ProcessId;
 use netsy_protocol::message::{Append, Hello, Message, ToReplica, TransferReason};
 use netsy_protocol::mutant::Mutant;
@@ -135,7 +135,7 @@ fn receipts_of_another_incarnation_do_not_count() {
         }
         let mut bench = Bench::new(m, &[(1, 10)], 10, mutant);
         bench.hold_uploads = true;
-        bench.swap = Some(StoreResult::Unknown);
+        bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.follow(1, 1, &[(1, 10)], 10);
         bench.append(11);

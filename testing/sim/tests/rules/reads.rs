@@ -3,7 +3,7 @@
 use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run, welcome};
 use netsy_api::ids::{LogIndex, Term};
 use netsy_protocol::command::Command;
-use netsy_protocol::event::{Event, StoreResult};
+use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::message::{Append, Message, ToReplica};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::read::ReadStart;
@@ -60,7 +60,7 @@ fn while_joint_both_sets_confirm_reads() {
     // {n0, n1, n2} becomes {n0, n1, n2, n3} and the swap's response is lost. n2 and n3 may have elected another node.
     holds(Mutant::JointReadsOldOnly, |mutant| {
         let mut bench = primary(mutant);
-        bench.swap = Some(StoreResult::Unknown);
+        bench.swap = Some(BucketResult::Unknown);
         bench.hold_reads = true;
         bench.follow(3, 3, &[(1, 10)], 10);
         bench.advance(200);

@@ -2,7 +2,7 @@
 
 use crate::rules::bench::{Bench, election_with, holds, manifest, node, process, run};
 use netsy_api::ids::{ChunkSeq, LogIndex, Term};
-use netsy_protocol::command::{Command, StoreCall};
+use netsy_protocol::command::{BucketCall, Command};
 use netsy_protocol::event::{ChunkMeta, Event, LogPiece};
 use netsy_protocol::manifest::{Manifest, Recovered};
 use netsy_protocol::message::{Message, ToReplica};
@@ -110,7 +110,7 @@ fn a_diverged_node_checks_for_a_recovery_before_it_halts() {
         bench.hold_reads = false;
         bench.pieces = pieces;
         for call in std::mem::take(&mut bench.held_reads) {
-            bench.respond(call, StoreCall::ReadManifest);
+            bench.respond(call, BucketCall::ReadManifest);
         }
         direct_to_object_log(&mut bench);
         !halts(&bench) && bench.seen.iter().any(|c| matches!(c, Command::Rebuild(_)))

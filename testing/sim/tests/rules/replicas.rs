@@ -4,7 +4,7 @@ use crate::rules::bench::{Bench, manifest, primary, process, replica, run, welco
 use crate::rules::transfers::report_building;
 use crate::rules::transfers::requests_transfer;
 use netsy_api::ids::{LogIndex, Term};
-use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::config::Settings;
 use netsy_protocol::event::{Event, StreamId};
 use netsy_protocol::message::{PrimaryHeartbeat, ReplicaHeartbeat, ToPrimary, ToReplica};
@@ -209,7 +209,7 @@ fn a_replica_that_was_sent_to_object_storage_is_streamed_the_rest() {
     assert!(last(&bench).1);
     bench.handle(Event::FromPrimary { stream, frame: ToReplica::LoadObjectLog });
     bench.advance(100);
-    assert!(bench.seen.iter().any(|c| matches!(c, Command::Store { what: StoreCall::LoadLog, .. })));
+    assert!(bench.seen.iter().any(|c| matches!(c, Command::Store { what: BucketCall::LoadLog, .. })));
     let (again, may_load) = last(&bench);
     assert!(again != stream && !may_load, "once: or it would never follow a Primary that writes faster than it reads");
     bench.handle(welcome(again, 10, run(1, 10), 10));

@@ -3,7 +3,7 @@
 use crate::rules::bench::{Bench, holds, manifest, node, primary, process, replica, run};
 use crate::rules::stops::report;
 use netsy_api::ids::{Nonce, Term};
-use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::engine::Creating;
 use netsy_protocol::event::Event;
 use netsy_protocol::manifest::{Manifest, ProcessId};
@@ -107,7 +107,7 @@ fn a_node_that_is_not_known_is_looked_up_at_once() {
         bench.handle(event);
         bench.advance(100);
         let new = &bench.seen[before..];
-        new.iter().filter(|c| matches!(c, Command::Store { what: StoreCall::ListNodes, .. })).count()
+        new.iter().filter(|c| matches!(c, Command::Store { what: BucketCall::ListNodes, .. })).count()
     };
     assert_eq!(lists(Event::PeerUp(node(1))), 0, "known");
     assert_eq!(lists(Event::PeerUp(node(7))), 1);

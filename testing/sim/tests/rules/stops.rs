@@ -2,10 +2,10 @@
 
 use crate::rules::bench::{Bench, manifest, node, process, run};
 use netsy_api::ids::{LogIndex, Term};
-use netsy_protocol::command::{Command, Report, StoreCall};
+use netsy_protocol::command::{BucketCall, Command, Report};
 use netsy_protocol::config::Settings;
 use netsy_protocol::engine::Creating;
-use netsy_protocol::event::{Event, StoreResult};
+use netsy_protocol::event::{BucketResult, Event};
 use netsy_protocol::message::{Message, NodeReport, TransferReason};
 use netsy_protocol::step::Input;
 
@@ -121,7 +121,7 @@ fn shutdown_does_not_wait_for_a_cluster_that_does_not_exist() {
     bench.handle(Event::Stop);
     for _ in 0..10 {
         for call in std::mem::take(&mut bench.held_reads) {
-            bench.handle(Event::StoreDone { call, result: StoreResult::Manifest(None) });
+            bench.handle(Event::BucketDone { call, result: BucketResult::Manifest(None) });
         }
         bench.advance(100);
     }
@@ -219,6 +219,6 @@ fn an_elector_that_cannot_be_marked_as_stopped_leaves_its_lock_to_others() {
     let after = &bench.seen[before..];
     assert!(!after.iter().any(|c| matches!(c, Command::Stopped { .. })));
     assert!(after.iter().any(|c| matches!(c, Command::Send { message: Message::ElectorResigns { .. }, .. })));
-    let renews = |c: &Command| matches!(c, Command::Store { what: StoreCall::SwapLock { .. }, .. });
+    let renews = |c: &Command| matches!(c, Command::Store { what: BucketCall::SwapLock { .. }, .. });
     assert!(!after.iter().any(renews), "nobody else could take it");
 }

@@ -5,7 +5,7 @@ use crate::rules::stops::report;
 use netsy_api::ids::{ChunkSeq, Incarnation, LogIndex, NodeId, Term};
 use netsy_protocol::command::{Command, Report};
 use netsy_protocol::engine::Creating;
-use netsy_protocol::event::{Event, StoreResult, StreamId};
+use netsy_protocol::event::{BucketResult, Event, StreamId};
 use netsy_protocol::message::{Message, NodeReport, ReplicaHeartbeat, ToPrimary, TransferReason};
 use netsy_protocol::mutant::Mutant;
 use netsy_protocol::step::Input;
@@ -155,7 +155,7 @@ fn no_transfer_starts_without_an_elector_or_object_storage() {
     let mut bench = Bench::with(manifest(5, 0, &[0, 1, 2], -1), &[(1, 10)], 10, None, |bench| bench.elector = true);
     bench.advance(100);
     bench.follow(1, 1, &[(1, 10)], 10);
-    bench.swap = Some(StoreResult::Unknown);
+    bench.swap = Some(BucketResult::Unknown);
     bench.handle(Event::MovePrimary(Some(node(1))));
     assert_eq!(bench.engine.may_create(Term(5)), Creating::No, "it promised the next term to itself, the Elector");
     // Without object storage, writes continue.

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::GeneralPurpose;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use netsy_objects::bucket::{ErrorKind, StoreError};
+use netsy_objects::bucket::{BucketError, ErrorKind};
 use netsy_objects::credentials::{self, env};
 use netsy_objects::{Wire, chain};
 use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
@@ -135,8 +135,8 @@ pub(super) fn secret(response: &Value, pointer: &str, base64: &GeneralPurpose) -
     decoded.map_err(|_| Failure::refused(format_args!("the response's field {pointer} is not base64")))
 }
 
-impl From<StoreError> for Failure {
-    fn from(error: StoreError) -> Self {
+impl From<BucketError> for Failure {
+    fn from(error: BucketError) -> Self {
         Self { kind: error.kind, reason: error.reason }
     }
 }

@@ -18,7 +18,7 @@ use crate::snapshot::{CheckedSnapshot, read_snapshot_manifest};
 use crate::upkeep::merge::{CheckedSegment, check_segment};
 use futures::stream::{self, StreamExt};
 use netsy_api::ids::{ChunkSeq, LogIndex, UnixMillis};
-use netsy_objects::bucket::StoreError;
+use netsy_objects::bucket::BucketError;
 use netsy_objects::layout::{self, SnapshotKey};
 use netsy_objects::retry::{delete_all, list_all, retried};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -115,7 +115,7 @@ impl GarbageCollector {
     ///
     /// `newest` is the newest snapshot that this process has checked. Without it, only chunks that segments contain are
     /// deleted.
-    pub async fn run(&mut self, newest: Option<&CheckedSnapshot>, policy: &GcPolicy) -> Result<GcReport, StoreError> {
+    pub async fn run(&mut self, newest: Option<&CheckedSnapshot>, policy: &GcPolicy) -> Result<GcReport, BucketError> {
         self.missing_before = std::mem::take(&mut self.missing);
         let mut report = GcReport::default();
         self.has_shortened = false;
@@ -152,7 +152,7 @@ impl GarbageCollector {
         newest: &CheckedSnapshot,
         policy: &GcPolicy,
         report: &mut GcReport,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, BucketError> {
         let (indexes, _) = self.list_snapshots().await?;
         let mut older = Vec::new();
         for index in indexes.into_iter().filter(|&index| index < newest.index()) {
@@ -201,7 +201,7 @@ impl GarbageCollector {
         newest: &CheckedSnapshot,
         horizon: UnixMillis,
         report: &mut GcReport,
-    ) -> Result<ChunkSeq, StoreError> {
+    ) -> Result<ChunkSeq, BucketError> {
         // This LIST must start after the manifest deletes, so that it returns every manifest that can protect a part.
         let (indexes, parts) = self.list_snapshots().await?;
         let mut named = HashSet::new();
@@ -232,7 +232,7 @@ impl GarbageCollector {
     }
 
     /// Returns the indexes that have a manifest, and every part's key with the index in its prefix.
-    async fn list_snapshots(&mut self) -> Result<(Vec<LogIndex>, Vec<(LogIndex, String)>), StoreError> {
+    async fn list_snapshots(&mut self) -> Result<(Vec<LogIndex>, Vec<(LogIndex, String)>), BucketError> {
         let mut indexes = Vec::new();
         let mut parts = Vec::new();
         for listed in list_all(&**self.log.bucket(), layout::SNAPSHOTS, None).await? {
@@ -268,7 +268,7 @@ impl GarbageCollector {
         listing: &LogListing,
         covered: ChunkSeq,
         report: &mut GcReport,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), BucketError> {
         let mut unneeded = Vec::new();
         for segment in &listing.segments {
             if segment.last <= covered {
@@ -326,7 +326,7 @@ impl GarbageCollector {
         listing: &LogListing,
         covered: ChunkSeq,
         report: &mut GcReport,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), BucketError> {
         let newest = rules::kept_chunk(listing);
         let chunks: Vec<ChunkSeq> = listing
             .chunks
@@ -340,7 +340,7 @@ impl GarbageCollector {
         Ok(())
     }
 
-    async fn delete_except_seals(&mut self, chunks: Vec<ChunkSeq>, report: &mut GcReport) -> Result<(), StoreError> {
+    async fn delete_except_seals(&mut self, chunks: Vec<ChunkSeq>, report: &mut GcReport) -> Result<(), BucketError> {
         let log = &self.log;
         let mut headers =
             stream::iter(chunks).map(|seq| async move { (seq, is_seal(log, seq).await) }).buffered(HEADERS_PARALLEL);

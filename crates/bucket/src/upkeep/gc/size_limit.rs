@@ -7,7 +7,7 @@ use super::{GarbageCollector, GcPolicy, SNAPSHOTS_MIN, SnapshotInfo};
 use crate::log::LogListing;
 use crate::read::ReadError;
 use netsy_api::ids::{ChunkSeq, LogIndex};
-use netsy_objects::bucket::StoreError;
+use netsy_objects::bucket::BucketError;
 use std::collections::HashMap;
 
 /// History is shortened from one snapshot to another, so the limit needs a snapshot for each such share of itself.
@@ -36,7 +36,7 @@ impl GarbageCollector {
     }
 
     /// Measures the history. Snapshots whose manifest cannot be decoded are left out.
-    pub async fn history_size(&mut self) -> Result<HistorySize, StoreError> {
+    pub async fn history_size(&mut self) -> Result<HistorySize, BucketError> {
         let (indexes, _) = self.list_snapshots().await?;
         for index in indexes {
             if let Err(ReadError::Store(error)) = self.snapshot_info(index).await {

@@ -10,7 +10,7 @@ use anyhow::Context;
 use netsy_api::ids::UnixMillis;
 use netsy_backup::{Followed, Retention, now, utc};
 use netsy_bucket::encryption::KeyedBucket;
-use netsy_objects::StoreError;
+use netsy_objects::BucketError;
 use netsy_objects::probe::ProbeFailed;
 use netsy_runtime::progress::Progress;
 use std::cell::Cell;
@@ -152,6 +152,6 @@ impl Reporter<'_> {
 }
 
 fn is_outage(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(StoreError::is_retryable)
+    error.downcast_ref().is_some_and(BucketError::is_retryable)
         || error.downcast_ref::<ProbeFailed>().is_some_and(|failed| failed.unavailable)
 }

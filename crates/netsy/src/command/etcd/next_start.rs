@@ -9,14 +9,14 @@ use crate::command::reread;
 use anyhow::ensure;
 use netsy_net::tls::CertificateFiles;
 use netsy_node::{NextStart, SettingsReader};
-use netsy_objects::StorageConfig;
+use netsy_objects::BucketConfig;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// What the running member started with.
 struct Started {
     member: Member,
-    storage: StorageConfig,
+    storage: BucketConfig,
     tls_files: Vec<PathBuf>,
 }
 

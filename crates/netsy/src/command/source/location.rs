@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use netsy_backup::Timeline;
 use netsy_bucket::encryption::{KeySettings, KeyedBucket};
-use netsy_objects::{StorageConfig, layout};
+use netsy_objects::{BucketConfig, layout};
 use netsy_runtime::progress::Progress;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -32,17 +32,17 @@ pub struct BucketArgs {
 
 /// A bucket, and the wrapping keys for its objects.
 pub struct Location {
-    storage: StorageConfig,
+    storage: BucketConfig,
     pub keys: KeySettings,
 }
 
 impl Location {
     /// With the wrapping keys of the environment.
-    fn of(storage: StorageConfig) -> anyhow::Result<Self> {
+    fn of(storage: BucketConfig) -> anyhow::Result<Self> {
         Ok(Self { storage, keys: config::encryption::from_environment()? })
     }
 
-    pub fn new(storage: StorageConfig, keys: KeySettings) -> Self {
+    pub fn new(storage: BucketConfig, keys: KeySettings) -> Self {
         Self { storage, keys }
     }
 
@@ -53,8 +53,8 @@ impl Location {
 
     /// Adds what a URL cannot carry: the endpoint and the wrapping keys of a `member` that uses the same bucket.
     pub fn add_settings_of(&mut self, member: &ClusterConfig) {
-        let StorageConfig { path, key_prefix, .. } = self.storage.clone();
-        self.storage = StorageConfig { path, key_prefix, ..member.storage.clone() };
+        let BucketConfig { path, key_prefix, .. } = self.storage.clone();
+        self.storage = BucketConfig { path, key_prefix, ..member.storage.clone() };
         self.keys.add(&member.encryption);
     }
 
@@ -234,7 +234,7 @@ pub fn parse(location: &str) -> anyhow::Result<Location> {
             let is_mistyped = is_url || lower.ends_with(".json") || lower.ends_with(".jsonc");
             ensure!(!is_mistyped || path.exists(), "{location:?} is neither a URL nor an existing file: {FORMS}");
             logs::config_warnings(input::path_warning("the path", path).as_slice());
-            return Location::of(StorageConfig::file(path));
+            return Location::of(BucketConfig::file(path));
         }
         None => {}
     }
@@ -247,10 +247,10 @@ pub fn parse(location: &str) -> anyhow::Result<Location> {
     let Some(provider) = config::cloud_provider(scheme) else { bail!("{location:?} is not a storage URL: {FORMS}") };
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     ensure!(!bucket.is_empty(), "{location:?} names no bucket: {FORMS}");
-    Location::of(StorageConfig {
+    Location::of(BucketConfig {
         bucket: bucket.into(),
         key_prefix: prefix.trim_matches('/').into(),
-        ..StorageConfig::new(provider)
+        ..BucketConfig::new(provider)
     })
 }
 

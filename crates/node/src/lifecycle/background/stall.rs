@@ -271,7 +271,7 @@ mod tests {
         }
         let next = a.revision().next();
         let waited = tokio::time::timeout(Duration::from_secs(60), b.wait_revision(next)).await;
-        assert!(matches!(waited, Ok(Err(NodeError::Storage(_)))), "{waited:?}");
+        assert!(matches!(waited, Ok(Err(NodeError::Database(_)))), "{waited:?}");
         assert!(b.stall().is_some() && b.status().ready.is_err());
         assert_eq!(a.stall(), None);
         disk.resume().await;

@@ -15,7 +15,7 @@ use crate::refusal::{Refusal, StartFailure};
 use futures::future::BoxFuture;
 use netsy_api::ids::ClusterUid;
 use netsy_bucket::control::manifest::Registration;
-use netsy_objects::{Buckets, StoreError, layout};
+use netsy_objects::{BucketError, Buckets, layout};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -135,7 +135,7 @@ impl Newcomer<'_> {
                 }
 
                 let problem = format!("a member reports that {}", member.mismatch.as_deref().unwrap_or_default());
-                return Err(StoreError::unavailable("get", layout::CLUSTER, problem).into());
+                return Err(BucketError::unavailable("get", layout::CLUSTER, problem).into());
             }
 
             let stored = store.registrations().await?;
@@ -196,7 +196,7 @@ impl Newcomer<'_> {
         }
 
         let problem = "it is that of a removed member, and the Primary has not written the new member list there yet";
-        Err(StoreError::unavailable("get", layout::node(&stale.node_id), problem).into())
+        Err(BucketError::unavailable("get", layout::node(&stale.node_id), problem).into())
     }
 
     /// The responding nodes whose cluster has formed, which means that it has elected a Primary at least once.

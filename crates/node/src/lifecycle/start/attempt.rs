@@ -24,7 +24,7 @@ use netsy_bucket::control::manifest::{ClusterManifest, Registration};
 use netsy_bucket::encryption::{KeyObject, KeyedBucket, Keyring};
 use netsy_bucket::log::ObjectLog;
 use netsy_localdb as localdb;
-use netsy_objects::{Buckets, StoreError, layout};
+use netsy_objects::{BucketError, Buckets, layout};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -565,7 +565,7 @@ impl Limit {
     async fn run<T>(&self, step: impl Future<Output = Result<T, StartFailure>>) -> Result<T, StartFailure> {
         let Some(deadline) = self.deadline else { return step.await };
         let late = || {
-            StoreError::unavailable("check", layout::CLUSTER, "the store is failing, or too slow for startup's checks")
+            BucketError::unavailable("check", layout::CLUSTER, "the store is failing, or too slow for startup's checks")
         };
 
         let time_left = deadline.saturating_duration_since(Instant::now());

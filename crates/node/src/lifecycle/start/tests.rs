@@ -282,7 +282,7 @@ async fn a_start_remembers_a_registration_that_the_bucket_loses_at_once() {
     let mut machine = Machine::new().await;
     machine.settings.default_elections = crate::Elections::Voters;
     machine.run().await;
-    let mut slow = netsy_objects::StorageConfig::file(machine.path("store"));
+    let mut slow = netsy_objects::BucketConfig::file(machine.path("store"));
     slow.extra_latency = Duration::from_millis(30);
     let slow = netsy_objects::open(&slow).await.expect("a bucket");
     let store = machine.store();

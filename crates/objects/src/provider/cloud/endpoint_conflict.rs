@@ -4,7 +4,7 @@
 //! endpoint, and an upgraded node must not start an empty one beside it.
 
 use super::CloudBucket;
-use crate::bucket::{Bucket, Result, StoreError};
+use crate::bucket::{Bucket, BucketError, Result};
 use crate::layout;
 
 pub(super) const VARIABLE: &str = "AWS_ENDPOINT_URL_S3";
@@ -24,7 +24,7 @@ pub(super) async fn cluster_is_at_variable(of_file: &CloudBucket, of_variable: R
                  or set both to the store that has the data ({})",
                 error.reason
             );
-            return Err(StoreError { reason, ..error });
+            return Err(BucketError { reason, ..error });
         }
     };
     let consequence = if at_variable {

@@ -6,7 +6,7 @@ use object_store::Error;
 use super::symptom::{OTHER_DENIALS, Symptom, Symptoms};
 use super::wire::{Outcome, OutcomeSlot, chain};
 use super::xml::element;
-use crate::bucket::{ErrorKind, StoreError};
+use crate::bucket::{BucketError, ErrorKind};
 use crate::credentials;
 
 /// Precedes the body of a 404 that [`Wire`](super::Wire) has turned into a 502.
@@ -16,14 +16,14 @@ pub(super) const FOREIGN_404: &str = "404 Not Found without an object store's er
 pub(crate) enum NotWritten {
     /// The precondition failed.
     Condition,
-    Error(StoreError),
+    Error(BucketError),
 }
 
 /// Classifies the error of a conditional write, which is sent only once.
 pub(crate) fn classify_conditional(op: &'static str, key: &str, e: &Error, note: &OutcomeSlot) -> NotWritten {
     let failure = Failure::of(e);
     let has = |symptom| failure.symptoms.has(symptom);
-    let error = |kind| NotWritten::Error(StoreError::new(kind, op, key, failure.explain()));
+    let error = |kind| NotWritten::Error(BucketError::new(kind, op, key, failure.explain()));
     let status = match note.get() {
         // Never sent: no connection, or no credentials.
         None | Some(Outcome::NotSent) => return error(failure.credentials.unwrap_or(ErrorKind::Unavailable)),
@@ -54,11 +54,11 @@ pub(crate) fn classify_conditional(op: &'static str, key: &str, e: &Error, note:
 }
 
 /// Classifies the error of any other call. `timeout_kind` is the kind to use if there was no definite response.
-pub(crate) fn classify(op: &'static str, key: &str, e: &Error, timeout_kind: ErrorKind) -> StoreError {
+pub(crate) fn classify(op: &'static str, key: &str, e: &Error, timeout_kind: ErrorKind) -> BucketError {
     let failure = Failure::of(e);
     if op == "list" && failure.symptoms.has(Symptom::NoObject) {
         let remedy = "the store took the bucket's name for an object's: remove the bucket's name from storage.endpoint";
-        return StoreError::refused(op, key, format_args!("{remedy} ({})", failure.text));
+        return BucketError::refused(op, key, format_args!("{remedy} ({})", failure.text));
     }
     let kind = match e {
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } if failure.is_transient() => {
@@ -73,27 +73,27 @@ pub(crate) fn classify(op: &'static str, key: &str, e: &Error, timeout_kind: Err
         }
         _ => return failure.classify(op, key, timeout_kind),
     };
-    StoreError::new(kind, op, key, failure.explain())
+    BucketError::new(kind, op, key, failure.explain())
 }
 
 /// Whether the store responded with 429 Too Many Requests.
-pub(crate) fn is_throttled(error: &StoreError) -> bool {
+pub(crate) fn is_throttled(error: &BucketError) -> bool {
     Symptoms::of(&error.reason).has(Symptom::Throttled)
 }
 
 /// Whether the request timed out, or its connection to the store failed.
-pub(crate) fn is_silence(error: &StoreError) -> bool {
+pub(crate) fn is_silence(error: &BucketError) -> bool {
     let symptoms = Symptoms::of(&error.reason);
     symptoms.has(Symptom::Transport) && !symptoms.has_any(&[Symptom::ErrorResponse, Symptom::NoCredentials])
 }
 
 /// Whether the store responded with 501, as those without conditional writes do.
-pub(crate) fn is_not_implemented(error: &StoreError) -> bool {
+pub(crate) fn is_not_implemented(error: &BucketError) -> bool {
     Symptoms::of(&error.reason).has(Symptom::NotImplemented)
 }
 
 /// Whether the store accepted the credentials, and denied them this request for lack of a permission.
-pub(crate) fn is_denied(error: &StoreError) -> bool {
+pub(crate) fn is_denied(error: &BucketError) -> bool {
     let symptoms = Symptoms::of(&error.reason);
     error.kind == ErrorKind::Refused && symptoms.has(Symptom::AccessDenied) && !symptoms.has_any(&OTHER_DENIALS)
 }
@@ -136,11 +136,11 @@ impl Failure {
     }
 
     /// [`classify`] for an error whose type does not show its kind.
-    pub(super) fn classify(&self, op: &'static str, key: &str, timeout_kind: ErrorKind) -> StoreError {
+    pub(super) fn classify(&self, op: &'static str, key: &str, timeout_kind: ErrorKind) -> BucketError {
         let has = |symptom| self.symptoms.has(symptom);
         let permanent = (has(Symptom::ClientError) && !self.is_transient()) || has(Symptom::BareRedirect);
         let kind = self.credentials.unwrap_or(if permanent { ErrorKind::Refused } else { timeout_kind });
-        StoreError::new(kind, op, key, self.explain())
+        BucketError::new(kind, op, key, self.explain())
     }
 
     /// Whether a 4xx response is transient, as for credentials that are being replaced or a request that arrived too

@@ -12,12 +12,12 @@ use super::wire::{Wire, chain};
 use super::{
     CloudBucket, Dialect, Limits, STANDARD, check_endpoint, invalid, prefix_of, require_bucket, trial, warn_of_class,
 };
-use crate::bucket::{Result, StoreError};
-use crate::calls::StoreMetrics;
-use crate::config::{Encryption, StorageConfig};
+use crate::bucket::{BucketError, Result};
+use crate::calls::BucketMetrics;
+use crate::config::{BucketConfig, Encryption};
 use crate::credentials;
 
-pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Result<Pair> {
+pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Result<Pair> {
     validate(config)?;
     // Always sent: an object without a class inherits the bucket's default, which may be a cold one.
     let class = config.class.as_deref().unwrap_or(STANDARD);
@@ -48,7 +48,7 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     Ok((Arc::new(bucket(Limits::data(config), class)?), Arc::new(bucket(Limits::control(config), STANDARD)?)))
 }
 
-pub(super) fn validate(config: &StorageConfig) -> Result<()> {
+pub(super) fn validate(config: &BucketConfig) -> Result<()> {
     require_bucket(config)?;
     if let Some(class) = config.class.as_deref()
         && !matches!(class, STANDARD | "NEARLINE" | "COLDLINE" | "ARCHIVE")
@@ -70,7 +70,7 @@ fn emulator() -> Option<String> {
 }
 
 /// A builder without retry limits or credentials.
-fn builder(config: &StorageConfig, endpoint: Option<&str>, wire: &Wire) -> GoogleCloudStorageBuilder {
+fn builder(config: &BucketConfig, endpoint: Option<&str>, wire: &Wire) -> GoogleCloudStorageBuilder {
     let builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(&config.bucket)
         // `check_endpoint` has enforced `allow_http`.
@@ -83,7 +83,7 @@ fn builder(config: &StorageConfig, endpoint: Option<&str>, wire: &Wire) -> Googl
 }
 
 fn bucket(
-    config: &StorageConfig,
+    config: &BucketConfig,
     prefix: &str,
     endpoint: Option<&str>,
     limits: Limits,
@@ -93,7 +93,7 @@ fn bucket(
 ) -> Result<CloudBucket> {
     let build = |retry: RetryConfig| -> Result<Arc<GoogleCloudStorage>> {
         let builder = builder(config, endpoint, wire).with_credentials(Arc::clone(credentials)).with_retry(retry);
-        Ok(Arc::new(builder.build().map_err(|e| StoreError::refused("open", "", chain(&e)))?))
+        Ok(Arc::new(builder.build().map_err(|e| BucketError::refused("open", "", chain(&e)))?))
     };
     Ok(CloudBucket {
         dialect: Dialect::Gcs,
@@ -108,11 +108,11 @@ fn bucket(
 }
 
 /// The header for a customer-managed encryption key, for which `object_store` has no setting.
-fn object_headers(config: &StorageConfig) -> Result<HeaderMap> {
+fn object_headers(config: &BucketConfig) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     let Encryption::CustomerManaged { kms_key_id } = &config.encryption else { return Ok(headers) };
     let value = HeaderValue::from_str(kms_key_id)
-        .map_err(|e| StoreError::refused("open", "", format_args!("storage.kms_key_id {kms_key_id:?}: {e}")))?;
+        .map_err(|e| BucketError::refused("open", "", format_args!("storage.kms_key_id {kms_key_id:?}: {e}")))?;
     headers.insert(HeaderName::from_static("x-goog-encryption-kms-key-name"), value);
     Ok(headers)
 }

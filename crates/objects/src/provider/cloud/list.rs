@@ -8,7 +8,7 @@ use object_store::path::Path;
 
 use super::errors::classify;
 use super::{CloudBucket, Dialect};
-use crate::bucket::{ErrorKind, Listed, Result, StoreError, Tagged, check_prefix, key_error, untagged};
+use crate::bucket::{BucketError, ErrorKind, Listed, Result, Tagged, check_prefix, key_error, untagged};
 use crate::layout;
 
 impl CloudBucket {
@@ -44,7 +44,7 @@ impl CloudBucket {
                 continue;
             }
             if listed.last().is_some_and(|(last, _)| last.key.as_str() >= key) {
-                return Err(StoreError::refused("list", prefix, "the store does not list keys in order"));
+                return Err(BucketError::refused("list", prefix, "the store does not list keys in order"));
             }
             listed.push((Listed { key: key.to_string(), size: meta.size }, tag));
         }

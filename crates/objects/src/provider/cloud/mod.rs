@@ -38,10 +38,10 @@ use self::errors::{NotWritten, classify, classify_conditional, no_object};
 use self::upload::CloudUpload;
 use self::wire::{OfProbe, OutcomeSlot};
 use crate::bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Tagged,
+    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Tagged,
     Upload, Version, check_key, key_error, untagged,
 };
-use crate::config::{Provider, StorageConfig};
+use crate::config::{BucketConfig, Provider};
 use crate::layout::OBJECT_BYTES_MAX;
 use crate::retry::retried;
 use crate::{credentials, layout};
@@ -84,7 +84,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    fn data(config: &StorageConfig) -> Limits {
+    fn data(config: &BucketConfig) -> Limits {
         Limits {
             timeout: config.timeout,
             read_retry_max: config.retry_max_age,
@@ -92,7 +92,7 @@ impl Limits {
         }
     }
 
-    fn control(config: &StorageConfig) -> Limits {
+    fn control(config: &BucketConfig) -> Limits {
         Limits {
             timeout: config.timeout.min(CONTROL_TIMEOUT_MAX),
             read_retry_max: config.retry_max_age.min(CONTROL_READ_RETRY_MAX),
@@ -137,7 +137,7 @@ pub(crate) struct CloudBucket {
 impl CloudBucket {
     fn path(&self, op: &'static str, key: &str) -> Result<Path> {
         check_key(op, key)?;
-        Path::parse(format!("{}{key}", self.prefix)).map_err(|e| StoreError::refused(op, key, e))
+        Path::parse(format!("{}{key}", self.prefix)).map_err(|e| BucketError::refused(op, key, e))
     }
 
     fn attributes(&self) -> Attributes {
@@ -170,7 +170,7 @@ impl CloudBucket {
         match self.once.put_opts(&path, PutPayload::from_bytes(bytes), options).await {
             Ok(put) => match self.version(put.e_tag, put.version) {
                 Some(version) => Ok(Some(version)),
-                None => Err(StoreError::outcome_unknown(op, key, "the store's response to the write has no version")),
+                None => Err(BucketError::outcome_unknown(op, key, "the store's response to the write has no version")),
             },
             Err(e) => match classify_conditional(op, key, &e, &note) {
                 NotWritten::Condition => Ok(None),
@@ -205,7 +205,7 @@ impl CloudBucket {
 
     fn version_of(&self, op: &'static str, key: &str, found: &GetResult) -> Result<Version> {
         self.version(found.meta.e_tag.clone(), found.meta.version.clone()).ok_or_else(|| {
-            StoreError::refused(
+            BucketError::refused(
                 op,
                 key,
                 "the store's response to a read has no version, so compare-and-swap is impossible",
@@ -231,7 +231,7 @@ async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes>
     let expected = found.range.end.saturating_sub(found.range.start);
     if expected > OBJECT_BYTES_MAX {
         let why = format!("it has {expected} bytes, at most {OBJECT_BYTES_MAX} are read in one piece");
-        return Err(StoreError::refused(op, key, why));
+        return Err(BucketError::refused(op, key, why));
     }
     let mut body = found.into_stream();
     let mut whole: Option<Bytes> = None;
@@ -253,7 +253,7 @@ async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes>
     }
     let bytes = whole.unwrap_or_else(|| joined.freeze());
     if bytes.len() as u64 != expected {
-        return Err(StoreError::unavailable(op, key, format_args!("{} bytes arrived of {expected}", bytes.len())));
+        return Err(BucketError::unavailable(op, key, format_args!("{} bytes arrived of {expected}", bytes.len())));
     }
     Ok(bytes)
 }
@@ -369,8 +369,8 @@ impl Bucket for CloudBucket {
     }
 }
 
-/// See [`StorageConfig::validate`].
-pub(crate) fn validate(config: &StorageConfig) -> Result<()> {
+/// See [`BucketConfig::validate`].
+pub(crate) fn validate(config: &BucketConfig) -> Result<()> {
     prefix_of(config)?;
     match config.provider {
         Provider::File => Ok(()),
@@ -399,11 +399,11 @@ fn trial<T: Send + Sync + 'static, S: ObjectStore>(
 }
 
 /// A setting that cannot work.
-fn invalid(why: impl std::fmt::Display) -> StoreError {
-    StoreError::refused("open", "", why)
+fn invalid(why: impl std::fmt::Display) -> BucketError {
+    BucketError::refused("open", "", why)
 }
 
-fn require_bucket(config: &StorageConfig) -> Result<()> {
+fn require_bucket(config: &BucketConfig) -> Result<()> {
     if config.bucket.is_empty() {
         return Err(invalid("storage.bucket_name is empty: set the bucket the cluster keeps its data in"));
     }
@@ -411,13 +411,13 @@ fn require_bucket(config: &StorageConfig) -> Result<()> {
 }
 
 /// `key_prefix` with a trailing slash, or an empty string.
-fn prefix_of(config: &StorageConfig) -> Result<String> {
+fn prefix_of(config: &BucketConfig) -> Result<String> {
     if config.key_prefix.is_empty() {
         return Ok(String::new());
     }
     match key_error(&config.key_prefix) {
         Some(fault) => {
-            Err(StoreError::refused("open", "", format_args!("storage.key_prefix {:?}: {fault}", config.key_prefix)))
+            Err(BucketError::refused("open", "", format_args!("storage.key_prefix {:?}: {fault}", config.key_prefix)))
         }
         None => Ok(format!("{}/", config.key_prefix)),
     }
@@ -439,11 +439,11 @@ fn check_endpoint(endpoint: &str, allow_http: bool) -> Result<()> {
 
 /// [`check_endpoint`] for the setting or variable that errors name as `source`.
 fn check_endpoint_of(source: &str, endpoint: &str, allow_http: bool) -> Result<()> {
-    let refuse = |why: &str| Err(StoreError::refused("open", "", format_args!("{source} {endpoint:?}: {why}")));
+    let refuse = |why: &str| Err(BucketError::refused("open", "", format_args!("{source} {endpoint:?}: {why}")));
     if endpoint.contains('@') {
         // Do not quote the endpoint: the password would reach the log.
         let why = format!("{source} holds a name or a password: credentials come from the environment or a profile");
-        return Err(StoreError::refused("open", "", why));
+        return Err(BucketError::refused("open", "", why));
     }
     match endpoint.split_once("://") {
         Some(("https", rest)) | Some(("http", rest)) if rest.is_empty() => refuse("it names no host"),

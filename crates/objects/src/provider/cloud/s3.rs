@@ -14,15 +14,15 @@ use super::{
     CloudBucket, Dialect, Limits, STANDARD, check_endpoint, check_endpoint_of, endpoint_conflict, invalid, partition,
     prefix_of, require_bucket, trial, warn_of_class,
 };
-use crate::bucket::{Result, StoreError};
-use crate::calls::StoreMetrics;
-use crate::config::{Encryption, StorageConfig};
+use crate::bucket::{BucketError, Result};
+use crate::calls::BucketMetrics;
+use crate::config::{BucketConfig, Encryption};
 use crate::credentials::{self, env};
 
 /// The AWS tools' variable for a file of additional trusted certificates.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
-pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Result<Pair> {
+pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Result<Pair> {
     let mut setup = Setup::new(config)?;
     if let Some(class @ "STANDARD_IA") = setup.class.as_deref() {
         warn_of_class(class);
@@ -55,11 +55,11 @@ pub(crate) async fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) ->
     Ok((Arc::new(data), Arc::new(control(&setup)?)))
 }
 
-pub(super) fn validate(config: &StorageConfig) -> Result<()> {
+pub(super) fn validate(config: &BucketConfig) -> Result<()> {
     Setup::new(config)?.check_partition()
 }
 
-fn configured_endpoint(config: &StorageConfig) -> Option<String> {
+fn configured_endpoint(config: &BucketConfig) -> Option<String> {
     config
         .endpoint
         .clone()
@@ -72,7 +72,7 @@ fn uses_profile() -> bool {
 }
 
 /// What becomes of the endpoint in an AWS profile, unless a setting or a variable names one.
-pub(crate) fn endpoint_note(config: &StorageConfig) -> Option<String> {
+pub(crate) fn endpoint_note(config: &BucketConfig) -> Option<String> {
     if config.provider != crate::config::Provider::S3 || configured_endpoint(config).is_some() {
         return None;
     }
@@ -105,7 +105,7 @@ fn extra_roots() -> Result<Option<Vec<u8>>> {
 
 #[derive(Clone)]
 struct Setup<'a> {
-    config: &'a StorageConfig,
+    config: &'a BucketConfig,
     prefix: String,
     endpoint: Option<String>,
     allow_http: bool,
@@ -118,7 +118,7 @@ struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    fn new(config: &'a StorageConfig) -> Result<Setup<'a>> {
+    fn new(config: &'a BucketConfig) -> Result<Setup<'a>> {
         require_bucket(config)?;
 
         let allow_http = config.allow_http || env("AWS_ALLOW_HTTP").is_some_and(|v| v == "true" || v == "1");
@@ -267,7 +267,7 @@ impl<'a> Setup<'a> {
         limits: Limits,
         credentials: &AwsCredentialProvider,
         class: Option<String>,
-        metrics: &Arc<StoreMetrics>,
+        metrics: &Arc<BucketMetrics>,
     ) -> Result<CloudBucket> {
         let wire = self.wire_for(limits.timeout)?.for_store(metrics, &self.budget);
         let build = |retry: RetryConfig| -> Result<Arc<AmazonS3>> {
@@ -277,7 +277,7 @@ impl<'a> Setup<'a> {
                 .with_credentials(Arc::clone(credentials))
                 .with_http_connector(wire.clone())
                 .build();
-            Ok(Arc::new(built.map_err(|e| StoreError::refused("open", "", chain(&e)))?))
+            Ok(Arc::new(built.map_err(|e| BucketError::refused("open", "", chain(&e)))?))
         };
         Ok(CloudBucket {
             dialect: self.dialect.clone(),
@@ -304,12 +304,12 @@ mod tests {
 
     fn express(fake: &FakeStore) -> CloudBucket {
         fake.shuffle_listings();
-        let config = StorageConfig {
+        let config = BucketConfig {
             bucket: netsy_fakestore::BUCKET.into(),
             endpoint: Some(fake.endpoint()),
             region: Some("us-east-1".into()),
             allow_http: true,
-            ..StorageConfig::new(crate::config::Provider::S3)
+            ..BucketConfig::new(crate::config::Provider::S3)
         };
         let secret = AwsCredential { key_id: "test".into(), secret_key: "test".into(), token: None };
         let credentials: AwsCredentialProvider = Arc::new(StaticCredentialProvider::new(secret));
@@ -321,12 +321,12 @@ mod tests {
         bucket
     }
 
-    fn config(bucket: &str, region: &str, endpoint: Option<&str>) -> StorageConfig {
-        StorageConfig {
+    fn config(bucket: &str, region: &str, endpoint: Option<&str>) -> BucketConfig {
+        BucketConfig {
             bucket: bucket.into(),
             region: Some(region.into()),
             endpoint: endpoint.map(Into::into),
-            ..StorageConfig::new(crate::config::Provider::S3)
+            ..BucketConfig::new(crate::config::Provider::S3)
         }
     }
 

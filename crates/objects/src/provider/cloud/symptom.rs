@@ -132,7 +132,7 @@ pub(super) struct Symptoms(Vec<Symptom>);
 
 impl Symptoms {
     /// The only code that reads the text of a store's error. `object_store` keeps a response's status and error code in
-    /// private types, and the released [`StoreError`](crate::bucket::StoreError) has no field for them.
+    /// private types, and the released [`BucketError`](crate::bucket::BucketError) has no field for them.
     pub(super) fn of(text: &str) -> Self {
         let (remarks, xml) = text.split_at(text.find("<Error").or_else(|| text.find("<Code>")).unwrap_or(text.len()));
         let status = remarks.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());

@@ -13,7 +13,7 @@ use object_store::{
 };
 
 use super::errors::classify;
-use crate::bucket::{ErrorKind, Result, RetryPolicy, StoreError, Upload};
+use crate::bucket::{BucketError, ErrorKind, Result, RetryPolicy, Upload};
 use crate::settle::Backoff;
 
 /// S3 requires at least 5 MiB per part and allows 10,000 parts, so an object is limited to about 80 GiB.
@@ -56,7 +56,7 @@ impl CloudUpload {
         }
     }
 
-    fn error(&self, e: &object_store::Error) -> StoreError {
+    fn error(&self, e: &object_store::Error) -> BucketError {
         classify("upload", &self.key, e, ErrorKind::Unavailable)
     }
 
@@ -132,7 +132,7 @@ impl Upload for CloudUpload {
         if let Err(e) = multipart.abort().await {
             tracing::debug!(key = %self.key, error = %e, "could not remove the parts of a failed upload");
         }
-        Err(StoreError { kind: ErrorKind::Unclear, ..self.error(&e) })
+        Err(BucketError { kind: ErrorKind::Unclear, ..self.error(&e) })
     }
 
     async fn abort(mut self: Box<Self>) -> Result<()> {

@@ -23,8 +23,8 @@ use super::budget::{RetryBudget, Target};
 use super::errors::{FOREIGN_404, has_throttling_code, is_stores_404, redacted};
 use super::proxy::Proxies;
 use super::{checksum, trust, xml};
-use crate::bucket::{Result, StoreError};
-use crate::calls::StoreMetrics;
+use crate::bucket::{BucketError, Result};
+use crate::calls::BucketMetrics;
 use crate::credentials::{self, env};
 use crate::layout::PROBE_PREFIX;
 
@@ -75,7 +75,7 @@ pub struct Wire {
     /// Limits the wait for the response headers, and then for each frame of the body.
     timeout: Duration,
     /// Set if requests go to the store, and not to a credential service.
-    metrics: Option<Arc<StoreMetrics>>,
+    metrics: Option<Arc<BucketMetrics>>,
     /// Set together with `metrics`.
     budget: Option<Arc<RetryBudget>>,
     /// Extra headers for requests that create an object.
@@ -96,7 +96,7 @@ impl Wire {
     }
 
     fn new(timeout: Duration, extra_roots: Option<&[u8]>, restrict: fn(Proxies) -> Proxies) -> Result<Wire> {
-        let fail = |why: String| StoreError::refused("open", "", format_args!("no HTTP client: {why}"));
+        let fail = |why: String| BucketError::refused("open", "", format_args!("no HTTP client: {why}"));
         let proxies = Arc::new(Proxies::of(env).map(restrict).map_err(|e| fail(e.to_string()))?);
         let chosen = proxies.clone();
         let builder = reqwest::Client::builder()
@@ -121,7 +121,7 @@ impl Wire {
 
     /// For requests to the store itself: counts them, charges them to `budget`, and believes a 404 only with one of the
     /// store's error codes.
-    pub(super) fn for_store(self, metrics: &Arc<StoreMetrics>, budget: &Arc<RetryBudget>) -> Wire {
+    pub(super) fn for_store(self, metrics: &Arc<BucketMetrics>, budget: &Arc<RetryBudget>) -> Wire {
         Wire { metrics: Some(metrics.clone()), budget: Some(budget.clone()), ..self }
     }
 
@@ -301,7 +301,7 @@ impl HttpService for Wire {
 }
 
 /// Records where the first request to the store goes, and logs it if a proxy applies.
-fn note_route(metrics: &StoreMetrics, url: &reqwest::Url, proxy: &str) {
+fn note_route(metrics: &BucketMetrics, url: &reqwest::Url, proxy: &str) {
     metrics.route.get_or_init(|| {
         let route = format!("{}{proxy}", url.origin().ascii_serialization());
         if !proxy.is_empty() {

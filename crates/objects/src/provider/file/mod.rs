@@ -28,10 +28,10 @@ use tokio::sync::Semaphore;
 use super::fs_ops::FsOps;
 use super::timeout_for;
 use crate::bucket::{
-    Bucket, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, StoreError, SwapOutcome, Tagged,
+    Bucket, BucketError, CreateOutcome, Download, ErrorKind, Listed, Object, Result, RetryPolicy, SwapOutcome, Tagged,
     Upload, Version, check_key, check_prefix, untagged,
 };
-use crate::config::StorageConfig;
+use crate::config::BucketConfig;
 use ops::{FileDownload, FileUpload, Found};
 use root::Root;
 
@@ -52,20 +52,20 @@ pub(crate) struct FileBucket {
 }
 
 impl FileBucket {
-    pub async fn open_over(config: &StorageConfig, fs: Arc<dyn FsOps>) -> Result<FileBucket> {
+    pub async fn open_over(config: &BucketConfig, fs: Arc<dyn FsOps>) -> Result<FileBucket> {
         let path = config.path.clone();
         let prefix = config.key_prefix.clone();
         let root = tokio::task::spawn_blocking(move || Root::open(&path, &prefix, fs))
             .await
-            .map_err(|e| StoreError::unavailable("open", config.path.display().to_string(), e))??;
+            .map_err(|e| BucketError::unavailable("open", config.path.display().to_string(), e))??;
         Ok(Self::with_root(root, config))
     }
 
-    pub fn open_read_only(config: &StorageConfig) -> Result<FileBucket> {
+    pub fn open_read_only(config: &BucketConfig) -> Result<FileBucket> {
         Ok(Self::with_root(Root::open_read_only(&config.path, &config.key_prefix)?, config))
     }
 
-    fn with_root(root: Root, config: &StorageConfig) -> FileBucket {
+    fn with_root(root: Root, config: &BucketConfig) -> FileBucket {
         FileBucket {
             root: Arc::new(root),
             timeout: config.timeout,
@@ -122,7 +122,7 @@ impl FileBucket {
 }
 
 /// Whether `error` is one of the timeouts of [`run_blocking`].
-pub(super) fn is_timeout(error: &StoreError) -> bool {
+pub(super) fn is_timeout(error: &BucketError) -> bool {
     ["have not finished in", "did not finish within"].iter().any(|words| error.reason.contains(words))
 }
 
@@ -145,7 +145,7 @@ where
             let why = format!(
                 "{CONCURRENT_OPS_MAX} earlier file operations have not finished in {timeout:?}: is the disk stuck?"
             );
-            return Err(StoreError::unavailable(op, key, why));
+            return Err(BucketError::unavailable(op, key, why));
         }
     };
     let task = tokio::task::spawn_blocking(move || {
@@ -156,9 +156,9 @@ where
     match tokio::time::timeout(timeout, task).await {
         Ok(Ok(done)) => done,
         Ok(Err(e)) => {
-            Err(StoreError::new(timeout_kind, op, key, format_args!("the file operation did not finish: {e}")))
+            Err(BucketError::new(timeout_kind, op, key, format_args!("the file operation did not finish: {e}")))
         }
-        Err(_) => Err(StoreError::new(
+        Err(_) => Err(BucketError::new(
             timeout_kind,
             op,
             key,

@@ -16,7 +16,7 @@ use super::super::fs_ops::{NewFile, ReadFile, Stat};
 use super::root::Root;
 use super::run_blocking;
 use crate::bucket::{
-    CreateOutcome, ErrorKind, Listed, Object, Result, StoreError, SwapOutcome, Tagged, Upload, Version, key_error,
+    BucketError, CreateOutcome, ErrorKind, Listed, Object, Result, SwapOutcome, Tagged, Upload, Version, key_error,
 };
 use netsy_runtime::low_priority::{self, SLEEP_MIN, in_pieces, with_sleeps, yield_point};
 
@@ -32,7 +32,7 @@ pub(crate) fn version_of(stat: &Stat) -> Version {
 }
 
 /// Classifies the error of an operation that changed nothing.
-fn unchanged_error(op: &'static str, key: &str, e: &io::Error) -> StoreError {
+fn unchanged_error(op: &'static str, key: &str, e: &io::Error) -> BucketError {
     use io::ErrorKind as K;
     let kind = match e.kind() {
         K::PermissionDenied | K::ReadOnlyFilesystem | K::NotADirectory | K::IsADirectory | K::CrossesDevices => {
@@ -42,7 +42,7 @@ fn unchanged_error(op: &'static str, key: &str, e: &io::Error) -> StoreError {
         _ if e.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) => ErrorKind::Refused,
         _ => ErrorKind::Unavailable,
     };
-    StoreError::new(kind, op, key, e)
+    BucketError::new(kind, op, key, e)
 }
 
 fn absent(e: &io::Error) -> bool {
@@ -219,8 +219,9 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
             return Err(plain(e));
         }
     }
-    make_durable(root, &path)
-        .map_err(|e| StoreError::outcome_unknown("create", key, format_args!("its directory cannot be synced: {e}")))?;
+    make_durable(root, &path).map_err(|e| {
+        BucketError::outcome_unknown("create", key, format_args!("its directory cannot be synced: {e}"))
+    })?;
     Ok(CreateOutcome::Created(written.version))
 }
 
@@ -229,7 +230,7 @@ fn exists_durably(root: &Root, key: &str, path: &Path) -> Result<bool> {
     match root.fs.stat(path) {
         Err(e) if absent(&e) => Ok(false),
         Err(e) => Err(unchanged_error("create", key, &e)),
-        Ok(stat) if stat.is_dir => Err(StoreError::refused(
+        Ok(stat) if stat.is_dir => Err(BucketError::refused(
             "create",
             key,
             "other keys have this key and a '/' as their prefix, which a file system cannot represent",
@@ -268,17 +269,17 @@ pub(crate) fn swap(
         return Err(plain(e));
     }
     make_durable(root, &path)
-        .map_err(|e| StoreError::outcome_unknown("swap", key, format_args!("its directory cannot be synced: {e}")))?;
+        .map_err(|e| BucketError::outcome_unknown("swap", key, format_args!("its directory cannot be synced: {e}")))?;
     Ok(SwapOutcome::Swapped(written.version))
 }
 
 pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Result<()> {
     let mut dirs: HashSet<PathBuf> = HashSet::new();
     for key in keys {
-        root.prepare_write().map_err(|e| StoreError::outcome_unknown("delete", key, e))?;
+        root.prepare_write().map_err(|e| BucketError::outcome_unknown("delete", key, e))?;
         let path = root.path_of(key);
         // Without the lock, a swap that has passed its comparison could recreate the deleted object.
-        let _lock = root.lock(key, lock_timeout).map_err(|e| StoreError::outcome_unknown("delete", key, e))?;
+        let _lock = root.lock(key, lock_timeout).map_err(|e| BucketError::outcome_unknown("delete", key, e))?;
         match root.fs.stat(&path) {
             Ok(stat) if stat.is_dir => continue,
             Err(e) if absent(&e) => continue,
@@ -287,14 +288,14 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
         match root.fs.remove(&path) {
             Ok(()) => dirs.extend(path.parent().map(Path::to_path_buf)),
             Err(e) if absent(&e) => {}
-            Err(e) => return Err(StoreError { kind: ErrorKind::Unclear, ..unchanged_error("delete", key, &e) }),
+            Err(e) => return Err(BucketError { kind: ErrorKind::Unclear, ..unchanged_error("delete", key, &e) }),
         }
     }
     for dir in &dirs {
         match root.fs.sync_dir(dir) {
             Ok(_) => {}
             Err(e) if absent(&e) => {}
-            Err(e) => return Err(StoreError::outcome_unknown("delete", keys[0].as_str(), e)),
+            Err(e) => return Err(BucketError::outcome_unknown("delete", keys[0].as_str(), e)),
         }
     }
     for key in keys {
@@ -396,7 +397,7 @@ impl FileUpload {
     fn take(&mut self) -> Result<UploadFile> {
         self.file
             .take()
-            .ok_or_else(|| StoreError::unavailable("upload", self.key.as_str(), "an earlier write of it failed"))
+            .ok_or_else(|| BucketError::unavailable("upload", self.key.as_str(), "an earlier write of it failed"))
     }
 }
 
@@ -434,7 +435,7 @@ impl Upload for FileUpload {
                 moved = root.recreate_dir(dir).and_then(|()| root.fs.replace(&file.path, &path));
             }
             moved.map_err(plain)?;
-            make_durable(&root, &path).map_err(|e| StoreError::outcome_unknown("upload", key.as_str(), e))
+            make_durable(&root, &path).map_err(|e| BucketError::outcome_unknown("upload", key.as_str(), e))
         })
         .await
     }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::super::fs_ops::FsOps;
 use super::host;
-use crate::bucket::{Result, StoreError, key_error};
+use crate::bucket::{BucketError, Result, key_error};
 
 const LOCKS: u64 = 64;
 /// Backoff while another process or task holds a lock.
@@ -62,13 +62,13 @@ impl Root {
     /// Creates the directory if necessary, and rejects one that cannot support the provider's guarantees.
     pub fn open(path: &Path, key_prefix: &str, fs: Arc<dyn FsOps>) -> Result<Root> {
         let fail = |what: &str, e: io::Error| {
-            StoreError::refused(
+            BucketError::refused(
                 "open",
                 path.display().to_string(),
                 format_args!("storage.path {}: {what}: {e}", path.display()),
             )
         };
-        let refuse = |why: String| StoreError::refused("open", path.display().to_string(), why);
+        let refuse = |why: String| BucketError::refused("open", path.display().to_string(), why);
 
         if path.as_os_str().is_empty() {
             return Err(refuse("storage.path is empty: set the directory the cluster keeps its data in".into()));
@@ -134,7 +134,7 @@ impl Root {
         let opened = objects.read_dir().and_then(|_| std::path::absolute(&objects));
         Ok(Root {
             fs: Arc::new(super::super::fs_ops::HostFs),
-            objects: opened.map_err(|error| StoreError::refused("open", objects.display().to_string(), error))?,
+            objects: opened.map_err(|error| BucketError::refused("open", objects.display().to_string(), error))?,
             key_prefix: key_prefix.into(),
             locks: "/dev/null".into(),
             temporary: "/dev/null".into(),

@@ -2,7 +2,7 @@
 //! decide the [`Verdict`].
 
 use super::{HealthHandler, STORE_TIMEOUT};
-use crate::command::{Report, StoreCall};
+use crate::command::{BucketCall, Report};
 use crate::config::Millis;
 use crate::delegation::Elections;
 use crate::manifest::Manifest;
@@ -450,7 +450,7 @@ impl HealthHandler<'_> {
         for (node_id, incarnation) in gone {
             self.nodes.mark_stopped(&node_id);
             self.outbox.report(Report::Deregistered(node_id.clone()));
-            self.outbox.store(Purpose::MarkOther, StoreCall::MarkStopped { node_id, incarnation });
+            self.outbox.store(Purpose::MarkOther, BucketCall::MarkStopped { node_id, incarnation });
         }
     }
 }

@@ -2,12 +2,12 @@
 
 mod claim;
 
-use crate::command::{Report, StoreCall};
+use crate::command::{BucketCall, Report};
 use crate::config::{Config, Millis};
 use crate::election::failover::Failover;
 use crate::election::steady::Steadiness;
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::lifecycle::Lifecycle;
 use crate::manifest::{ElectorLock, ProcessId};
 use crate::manifest_view::ManifestView;
@@ -215,7 +215,7 @@ impl LockHandler<'_> {
             } else if is_steady && now >= self.failover.lock.next_read {
                 let is_alone = self.nodes.running().count() <= 1;
                 self.failover.lock.next_read = now + self.holder_read_interval(is_alone);
-                self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
+                self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
             }
         }
 
@@ -241,7 +241,7 @@ impl LockHandler<'_> {
         let lacks_holder = state.missed_since.is_some() || state.known.is_none();
         let interval = if lacks_holder { READ_MISSED } else { READ };
         self.failover.lock.next_read = self.now + interval;
-        self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
+        self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
     }
 
     /// Takes the lock, or challenges its holder, if the holder appears to be gone.
@@ -309,7 +309,7 @@ impl LockHandler<'_> {
     /// Sends a compare-and-swap from the known lock to `lock`. If no lock is known, the write is create-only.
     fn write_lock(&mut self, lock: ElectorLock) {
         let expected = self.failover.lock.known.as_ref().map(|lock| lock.nonce);
-        let what = StoreCall::SwapLock { expected, lock: Box::new(lock.clone()) };
+        let what = BucketCall::SwapLock { expected, lock: Box::new(lock.clone()) };
         self.outbox.store(Purpose::LockSwap(Box::new(lock)), what);
     }
 
@@ -324,8 +324,8 @@ impl LockHandler<'_> {
     }
 
     /// Handles the result of the compare-and-swap that wrote `lock`. Returns whether it took or renewed the lock.
-    fn on_swap(&mut self, lock: ElectorLock, result: StoreResult) -> bool {
-        if result != StoreResult::Done {
+    fn on_swap(&mut self, lock: ElectorLock, result: BucketResult) -> bool {
+        if result != BucketResult::Done {
             self.on_failed_swap(&result);
             return false;
         }
@@ -347,18 +347,18 @@ impl LockHandler<'_> {
     }
 
     /// Reads the lock after a swap that was rejected or whose outcome is unknown, to learn who holds the lock.
-    fn on_failed_swap(&mut self, result: &StoreResult) {
+    fn on_failed_swap(&mut self, result: &BucketResult) {
         self.steadiness.disturb(self.now);
 
         // `Lost` means that another write came first, which is no reason to back off.
-        let is_store_failure = *result != StoreResult::Lost;
+        let is_store_failure = *result != BucketResult::Lost;
         if is_store_failure {
             self.failover.lock.next_claim = self.now + TAKE_RETRY;
         }
 
         self.failover.lock.next_read = self.now;
         if !self.is_reading() {
-            self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
+            self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
         }
     }
 
@@ -393,22 +393,22 @@ impl LockHandler<'_> {
         self.manifest.refresh(self.now, self.outbox);
         let is_listing_nodes = self.outbox.in_flight(|purpose| matches!(purpose, Purpose::Nodes));
         if !is_listing_nodes {
-            self.outbox.store(Purpose::Nodes, StoreCall::ListNodes);
+            self.outbox.store(Purpose::Nodes, BucketCall::ListNodes);
         }
         self.send_heartbeats();
     }
 
     /// Handles the result of a read of the lock.
-    fn on_read(&mut self, result: StoreResult) -> LockState {
+    fn on_read(&mut self, result: BucketResult) -> LockState {
         let state = &mut self.failover.lock;
         let was_overtaken_by_swap = std::mem::take(&mut state.read_is_stale);
         if was_overtaken_by_swap {
             // Read again: a stale result would make this node give up the lock that it has just taken.
-            self.outbox.store(Purpose::LockRead, StoreCall::ReadLock);
+            self.outbox.store(Purpose::LockRead, BucketCall::ReadLock);
             return LockState::Unknown;
         }
 
-        let StoreResult::Lock(stored) = result else {
+        let BucketResult::Lock(stored) = result else {
             // The read failed, so retry soon.
             state.next_read = state.next_read.min(self.now + READ_MISSED);
             return LockState::Unknown;
@@ -540,7 +540,7 @@ impl Engine {
     }
 
     /// Handles the result of a write of the elector lock. An election may have been waiting for that renewal.
-    pub(crate) fn on_lock_swap(&mut self, lock: ElectorLock, result: StoreResult) {
+    pub(crate) fn on_lock_swap(&mut self, lock: ElectorLock, result: BucketResult) {
         let took_or_renewed = self.lock_handler().on_swap(lock, result);
         if took_or_renewed {
             self.tick_health();
@@ -549,7 +549,7 @@ impl Engine {
 
     /// Handles a read of the elector lock. The holder then checks the Primary, and any other node checks whether it may
     /// claim the lock. `Unknown` means that the read failed or was stale.
-    pub(crate) fn on_lock_read(&mut self, result: StoreResult) {
+    pub(crate) fn on_lock_read(&mut self, result: BucketResult) {
         match self.lock_handler().on_read(result) {
             LockState::Held => self.tick_health(),
             LockState::NotHeld => self.lock_handler().tick(),

@@ -5,11 +5,11 @@
 
 use super::rules::uploads_before_exit;
 use super::transfer::{FLUSH_MAX, REPEAT};
-use crate::command::{Command, StoreCall};
+use crate::command::{BucketCall, Command};
 use crate::config::Millis;
 use crate::delegation::{DelegationMessage, Elections};
 use crate::engine::Engine;
-use crate::event::StoreResult;
+use crate::event::BucketResult;
 use crate::manifest::{Manifest, ProcessId};
 use crate::message::Message;
 use crate::outbox::Purpose;
@@ -606,12 +606,12 @@ impl Engine {
         self.failover.resign(self.now, &self.config, &mut self.outbox);
         let node_id = self.config.me.node_id.clone();
         let incarnation = self.config.me.incarnation;
-        self.outbox.store(Purpose::MarkSelf, StoreCall::MarkStopped { node_id, incarnation });
+        self.outbox.store(Purpose::MarkSelf, BucketCall::MarkStopped { node_id, incarnation });
     }
 
     /// Exits once this node's registration is marked as stopped, or schedules a retry of that write.
-    pub(crate) fn on_marked_self(&mut self, result: StoreResult) {
-        if result == StoreResult::Done {
+    pub(crate) fn on_marked_self(&mut self, result: BucketResult) {
+        if result == BucketResult::Done {
             self.stopped(None);
         } else if let Some(stop) = &mut self.lifecycle.stop {
             stop.phase = StopPhase::Finishing(Vote::GivenUp);

@@ -4,7 +4,7 @@ use reqwest::Url;
 
 use super::super::{check_endpoint, invalid};
 use crate::bucket::Result;
-use crate::config::StorageConfig;
+use crate::config::BucketConfig;
 use crate::credentials::azure::ConnectionString;
 use crate::credentials::env;
 
@@ -17,7 +17,7 @@ pub(super) struct Account {
 
 impl Account {
     /// `None` if nothing names an account.
-    pub fn resolve(config: &StorageConfig) -> Result<Option<Account>> {
+    pub fn resolve(config: &BucketConfig) -> Result<Option<Account>> {
         let connection = ConnectionString::from_env()?;
         let name = env("AZURE_STORAGE_ACCOUNT_NAME")
             .or_else(|| env("AZURE_STORAGE_ACCOUNT"))

@@ -13,7 +13,7 @@ use super::super::checksum;
 use super::super::errors::{Failure, no_object};
 use super::super::wire::{Wire, chain};
 use super::account::Account;
-use crate::bucket::{ErrorKind, Result, StoreError};
+use crate::bucket::{BucketError, ErrorKind, Result};
 
 #[derive(Debug, Clone)]
 pub(crate) struct AzureClient {
@@ -30,7 +30,7 @@ impl AzureClient {
         // `+` is the only character of a key that a server may decode as another.
         let url = format!("{}/{}/{}", self.account.url, self.container, path.as_ref().replace('+', "%2B"));
         let request = http::Request::delete(url).header("content-length", 0).body(HttpRequestBody::empty());
-        let request = request.map_err(|e| StoreError::refused("delete", key, e))?;
+        let request = request.map_err(|e| BucketError::refused("delete", key, e))?;
         let fail = |failure: Failure| failure.classify("delete", key, ErrorKind::Unclear);
         let response = self.call(request).await.map_err(|e| fail(Failure::of(&e)))?;
         let status = response.status();

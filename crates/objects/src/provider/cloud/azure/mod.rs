@@ -16,11 +16,11 @@ use super::budget::RetryBudget;
 use super::wire::{Wire, chain};
 use super::{CloudBucket, Dialect, Limits, invalid, prefix_of};
 use crate::bucket::Result;
-use crate::calls::StoreMetrics;
-use crate::config::{Encryption, StorageConfig};
+use crate::calls::BucketMetrics;
+use crate::config::{BucketConfig, Encryption};
 use crate::credentials;
 
-pub(crate) fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Result<Pair> {
+pub(crate) fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) -> Result<Pair> {
     validate(config)?;
     let account = Account::resolve(config)?.ok_or_else(|| {
         invalid(
@@ -46,7 +46,7 @@ pub(crate) fn open(config: &StorageConfig, metrics: &Arc<StoreMetrics>) -> Resul
 }
 
 /// The account may be missing: a file is often checked outside the nodes' environment.
-pub(super) fn validate(config: &StorageConfig) -> Result<()> {
+pub(super) fn validate(config: &BucketConfig) -> Result<()> {
     let name = &config.bucket;
     let is_word = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     if !(3..=63).contains(&name.len()) || !name.split('-').all(is_word) {
@@ -60,7 +60,7 @@ pub(super) fn validate(config: &StorageConfig) -> Result<()> {
     Account::resolve(config).map(drop)
 }
 
-fn bucket(config: &StorageConfig, limits: Limits, client: AzureClient) -> Result<CloudBucket> {
+fn bucket(config: &BucketConfig, limits: Limits, client: AzureClient) -> Result<CloudBucket> {
     let build = |retry: RetryConfig| -> Result<Arc<MicrosoftAzure>> {
         let builder = MicrosoftAzureBuilder::new()
             .with_account(&client.account.name)
@@ -86,7 +86,7 @@ fn bucket(config: &StorageConfig, limits: Limits, client: AzureClient) -> Result
     })
 }
 
-fn access_tier(config: &StorageConfig) -> Result<Option<String>> {
+fn access_tier(config: &BucketConfig) -> Result<Option<String>> {
     match config.class.as_deref() {
         // Explicit, because the account's default may be a tier with a minimum billing period.
         None | Some("STANDARD") => Ok(Some("Hot".into())),
@@ -96,7 +96,7 @@ fn access_tier(config: &StorageConfig) -> Result<Option<String>> {
     }
 }
 
-fn encryption_scope(config: &StorageConfig) -> Result<Option<HeaderValue>> {
+fn encryption_scope(config: &BucketConfig) -> Result<Option<HeaderValue>> {
     let Encryption::CustomerManaged { kms_key_id } = &config.encryption else { return Ok(None) };
     match HeaderValue::from_str(kms_key_id) {
         Ok(scope) if kms_key_id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') => Ok(Some(scope)),
