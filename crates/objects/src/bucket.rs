@@ -81,7 +81,7 @@ pub type Tagged = (Listed, Option<String>);
 pub enum CreateOutcome {
     Created(Version),
     /// The key exists. An earlier attempt of this same write may have created it and lost its response, which
-    /// [`crate::settle::create_settled`] detects.
+    /// [`crate::resolve::create_resolved`] detects.
     Exists,
 }
 
@@ -154,7 +154,7 @@ impl BucketError {
 
 pub type Result<T, E = BucketError> = std::result::Result<T, E>;
 
-/// Retry limits for [`crate::settle`].
+/// Retry limits for [`crate::resolve`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
     /// Total time for all attempts of one operation. It then fails with [`ErrorKind::Unavailable`], or with `Unclear`
@@ -261,7 +261,7 @@ pub trait Bucket: Send + Sync + fmt::Debug {
     /// Reports that a failed call for this key is being retried, for metrics.
     fn repeats(&self, _key: &str) {}
 
-    /// The retry limits for [`crate::settle`].
+    /// The retry limits for [`crate::resolve`].
     fn retry_policy(&self) -> RetryPolicy {
         RetryPolicy::default()
     }

@@ -13,7 +13,7 @@
 //! | `layout` | The keys of all objects |
 //! | `wrapper` | Forwards requests to another bucket |
 //! | `fault`, `gated`, `slow` | Buckets that fail, refuse or delay requests |
-//! | `config`, `provider`, `credentials`, `retry`, `settle`, `calls`, `outage`, `responses` | The providers, with their credentials, retries, conditional writes and statistics |
+//! | `config`, `provider`, `credentials`, `retry`, `resolve`, `calls`, `outage`, `responses` | The providers, with their credentials, retries, conditional writes and statistics |
 //! | `probe` | Tests whether a store is safe to use |
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -31,9 +31,9 @@ pub mod outage;
 pub mod probe;
 #[allow(clippy::disallowed_methods, reason = "not simulated")]
 mod provider;
+pub mod resolve;
 pub mod responses;
 pub mod retry;
-pub mod settle;
 pub mod slow;
 mod wrapper;
 

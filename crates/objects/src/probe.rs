@@ -18,7 +18,7 @@ use futures::future::{BoxFuture, join_all};
 
 use crate::bucket::{Bucket, BucketError, ErrorKind, Object, SwapOutcome, Version};
 use crate::provider::is_not_implemented;
-use crate::settle::{Backoff, Settled, create_settled, swap_probing};
+use crate::resolve::{Backoff, Resolved, create_resolved, swap_probing};
 
 /// Races run concurrently, one per object. They are independent, so many take little longer than one.
 const RACES: usize = 16;
@@ -144,8 +144,8 @@ impl Probe<'_> {
     async fn create(&self) -> Result<(String, Version), ProbeFailed> {
         let check = "create an object";
         let key = self.key("object");
-        let version = match settled_create(self.bucket, &key, "first").await {
-            Ok(Settled::Mine(version)) => version,
+        let version = match resolved_create(self.bucket, &key, "first").await {
+            Ok(Resolved::Mine(version)) => version,
             Ok(_) => return Err(self.unsuitable(check, "a new object cannot be found after it was written")),
             Err(e) => return Err(self.error(check, &e)),
         };
@@ -155,8 +155,8 @@ impl Probe<'_> {
             _ => return Err(self.unsuitable(check, "the object does not read back as it was written")),
         }
         let check = "create-only write (If-None-Match: *) of an existing object";
-        match settled_create(self.bucket, &key, "second").await {
-            Ok(Settled::Theirs(theirs)) if theirs.object.bytes[..] == *b"first" => Ok((key, version)),
+        match resolved_create(self.bucket, &key, "second").await {
+            Ok(Resolved::Theirs(theirs)) if theirs.object.bytes[..] == *b"first" => Ok((key, version)),
             Ok(_) => Err(self.unsuitable(check, "the store ignored the condition and replaced the object")),
             Err(e) => Err(self.error(check, &e)),
         }
@@ -195,7 +195,7 @@ impl Probe<'_> {
         body: &'static str,
     ) -> Result<Version, ProbeFailed> {
         match settled_swap(self.bucket, key, from, body).await {
-            Ok(Settled::Mine(version)) => Ok(version),
+            Ok(Resolved::Mine(version)) => Ok(version),
             Ok(_) => Err(self.unsuitable(check, "the store refused a swap from the version that it had just returned")),
             Err(e) => Err(self.error(check, &e)),
         }
@@ -204,7 +204,7 @@ impl Probe<'_> {
     async fn stale_swap(&self, key: &str, stale: &Version) -> Result<(), ProbeFailed> {
         let check = "compare-and-swap (If-Match) from a stale version";
         match settled_swap(self.bucket, key, stale, "stale").await {
-            Ok(Settled::Theirs(theirs)) if theirs.object.bytes[..] == *b"swapped twice" => Ok(()),
+            Ok(Resolved::Theirs(theirs)) if theirs.object.bytes[..] == *b"swapped twice" => Ok(()),
             Ok(_) => Err(self.unsuitable(check, "the store ignored the condition and replaced a newer object")),
             Err(e) => Err(self.error(check, &e)),
         }
@@ -214,7 +214,7 @@ impl Probe<'_> {
         let check = "compare-and-swap (If-Match) of an object that does not exist";
         let key = self.key("nothing");
         match settled_swap(self.bucket, &key, version, "x").await {
-            Ok(Settled::Missing) => Ok(()),
+            Ok(Resolved::Missing) => Ok(()),
             Ok(_) => {
                 let failed = self.unsuitable(check, "the store ignored the condition and created an object");
                 let minio = "If this is MinIO, upgrade it: releases before 2025-09-06 have this defect";
@@ -239,8 +239,8 @@ impl Probe<'_> {
         let check = "race of compare-and-swaps";
         let races = (0..RACES).map(|n| async move {
             let key = self.key(format_args!("swapped-{n:02}"));
-            let version = match settled_create(self.bucket, &key, "before the race").await {
-                Ok(Settled::Mine(version)) => version,
+            let version = match resolved_create(self.bucket, &key, "before the race").await {
+                Ok(Resolved::Mine(version)) => version,
                 Ok(_) => return Err(self.unsuitable(check, "a new object cannot be found after it was written")),
                 Err(e) => return Err(self.error(check, &e)),
             };
@@ -337,8 +337,8 @@ impl Probe<'_> {
     }
 }
 
-async fn settled_create(bucket: &dyn Bucket, key: &str, body: &'static str) -> Result<Settled, BucketError> {
-    create_settled(bucket, key, Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
+async fn resolved_create(bucket: &dyn Bucket, key: &str, body: &'static str) -> Result<Resolved, BucketError> {
+    create_resolved(bucket, key, Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
 }
 
 async fn settled_swap(
@@ -346,6 +346,6 @@ async fn settled_swap(
     key: &str,
     from: &Version,
     body: &'static str,
-) -> Result<Settled, BucketError> {
+) -> Result<Resolved, BucketError> {
     swap_probing(bucket, key, from, Bytes::from_static(body.as_bytes()), &|found| found == body.as_bytes()).await
 }

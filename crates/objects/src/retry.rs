@@ -1,7 +1,7 @@
 //! Reads, listings and deletes that retry through transient failures.
 
 use crate::bucket::{Bucket, BucketError, ErrorKind, Listed};
-use crate::settle::Backoff;
+use crate::resolve::Backoff;
 
 /// Keys deleted in one call.
 const DELETE_MAX: usize = 1000;

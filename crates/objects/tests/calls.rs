@@ -10,7 +10,7 @@ use common::fake::{DIALECTS, start};
 use netsy_fakestore::{Calls, Fault, FaultKind, Op};
 use netsy_objects::BucketConfig;
 use netsy_objects::calls::{CallCounts, CallOutcome, ObjectKind};
-use netsy_objects::settle::{Settled, create_settled};
+use netsy_objects::resolve::{Resolved, create_resolved};
 
 const KEY: &str = "log/00000000000000000001.netsy";
 
@@ -26,8 +26,8 @@ async fn a_retried_write_counts_both_attempts() {
     for dialect in DIALECTS {
         let (fake, buckets) = start(dialect).await;
         fake.inject(Fault::new(Calls::new(Op::Put, KEY), FaultKind::StatusBefore(503)).once());
-        let created = create_settled(&*buckets.data, KEY, Bytes::from_static(b"mine"), &|b| b == b"mine").await;
-        assert!(matches!(created, Ok(Settled::Mine(_))), "{created:?}");
+        let created = create_resolved(&*buckets.data, KEY, Bytes::from_static(b"mine"), &|b| b == b"mine").await;
+        assert!(matches!(created, Ok(Resolved::Mine(_))), "{created:?}");
         let chunks = buckets.metrics.of(ObjectKind::Chunk);
         assert_eq!(ends(&chunks.writes), [("success", 1), ("unknown", 1)]);
         assert_eq!((chunks.writes.seconds.count(), chunks.writes.bytes.count()), (2, 1));

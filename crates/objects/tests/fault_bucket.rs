@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use netsy_objects::fault::{BucketFault, BucketOp, FaultBucket};
-use netsy_objects::settle::{Settled, create_settled, swap_settled};
+use netsy_objects::resolve::{Resolved, create_resolved, swap_resolved};
 use netsy_objects::{Bucket, BucketConfig, ErrorKind, RetryPolicy, open};
 
 const POLICY: RetryPolicy = RetryPolicy {
@@ -22,8 +22,8 @@ async fn bucket(dir: &tempfile::TempDir) -> (Arc<dyn Bucket>, FaultBucket) {
     (Arc::clone(&inner), FaultBucket::new(inner).with_retry_policy(POLICY))
 }
 
-async fn create(bucket: &FaultBucket) -> Result<Settled, netsy_objects::BucketError> {
-    create_settled(bucket, "k", Bytes::from_static(b"mine"), &|b| b == b"mine").await
+async fn create(bucket: &FaultBucket) -> Result<Resolved, netsy_objects::BucketError> {
+    create_resolved(bucket, "k", Bytes::from_static(b"mine"), &|b| b == b"mine").await
 }
 
 #[tokio::test(start_paused = true)]
@@ -41,15 +41,15 @@ async fn creates_and_swaps_resolve_correctly_under_every_fault() {
         let dir = tempfile::tempdir().unwrap();
         let (inner, faulty) = bucket(&dir).await;
         let hits = faulty.inject(BucketOp::Create, "k", 0, 1, fault.clone());
-        let Settled::Mine(first) = create(&faulty).await.unwrap() else { panic!("{fault:?}") };
+        let Resolved::Mine(first) = create(&faulty).await.unwrap() else { panic!("{fault:?}") };
         assert_eq!(hits.load(Ordering::SeqCst), 1);
         assert_eq!(inner.get("k").await.unwrap().unwrap().version, first);
 
         faulty.inject(BucketOp::Swap, "k", 0, 1, fault.clone());
-        let swapped = swap_settled(&faulty, "k", Some(&first), Bytes::from_static(b"next"), &|b| b == b"next").await;
-        let Settled::Mine(second) = swapped.unwrap() else { panic!("{fault:?}") };
-        let Settled::Mine(third) =
-            swap_settled(&faulty, "k", Some(&second), Bytes::from_static(b"last"), &|b| b == b"last").await.unwrap()
+        let swapped = swap_resolved(&faulty, "k", Some(&first), Bytes::from_static(b"next"), &|b| b == b"next").await;
+        let Resolved::Mine(second) = swapped.unwrap() else { panic!("{fault:?}") };
+        let Resolved::Mine(third) =
+            swap_resolved(&faulty, "k", Some(&second), Bytes::from_static(b"last"), &|b| b == b"last").await.unwrap()
         else {
             panic!("{fault:?}")
         };
@@ -76,7 +76,7 @@ async fn an_error_reports_whether_the_write_may_have_been_applied() {
     faulty.clear();
     faulty.inject(BucketOp::Create, "", 0, 1, BucketFault::Refused);
     assert_eq!(create(&faulty).await.unwrap_err().kind, ErrorKind::Refused);
-    assert!(matches!(create(&faulty).await.unwrap(), Settled::Mine(_)));
+    assert!(matches!(create(&faulty).await.unwrap(), Resolved::Mine(_)));
 }
 
 /// A swap is applied, loses its response and is then overwritten. The result must report that uncertainty.
@@ -84,7 +84,7 @@ async fn an_error_reports_whether_the_write_may_have_been_applied() {
 async fn an_overwritten_swap_reports_that_it_may_have_been_applied() {
     let dir = tempfile::tempdir().unwrap();
     let (inner, faulty) = bucket(&dir).await;
-    let Settled::Mine(first) = create(&faulty).await.unwrap() else { panic!() };
+    let Resolved::Mine(first) = create(&faulty).await.unwrap() else { panic!() };
     faulty.inject(BucketOp::Swap, "", 0, 1, BucketFault::UnclearDone);
     // Delay our read-back until another writer has swapped.
     faulty.inject(BucketOp::Get, "", 0, 1, BucketFault::Delay(Duration::from_millis(100)));
@@ -94,9 +94,9 @@ async fn an_overwritten_swap_reports_that_it_may_have_been_applied() {
         assert_eq!(&ours.bytes[..], b"next");
         inner.swap("k", Some(&ours.version), Bytes::from_static(b"theirs")).await.unwrap();
     };
-    let swap = swap_settled(&faulty, "k", Some(&first), Bytes::from_static(b"next"), &|b| b == b"next");
+    let swap = swap_resolved(&faulty, "k", Some(&first), Bytes::from_static(b"next"), &|b| b == b"next");
     let (settled, ()) = tokio::join!(swap, overtake);
-    let Settled::Theirs(theirs) = settled.unwrap() else { panic!("not theirs") };
+    let Resolved::Theirs(theirs) = settled.unwrap() else { panic!("not theirs") };
     assert!(theirs.ours_unclear && theirs.object.bytes == "theirs");
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use common::fake::{DIALECTS, config, start, start_all};
 use futures::future::join_all;
 use netsy_fakestore::{Calls, FakeStore, Fault, FaultKind, Op};
-use netsy_objects::settle::{Settled, swap_settled};
+use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::{Bucket, BucketConfig, BucketError, Version, open};
 
 const TRAEFIK: &str = "404 page not found\n";
@@ -65,8 +65,8 @@ async fn calls_outlast_a_short_outage_behind_a_proxy() {
         outage(Op::Get);
         let version = buckets.data.get("key").await.unwrap().unwrap().version;
         outage(Op::Put);
-        let swapped = swap_settled(&*buckets.data, "key", Some(&version), "new".into(), &|body| body == b"new").await;
-        assert!(matches!(swapped, Ok(Settled::Mine(_))), "{swapped:?}");
+        let swapped = swap_resolved(&*buckets.data, "key", Some(&version), "new".into(), &|body| body == b"new").await;
+        assert!(matches!(swapped, Ok(Resolved::Mine(_))), "{swapped:?}");
         outage(Op::Delete);
         buckets.data.delete("key").await.unwrap();
         assert_eq!(fake.object("key"), None);

@@ -10,7 +10,7 @@ mod not_found;
 mod power_loss;
 mod probe;
 mod real_servers;
-mod settling;
+mod resolving;
 mod throttling;
 #[path = "../../../testing/timing.rs"]
 mod timing;

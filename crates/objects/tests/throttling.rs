@@ -5,7 +5,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use netsy_fakestore::{Calls, Dialect, Fault, FaultKind};
 use netsy_objects::ErrorKind;
-use netsy_objects::settle::{Settled, create_settled};
+use netsy_objects::resolve::{Resolved, create_resolved};
 
 use crate::common::fake::{DIALECTS, start};
 
@@ -37,8 +37,8 @@ async fn the_data_and_control_buckets_share_one_retry_budget() {
         }
 
         fake.clear_faults();
-        let created = create_settled(&*buckets.data, KEY, Bytes::from_static(b"mine"), &|b| b == b"mine").await;
-        assert!(matches!(created, Ok(Settled::Mine(_))), "{created:?}");
+        let created = create_resolved(&*buckets.data, KEY, Bytes::from_static(b"mine"), &|b| b == b"mine").await;
+        assert!(matches!(created, Ok(Resolved::Mine(_))), "{created:?}");
     }
 }
 

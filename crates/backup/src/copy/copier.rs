@@ -15,8 +15,8 @@ use netsy_bucket::read::{ReadError, get};
 use netsy_bucket::snapshot::{load_snapshot, read_snapshot_manifest};
 use netsy_bucket::verify::keyless::check_object;
 use netsy_objects::layout::KeyId;
+use netsy_objects::resolve::create_resolved;
 use netsy_objects::retry::{delete_all, list_all};
-use netsy_objects::settle::create_settled;
 use netsy_objects::{Bucket, layout};
 use std::collections::{HashMap, HashSet};
 use tokio::sync::Mutex;
@@ -202,7 +202,7 @@ impl<'a> Copier<'a> {
                 manage::merge(&KeyObject::read(&**source, id).await?.0, &**target).await?;
                 copied.insert(id);
             }
-            create_settled(&**target, &key, bytes.clone(), &|found| found == bytes).await?;
+            create_resolved(&**target, &key, bytes.clone(), &|found| found == bytes).await?;
             Ok::<_, Error>((key, bytes.len()))
         };
         let mut copies = stream::iter(keys).map(copy).buffer_unordered(parallel);

@@ -8,8 +8,8 @@ use netsy_api::ids::{ClusterUid, Nonce};
 use netsy_objects::bucket::{Bucket, BucketError, Version};
 use netsy_objects::layout;
 use netsy_objects::layout::PROBE_PREFIX;
+use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::retry::retried;
-use netsy_objects::settle::{Settled, swap_settled};
 use serde::{Deserialize, Serialize};
 
 /// The lowest level at which a cluster can move.
@@ -95,9 +95,9 @@ impl Claim {
 
         let json = self.to_json()?;
         let is_mine = |found: &[u8]| found == json;
-        match swap_settled(bucket, layout::CLUSTER, version.as_ref(), json.clone().into(), &is_mine).await? {
-            Settled::Mine(_) => Ok(self.claim),
-            Settled::Theirs(_) | Settled::Missing => Err(ClaimError::Changed { bucket: bucket.describe() }),
+        match swap_resolved(bucket, layout::CLUSTER, version.as_ref(), json.clone().into(), &is_mine).await? {
+            Resolved::Mine(_) => Ok(self.claim),
+            Resolved::Theirs(_) | Resolved::Missing => Err(ClaimError::Changed { bucket: bucket.describe() }),
         }
     }
 

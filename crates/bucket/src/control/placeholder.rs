@@ -9,8 +9,8 @@ use crate::read::ReadError;
 use netsy_api::ids::{ChunkSeq, ClusterUid, Nonce, UnixMillis};
 use netsy_objects::bucket::{Bucket, Version};
 use netsy_objects::layout;
+use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::retry::retried;
-use netsy_objects::settle::{Settled, swap_settled};
 use serde::{Deserialize, Serialize};
 
 /// Stands in for the manifest.
@@ -189,9 +189,9 @@ impl ClusterObject {
         };
         let json = json.map_err(|error| ReadError::manifest(layout::CLUSTER, &error))?;
         let is_mine = |found: &[u8]| found == json;
-        Ok(match swap_settled(bucket, layout::CLUSTER, expected, json.clone().into(), &is_mine).await? {
-            Settled::Mine(version) => Some(version),
-            Settled::Theirs(_) | Settled::Missing => None,
+        Ok(match swap_resolved(bucket, layout::CLUSTER, expected, json.clone().into(), &is_mine).await? {
+            Resolved::Mine(version) => Some(version),
+            Resolved::Theirs(_) | Resolved::Missing => None,
         })
     }
 }

@@ -5,8 +5,8 @@ use netsy_api::ids::UnixMillis;
 use netsy_objects::bucket::{Bucket, BucketError, Result, Version};
 use netsy_objects::layout;
 use netsy_objects::layout::KeyId;
+use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::retry::{list_all, retried};
-use netsy_objects::settle::{Settled, swap_settled};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -96,8 +96,8 @@ impl KeyObject {
     ) -> Result<bool> {
         let key = format!("{prefix}{}", layout::data_key(self.id));
         let bytes = self.to_json().map_err(|error| BucketError::refused("swap", &key, error))?;
-        let settled = swap_settled(bucket, &key, expected, bytes.clone().into(), &|found| found == bytes).await?;
-        Ok(matches!(settled, Settled::Mine(_)))
+        let settled = swap_resolved(bucket, &key, expected, bytes.clone().into(), &|found| found == bytes).await?;
+        Ok(matches!(settled, Resolved::Mine(_)))
     }
 
     /// The names of its wrapping keys, each once.

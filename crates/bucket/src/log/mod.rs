@@ -14,8 +14,8 @@ use netsy_api::ids::ChunkSeq;
 use netsy_api::log::Entry;
 use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
+use netsy_objects::resolve::{Resolved, create_hedged};
 use netsy_objects::retry::list_all;
-use netsy_objects::settle::{Settled, create_hedged};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -275,16 +275,16 @@ impl ObjectLog {
         let key = layout::chunk(chunk.meta.seq);
         let is_mine = |bytes: &[u8]| bytes == &chunk.file.bytes[..];
         match create_hedged(&*self.bucket, &key, chunk.file.bytes.clone(), &is_mine).await? {
-            Settled::Mine(_) => Ok(Created::Landed),
-            Settled::Missing => Ok(Created::CleanedUp),
-            Settled::Theirs(_) if let Some(seq) = rules::seq_after_conflict(chunk.meta.seq) => {
+            Resolved::Mine(_) => Ok(Created::Landed),
+            Resolved::Missing => Ok(Created::CleanedUp),
+            Resolved::Theirs(_) if let Some(seq) = rules::seq_after_conflict(chunk.meta.seq) => {
                 let ours = self.decode(&key, chunk.meta.seq, &chunk.file.bytes).await?;
                 let next = NewChunk::encode(ChunkMeta { seq, ..ours.meta }, &ours.entries);
                 let next = next.map_err(|e| ReadError::format(&key, &e))?;
                 self.bucket.create(&layout::chunk(next.meta.seq), next.file.bytes).await?;
                 Ok(Created::Landed)
             }
-            Settled::Theirs(theirs) => {
+            Resolved::Theirs(theirs) => {
                 let found = match self.decode(&key, chunk.meta.seq, &theirs.object.bytes).await {
                     Ok(found) => found,
                     // It may have been corrupted in transit.

@@ -14,7 +14,7 @@ use netsy_api::ids::{LogIndex, NodeId, Revision, Session, UnixMillis};
 use netsy_api::log::Row;
 use netsy_objects::bucket::BucketError;
 use netsy_objects::layout;
-use netsy_objects::settle::{Settled, create_settled};
+use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_runtime::low_priority::spawn_throttled;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -207,11 +207,11 @@ async fn create_manifest(
     let index = manifest.last_index;
     let bytes = encode_snapshot_manifest(manifest, key)?;
     let is_mine = |found: &[u8]| found == &bytes[..];
-    let settled = create_settled(&**bucket, &layout::snapshot_manifest(index), bytes.clone().into(), &is_mine).await?;
+    let settled = create_resolved(&**bucket, &layout::snapshot_manifest(index), bytes.clone().into(), &is_mine).await?;
     match settled {
-        Settled::Mine(_) => Ok(()),
+        Resolved::Mine(_) => Ok(()),
         // Another node wrote this snapshot meanwhile. If it is missing, it has been garbage-collected too.
-        Settled::Theirs(_) | Settled::Missing => Err(WriteError::NotNewer { wanted: index, existing: index }),
+        Resolved::Theirs(_) | Resolved::Missing => Err(WriteError::NotNewer { wanted: index, existing: index }),
     }
 }
 
@@ -378,10 +378,10 @@ async fn upload(
     let file = file.map_err(|error| WriteError::Format { index, error })?.bytes;
     let key = layout::snapshot_part(index, rows.first_position, &name);
     let mut bytes = file.len() as u64;
-    match create_settled(&**bucket, &key, file.clone(), &|found| found == file).await? {
-        Settled::Mine(_) => {}
+    match create_resolved(&**bucket, &key, file.clone(), &|found| found == file).await? {
+        Resolved::Mine(_) => {}
         // From another attempt at this snapshot, which may have compressed or encrypted it differently.
-        Settled::Theirs(theirs) => {
+        Resolved::Theirs(theirs) => {
             let their_key = key_to_read(bucket, &key, &theirs.object.bytes).await?;
             let found = decode_part_with(&theirs.object.bytes, their_key.as_deref());
             let found = found.map_err(|e| ReadError::format(&key, &e))?;
@@ -390,7 +390,7 @@ async fn upload(
             }
             bytes = theirs.object.bytes.len() as u64;
         }
-        Settled::Missing => return Err(ReadError::Missing { key }.into()),
+        Resolved::Missing => return Err(ReadError::Missing { key }.into()),
     }
     Ok(SnapshotPart {
         key,

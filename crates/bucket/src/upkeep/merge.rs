@@ -12,7 +12,7 @@ use futures::StreamExt;
 use netsy_api::ids::ChunkSeq;
 use netsy_objects::layout;
 use netsy_objects::layout::KeyId;
-use netsy_objects::settle::{Settled, create_settled};
+use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_runtime::low_priority::spawn_throttled;
 use std::collections::HashSet;
 
@@ -239,7 +239,7 @@ async fn write_segment(
     let encoded = encoded.map_err(|e| ReadError::bad(&key, format!("its chunks cannot be merged: {e}")))?;
     // Every node that merges this run writes the same content. The read-back below verifies whichever copy won.
     let is_mine = |found: &[u8]| found == &encoded.bytes[..];
-    if let Settled::Missing = create_settled(&**log.bucket(), &key, encoded.bytes.clone(), &is_mine).await? {
+    if let Resolved::Missing = create_resolved(&**log.bucket(), &key, encoded.bytes.clone(), &is_mine).await? {
         return Err(ReadError::Missing { key });
     }
     let listed = ListedSegment { first, last, bytes: encoded.bytes.len() as u64 };

@@ -10,8 +10,8 @@ use netsy_bucket::control::import::{DirectorySummary, EtcdMember, ImportRecord, 
 use netsy_bucket::control::manifest::JsonObject;
 use netsy_etcd_files::DatabaseHasher;
 use netsy_objects::layout::MemberId;
+use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::retry::{list_all, retried};
-use netsy_objects::settle::{Settled, swap_settled};
 use netsy_objects::{Bucket, Version, layout};
 use std::sync::Arc;
 
@@ -166,13 +166,13 @@ impl Reports {
         let json = self.own.to_json()?;
         while self.stored.as_ref() != Some(&self.own) {
             let is_mine = |found: &[u8]| found == json;
-            match swap_settled(&*self.bucket, &key, self.version.as_ref(), json.clone().into(), &is_mine).await? {
-                Settled::Mine(version) => {
+            match swap_resolved(&*self.bucket, &key, self.version.as_ref(), json.clone().into(), &is_mine).await? {
+                Resolved::Mine(version) => {
                     self.stored = Some(self.own.clone());
                     self.version = Some(version);
                 }
-                Settled::Theirs(theirs) => self.version = Some(theirs.object.version),
-                Settled::Missing => self.version = None,
+                Resolved::Theirs(theirs) => self.version = Some(theirs.object.version),
+                Resolved::Missing => self.version = None,
             }
         }
         Ok(())

@@ -9,8 +9,8 @@ use super::nonce;
 use futures::{StreamExt, TryStreamExt, stream};
 use netsy_bucket::control::import::Archive;
 use netsy_bucket::control::placeholder::{ClusterObject, Contents, Placeholder};
+use netsy_objects::resolve::{Resolved, create_resolved};
 use netsy_objects::retry::{delete_all, list_all, retried};
-use netsy_objects::settle::{Settled, create_settled};
 use netsy_objects::{Bucket, Version, layout};
 use netsy_runtime::hold;
 use netsy_runtime::progress::Progress;
@@ -79,10 +79,10 @@ async fn copy(bucket: &dyn Bucket, prefix: &str, key: &str) -> Result<usize> {
     let Some(object) = retried(bucket, || bucket.get(key)).await? else { return Ok(0) };
     let target = format!("{prefix}/{key}");
     let bytes = object.bytes;
-    let copied = create_settled(bucket, &target, bytes.clone(), &|found| found == bytes).await?;
+    let copied = create_resolved(bucket, &target, bytes.clone(), &|found| found == bytes).await?;
     // An earlier attempt may have copied an earlier version of a lock or registration, which holds no data.
     let is_mutable = key == layout::ELECTOR || key.starts_with(layout::NODES);
-    if !matches!(copied, Settled::Mine(_)) && !is_mutable {
+    if !matches!(copied, Resolved::Mine(_)) && !is_mutable {
         return Err(ImportError::CopyDiffers { store: bucket.describe(), key: target });
     }
     Ok(bytes.len())

@@ -6,8 +6,8 @@ use super::nonce;
 use netsy_bucket::control::import::{Archive, DirectorySummary, ImportLock};
 use netsy_bucket::control::manifest::JsonObject;
 use netsy_objects::layout::MemberId;
+use netsy_objects::resolve::{Resolved, swap_resolved};
 use netsy_objects::retry::retried;
-use netsy_objects::settle::{Settled, swap_settled};
 use netsy_objects::{Bucket, BucketError, Version, layout};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -142,9 +142,9 @@ impl HeldLock {
         let json = ImportLock::new(holder, nonce()?, state.archive.clone()).to_json()?;
         let is_mine = |found: &[u8]| found == json;
         let expected = state.version.as_ref();
-        match swap_settled(&*self.bucket, layout::IMPORT_LOCK, expected, json.clone().into(), &is_mine).await? {
-            Settled::Mine(version) => state.version = Some(version),
-            Settled::Theirs(_) | Settled::Missing => return Ok(false),
+        match swap_resolved(&*self.bucket, layout::IMPORT_LOCK, expected, json.clone().into(), &is_mine).await? {
+            Resolved::Mine(version) => state.version = Some(version),
+            Resolved::Theirs(_) | Resolved::Missing => return Ok(false),
         }
         Ok(true)
     }

@@ -18,7 +18,7 @@ use netsy_bucket::control::process::store_location;
 use netsy_bucket::control::reach::LogReach;
 use netsy_bucket::encryption::{KeySettings, Keyring};
 use netsy_objects::bucket::Tagged;
-use netsy_objects::settle::{Settled, create_settled, swap_settled};
+use netsy_objects::resolve::{Resolved, create_resolved, swap_resolved};
 use netsy_objects::{Bucket, BucketError, Object, Version, layout};
 use netsy_runtime::simulation::is_mutant;
 use parking_lot::Mutex;
@@ -599,13 +599,13 @@ impl ManifestStore {
         let bytes = Bytes::from(object.to_json()?);
         let is_mine = |stored: &[u8]| T::from_json(stored).is_ok_and(|stored| is_this_write(&stored));
         let settled = match expected {
-            None => create_settled(&*self.bucket, key, bytes, &is_mine).await?,
-            Some(_) => swap_settled(&*self.bucket, key, expected, bytes, &is_mine).await?,
+            None => create_resolved(&*self.bucket, key, bytes, &is_mine).await?,
+            Some(_) => swap_resolved(&*self.bucket, key, expected, bytes, &is_mine).await?,
         };
 
         Ok(match settled {
-            Settled::Mine(version) => Swapped::Won(version),
-            Settled::Theirs(_) | Settled::Missing => Swapped::Lost,
+            Resolved::Mine(version) => Swapped::Won(version),
+            Resolved::Theirs(_) | Resolved::Missing => Swapped::Lost,
         })
     }
 }

@@ -1,9 +1,9 @@
 //! Cheaper checks of a store's write conditions than the whole probe.
 
-use super::{ProbeFailed, Scope, probe_with, settled_create, unfit_remedy, unique_dir};
+use super::{ProbeFailed, Scope, probe_with, resolved_create, unfit_remedy, unique_dir};
 use crate::bucket::{Bucket, BucketError};
 use crate::layout::PROBE_PREFIX;
-use crate::settle::Settled;
+use crate::resolve::Resolved;
 
 /// Checks each write condition and finds the store's ETag format, but runs no races, which take seconds on some stores.
 /// For a store that has passed [`probe`](super::probe), or will before a node registers.
@@ -36,16 +36,16 @@ impl ConditionCheck {
         let key = dir.map_err(|why| BucketError::unavailable("create", PROBE_PREFIX, why))? + "recheck";
         self.leftover = Some(key.clone());
         let vanished = || BucketError::unavailable("create", &key, "the object cannot be found after it was written");
-        let Settled::Mine(_) = settled_create(bucket, &key, "first").await? else { return Err(vanished()) };
-        let mut repeated = settled_create(bucket, &key, "second").await?;
-        if matches!(repeated, Settled::Mine(_)) {
+        let Resolved::Mine(_) = resolved_create(bucket, &key, "first").await? else { return Err(vanished()) };
+        let mut repeated = resolved_create(bucket, &key, "second").await?;
+        if matches!(repeated, Resolved::Mine(_)) {
             // Someone may have deleted the first object, as when the prefix is emptied.
-            repeated = settled_create(bucket, &key, "third").await?;
+            repeated = resolved_create(bucket, &key, "third").await?;
         }
         let finding = match repeated {
-            Settled::Theirs(_) => None,
-            Settled::Missing => return Err(vanished()),
-            Settled::Mine(version) => Some(format!(
+            Resolved::Theirs(_) => None,
+            Resolved::Missing => return Err(vanished()),
+            Resolved::Mine(version) => Some(format!(
                 "a create-only write (If-None-Match: *) replaced an object in {}. {}",
                 bucket.describe(),
                 unfit_remedy(version.in_versioned_bucket)

@@ -1,10 +1,10 @@
 //! The probe as a report for an operator: each kind of request with its latency, and the permissions that are missing.
 
-use super::{Probe, ProbeFailed, settled_create, unique_dir};
+use super::{Probe, ProbeFailed, resolved_create, unique_dir};
 use crate::bucket::{Bucket, BucketError};
 use crate::config::Provider;
 use crate::provider::is_denied;
-use crate::settle::{Settled, create_settled};
+use crate::resolve::{Resolved, create_resolved};
 use bytes::Bytes;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -109,7 +109,7 @@ async fn permissions(probe: &Probe<'_>, report: &mut Report<'_>) -> Option<()> {
     let key = probe.key("first");
     report.request("list objects", Permission::List, bucket.list(&probe.dir, None, 1).await.err())?;
     let can_list = !report.is_denied;
-    let unwritten = settled_create(bucket, &key, "first").await.err();
+    let unwritten = resolved_create(bucket, &key, "first").await.err();
     let is_written = unwritten.is_none();
     let may_exist = unwritten.as_ref().is_none_or(BucketError::is_outcome_unknown);
     let mut continues = report.request("write an object", Permission::Write, unwritten).is_some();
@@ -150,7 +150,7 @@ async fn median_write(probe: &Probe<'_>) -> Result<Duration, ProbeFailed> {
     for (n, time) in times.iter_mut().enumerate() {
         let key = probe.key(format_args!("timed-{n}"));
         let began = Instant::now();
-        settled_create(probe.bucket, &key, "timed").await.map_err(|e| probe.error("write an object", &e))?;
+        resolved_create(probe.bucket, &key, "timed").await.map_err(|e| probe.error("write an object", &e))?;
         *time = began.elapsed();
     }
     times.sort_unstable();
@@ -162,8 +162,8 @@ async fn large_object(probe: &Probe<'_>, bytes: usize) -> Result<(), ProbeFailed
     let check = "a snapshot's part";
     let key = probe.key("large");
     let body = Bytes::from(b"0123456789abcdef".repeat(bytes / 16));
-    let written = create_settled(probe.bucket, &key, body.clone(), &|found| found == &body[..]).await;
-    let is_written = matches!(written.map_err(|e| probe.error(check, &e))?, Settled::Mine(_));
+    let written = create_resolved(probe.bucket, &key, body.clone(), &|found| found == &body[..]).await;
+    let is_written = matches!(written.map_err(|e| probe.error(check, &e))?, Resolved::Mine(_));
     match probe.read(check, &key).await? {
         Some(object) if is_written && object.bytes == body => Ok(()),
         _ => Err(probe.unsuitable(check, "the object does not read back as it was written")),

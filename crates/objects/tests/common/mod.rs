@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use netsy_objects::settle::{Settled, create_settled, swap_settled};
+use netsy_objects::resolve::{Resolved, create_resolved, swap_resolved};
 use netsy_objects::{Bucket, CreateOutcome, ErrorKind, SwapOutcome, Version};
 
 fn body(text: &str) -> Bytes {
@@ -240,7 +240,7 @@ async fn create_race(bucket: &Arc<dyn Bucket>, effort: Effort) {
                 let mine = format!("{round}-{n}");
                 let is_mine = |found: &[u8]| found == mine.as_bytes();
                 let key = format!("race/{round}");
-                if let Settled::Mine(_) = create_settled(&*bucket, &key, body(&mine), &is_mine).await.unwrap() {
+                if let Resolved::Mine(_) = create_resolved(&*bucket, &key, body(&mine), &is_mine).await.unwrap() {
                     won.fetch_add(1, Ordering::Relaxed);
                 }
             })
@@ -275,7 +275,7 @@ pub async fn increment(bucket: &dyn Bucket, key: &str, nonce: &str) -> bool {
     let next = format!("{} {nonce}", number(&found.bytes) + 1);
     let is_mine = |bytes: &[u8]| bytes == next.as_bytes();
     // False also covers a swap that was applied and then overwritten, but that needs an injected fault.
-    matches!(swap_settled(bucket, key, Some(&found.version), body(&next), &is_mine).await.unwrap(), Settled::Mine(_))
+    matches!(swap_resolved(bucket, key, Some(&found.version), body(&next), &is_mine).await.unwrap(), Resolved::Mine(_))
 }
 
 pub async fn count(bucket: &dyn Bucket, key: &str) -> usize {

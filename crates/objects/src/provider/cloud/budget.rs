@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::wire::is_list_query;
-use crate::settle::THROTTLE_WINDOW;
+use crate::resolve::THROTTLE_WINDOW;
 
 /// The tokens that a throttled response costs. A request that the store serves earns one.
 const THROTTLE_COST: u32 = 5;

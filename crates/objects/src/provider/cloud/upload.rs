@@ -14,7 +14,7 @@ use object_store::{
 
 use super::errors::classify;
 use crate::bucket::{BucketError, ErrorKind, Result, RetryPolicy, Upload};
-use crate::settle::Backoff;
+use crate::resolve::Backoff;
 
 /// S3 requires at least 5 MiB per part and allows 10,000 parts, so an object is limited to about 80 GiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::fake::{DIALECTS, RETRY_MAX_AGE, config, start, start_all, stop};
 use netsy_fakestore::{Calls, Conditions, Dialect, FakeStore, Fault, FaultKind, Op};
-use netsy_objects::settle::{Settled, create_settled, swap_settled};
+use netsy_objects::resolve::{Resolved, create_resolved, swap_resolved};
 use netsy_objects::{Bucket, BucketConfig, BucketError, CreateOutcome, ErrorKind, SwapOutcome, Version, open};
 use tokio::time::Instant;
 
@@ -18,17 +18,17 @@ use tokio::time::Instant;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const KEY: &str = "log/00000000000000000001.netsy";
 
-async fn create(bucket: &dyn Bucket, text: &'static str) -> Result<Settled, BucketError> {
-    create_settled(bucket, KEY, Bytes::from_static(text.as_bytes()), &move |b| b == text.as_bytes()).await
+async fn create(bucket: &dyn Bucket, text: &'static str) -> Result<Resolved, BucketError> {
+    create_resolved(bucket, KEY, Bytes::from_static(text.as_bytes()), &move |b| b == text.as_bytes()).await
 }
 
-async fn swap(bucket: &dyn Bucket, from: &Version, text: &'static str) -> Result<Settled, BucketError> {
-    swap_settled(bucket, KEY, Some(from), Bytes::from_static(text.as_bytes()), &move |b| b == text.as_bytes()).await
+async fn swap(bucket: &dyn Bucket, from: &Version, text: &'static str) -> Result<Resolved, BucketError> {
+    swap_resolved(bucket, KEY, Some(from), Bytes::from_static(text.as_bytes()), &move |b| b == text.as_bytes()).await
 }
 
-fn mine(settled: Result<Settled, BucketError>) -> Version {
+fn mine(settled: Result<Resolved, BucketError>) -> Version {
     match settled {
-        Ok(Settled::Mine(version)) => version,
+        Ok(Resolved::Mine(version)) => version,
         other => panic!("not mine: {other:?}"),
     }
 }
@@ -174,14 +174,14 @@ async fn another_writers_object_is_returned() {
             if let Some(kind) = &kind {
                 fake.inject(put_fault(kind.clone()));
             }
-            let Settled::Theirs(theirs) = create(&*bucket, "mine").await.unwrap() else { panic!("won") };
+            let Resolved::Theirs(theirs) = create(&*bucket, "mine").await.unwrap() else { panic!("won") };
             assert_eq!((&theirs.object.bytes[..], theirs.ours_unclear), (&b"theirs"[..], unclear));
             let theirs = theirs.object.version;
             fake.put_object(KEY, "theirs still");
             if let Some(kind) = &kind {
                 fake.inject(put_fault(kind.clone()));
             }
-            let Settled::Theirs(now) = swap(&*bucket, &theirs, "mine").await.unwrap() else { panic!("won") };
+            let Resolved::Theirs(now) = swap(&*bucket, &theirs, "mine").await.unwrap() else { panic!("won") };
             assert_eq!(&now.object.bytes[..], b"theirs still");
             assert_eq!(stored(&fake), "theirs still");
         })
@@ -195,10 +195,10 @@ async fn an_object_deleted_before_the_read_back_is_missing() {
     ignore_stalls();
     on_every_dialect(async |fake, bucket| {
         fake.inject(put_fault(FaultKind::StatusBefore(412)));
-        assert!(matches!(create(&*bucket, "mine").await.unwrap(), Settled::Missing));
+        assert!(matches!(create(&*bucket, "mine").await.unwrap(), Resolved::Missing));
         let first = mine(create(&*bucket, "first").await);
         fake.remove_object(KEY);
-        assert!(matches!(swap(&*bucket, &first, "second").await.unwrap(), Settled::Missing));
+        assert!(matches!(swap(&*bucket, &first, "second").await.unwrap(), Resolved::Missing));
         assert!(fake.object(KEY).is_none(), "a swap made an object");
     })
     .await;
@@ -323,7 +323,7 @@ async fn a_create_applied_after_the_caller_gave_up_is_found_by_a_retry() {
         fake.clear_faults();
         mine(create(&*bucket, "mine").await);
         // Another writer does not mistake it for its own.
-        assert!(matches!(create(&*bucket, "other").await.unwrap(), Settled::Theirs(_)));
+        assert!(matches!(create(&*bucket, "other").await.unwrap(), Resolved::Theirs(_)));
     })
     .await;
 }
@@ -510,7 +510,7 @@ async fn any_fault_on_any_write_gives_the_same_final_state() {
             for seq in 1..=2 {
                 let body = Bytes::from(format!("chunk {seq}"));
                 let is_mine = |found: &[u8]| found == &body[..];
-                mine(create_settled(b, &format!("log/{seq}"), body.clone(), &is_mine).await);
+                mine(create_resolved(b, &format!("log/{seq}"), body.clone(), &is_mine).await);
             }
             let first = mine(create(b, "manifest, nonce 1").await);
             mine(swap(b, &first, "manifest, nonce 2").await);

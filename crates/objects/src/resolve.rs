@@ -44,7 +44,7 @@ enum Mode {
 
 /// The resolved outcome of a conditional write.
 #[derive(Debug, Clone)]
-pub enum Settled {
+pub enum Resolved {
     /// The caller's bytes are stored.
     Mine(Version),
     /// Another writer's bytes are stored.
@@ -70,47 +70,47 @@ pub struct Theirs {
 /// `Refused` is returned immediately. After [`RetryPolicy::max_age`], the error is `Unavailable` if nothing was written
 /// for certain, and otherwise `Unclear`. The bytes may then still be applied, so the caller must retry this key with
 /// the same bytes and no others.
-pub async fn create_settled(
+pub async fn create_resolved(
     bucket: &dyn Bucket,
     key: &str,
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
-) -> Result<Settled> {
-    swap_settled(bucket, key, None, bytes, is_mine).await
+) -> Result<Resolved> {
+    swap_resolved(bucket, key, None, bytes, is_mine).await
 }
 
-/// Replaces an object if it is at the version `expected` (`None` for absent). See [`create_settled`].
+/// Replaces an object if it is at the version `expected` (`None` for absent). See [`create_resolved`].
 ///
 /// A store that keeps refusing the swap although the object is still at `expected` gives `Refused`. No other writer has
 /// won, so a caller that read the object and tried again would never finish.
-pub async fn swap_settled(
+pub async fn swap_resolved(
     bucket: &dyn Bucket,
     key: &str,
     expected: Option<&Version>,
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
-) -> Result<Settled> {
+) -> Result<Resolved> {
     settle(bucket, key, expected, bytes, is_mine, Mode::Plain).await
 }
 
-/// [`swap_settled`] that reports the first refusal as [`Settled::Theirs`], even if the version has not changed.
+/// [`swap_resolved`] that reports the first refusal as [`Resolved::Theirs`], even if the version has not changed.
 pub(crate) async fn swap_probing(
     bucket: &dyn Bucket,
     key: &str,
     expected: &Version,
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
-) -> Result<Settled> {
+) -> Result<Resolved> {
     settle(bucket, key, Some(expected), bytes, is_mine, Mode::Probing).await
 }
 
-/// [`create_settled`] for writes that clients wait for: a stuck request is hedged instead of left to time out.
+/// [`create_resolved`] for writes that clients wait for: a stuck request is hedged instead of left to time out.
 pub async fn create_hedged(
     bucket: &dyn Bucket,
     key: &str,
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
-) -> Result<Settled> {
+) -> Result<Resolved> {
     // Only remote stores are probed. A second write does not help a slow local disk.
     let hedge = bucket.needs_probe() && bytes.len() <= HEDGED_BYTES_MAX;
     settle(bucket, key, None, bytes, is_mine, if hedge { Mode::Hedged } else { Mode::Plain }).await
@@ -123,7 +123,7 @@ async fn settle(
     bytes: Bytes,
     is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync),
     mode: Mode,
-) -> Result<Settled> {
+) -> Result<Resolved> {
     let started = Instant::now();
     // One budget for all tries, so that a congested link is eventually left to a single request.
     let mut hedges_left = if mode == Mode::Hedged { HEDGES_MAX } else { 0 };
@@ -137,7 +137,7 @@ async fn settle(
         // Of several copies, any may have been applied.
         unclear |= hedges_left < hedges_before;
         let error = match written {
-            Ok(Some(version)) => return Ok(Settled::Mine(version)),
+            Ok(Some(version)) => return Ok(Resolved::Mine(version)),
             // A conflict: read the object to find out who wrote it.
             Ok(None) => match bucket.get(key).await {
                 Ok(Some(found)) if mode != Mode::Probing && is_unchanged(&found) => {
@@ -226,11 +226,11 @@ async fn write_once(
     }
 }
 
-fn classify(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync)) -> Settled {
+fn classify(found: Option<Object>, ours_unclear: bool, is_mine: &(dyn Fn(&[u8]) -> bool + Send + Sync)) -> Resolved {
     match found {
-        None => Settled::Missing,
-        Some(object) if is_mine(&object.bytes) => Settled::Mine(object.version),
-        Some(object) => Settled::Theirs(Theirs { object, ours_unclear }),
+        None => Resolved::Missing,
+        Some(object) if is_mine(&object.bytes) => Resolved::Mine(object.version),
+        Some(object) => Resolved::Theirs(Theirs { object, ours_unclear }),
     }
 }
 
