@@ -38,7 +38,7 @@ pub mod temporary;
 mod timeline;
 mod verify;
 
-pub use copy::{BackedUp, Copied, Followed, Scrutiny, backup, follow};
+pub use copy::{BackedUp, Copied, Followed, Verification, backup, follow};
 pub use diff::{Change, Diff, Values, diff};
 pub use error::{Error, Result};
 pub use history::history;

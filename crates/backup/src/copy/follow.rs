@@ -5,7 +5,7 @@
 
 use super::copier::Copier;
 use super::head::Head;
-use super::{BackedUp, Copied, Scrutiny, catch_up, upkeep, vouch};
+use super::{BackedUp, Copied, Verification, catch_up, upkeep, vouch};
 use crate::error::{Error, Result};
 use crate::point::Moment;
 use crate::retention::Retention;
@@ -113,7 +113,7 @@ impl Follower<'_> {
         let source = Timeline::open(self.source.clone(), progress).await?;
         source.require_known_end()?;
         let mut head = Head::claim(&source, self.target.clone(), retention).await?;
-        let (done, _) = catch_up(&source, &mut head, retention, Scrutiny::Sizes).await?;
+        let (done, _) = catch_up(&source, &mut head, retention, Verification::Sizes).await?;
         self.is_unused.set(done.source_unused_since.is_some());
         (self.report)(Followed::CaughtUp(done));
         self.report_synced(&head, as_of);

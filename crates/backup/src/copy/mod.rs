@@ -12,7 +12,7 @@ mod retention;
 mod upkeep;
 
 pub use follow::{Followed, follow};
-pub use repair::Scrutiny;
+pub use repair::Verification;
 
 use crate::error::{Error, Result};
 use crate::point::{Moment, now};
@@ -78,10 +78,10 @@ pub async fn backup(
     source: &Timeline,
     target: KeyedBucket,
     retention: Option<Retention>,
-    scrutiny: Scrutiny,
+    verification: Verification,
 ) -> Result<BackedUp> {
     let mut head = Head::claim(source, target, retention).await?;
-    let (mut done, mut copier) = catch_up(source, &mut head, retention, scrutiny).await?;
+    let (mut done, mut copier) = catch_up(source, &mut head, retention, verification).await?;
     done.expired_before = upkeep::run(&mut copier, &Mutex::new(head)).await?;
     done.copied.objects = copier.objects;
     done.copied.bytes = copier.bytes;
@@ -94,7 +94,7 @@ async fn catch_up<'a>(
     source: &'a Timeline,
     head: &mut Head,
     retention: Option<Retention>,
-    scrutiny: Scrutiny,
+    verification: Verification,
 ) -> Result<(BackedUp, Copier<'a>)> {
     let mut copier = Copier::listing(source, head.target().clone()).await?;
     copier.source_seal = head.source_seal;
@@ -102,7 +102,7 @@ async fn catch_up<'a>(
 
     let backup = run.head.timeline(&source.progress);
     loop {
-        match run.repair(&backup, scrutiny).await {
+        match run.repair(&backup, verification).await {
             Err(Error::Read(error)) => run.copier.recover_from(error).await?,
             done => break done?,
         }

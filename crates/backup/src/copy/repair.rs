@@ -17,7 +17,7 @@ const READS_PARALLEL: usize = 8;
 
 /// Which of the backup's earlier objects a run reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scrutiny {
+pub enum Verification {
     /// Those that are empty, or whose size differs from the source's or from that in their snapshot's manifest.
     Sizes,
     /// All of them.
@@ -125,7 +125,7 @@ async fn copy_lost_log(
 
 impl Run<'_, '_> {
     /// What cannot be replaced stays in place, and is recorded as damage of `backup`.
-    pub(super) async fn repair(&mut self, backup: &Timeline, scrutiny: Scrutiny) -> Result<()> {
+    pub(super) async fn repair(&mut self, backup: &Timeline, verification: Verification) -> Result<()> {
         let (Some(state), source) = (&self.head.state, self.copier.source) else { return Ok(()) };
         let theirs = source.catalog().await?;
         let own = backup.catalog().await?;
@@ -134,7 +134,7 @@ impl Run<'_, '_> {
         let mut suspects: BTreeMap<_, _> = log.chain(part_sizes(&own)).collect();
         suspects.retain(|key, expected| {
             let expected = originals.get(key).unwrap_or(expected);
-            let is_suspect = |size: u64| scrutiny == Scrutiny::Contents || size == 0 || size != *expected;
+            let is_suspect = |size: u64| verification == Verification::Contents || size == 0 || size != *expected;
             self.copier.size_of(key).is_some_and(is_suspect)
         });
         if suspects.is_empty() {

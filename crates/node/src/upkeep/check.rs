@@ -15,7 +15,7 @@ use crate::upkeep::verdict::Restorability;
 use crate::write::primary::Primary;
 use netsy_bucket::log::ObjectLog;
 use netsy_bucket::verify::unwrap_check::{Tried, UnwrapCheck};
-use netsy_bucket::verify::{Auditor, HistoryStart, ScrubBudget, Verdict};
+use netsy_bucket::verify::{HistoryStart, ScrubBudget, Verdict, Verifier};
 use netsy_objects::BucketError;
 use netsy_objects::probe::ConditionCheck;
 use netsy_runtime::hold;
@@ -100,7 +100,7 @@ pub(crate) struct BucketChecker {
 pub(crate) struct Audit {
     pub(super) findings: Mutex<Findings>,
     /// Locked for a whole check and its repair.
-    auditor: tokio::sync::Mutex<Auditor>,
+    verifier: tokio::sync::Mutex<Verifier>,
     conditions: tokio::sync::Mutex<ConditionCheck>,
 }
 
@@ -188,14 +188,14 @@ impl BucketChecker {
     /// Checks the bucket and, on the Primary, repairs it. Returns the result of the last check of the data objects.
     /// Without `with_control`, it reads the control objects only to confirm a repair.
     pub(super) async fn check_and_repair(&self, budget: ScrubBudget, with_control: bool) -> Verdict {
-        let mut auditor = self.audit.auditor.lock().await;
-        let mut verdict = self.check(&mut auditor, budget, with_control).await;
+        let mut verifier = self.audit.verifier.lock().await;
+        let mut verdict = self.check(&mut verifier, budget, with_control).await;
         for _ in 0..REPAIRS_MAX {
             if !matches!(verdict, Verdict::Damaged(_)) || !self.driver.role().is_primary() {
                 break;
             }
             self.repair_or_log().await;
-            verdict = self.check(&mut auditor, budget, with_control).await;
+            verdict = self.check(&mut verifier, budget, with_control).await;
         }
         verdict
     }
@@ -223,10 +223,10 @@ impl BucketChecker {
         Ok(())
     }
 
-    async fn check(&self, auditor: &mut Auditor, budget: ScrubBudget, with_control: bool) -> Verdict {
+    async fn check(&self, verifier: &mut Verifier, budget: ScrubBudget, with_control: bool) -> Verdict {
         let began = Instant::now();
         let mut verdict = match self.repair_data_keys().await {
-            Ok(()) => auditor.check(&self.object_log, self.local.uploaded(), budget).await,
+            Ok(()) => verifier.check(&self.object_log, self.local.uploaded(), budget).await,
             Err(error) => Verdict::Inconclusive(error.into()),
         };
         if matches!(verdict, Verdict::Intact { .. })
@@ -234,7 +234,7 @@ impl BucketChecker {
         {
             verdict = Verdict::Inconclusive(error.into());
         }
-        self.record(&verdict, began, auditor.history_start());
+        self.record(&verdict, began, verifier.history_start());
         self.log_changes();
         verdict
     }

@@ -10,7 +10,7 @@ use crate::config::values::{self, ValueError};
 use crate::{input, logs};
 use anyhow::ensure;
 use clap::Args;
-use netsy_backup::{BackedUp, Copied, Retention, Scrutiny, Timeline, utc};
+use netsy_backup::{BackedUp, Copied, Retention, Timeline, Verification, utc};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -90,8 +90,8 @@ pub fn run(args: &BackupArgs) -> anyhow::Result<()> {
         let timeline = source.open_timeline(progress).await?;
         timeline.require_known_end()?;
         let target = target.open_writable().await?;
-        let scrutiny = if args.read_all { Scrutiny::Contents } else { Scrutiny::Sizes };
-        let done = netsy_backup::backup(&timeline, target.clone(), args.retention, scrutiny).await?;
+        let verification = if args.read_all { Verification::Contents } else { Verification::Sizes };
+        let done = netsy_backup::backup(&timeline, target.clone(), args.retention, verification).await?;
         progress::warn_of_damage(&timeline);
         Ok((done, timeline, target.describe()))
     })?;

@@ -61,7 +61,7 @@ pub enum Verdict {
 /// Checks the restore path repeatedly. Its cursors never pass a damaged object, so every check reports the damage
 /// until the object is valid again or no longer needed.
 #[derive(Debug, Default)]
-pub struct Auditor {
+pub struct Verifier {
     /// The last row of the part scrubbed last. Positions stay meaningful from one snapshot to the next.
     part_cursor: Option<Position>,
     /// The end of the log object scrubbed last.
@@ -69,7 +69,7 @@ pub struct Auditor {
     history: History,
 }
 
-impl Auditor {
+impl Verifier {
     /// The oldest restorable state. `None` before the first check, and while the bucket is damaged.
     pub fn history_start(&self) -> Option<HistoryStart> {
         self.history.start()
