@@ -92,7 +92,7 @@ pub use status::{NodeStatus, stats};
 pub use telemetry::elections::ElectionSeen;
 pub use telemetry::metrics::Metrics;
 pub use telemetry::{metrics, trace};
-pub use upkeep::check::ArchiveStatus;
+pub use upkeep::check::BucketStatus;
 pub use write::proposal::Written;
 
 pub use {

@@ -33,7 +33,7 @@ use crate::telemetry::BucketHealth;
 use crate::telemetry::conditions::Conditions;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::probes::Probes;
-use crate::upkeep::check::{ArchiveStatus, BucketChecker};
+use crate::upkeep::check::{BucketChecker, BucketStatus};
 use crate::watch::WatchHub;
 use crate::write::LogThread;
 use netsy_api::ids::{Revision, Term};
@@ -205,7 +205,7 @@ impl Node {
     }
 
     /// The results of bucket checks, and reports of lost commits. Does no I/O.
-    pub fn archive_status(&self) -> ArchiveStatus {
+    pub fn archive_status(&self) -> BucketStatus {
         self.0.bucket_checker.status()
     }
 }

@@ -9,7 +9,7 @@ use netsy_runtime::histogram::{Calls, Histogram};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use crate::write::upload_buffer::Unarchived;
+pub use crate::write::upload_buffer::NotUploaded;
 pub use netsy_net::tls::Expiry;
 pub use netsy_protocol::command::ElectionEnd;
 pub use netsy_protocol::status::Role;
@@ -82,7 +82,7 @@ pub struct PrimaryStats {
     /// The other nodes that have not stopped, sorted by name.
     pub replicas: Vec<ReplicaStats>,
     /// The entries that are not uploaded yet.
-    pub unarchived: Unarchived,
+    pub unarchived: NotUploaded,
     /// The last uploaded revision.
     pub archived: Revision,
 }

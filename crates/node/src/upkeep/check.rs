@@ -38,7 +38,7 @@ const REPAIRS_MAX: usize = 3;
 
 /// What a node knows about damage to the bucket and about lost commits.
 #[derive(Clone, Debug, Default)]
-pub struct ArchiveStatus {
+pub struct BucketStatus {
     /// The missing or damaged object that is not repaired yet. Only the Primary reports it.
     pub damage: Option<String>,
     /// The finding and its remedy, while the store ignores write conditions. Only the Primary reports it.
@@ -61,7 +61,7 @@ pub struct ArchiveStatus {
     pub failing_wrapping_keys: usize,
 }
 
-impl ArchiveStatus {
+impl BucketStatus {
     /// One sentence for each problem that needs an operator's attention.
     pub fn trouble(&self) -> Vec<String> {
         let lost = messages(lost_commits(&self.lost_commit_reports));

@@ -1,7 +1,7 @@
 //! What the checks last found, the verdict that follows from it, and the log lines for its changes.
 
 use crate::telemetry::conditions::{Found, messages};
-use crate::upkeep::check::{ArchiveStatus, BucketChecker, lost_commits};
+use crate::upkeep::check::{BucketChecker, BucketStatus, lost_commits};
 use crate::upkeep::verdict::{self, Evidence, Restorability, RestoreState};
 use netsy_bucket::verify::unwrap_check::KeyFindings;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 #[derive(Default)]
 pub(super) struct Findings {
-    pub(super) status: ArchiveStatus,
+    pub(super) status: BucketStatus,
     /// When this node last became the Primary.
     pub(super) elected_at: Option<Instant>,
     /// When the latest check of the objects that had a result in this term began.
@@ -31,7 +31,7 @@ pub(super) struct Findings {
 }
 
 impl BucketChecker {
-    pub(crate) fn status(&self) -> ArchiveStatus {
+    pub(crate) fn status(&self) -> BucketStatus {
         let verdict = self.verdict();
         let findings = self.audit.findings.lock();
         let mut status = findings.status.clone();
@@ -55,7 +55,7 @@ impl BucketChecker {
         self.with_evidence(|evidence| evidence.judge())
     }
 
-    /// The problems of [`ArchiveStatus::trouble`], with their kinds.
+    /// The problems of [`BucketStatus::trouble`], with their kinds.
     pub(crate) fn problems(&self) -> Found {
         let mut found = self.with_evidence(|evidence| evidence.problems());
         found.extend(lost_commits(&self.lost_commit_reports.lock()));

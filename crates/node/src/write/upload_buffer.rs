@@ -65,7 +65,7 @@ struct InFlight {
 
 /// The part of the Primary's log that is not in the object log yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Unarchived {
+pub struct NotUploaded {
     /// The number of entries.
     pub entries: u64,
     /// The bytes of those created in this term.
@@ -119,10 +119,10 @@ impl Buffer {
     }
 
     /// The size and age of the backlog: the entries after `uploaded`, which the bucket lacks.
-    fn unarchived(&self, uploaded: LogIndex, now: UnixMillis) -> Unarchived {
+    fn unarchived(&self, uploaded: LogIndex, now: UnixMillis) -> NotUploaded {
         let entries = self.last.0.saturating_sub(uploaded.0);
         if entries == 0 {
-            return Unarchived::default();
+            return NotUploaded::default();
         }
 
         // A chunk that was read back from the database already counts in `evicted_bytes`.
@@ -137,7 +137,7 @@ impl Buffer {
         let oldest = oldest_in_flight.or(self.oldest).or(oldest_in_memory);
         let millis = oldest.map_or(0, |created| now.0.saturating_sub(created.0).max(0));
 
-        Unarchived {
+        NotUploaded {
             entries,
             bytes: (self.bytes + self.evicted_bytes + in_flight_bytes) as u64,
             age: Duration::from_millis(millis as u64),
@@ -313,7 +313,7 @@ impl UploadBuffer {
     }
 
     /// The entries after `uploaded`.
-    pub(crate) fn backlog(&self, uploaded: LogIndex) -> Unarchived {
+    pub(crate) fn backlog(&self, uploaded: LogIndex) -> NotUploaded {
         self.state.lock().unarchived(uploaded, unix_millis())
     }
 

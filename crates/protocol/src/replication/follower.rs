@@ -120,7 +120,7 @@ impl Follower {
 }
 
 /// Keeps a replica connected: opens its stream, sends its heartbeats and starts loads of the object log.
-pub(crate) struct FollowerHandler<'a> {
+pub(crate) struct ReplicaHandler<'a> {
     follower: &'a mut Follower,
     outbox: &'a mut Outbox,
     log: &'a LocalLog,
@@ -132,7 +132,7 @@ pub(crate) struct FollowerHandler<'a> {
     now: Millis,
 }
 
-impl FollowerHandler<'_> {
+impl ReplicaHandler<'_> {
     pub(crate) fn tick(&mut self) {
         if let Some(stream) = &self.follower.stream
             && self.now.saturating_sub(stream.last_heard) > self.config.heartbeat_timeout()
@@ -212,11 +212,11 @@ impl FollowerHandler<'_> {
 }
 
 impl Engine {
-    pub(crate) fn follower_handler(&mut self) -> FollowerHandler<'_> {
+    pub(crate) fn follower_handler(&mut self) -> ReplicaHandler<'_> {
         let Self { follower, outbox, log, lifecycle, store, watches, primary, config, now, .. } = self;
         let is_primary = primary.is_some();
         let now = *now;
-        FollowerHandler { follower, outbox, log, lifecycle, store, watches, is_primary, config, now }
+        ReplicaHandler { follower, outbox, log, lifecycle, store, watches, is_primary, config, now }
     }
 
     /// After [`Command::Halt`]: the committed entries that this node has and the cluster's log lacks (R7).
