@@ -25,10 +25,13 @@ impl World {
             };
             is_delegated && process.status().is_some_and(has_all_voters)
         };
-        // A node needs a moment after it has joined to record that on its disk.
+        // A node needs a moment after it has joined to record that on its disk. Until then, an earlier database may hold its vote.
         let has_recorded = |machine| {
-            let cache = ClusterCache::read(&self.machine(machine).data_dir());
-            cache.is_some_and(|cache| cache.manifest.voters.len() == self.scenario.nodes)
+            let Some(cache) = ClusterCache::read(&self.machine(machine).data_dir()) else { return false };
+            let voters = &cache.manifest.voters;
+            let has_vote =
+                cache.own().is_some_and(|own| voters.iter().any(|voter| voter.incarnation == own.incarnation));
+            has_vote && voters.len() == self.scenario.nodes
         };
         self.primary().is_some() && (0..self.scenario.nodes).all(has_recorded) && self.started().iter().all(is_settled)
     }
