@@ -1,6 +1,6 @@
 //! A revision bump and a backup's placeholder as this version writes them, which later versions must read.
 //!
-//! `cargo test -p netsy-objects --test objects -- --ignored backup_fixtures::` writes the fixtures.
+//! `cargo test -p netsy-bucket --test bucket -- --ignored backup_fixtures::` writes the fixtures.
 //! Do that only under new names.
 
 use netsy_api::ids::{ChunkSeq, ClusterUid, LogIndex, NodeId, Nonce, Position, Revision, Session, Term, UnixMillis};

@@ -1,7 +1,7 @@
 //! Files as this version writes them, which later versions must read, and Netsy 1.0 files built from its documented
 //! format.
 //!
-//! `cargo test -p netsy-objects --test objects -- --ignored --exact fixtures::write_fixtures` rewrites them. Do that
+//! `cargo test -p netsy-bucket --test bucket -- --ignored --exact fixtures::write_fixtures` rewrites them. Do that
 //! only for a new schema version, and under new names.
 
 use crate::support;

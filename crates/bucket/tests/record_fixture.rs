@@ -1,6 +1,6 @@
 //! Chunks with system records in each format, which later versions must read.
 //!
-//! `cargo test -p netsy-objects --test objects -- --ignored record_fixture::` writes the fixtures that are missing.
+//! `cargo test -p netsy-bucket --test bucket -- --ignored record_fixture::` writes the fixtures that are missing.
 
 use bytes::Bytes;
 use netsy_api::authpb::{Permission, permission};

@@ -6,8 +6,8 @@
 use crate::input::trim;
 use tracing_subscriber::filter::LevelFilter;
 
-const CRATES: &[&str] =
-    &["api", "backup", "localdb", "mvcc", "net", "node", "objects", "peer", "protocol", "runtime", "server", "service"];
+const CRATES: &str =
+    "api backup bucket etcd_files localdb mvcc net node objects peer protocol runtime server service undo";
 
 /// Returns directives that always include a default level: only an explicit `off` hides errors.
 pub fn directives(filter: &str, warnings: &mut Vec<String>) -> String {
@@ -65,7 +65,7 @@ fn level(word: &str) -> Option<String> {
 
 fn is_netsy_module(target: &str) -> bool {
     let name = target.split("::").next().unwrap_or(target);
-    name == "netsy" || name.strip_prefix("netsy_").is_some_and(|name| CRATES.contains(&name))
+    name == "netsy" || name.strip_prefix("netsy_").is_some_and(|name| CRATES.split(' ').any(|known| known == name))
 }
 
 #[cfg(test)]
