@@ -64,15 +64,18 @@ impl Proposer {
         if primary.publisher.waiting() > WAITING_RESPONSES_MAX {
             return Err(Unavailable::TooManyRequests.into());
         }
+
         let mut permit = match self.enter(&request.writer, &request.change)? {
             Admission::Now(permit) => permit,
             Admission::Queued(ticket) => Box::pin(self.wait_for_turn(&primary, *ticket)).await?,
         };
+
         let lacks_durability = self.registry.required_durability().borrow().is_some();
         if lacks_durability && awaits_durability(&request.change) {
             permit.leave_window();
             Box::pin(self.wait_for_durability(&primary)).await?;
         }
+
         // The log thread builds the result and cannot wait for memory. Here the write can still be refused.
         if let Change::Write(write) = &request.change
             && let Some(estimate) = ResultEstimate::new(write, self.txn_ops_max)
@@ -83,18 +86,21 @@ impl Proposer {
             }
             self.reader.budget.resize(reservation, bytes).await?;
         }
+
         let proposal = self.metrics.proposal();
         // Not in a function of its own, whose future would store the request once more.
         let time = WriteTimer::begin(&self.metrics, &primary);
         let needs_confirmation = confirmation_rule(&primary.publisher);
         let mut result = self.send(&primary, request, Some(permit), reservation).await;
         time.ended(&result);
+
         // Boxed to keep this rare path out of every write's future.
         if needs_confirmation(&result)
             && let Err(error) = Box::pin(self.driver.confirm_leadership(&primary)).await
         {
             result = Err(error);
         }
+
         proposal.ended(result.as_ref().err());
         result
     }

@@ -107,12 +107,14 @@ impl StateExport {
                     Mutation::Delete { key } => RowMutation::Delete { key },
                     _ => continue,
                 };
+
                 let netsy_api::log::Row { position, index, term, time, revision, sub, .. } = *row;
                 let change = RowMeta { position, index, term, time, revision, sub, what };
                 if self.includes(&change) {
                     visit(change)?;
                 }
             }
+
             match rows.last() {
                 Some(last) if last.index <= self.index => after = last.position,
                 _ => return self.check_not_replaced(),

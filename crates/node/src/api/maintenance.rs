@@ -78,8 +78,10 @@ impl Node {
             let hasher = HashKv::new(&store, revision)?;
             (hasher, store.visible_index(), store.generation())
         };
+
         // Applied entries may not be in the local database yet.
         self.0.local.wait_durable(last).await?;
+
         let compact_revision = hasher.compact_revision();
         let hash_revision = hasher.revision();
         let readers = self.0.local.readers.clone();
@@ -95,6 +97,7 @@ impl Node {
                 hasher.rows(&store.read(), &rows);
             }
         });
+
         let failed = |e: String| NodeError::Database(e);
         let hash = hashed.await.map_err(|e| failed(e.to_string()))?.map_err(|e| failed(e.to_string()))?;
         Ok((HashKvResult { hash, compact_revision, hash_revision }, state))

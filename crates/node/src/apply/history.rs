@@ -92,6 +92,7 @@ fn read_events(
     let Some(first) = readers.position_of_revision(from)? else {
         return Ok(nothing);
     };
+
     let mut at = Position(first.0 - 1);
     let mut revisions: Vec<CommittedEvents> = vec![];
     let mut bytes = 0;
@@ -100,11 +101,13 @@ fn read_events(
         let rows = readers.rows_after(at, ROWS_MAX, bytes_max.max(1))?;
         // An entry's rows are stored atomically, so the last revision in the database is complete.
         let end_of_log = rows.is_empty();
+
         for row in rows {
             at = row.position;
             if open.as_ref().is_some_and(|e| e.revision != row.revision) {
                 revisions.extend(open.take());
             }
+
             let full = bytes >= bytes_max && !revisions.is_empty() && open.is_none();
             if row.revision > until || full {
                 return Ok(batch(revisions, from));
@@ -112,12 +115,14 @@ fn read_events(
             if row.revision < from {
                 continue;
             }
+
             bytes += row.mutation.payload_bytes();
             if let Some(event) = event(&row) {
                 let open = open.get_or_insert_with(|| CommittedEvents { revision: row.revision, events: vec![] });
                 open.events.push(event);
             }
         }
+
         if end_of_log {
             revisions.extend(open.take());
             return Ok(batch(revisions, from));

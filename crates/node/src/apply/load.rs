@@ -89,12 +89,14 @@ fn load_rows(
 ) -> Result<Store, StartError> {
     let started = Instant::now();
     let mut store = Store::new(config).with_prefix_quotas(quotas);
+
     let throttle = helper_yield_point();
     let options = ScanOptions {
         threads: if throttle.is_some() { 1 } else { SCAN_THREADS },
         after_row: throttle.as_ref().map(|throttle| throttle as &(dyn Fn() + Sync)),
         ..ScanOptions::default()
     };
+
     let mut seen = 0_u64;
     let scanned = readers.scan(options, |row| {
         seen += 1;
@@ -104,6 +106,7 @@ fn load_rows(
         }
         if row.index > end.index { Ok(()) } else { load_row(&mut store, row) }
     })?;
+
     store
         .finish_load(LoadEnd {
             last_index: end.index,
@@ -114,6 +117,7 @@ fn load_rows(
             compact_revision: store.compact_revision(),
         })
         .map_err(|e| StartError::Local(format!("local database: {e}")))?;
+
     tracing::info!(
         event = "index_built",
         rows = scanned.rows,

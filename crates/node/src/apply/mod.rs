@@ -51,6 +51,7 @@ impl AppliedState {
         let revision = store.visible_revision();
         let compacted = store.compact_revision();
         let store = SharedStore::new(store);
+
         let usual =
             WatchOptions { progress_notify_interval: config.watch_progress_interval, ..WatchOptions::default() };
         let options = WatchOptions {
@@ -59,6 +60,7 @@ impl AppliedState {
             replay_batch_bytes_max: limit(usual.replay_batch_bytes_max, 512),
             ..usual
         };
+
         let stall = Stall::default();
         let history = Arc::new(StoreHistory::new(store.clone(), readers, stall.disk_hangs.clone()));
         Ok(Self {

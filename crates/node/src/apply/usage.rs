@@ -35,8 +35,11 @@ pub(crate) async fn measure(
         (store.pin(revision), revision, store.visible_index(), store.generation())
     };
     let _pin = pin.map_err(|error| error.to_string())?;
+
     // Applied entries may not be in the local database yet.
     local.wait_durable(index).await.map_err(|error| error.to_string())?;
+
+    // A blocking task cannot be cancelled, so the scan stops itself once `caller` is dropped.
     let caller = Arc::new(());
     let scan = Scan {
         store: state.store.clone(),
@@ -50,6 +53,7 @@ pub(crate) async fn measure(
     let readers = local.readers.clone();
     let scanned = blocking(move || with_sleeps(SLEEP_MIN, || scan.run(&readers))).await;
     drop(caller);
+
     let usage = scanned.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
     if state.store.is_replaced(generation) { Err(REPLACED.to_owned()) } else { Ok(usage) }
 }

@@ -39,6 +39,7 @@ impl AutoCompactor {
         if interval.is_zero() {
             return;
         }
+
         // Sample often enough to keep the retention accurate to within a tenth.
         let pause = (interval.min(retention.max(Duration::from_secs(1))) / 10).max(Duration::from_millis(100));
         let mut samples: VecDeque<(Instant, Revision)> = VecDeque::new();
@@ -46,9 +47,11 @@ impl AutoCompactor {
         let mut next = Instant::now();
         let mut compacted = self.state.compact_revision();
         let mut compacted_at = Instant::now();
+
         loop {
             tokio::time::sleep(pause.min(TICK_MAX)).await;
             self.state.store.writer_passed().await;
+
             if samples.back().is_none_or(|(at, _)| at.elapsed() >= pause) {
                 samples.push_back((Instant::now(), self.state.revision()));
             }
@@ -56,10 +59,12 @@ impl AutoCompactor {
                 compacted = self.state.compact_revision();
                 compacted_at = Instant::now();
             }
+
             // Of the samples older than the retention, keep only the newest.
             while samples.get(1).is_some_and(|(at, _)| at.elapsed() >= retention) {
                 samples.pop_front();
             }
+
             let primary_term = self.driver.role().primary().map(|primary| primary.term);
             if primary_term != previous_term {
                 // Give the other nodes, whose watches count too, time to follow the new Primary.
@@ -67,14 +72,17 @@ impl AutoCompactor {
                 previous_term = primary_term;
                 next = Instant::now() + delay;
             }
+
             if primary_term.is_none() || Instant::now() < next || self.state.store.records().is_migrating() {
                 continue;
             }
             next = Instant::now() + interval;
+
             let Some(&(_, target)) = samples.front().filter(|(at, _)| at.elapsed() >= retention) else { continue };
             if target <= self.state.compact_revision() || target.0 <= 1 {
                 continue;
             }
+
             // The engine reports agreement once no node's watches need revisions below the target.
             self.driver.request_compaction(target);
         }

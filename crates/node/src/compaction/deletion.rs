@@ -141,18 +141,22 @@ impl RowDeleter {
         if released.rows.is_empty() {
             return Ok(!self.state.store.is_replaced(state));
         }
+
         self.record_uploaded(state, visible).await?;
         self.state.store.readers_passed().await;
         simulation::hold_at(Point::RowDeletion).await;
+
         // Wait while a hash or a state load reads the rows.
         let _deletions_guard = self.local.deletions.lock().await;
         if matches!(released.cause, Cause::Superseded) {
             self.state.store.write().deleting_superseded_rows(visible);
         }
+
         let mut rest = &released.rows[..];
         while !rest.is_empty() {
             let (rows, later) = rest.split_at(rest.len().min(*batch_rows));
             rest = later;
+
             if self.local.readers.has_stable_scans() {
                 let readers = self.local.readers.clone();
                 let rows = rows.to_vec();
@@ -160,6 +164,7 @@ impl RowDeleter {
                 let has_space = disk.available >= (disk.size / 20).min(FREE_BYTES_MIN);
                 blocking(move || readers.preserve(&rows, has_space)).await?;
             }
+
             failpoint::hit("compaction.before-delete");
             loop {
                 let delete = rows.to_vec();
@@ -172,17 +177,20 @@ impl RowDeleter {
                     if !rules::may_delete(&store, state) {
                         return Ok(None);
                     }
+
                     let started = Instant::now();
                     // The compaction that released the rows is visible: a restart must not roll back past it (R8).
                     let batch =
                         localdb::Batch { delete: &delete, visible_index: Some(visible), ..localdb::Batch::default() };
                     let before = readers.footprint();
                     db.commit(&batch)?;
+
                     // At once, because the quota counts too little until then.
                     let freed = footprint.min(before.saturating_sub(readers.footprint()));
                     usage.deleted(freed);
                     Ok::<_, localdb::Error>(Some((started.elapsed(), freed)))
                 });
+
                 match deleted.await {
                     Ok(Ok(Some((took, freed)))) => {
                         released.footprint -= freed;
@@ -207,10 +215,12 @@ impl RowDeleter {
                     Err(gone) => return Err(gone.into()),
                 }
             }
+
             failpoint::hit("compaction.after-delete");
             self.metrics.rows_compacted.fetch_add(rows.len() as u64, Ordering::Relaxed);
             tokio::time::sleep(DELETE_PAUSE).await;
         }
+
         Ok(true)
     }
 }

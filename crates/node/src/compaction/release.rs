@@ -101,9 +101,11 @@ impl RowDeleter {
                 finished = Some((state, revision));
                 self.local.usage.set_knows_released(true);
             }
+
             if self.registry.store.feature_level() >= EARLY_DELETION {
                 self.release_superseded(&queue).await?;
             }
+
             tokio::select! {
                 biased;
                 () = self.host.stopping() => return Ok(()),

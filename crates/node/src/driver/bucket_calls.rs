@@ -22,24 +22,28 @@ impl Driver {
         let (cancel, mut cancelled) = oneshot::channel();
         let subject = Subject::of(&request);
         self.context.health.faults.begun(subject);
+
         let loads = matches!(request, BucketCall::LoadLog);
         let creates_cluster = matches!(request, BucketCall::SwapManifest { expected: None, .. });
         let cancellable = loads || matches!(request, BucketCall::CreateSeal { .. });
         if cancellable {
             self.cancellations.lock().insert(call, cancel);
         }
+
         self.spawn("a call to object storage", |driver| async move {
             let response = tokio::select! {
                 biased;
                 response = driver.call(call, request, elections) => response,
                 Ok(()) = &mut cancelled, if cancellable => Response::Other(BucketResult::Unknown),
             };
+
             let result = match &response {
                 Response::Manifest(_) => &BucketResult::Done,
                 Response::Other(result) => result,
             };
             let progress = &driver.workers.loader.progress;
             driver.context.health.faults.ended(subject, result, loads && progress.is_refused_here());
+
             let pause = if loads { progress.pause_after(result) } else { Duration::ZERO };
             if !pause.is_zero() {
                 let _ = tokio::time::timeout(pause, cancelled).await;
@@ -47,6 +51,7 @@ impl Driver {
             if creates_cluster && matches!(result, BucketResult::Refused(_)) {
                 tokio::time::sleep(CREATE_RETRY_PAUSE).await;
             }
+
             driver.cancellations.lock().remove(&call);
             driver.handle(match response {
                 Response::Manifest(state) => Input::ManifestRead(call, state),

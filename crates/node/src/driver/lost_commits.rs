@@ -40,6 +40,7 @@ impl Driver {
         let last = lost.end().0;
         let incarnation = self.context.registry.me.incarnation;
         let path = LOST_COMMIT_REPORTS.path(&self.context.config.data_dir, incarnation);
+
         tracing::error!(
             event = "committed_entries_lost",
             first,
@@ -47,6 +48,7 @@ impl Driver {
             report = %path.display(),
             "the cluster continued without committed entries; quarantining this node's copy. Was a voter's disk rolled back?"
         );
+
         let text = format!(
             "Entries {first} to {last} were committed, but the cluster continued without them.\n\
          Later entries in the same database may have been acknowledged too. To list them all, run in this directory:\n\n  \

@@ -249,6 +249,7 @@ impl Driver {
         let mut outputs = None;
         let mut push = |output| outputs.get_or_insert_with(|| self.outputs.lock()).queue.push_back(output);
         let has_panicked = self.context.host.has_panicked();
+
         while let Some(output) = engine.next_output() {
             let (seq, op) = match output {
                 _ if has_panicked => continue,
@@ -269,16 +270,19 @@ impl Driver {
                     continue;
                 }
             };
+
             // The engine may have them applied before they are stored.
             match &op {
                 Op::Store(entries) => self.workers.applier.keep(entries),
                 Op::Truncate(after) => self.workers.applier.truncate(*after),
                 _ => {}
             }
+
             log_thread.queue.push(seq, op);
             queued.wakes_log_thread |= log_thread.turns.claim_wakeup();
             queued.last_local = Some(seq);
         }
+
         Queued { has_outputs: outputs.is_some(), ..queued }
     }
 
@@ -309,6 +313,7 @@ impl Driver {
                 driver.drain();
             });
         }
+
         loop {
             let batch = {
                 let mut outputs = self.outputs.lock();
@@ -318,6 +323,7 @@ impl Driver {
                 outputs.draining = true;
                 std::mem::take(&mut outputs.queue)
             };
+
             for output in batch {
                 match output {
                     Output::Engine(output) => self.execute(output),

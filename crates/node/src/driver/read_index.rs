@@ -47,6 +47,7 @@ impl Driver {
             if host.has_panicked() {
                 return Err(Unavailable::Stopped.into());
             }
+
             let had_leader = leader.borrow_and_update().is_some();
             let (start, now) = self.step(|engine, now| {
                 let start = match engine.read_begin(now) {
@@ -57,9 +58,11 @@ impl Driver {
                 };
                 start.map(|start| (start, now))
             })?;
+
             if !matches!(start, Start::Leased(..)) {
                 wait.get_or_insert_with(|| metrics.etcd.read_index_wait(now));
             }
+
             match start {
                 Start::Leased(ticket, committed) => {
                     drop(wait);
@@ -74,6 +77,7 @@ impl Driver {
                     if had_leader && leader.has_changed().is_ok_and(|changed| changed) {
                         metrics.etcd.failed_read_indexes.fetch_add(1, Ordering::Relaxed);
                     }
+
                     if let ReadOutcome::Ready(index) = outcome {
                         drop(wait);
                         if until == Until::Applied && confirmed_read_waits_for_apply() {
@@ -84,6 +88,7 @@ impl Driver {
                 }
                 Start::NoPrimary => {}
             }
+
             if host.is_ended() || self.has_stopped() {
                 return Err(Unavailable::Stopped.into());
             }

@@ -11,6 +11,7 @@ impl Driver {
         if let Report::DiskHangs(hangs) = &report {
             self.context.state.stall.disk_hangs.store(*hangs, Ordering::Relaxed);
         }
+
         match report {
             Report::BecameElector => tracing::info!(event = "elector_begun", "this node is the Elector"),
             Report::NoElector => tracing::info!(event = "elector_ended", "this node is no longer the Elector"),

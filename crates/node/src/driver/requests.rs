@@ -170,6 +170,7 @@ impl Driver {
     ) -> Result<T, RequestError> {
         let _one_at_a_time = self.notices.operator.lock().await;
         *self.notices.rejection.lock() = None;
+
         match request {
             OperatorRequest::MovePrimary(to) => self.handle(Event::MovePrimary(to)),
             OperatorRequest::SetCluster { quorum, copies_min } => self.handle(Event::SetCluster { quorum, copies_min }),
@@ -178,6 +179,7 @@ impl Driver {
             OperatorRequest::RemoveNode(node_id) => self.handle(Event::RemoveNode(node_id)),
             OperatorRequest::Recover { lost } => self.handle(Event::Recover { lost }),
         }
+
         loop {
             if let Some(why) = self.notices.rejection.lock().take() {
                 return Err(RequestError::Rejected(why));

@@ -56,6 +56,7 @@ impl Driver {
         let missed_max = self.context.config.degradation_count;
         let interval = (heartbeat * missed_max.clamp(2, 10) / 20).min(INTERVAL_MAX);
         let interval = interval.max(heartbeat / 10).max(Duration::from_millis(1));
+
         let mut heartbeat_at = boot_millis();
         loop {
             if Duration::from_millis(boot_millis().saturating_sub(heartbeat_at))
@@ -67,6 +68,7 @@ impl Driver {
                     self.workers.peers.count_unsent_heartbeats(&self.context.registry);
                 }
             }
+
             let deadline = self.timer.deadline.lock().take();
             let pause =
                 deadline.map_or(interval, |at| Duration::from_millis(at.saturating_sub(boot_millis())).min(interval));

@@ -172,12 +172,14 @@ impl Leases {
             self.metrics.leases_renewed.fetch_add(1, Ordering::Relaxed);
             return Ok((Some(ttl_seconds), depends_on));
         }
+
         let (now, renewal, last_index, last_term) = {
             let mut store = self.state.store.write();
             // Read the clock under the lock, or a renewal with an older timestamp could undo a newer one.
             let now = boot_millis();
             (now, store.lease_renew(id, now), store.last_index(), store.last_term())
         };
+
         match renewal {
             Renewal::NotFound => Ok((None, last_index)),
             Renewal::Expiring => {

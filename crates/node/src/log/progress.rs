@@ -27,10 +27,12 @@ pub(crate) fn point_at(
     if uploaded.seq.0 == 0 {
         return Ok((end == localdb::LogEnd::EMPTY).then_some(LogPoint::START));
     }
+
     // A log that has since been truncated does not continue from that point, and deleted rows cannot confirm it.
     if uploaded.index > end.index || uploaded.index < db.progress().partial_through {
         return Ok(None);
     }
+
     let (next_position, revision) = if uploaded.index == end.index {
         (end.position.next(), end.revision)
     } else {
@@ -39,6 +41,7 @@ pub(crate) fn point_at(
             None => return Ok(None),
         }
     };
+
     Ok(Some(LogPoint {
         seq: uploaded.seq,
         term: uploaded.term,

@@ -109,6 +109,7 @@ impl Node {
         if !member.learner {
             return Err(MemberError::NotLearner);
         }
+
         // etcd's rule: it has 90 % of the log. The receipt of a learner that has just started may still be on its way.
         let committed = node.driver.committed();
         let durable = || node.driver.replica_durable_index(node_id);
@@ -118,13 +119,16 @@ impl Node {
         if !in_sync() {
             return Err(MemberError::LearnerBehind);
         }
+
         if self.count_voting(&draft.members, None).0 == 1 {
             self.require_second_copy().await?;
         }
+
         record.set_membership(&Membership { learner: false, ..member });
         draft.commit(vec![record]).await?;
         self.log_change("promoted", node_id);
         node.metrics.etcd.promotions.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+
         wait_until(VOTERS_TIMEOUT, || self.has_vote(node_id)).await;
         Ok(())
     }

@@ -287,6 +287,7 @@ impl Join {
             }
         }
         let Some(running) = running else { return Ok(()) };
+
         let parse = |url: &String| url.parse::<Url>().ok();
         let listed: Vec<_> = self.initial_cluster.iter().flat_map(|(_, urls)| urls).filter_map(parse).collect();
         let known: Vec<_> = members.iter().flat_map(|r| &r.peer_urls).filter_map(parse).collect();
@@ -297,10 +298,12 @@ impl Join {
                 }
             }
         }
+
         // Without flags it keeps the listed URL, at which it then has to listen.
         if !urls_are_set && connect(&found.peer_urls).await.is_some() {
             return Ok(());
         }
+
         let members = format!(
             "whose member {:?} has the peer URL {:?} and whose member {} runs at {:?}",
             self.name,

@@ -116,12 +116,14 @@ impl Node {
         let voters = manifest.as_ref().map(|m| m.voters.clone()).unwrap_or_default();
         let kept = manifest.as_ref().and_then(|m| m.kept.clone());
         let connected = node.peers.connected();
+
         let names: std::collections::BTreeSet<NodeId> = members
             .known()
             .map(|member| member.id.clone())
             .chain(voters.iter().chain(&kept).map(|v| v.node_id.clone()))
             .chain([node.config.node_id.clone()])
             .collect();
+
         let nodes = names.into_iter().map(|node_id| {
             let member = members.get(&node_id);
             let announced = member.map(|member| &member.announced);
@@ -130,6 +132,7 @@ impl Node {
             // A live connection is newer evidence than a cached registration.
             let remote = connected.iter().find(|remote| remote.node_id == node_id);
             let running = if me { Some(node.registry.me.incarnation) } else { remote.map(|remote| remote.incarnation) };
+
             NodeView {
                 member_id: node.registry.member_id(&node_id),
                 client_urls: announced.map(|announced| announced.client_urls.clone()).unwrap_or_default(),
@@ -148,6 +151,7 @@ impl Node {
                 node_id,
             }
         });
+
         let primary = node.driver.role().leader();
         let recovered = recovered(node, status).await;
         let own_log = end_at(node, status.end).await;

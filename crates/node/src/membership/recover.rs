@@ -73,8 +73,10 @@ impl Node {
                  for a current plan"
             ));
         }
+
         check(node, &manifest, &lost)?;
         check_silent(node, &manifest, &lost).await?;
+
         let databases = lost_databases(&manifest, &lost);
         if confirm != confirmation_token(cluster, term, &databases) {
             // The same format as in the printed plan.
@@ -85,12 +87,14 @@ impl Node {
                 databases.iter().map(describe).collect::<Vec<_>>().join(", ")
             ));
         }
+
         tracing::warn!(
             event = "voters_given_up",
             lost = ?lost.iter().map(NodeId::as_str).collect::<Vec<_>>(),
             term = term.0,
             "an operator declared voters lost"
         );
+
         let done = || {
             let recovered = node.registry.manifest().and_then(|m| m.recovered).filter(|r| r.term > term);
             (recovered.is_some() && node.driver.role().has_leader()).then_some(())
@@ -105,6 +109,7 @@ impl Node {
                 .await
                 .map_err(|e| format!("the voters were declared lost, but the new Primary does not respond: {e}"))
         };
+
         match tokio::time::timeout(RECOVERY_TIMEOUT, recovery).await {
             Ok(done) => done?,
             Err(_) => {
@@ -117,11 +122,13 @@ impl Node {
                 ));
             }
         }
+
         self.unlist(&lost).await.map_err(|error| {
             format!(
                 "the cluster serves again, but the lost nodes are still listed ({error}): use `netsy member remove`"
             )
         })?;
+
         let mut view = self.cluster_view().await;
         if let Some(recovered) = &mut view.recovered {
             // The manifest may still name the end of the elected log, which the object log may have replaced since
@@ -182,6 +189,7 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
         let kept = kept.map(|v| format!(", and the cluster needs the log of {}", v.node_id));
         format!("the voters are {voters}{}", kept.unwrap_or_default())
     };
+
     if let Some(primary) = node.driver.role().leader().as_ref() {
         return Err(format!(
             "the cluster has Primary {primary} in term {}, so there is nothing to recover: remove a lost node with \
@@ -189,6 +197,7 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
             manifest.term
         ));
     }
+
     if lost.is_empty() {
         return Err(format!("no node is named: {}", names()));
     }
@@ -196,6 +205,7 @@ fn check(node: &Components, manifest: &Manifest, lost: &[NodeId]) -> Result<(), 
     if let Some(stranger) = stranger {
         return Err(format!("{stranger} is not a voter: {}", names()));
     }
+
     let connected = node.peers.connected();
     let there = manifest.election_participants().filter(|v| lost.contains(&v.node_id)).find(|v| {
         let me = v.node_id == node.config.node_id && v.incarnation == node.registry.me.incarnation;

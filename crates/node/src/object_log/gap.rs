@@ -116,6 +116,7 @@ impl Loader {
         if !driver.serves() {
             return Ok(BucketResult::Unknown);
         }
+
         let term_at = |index| driver.term_at(index);
         let remains =
             Remains::read(&self.object_log, &self.local.readers, (term, self.registry.me.session), &term_at).await?;
@@ -125,6 +126,7 @@ impl Loader {
             driver.bucket_is_ahead(term, &found);
             return Ok(BucketResult::Unknown);
         }
+
         let seq = ChunkSeq(remains.seq.max(self.local.uploaded().seq).0 + GAP_CHUNKS);
         let applied = self.state.applied_index();
         let readers = self.local.readers.clone();
@@ -132,6 +134,7 @@ impl Loader {
         let end = move |index| Uploaded { seq, term: Term(term.0 - 1), index };
         let point = self.log_thread.with(move |db| point_at(db, &readers, end(applied.min(db.end().index)))).await??;
         let Some(point) = point else { return Ok(BucketResult::Unknown) };
+
         tracing::warn!(
             event = "log_gap_skipped",
             revision = point.revision.0,

@@ -157,6 +157,7 @@ impl Loader {
     pub(crate) fn list_ahead(self: &Arc<Self>, source: Option<(NodeId, Run)>) {
         let (found, listing) = oneshot::channel();
         *self.progress.prefetch.lock() = Some(Prefetch { begun: Instant::now(), listing });
+
         let lister = self.clone();
         self.host.spawn("the LIST of a take-over", async move {
             let list = async {
@@ -168,6 +169,7 @@ impl Loader {
                 let (primary, end) = source?;
                 last_chunk::request(&lister.peers, &primary, end).await
             };
+
             let (mut listed, last_chunk): (Result<_, StartError>, _) = futures::join!(list, last_chunk);
             if let (Ok(Some((_, listing))), Some(last)) = (&mut listed, last_chunk) {
                 lister.local.observe_uploaded(last);
@@ -175,6 +177,7 @@ impl Loader {
                     listing.chunks.push(ListedChunk { seq: last.seq, bytes: 0 });
                 }
             }
+
             match listed {
                 // Sending fails if the takeover did not wait for it.
                 Ok(Some(listing)) => drop(found.send(listing)),
@@ -335,6 +338,7 @@ impl Loader {
     ) -> Result<LogPoint, StartError> {
         // First, because it may advance the known point.
         let prefetched = self.take_prefetched().await;
+
         // An empty database starts from the newest snapshot.
         let from = self.newest_known_point().await?.filter(|from| from.seq.0 > 0);
         if let Some(from) = from {
@@ -357,6 +361,7 @@ impl Loader {
                 Err(error) => return Err(sink.unwrap(error)),
             }
         }
+
         let started = Instant::now();
         let mut sink = EngineSink::new(self, driver, call, waiting);
         let restored = match restore(&self.object_log, &mut sink).await {
@@ -372,6 +377,7 @@ impl Loader {
                 return Err(sink.unwrap(error));
             }
         };
+
         for wrong in &restored.passed_over {
             tracing::warn!(
                 event = "object_wrong_in_restore",
@@ -379,10 +385,12 @@ impl Loader {
                 "an object in the bucket is corrupt; the state was restored without it"
             );
         }
+
         // Any further delay comes from the local disk, not from the bucket.
         sink.waiting.responded();
         sink.install().await?;
         sink.stored().await?;
+
         if sink.rows + sink.entries > 0 {
             tracing::info!(
                 event = "restore_done",

@@ -139,16 +139,19 @@ impl Loader {
             let response = response.ok_or_else(|| StartError::Peers(format!("{peer} did not send page {page}")))?;
             SnapshotPage::decode(response).map_err(|error| invalid(&error))
         };
+
         let first = read(0).await?;
         let covers = wire::from_point(first.covers).map_err(|error| invalid(&error))?;
         let covers = covers.ok_or_else(|| invalid(&"it names no point of the object log"))?;
         let runs = first.runs.into_iter().map(|run| run_from_wire(Some(run)).map_err(|error| invalid(&error)));
         let runs = runs.map(|run| run.map(|Run { term, last_index }| TermRun { term, last_index }));
         let runs = runs.collect::<Result<_, _>>()?;
+
         if driver.term_at(covers.last_index) == Some(covers.last_term) {
             return Ok(());
         }
         check_free_space(self, covers.last_index, first.database_bytes).await?;
+
         tracing::info!(event = "peer_snapshot_begun", %peer, snapshot = covers.last_index.0, "restoring from a peer");
         let mut sink = EngineSink::new(self, driver, call, waiting);
         sink.begin_rows(covers, runs).await?;
@@ -159,6 +162,7 @@ impl Loader {
             }
             sink.rows(blocking(move || decode_part(&part)).await?.map_err(|error| invalid(&error))?.rows).await?;
         }
+
         sink.install().await?;
         sink.stored().await?;
         self.local.observe_uploaded(covers);

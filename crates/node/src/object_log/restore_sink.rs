@@ -167,6 +167,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
         self.rows = 0;
         self.entries = 0;
         failpoint::hit("restore.begun");
+
         let Some(manifest) = snapshot else {
             let empty = |db: &mut localdb::Writer| db.end() == localdb::LogEnd::EMPTY;
             // After a full disk, write through the database instead, which keeps its progress and waits for free space.
@@ -178,10 +179,12 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             }
             return Ok(());
         };
+
         let index = manifest.last_index;
         let term = manifest.runs.last().map(|run| run.term);
         let local_term = self.loader.log_thread.with(move |db| db.term_at(index)).await?;
         self.skips_rows = local_term.is_some() && local_term == term;
+
         if !self.skips_rows {
             check_free_space(self.loader, index, manifest.rows_bytes()).await?;
             tracing::info!(
@@ -244,16 +247,19 @@ impl<'a, 'c> EngineSink<'a, 'c> {
     ) -> Result<(), StartError> {
         self.entries += entries.len() as u64;
         self.log_progress();
+
         if let Some(mut building) = self.building.take() {
             let entries = entries.to_vec();
             let end = *end;
             self.building = Some(in_background(move || building.push(&entries, end).map(|()| building)).await??);
             return Ok(());
         }
+
         if let Some(own) = self.loader.local.term_starts.conflict_in(entries) {
             self.driver.term_reused(self.call, own);
             return Err(StartError::Local(format!("the object log has another term {} than this node", own.term)));
         }
+
         let before = LogIndex(end.last_index.0 - entries.len() as u64);
         let prev_term = if entries.is_empty() {
             end.last_term
@@ -261,6 +267,7 @@ impl<'a, 'c> EngineSink<'a, 'c> {
             // Ask the engine, because the database may be a few parts behind.
             self.driver.term_at(before).unwrap_or_default()
         };
+
         let runs = runs_of(entries);
         let chunks = chunks
             .iter()

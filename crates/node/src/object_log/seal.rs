@@ -27,6 +27,7 @@ impl Loader {
         if rules::seal_awaits_truncation() && self.log_thread.with(|_| ()).await.is_err() {
             return BucketResult::Unknown;
         }
+
         let state = &self.progress;
         let Some(mut point) = *state.loaded.lock() else {
             return BucketResult::Refused("cannot seal the object log before reading it".to_string());
@@ -37,6 +38,7 @@ impl Loader {
                 point.seq
             ));
         }
+
         // Every attempt uses the same bytes (R3). A seal after a gap may have the same number and another index (R29).
         let wanted = (seq, term, point.last_index);
         let known = state.seal.lock().clone().filter(|(_, after)| (after.seq, after.term, after.last_index) == wanted);
@@ -53,9 +55,11 @@ impl Loader {
                 encoded
             }
         };
+
         let mut waiting = self.health.log.call();
         let created = self.object_log.create(&seal).await.map_err(StartError::from);
         settle(&mut waiting, created.as_ref().err());
+
         match created {
             Ok(Created::Landed) => {
                 failpoint::hit("start.sealed");

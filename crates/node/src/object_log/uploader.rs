@@ -152,6 +152,7 @@ impl Uploader {
                 tail.seq, tail.next_position
             )));
         }
+
         let entries: Vec<Arc<Entry>> = entries.into_iter().map(|(_, entry)| entry).collect();
         let entry_count = entries.len();
         let writer = ChunkWriter::new(&self.registry, primary.term);
@@ -167,8 +168,10 @@ impl Uploader {
         let chunk = encoded.map_err(|e| UploadEnd::Failed(format!("chunk {}: {e}", next.seq)))?;
         simulation::hold_at(Point::Upload).await;
         failpoint::hit("upload.chunk-encoded");
+
         let started = Instant::now();
         let size = chunk.file.bytes.len() as u64;
+
         // No chunk may be started once a higher term is promised (R2).
         while !driver.may_start_chunk(primary.term) {
             if primary.uploads.is_stopped() {
@@ -176,11 +179,13 @@ impl Uploader {
             }
             tokio::time::sleep(GATE_PAUSE).await;
         }
+
         let _uploading = self.uploading.lock().await;
         let mut request = self.health.log.call();
         let uploads = self.traced(primary, &next, entry_count, size);
         let mut refusal_logged_at = None::<Instant>;
         let mut refused_since = None::<Instant>;
+
         loop {
             failpoint::hit("upload.before-create");
             // Every attempt uses the same bytes, whatever the previous outcome (R3).
@@ -216,6 +221,7 @@ impl Uploader {
                         // No write is acknowledged without the bucket, and another node may have access.
                         return Err(UploadEnd::Failed(error.to_string()));
                     }
+
                     if !error.is_retryable() && refusal_logged_at.is_none_or(|at| at.elapsed() >= REFUSED_LOG_INTERVAL)
                     {
                         refusal_logged_at = Some(Instant::now());
@@ -225,6 +231,7 @@ impl Uploader {
                             "object storage rejected an upload; retrying"
                         );
                     }
+
                     tracing::debug!(seq = next.seq.0, %error, "object log: the chunk is not uploaded yet; retrying");
                     self.metrics.chunk_retries.fetch_add(1, Ordering::Relaxed);
                     request.failed(error.to_string());
@@ -233,6 +240,7 @@ impl Uploader {
                 }
                 Err(error) => return Err(UploadEnd::Failed(error.to_string())),
             }
+
             if primary.uploads.is_stopped() {
                 return Err(UploadEnd::Stopped);
             }
@@ -240,6 +248,7 @@ impl Uploader {
         request.responded();
         drop(uploads);
         failpoint::hit("upload.after-create");
+
         let call = started.elapsed();
         let waiting = primary.uploads.chunk_uploaded();
         tracing::debug!(seq = next.seq.0, entries = entry_count, waiting, ?call, "chunk uploaded");
@@ -247,6 +256,7 @@ impl Uploader {
         self.metrics.chunk_creates.observe_duration(call);
         self.metrics.chunks.fetch_add(1, Ordering::Relaxed);
         self.metrics.chunk_bytes.fetch_add(size, Ordering::Relaxed);
+
         self.local.observe_uploaded(next);
         driver.chunk_uploaded(primary.term, &next);
         failpoint::hit("upload.landed");

@@ -99,15 +99,18 @@ impl Reader {
             simulation::delay(Work::Preemption).await;
             done = self.step(&epoch, |store| reader.step(store, keys_per_step()))?;
         }
+
         let wanted = reader.wanted();
         if !wanted.is_empty() {
             let values = self.values(wanted, SHORT_BYTES_MAX, &epoch, reservation).await?;
             reader.fill(values);
         }
+
         let (mut result, revision) = reader.finish();
         let mut stored = vec![];
         values::txn_refs(&mut result, &mut stored);
         self.fill(stored, &epoch, reservation).await?;
+
         if reservation.is_provisional() {
             let mut kvs = vec![];
             values::txn_refs(&mut result, &mut kvs);
@@ -165,6 +168,7 @@ impl Reader {
             }
             FirstStep::More(reader, epoch) => (*reader, epoch),
         };
+
         let mut steps = 1;
         while !self.step(&epoch, |store| reader.step(store, keys_per_step()))? {
             self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
@@ -176,16 +180,19 @@ impl Reader {
             }
         }
         self.reserve_keys(may_be_short, reservation, reader.own_bytes()).await?;
+
         let wanted = reader.wanted();
         if !wanted.is_empty() {
             let values = self.values(wanted, SHORT_BYTES_MAX, &epoch, reservation).await?;
             reader.fill(values);
         }
+
         let has_stored = reader.has_stored();
         let mut result = reader.finish();
         if has_stored {
             self.fill(result.kvs.iter_mut().collect(), &epoch, reservation).await?;
         }
+
         if reservation.is_provisional() {
             memory::check_short(result.kvs.iter().map(memory::response_bytes).sum())?;
         }

@@ -77,6 +77,7 @@ impl RangePages {
                 self.fill(&mut page, epoch, at, reservation).await?;
                 return Ok(Some(page));
             }
+
             let mut page = RangeResult { kvs: reader.take_page(), ..RangeResult::default() };
             let next = {
                 let store = self.source.state.store.read();
@@ -87,6 +88,7 @@ impl RangePages {
                 store.epoch()
             };
             self.reading = Some((reader, next));
+
             if page.kvs.is_empty() {
                 // Past the limit, the scan only counts keys.
                 tokio::task::yield_now().await;

@@ -51,10 +51,12 @@ impl Reader {
         if stored.is_empty() {
             return Ok(());
         }
+
         // A list is long even if most of its values are cached, and its client may be slow to release the memory.
         let loaded: usize = kvs.iter().map(|kv| loaded_bytes(kv)).sum();
         let short_max = SHORT_BYTES_MAX.saturating_sub(loaded).max(EXEMPT_BYTES_MAX);
         let values = self.values(stored, short_max, epoch, reservation).await?;
+
         let unresolved = kvs.into_iter().filter_map(|kv| Some((stored_at(kv)?, kv)));
         let mut cached_bytes = 0;
         let mut caching = values.first().is_some_and(|value| self.state.store.read().can_cache(value.len()));

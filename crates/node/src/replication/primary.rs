@@ -114,6 +114,7 @@ impl Streams {
                     return;
                 }
             }
+
             let Some(cursor) = &mut sending else {
                 let Some(frame) = queue.recv().await else { return };
                 if !self.send_frame(driver, &sender, frame, &mut sending, &mut sent_tail).await {
@@ -121,6 +122,7 @@ impl Streams {
                 }
                 continue;
             };
+
             let batch = match cursor.primary.window.after(&cursor.unsent, cursor.prev.last_index.next()) {
                 Next::Entries(batch) => batch,
                 Next::Stored => {
@@ -146,6 +148,7 @@ impl Streams {
                         }
                         continue;
                     }
+
                     let frame = tokio::select! {
                         biased;
                         frame = queue.recv() => frame,
@@ -169,11 +172,13 @@ impl Streams {
                     continue;
                 }
             };
+
             if batch.entries.is_empty() {
                 // The entries are appended, but not in the database yet.
                 tokio::time::sleep(Duration::from_millis(2)).await;
                 continue;
             }
+
             if batch.is_slow_to_encode() {
                 let long = batch.clone();
                 let encoding = spawn_blocking(move || {
@@ -183,11 +188,13 @@ impl Streams {
                     return;
                 }
             }
+
             simulation::delay(Work::Preemption).await;
             let beat = driver.heartbeat(stream);
             if !may_send_commit(beat.term, cursor.primary.term) {
                 return;
             }
+
             let runs = runs_of(&batch.entries);
             let Some(last) = runs.last().copied() else { return };
             let head = Append { term: cursor.primary.term, prev: cursor.prev, runs, commit: beat.commit };
@@ -221,6 +228,7 @@ impl Streams {
                 ends,
             });
         }
+
         let is_first = matches!(frame, ToReplica::Welcome(_) | ToReplica::LoadObjectLog);
         let starts = if is_first { self.local.term_starts.all() } else { vec![] };
         sender

@@ -32,6 +32,7 @@ impl Streams {
         if let Some((_, previous)) = previous {
             previous.close();
         }
+
         let streams = self.clone();
         self.host.spawn_inline("following", async move {
             tokio::select! {
@@ -40,6 +41,7 @@ impl Streams {
                 _ = stopping.wait_for(|stop| *stop) => {}
                 () = streams.host.wait_ended() => return,
             }
+
             streams.open.following.lock().take_if(|(id, _)| *id == stream);
             driver.closed(stream);
         });
@@ -58,6 +60,7 @@ impl Streams {
             tokio::time::sleep(OPEN_PAUSE).await;
             return;
         };
+
         peer.connect_now();
         let opened = match peer.follow().await {
             Ok(opened) => opened,
@@ -67,11 +70,13 @@ impl Streams {
                 return;
             }
         };
+
         let sender = opened.sender;
         let receiver = opened.receiver;
         if sender.send(&wire::follow(&hello)).await.is_err() {
             return;
         }
+
         let send = async {
             while let Some(frame) = queue.recv().await {
                 if sender.send(&wire::to_primary(&frame)).await.is_err() {

@@ -88,6 +88,7 @@ impl Node {
         let fault = fault.or_else(|| self.migration()?.refusal().map(str::to_owned));
         let fault = fault.or_else(|| self.stall().map(|reason| format!("local database: {reason}")));
         let fault = fault.or_else(|| self.refuses_writes().then(|| "local database: it stores no writes".to_owned()));
+
         let stopping = node.host.is_stopping();
         let committed = node.driver.committed();
         let store = node.state.store.read();

@@ -104,6 +104,7 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
     if !node.driver.role().is_primary() {
         return ForwardReply::NotRun(NotRun::default());
     }
+
     let status = node.driver.status();
     let me = &node.config.node_id;
     let others = status.nodes.iter().map(|known| &known.node.node_id).filter(|name| *name != me);
@@ -119,8 +120,10 @@ pub(crate) async fn serve(node: Arc<Components>) -> ForwardReply {
             unarchived_age_ms: progress.unarchived_age.map(|age| age.as_millis() as u64),
         })
     });
+
     let elections = node.driver.elections().into_iter();
     let elections = elections.filter_map(|seen| Some(wire::Election { term: seen.term.0, cause: seen.why? }));
+
     let verdict = node.bucket_checker.verdict();
     let view = Message {
         nodes: nodes.collect(),

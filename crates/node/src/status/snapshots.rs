@@ -51,6 +51,7 @@ pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<Snapshot
         }
         due
     };
+
     if due {
         let mut updates = list.snapshots.subscribe();
         let task_node = node.clone();
@@ -68,9 +69,11 @@ pub(crate) async fn snapshots(node: &Arc<Components>) -> Option<Arc<Vec<Snapshot
                 },
             }
         });
+
         // After a timeout, the next request gets the result.
         let _ = tokio::time::timeout(REFRESH_WAIT_MAX, updates.changed()).await;
     }
+
     list.snapshots.borrow().clone()
 }
 

@@ -80,6 +80,7 @@ impl Faults {
         let mut faults = self.0.lock();
         let was_local = faults.get(&subject).is_some_and(|fault| fault.local);
         let what = if subject.writes { "writing" } else { "reading" };
+
         // Log under the lock, so that the lines are in the order of the state changes.
         match record(&mut faults, subject, result, local, Instant::now()) {
             LogAction::Nothing => {}
@@ -152,6 +153,7 @@ fn record(
             fault.last = now;
             fault.in_flight = false;
             fault.local = local;
+
             if cause(&fault.why) == cause(why) && now.saturating_duration_since(fault.logged_at) < LOG_INTERVAL {
                 return LogAction::Nothing;
             }

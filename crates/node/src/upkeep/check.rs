@@ -243,6 +243,7 @@ impl BucketChecker {
         let mut findings = self.audit.findings.lock();
         findings.status.history_start = history_start;
         findings.is_inconclusive = matches!(verdict, Verdict::Inconclusive(_));
+
         match verdict {
             Verdict::Intact { .. } => {
                 findings.status.checks_intact += 1;

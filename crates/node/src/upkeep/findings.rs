@@ -142,6 +142,7 @@ impl BucketChecker {
         let verdict = self.verdict();
         let durability = self.durability(verdict.state);
         let mut findings = self.audit.findings.lock();
+
         if verdict.state.needs_disks() && self.driver.role().is_primary() {
             let problems = verdict.problems.join("; ");
             if findings.logged_problems.as_ref() != Some(&problems) {
@@ -154,6 +155,7 @@ impl BucketChecker {
                 findings.logged_problems = Some(problems);
             }
         }
+
         // A check may have found damage since the verdict was taken.
         if verdict.state == RestoreState::Restorable && findings.status.damage.is_none() {
             if let Some(damage) = findings.awaited_repair.take() {
@@ -164,6 +166,7 @@ impl BucketChecker {
                 tracing::info!(event = "bucket_restorable", "a new node could restore the current state again");
             }
         }
+
         if let (Some(logged), Some(line)) = (&mut findings.logged_durability, durability)
             && *logged != line
         {

@@ -33,6 +33,7 @@ impl BucketChecker {
     /// Checks the bucket until there is a verdict. The caller bounds the time.
     pub(crate) async fn verify(&self) -> Result<(), String> {
         self.audit.findings.lock().is_last_stop = true;
+
         let time = self.config.drain_timeout / SCRUB_TIME_DIVISOR;
         let budget = ScrubBudget { objects: usize::MAX, bytes: u64::MAX, time };
         let fully_read = loop {
@@ -43,13 +44,16 @@ impl BucketChecker {
                 Verdict::Inconclusive(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
+
         while !self.check_keys(&mut UnwrapCheck::default(), Tried::Any).await {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+
         let ignored_conditions = self.audit.findings.lock().status.conditions_ignored.is_some();
         if ignored_conditions {
             self.check_conditions().await;
         }
+
         self.log_changes();
         // The engine itself waits for the uploads.
         if !self.obstacles().is_empty() {

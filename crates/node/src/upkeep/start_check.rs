@@ -61,8 +61,10 @@ impl BucketChecker {
     pub(super) async fn check_keys(&self, check: &mut UnwrapCheck, tried: Tried) -> bool {
         let keyring = &self.snapshotter.registry.store.keyring;
         let Some(current) = keyring.current() else { return true };
+
         let began = Instant::now();
         let outcome = check.run(self.object_log.bucket(), keyring.settings(), current, tried).await;
+
         let mut findings = self.audit.findings.lock();
         let mut found = match outcome {
             Ok(found) => found,
@@ -72,11 +74,13 @@ impl BucketChecker {
                 return false;
             }
         };
+
         let is_final = found.unusable.as_ref().is_none_or(|error| error.kind == ErrorKind::Refused);
         if findings.keys_at > Some(began) {
             // A check that began later has overtaken this one.
             return is_final;
         }
+
         if tried == Tried::Any && found.unusable.is_none() {
             if findings.keys.unusable.take().is_some() {
                 // One key works again. The next periodic check finds out about the others.
@@ -84,6 +88,7 @@ impl BucketChecker {
             }
             found.failing.clone_from(&findings.keys.failing);
         }
+
         let before = (findings.keys.unusable.is_some(), findings.keys.failing.len());
         if (found.unusable.is_some(), found.failing.len()) != before {
             let reason = found.unusable.as_ref().map_or_else(|| found.failing.join("; "), |error| error.reason.clone());
@@ -94,6 +99,7 @@ impl BucketChecker {
                 tracing::warn!(event = "wrapping_key_failed", %reason, any_works, "a stored data key was not unwrapped");
             }
         }
+
         findings.keys = found;
         findings.keys_at = Some(began);
         is_final

@@ -105,6 +105,7 @@ impl Evidence<'_> {
             let message = format!("the bucket is damaged and not repaired yet, so keep all data directories: {damage}");
             found.push((Kind::BucketDamaged, Finding::new("bucket", message)));
         }
+
         match self.control {
             Some(control) if self.is_moving => {
                 let message = format!("node {} uses no bucket, so keep all data directories: {control}", self.node);
@@ -117,12 +118,14 @@ impl Evidence<'_> {
             }
             None => {}
         }
+
         if let Some(finding) = self.conditions_ignored {
             let message = format!(
                 "the store ignores write conditions, so no node can restart; keep all data directories: {finding}"
             );
             found.push((Kind::BucketIgnoresConditions, Finding::new("bucket", message)));
         }
+
         if let Some(error) = self.keys.and_then(|keys| keys.unusable.as_ref()) {
             let message = format!(
                 "node {} could not decrypt the bucket after a restart, so keep all data directories: {}",
@@ -132,6 +135,7 @@ impl Evidence<'_> {
             found
                 .push((Kind::DataKeyUnusable, Finding { blocks_restart_of, ..Finding::new("wrapping keys", message) }));
         }
+
         found
     }
 
@@ -146,6 +150,7 @@ impl Evidence<'_> {
             );
             found.push((Kind::BucketUnchecked, Finding::new("bucket", message)));
         }
+
         if self.is_behind() {
             let message = format!(
                 "uploads are over {UPLOAD_DELAY_MAX:?} late, so recent writes are only on the nodes' disks: see the \
@@ -153,6 +158,7 @@ impl Evidence<'_> {
             );
             found.push((Kind::UploadsLate, Finding::new("bucket", message)));
         }
+
         if let Some(keys) = self.keys.filter(|keys| keys.unusable.is_none()) {
             for failure in &keys.failing {
                 // A failure begins with its key's name. The error after it may differ between checks.
@@ -161,6 +167,7 @@ impl Evidence<'_> {
                 found.push((Kind::WrappingKeyFailing, Finding::new(key, message)));
             }
         }
+
         found
     }
 
@@ -219,6 +226,7 @@ pub(crate) fn durability(
             format!(", and is in {bucket} within {chunk_age:?}"),
         ),
     };
+
     if state.needs_disks() {
         let state = state.name();
         format!("a write is acknowledged once {acknowledged}, but the bucket is {state}: keep all data directories")

@@ -88,6 +88,7 @@ impl Snapshotter {
     /// Writes a snapshot. Returns `None` if the previous or next snapshot writer wrote one concurrently.
     pub(super) async fn snapshot(&self, last: &Last) -> Result<Option<Last>, TaskError> {
         let started = Instant::now();
+
         // Loading an installed snapshot needs the lock below.
         self.state.wait_installed().await?;
         // Keeps compaction from deleting this state's rows until their scan has begun.
@@ -95,6 +96,7 @@ impl Snapshotter {
         let covers = snapshot_end(self.local.uploaded(), &self.state.store);
         let bytes = self.entry_bytes();
         self.catch_up(covers).await?;
+
         let (state, compact_revision) = {
             let store = self.state.store.read();
             (store.generation(), self.state.compactions.at(covers.last_index))
@@ -102,6 +104,7 @@ impl Snapshotter {
         let compact_revision = compact_revision.ok_or_else(|| {
             TaskError::Missing(format!("the compaction revision at index {} is no longer known", covers.last_index))
         })?;
+
         let spec = SnapshotSpec {
             cluster_id: self.config.cluster_id.clone(),
             node_id: self.config.node_id.clone(),
@@ -113,19 +116,23 @@ impl Snapshotter {
             version: env!("CARGO_PKG_VERSION").to_string(),
         };
         failpoint::hit("snapshot.begun");
+
         let point = localdb::DigestPoint { index: covers.last_index, revision: covers.revision, compact_revision };
         let check = SnapshotCheck::begin(&self.integrity, state, point, covers.next_position).await?;
         let rows = check.guard(self.rows_before(state, covers.next_position));
         drop(no_deletions);
+
         let write = async {
             // An entry that was encrypted with a new key must not be written with an older one, or with none.
             self.registry.store.read().await?;
+
             let known = last.checked.as_ref();
             let mut options = SnapshotOptions::default();
             options.part_bytes_target = limit(options.part_bytes_target, 1 << 10);
             let schema = self.registry.store.feature_level().schema_version();
             let written =
                 write_snapshot_with_schema(self.object_log.bucket(), spec, rows, known, options, schema).await;
+
             let (index, checked) = match written {
                 // An earlier attempt succeeded although it appeared to fail.
                 Err(WriteError::NotNewer { existing, .. }) => {
@@ -135,6 +142,7 @@ impl Snapshotter {
                 }
                 written => (covers.last_index, written),
             };
+
             match checked {
                 Err(WriteError::NotChecked(NotChecked::Overtaken { index, other })) => {
                     tracing::info!(
@@ -148,6 +156,7 @@ impl Snapshotter {
                 checked => checked.map(Some).map_err(|error| TaskError::Snapshot(index, Box::new(error))),
             }
         };
+
         // Abort if the state is replaced: the snapshot cannot succeed.
         let replaced = async {
             while may_continue_snapshot(&self.state.store, state) {
@@ -160,6 +169,7 @@ impl Snapshotter {
             () = replaced => return Err(TaskError::Missing("another snapshot has replaced the local database".to_owned())),
         };
         let Some(checked) = checked else { return Ok(None) };
+
         failpoint::hit("snapshot.manifest-written");
         self.metrics.snapshots.fetch_add(1, Ordering::Relaxed);
         self.record_newest(checked.manifest(), started);
@@ -171,6 +181,7 @@ impl Snapshotter {
             seconds = took.as_secs_f64(),
             "snapshot written and read back"
         );
+
         let next = Instant::now() + took * REST_FACTOR;
         let size = (checked.manifest().rows, checked.manifest().rows_bytes());
         Ok(Some(Last {

@@ -20,20 +20,25 @@ impl State {
             );
             return;
         }
+
         if revision != self.published.next() {
             self.skip_to(Revision(revision.0 - 1), wakers);
         }
         self.published = revision;
+
         if self.watcher_count == 0 {
             // `recent` was cleared when the last watcher was removed.
             return;
         }
+
         let committed = Arc::new(committed);
         self.recent.push(committed.clone());
+
         self.next_mark += 1;
         let mark = self.next_mark;
         let Self { matcher, watchers, streams, touched, events_total, .. } = self;
         let mut shared: Option<Arc<RevisionEvents>> = None;
+
         for (place, event) in committed.events.iter().enumerate() {
             let place = place as u32;
             matcher.for_each_match(&event.kv.key, |at| {
@@ -43,6 +48,7 @@ impl State {
                 }
                 let Some(stream) = streams.get_mut(watcher.stream as usize).and_then(Option::as_mut) else { return };
                 *events_total += 1;
+
                 let last = stream.pending.last_mut().filter(|p| p.events.revision() == revision);
                 if watcher.mark == mark {
                     if let Some(pending) = last {
@@ -50,6 +56,7 @@ impl State {
                     }
                     return;
                 }
+
                 watcher.mark = mark;
                 watcher.idle = false;
                 let delivery = Delivery {
@@ -58,6 +65,7 @@ impl State {
                     fragment: watcher.fragment,
                     selection: Selection::one(place),
                 };
+
                 match last {
                     Some(pending) => {
                         watcher.mark_at = pending.deliveries.as_slice().len() as u32;
@@ -98,12 +106,14 @@ impl State {
             }
             wakers.extend(queue.waker());
         }
+
         // W3. Each watcher's revisions are ascending, so only its first one counts.
         for (at, revision) in behind {
             if self.is_synced(at) {
                 self.park(at, revision);
             }
         }
+
         touched.clear();
         self.touched = touched;
     }

@@ -105,6 +105,7 @@ impl Shared {
             };
             (targets, source)
         };
+
         match self.find(&targets, source) {
             Ok(found) => self.deliver(&targets, found),
             Err(error) => {
@@ -125,6 +126,7 @@ impl Shared {
         let from = targets[0].next;
         let nothing =
             |compacted| Found { compacted, through: Revision(from.0 - 1), parts: vec![Vec::new(); targets.len()] };
+
         let (revisions, mut through, from_database) = match source {
             Source::Recent(revisions) => {
                 let through = revisions.last().map_or(Revision(from.0 - 1), |last| last.revision);
@@ -145,16 +147,19 @@ impl Shared {
                 }
             }
         };
+
         let mut matched = find_matches(targets, revisions, self.options.replay_deliveries_max, &mut through);
         if from_database {
             self.add_previous(targets, &mut matched, &mut through)?;
         }
+
         // W6: check only after reading the rows and previous values. Read the compact revision last, because a snapshot
         // updates it before `is_whole` becomes true.
         if from_database && !self.history.is_whole() {
             return Ok(nothing(self.history.compact_revision()));
         }
         let compacted = self.history.compact_revision();
+
         let mut parts = vec![Vec::new(); targets.len()];
         for Matched { committed, hits } in matched {
             let events = Arc::new(RevisionEvents::new(committed));
@@ -179,6 +184,7 @@ impl Shared {
             if before < compacted {
                 continue;
             }
+
             let mut places: Vec<u32> = hits
                 .iter()
                 .filter(|(target, _)| targets[*target as usize].prev_kv)
@@ -186,6 +192,7 @@ impl Shared {
                 .collect();
             places.sort_unstable();
             places.dedup();
+
             for place in places {
                 let event = &committed.events[place as usize];
                 let first_of_life = event.kind == EventKind::Put && event.kv.create_revision == committed.revision;
@@ -194,6 +201,7 @@ impl Shared {
                 }
             }
         }
+
         let bytes_max = PREVIOUS_BATCHES_MAX * self.options.replay_batch_bytes_max;
         let mut bytes = 0;
         let mut done = 0;
@@ -204,6 +212,7 @@ impl Shared {
             if previous.len() != keys.len() {
                 return Err(HistoryError(format!("read {} previous values, expected {}", previous.len(), keys.len())));
             }
+
             for ((at, place, _), prev) in some.iter().zip(previous) {
                 // The `Arc` is not shared yet, so this does not copy.
                 let committed = Arc::make_mut(&mut matched[*at].committed);
@@ -211,6 +220,7 @@ impl Shared {
                 bytes += committed.events[*place].prev.as_ref().map_or(0, super::events::memory_bytes);
             }
             done += some.len();
+
             // All revisions before that of the next wanted key are complete.
             if bytes > bytes_max
                 && let Some((at, _, _)) = wanted.get(done)
@@ -221,6 +231,7 @@ impl Shared {
                 return Ok(());
             }
         }
+
         Ok(())
     }
 
@@ -230,6 +241,7 @@ impl Shared {
         let mut state = self.state.lock();
         let mut joining = Joining { budget: self.options.join_events_max, prepared: HashMap::new() };
         let mut worked = false;
+
         // Group by stream, so that a stream is charged once for events that several of its watchers receive.
         let mut order: Vec<usize> = (0..targets.len()).collect();
         order.sort_by_key(|&i| targets[i].stream);
@@ -239,18 +251,21 @@ impl Shared {
             if !still.is_some_and(|w| w.uid == target.uid && matches!(w.phase, Phase::Reading { .. })) {
                 continue;
             }
+
             if target.next < found.compacted {
                 state.cancel_compacted(target.at, found.compacted);
                 wakers.extend(state.stream(target.stream).and_then(|s| s.queue.append().waker()));
                 worked = true;
                 continue;
             }
+
             if target.next > found.through {
                 // The batch did not reach this target. Only the first target loses its place in line.
                 let turn = if i == 0 { None } else { Some(target.turn) };
                 state.wait(target.at, target.next, turn);
                 continue;
             }
+
             worked = true;
             let parts = std::mem::take(&mut found.parts[i]);
             if !append(&mut state, target.at, parts, &mut wakers) {
@@ -259,6 +274,7 @@ impl Shared {
             }
             joining.advance(&mut state, target.at, found.through.next(), &mut wakers);
         }
+
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
         if worked { Round::Worked } else { Round::Lagging }
@@ -321,6 +337,7 @@ fn find_matches(
     for (i, target) in targets.iter().enumerate() {
         matcher.add(KeyRange::clone(&target.wanted.range), i as u32);
     }
+
     let mut matched = Vec::new();
     let mut deliveries = 0;
     // For each target, the revision of its last match and that match's index in `hits`.
@@ -344,6 +361,7 @@ fn find_matches(
                 }
             });
         }
+
         if hits.is_empty() {
             continue;
         }
@@ -431,9 +449,11 @@ impl Joining {
         if !state.recent.covers(next) {
             return None;
         }
+
         let mut parts = Vec::new();
         for committed in state.recent.from(next) {
             self.budget = self.budget.checked_sub(committed.events.len())?;
+
             let mut selection: Option<Selection> = None;
             for (place, event) in committed.events.iter().enumerate() {
                 if watcher.wanted.kind(event.kind) && watcher.wanted.range.contains(&event.kv.key) {
@@ -443,12 +463,14 @@ impl Joining {
                     }
                 }
             }
+
             if let Some(selection) = selection {
                 let shared = self.prepared.entry(committed.revision);
                 let events = shared.or_insert_with(|| Arc::new(RevisionEvents::new(committed.clone())));
                 parts.push((events.clone(), selection));
             }
         }
+
         Some(parts)
     }
 }

@@ -62,6 +62,7 @@ impl Shared {
             }
             other => other,
         };
+
         if let Err(error) = &read {
             tracing::error!(
                 event = "watch_values_unreadable",
@@ -69,6 +70,7 @@ impl Shared {
                 "cannot read values for watchers; closing their streams"
             );
         }
+
         let mut read = read.map(|values| values.into_iter());
         for (events, count) in some.iter().zip(counts) {
             let values = match &mut read {
@@ -77,6 +79,7 @@ impl Shared {
             };
             events.resolve(values);
         }
+
         !some.is_empty()
     }
 

@@ -290,10 +290,12 @@ impl State {
             return Err(CreateError::StartNegative);
         }
         let range = watched(&new.key, &new.range_end).ok_or(CreateError::RangeEmpty)?;
+
         let uid = self.uid();
         let Some(stream) = self.streams.get_mut(slot as usize).and_then(Option::as_mut) else {
             return Err(CreateError::DuplicateId);
         };
+
         let id = if new.watch_id == 0 {
             while stream.ids.contains_key(&stream.next_id) {
                 stream.next_id += 1;
@@ -305,9 +307,11 @@ impl State {
         } else {
             new.watch_id
         };
+
         if new.progress_notify && stream.tick_at.is_none() {
             stream.tick_at = Some(self.ticks.add(slot, stream.uid, now));
         }
+
         let (first, progress_from) = match new.start_revision {
             0 => (revision.next(), revision),
             start => (Revision(start), Revision(start)),
@@ -329,6 +333,7 @@ impl State {
             mark: 0,
             mark_at: 0,
         };
+
         let at = match self.free_watchers.pop() {
             Some(at) => {
                 self.watchers[at as usize] = Some(watcher);
@@ -343,6 +348,7 @@ impl State {
             stream.ids.insert(id, at);
         }
         self.watcher_count += 1;
+
         Ok(at)
     }
 

@@ -235,6 +235,7 @@ impl WatchStream {
             taken.poll = Poll::Ready(Err(end.clone()));
             return taken;
         }
+
         let mut bytes = 0;
         while bytes < bytes_max {
             let Some(front) = queue.items.front_mut() else { break };
@@ -248,19 +249,23 @@ impl WatchStream {
                 }
                 break;
             };
+
             queue.bytes -= ready.bytes;
             queue.events -= ready.events;
             bytes += ready.bytes;
             into.push_back(ready.item);
             taken.poll = Poll::Ready(Ok(()));
         }
+
         if queue.parked && queue.bytes <= self.queue.bytes_max / 2 {
             queue.parked = false;
             taken.unpark = true;
         }
+
         if taken.poll.is_pending() && !queue.waker.as_ref().is_some_and(|w| w.will_wake(cx.waker())) {
             queue.waker = Some(cx.waker().clone());
         }
+
         taken
     }
 }
