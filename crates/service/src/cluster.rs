@@ -149,6 +149,7 @@ pub(crate) async fn member_update(
         let ((), members) = change(service, cx, Rpc::MemberUpdate, update).await?;
         return Ok(Body::of(&MemberUpdateResponse { header: Some(service.header_without_revision()), members }));
     }
+
     let members = until(cx.deadline, timed_out, members(service)).await?;
     let wanted = &request.peer_ur_ls;
     let told = &member.peer_urls;
@@ -166,6 +167,7 @@ pub(crate) async fn member_update(
             ),
         ));
     }
+
     Ok(Body::of(&MemberUpdateResponse { header: Some(service.header_without_revision()), members }))
 }
 

@@ -119,11 +119,13 @@ impl Service {
         {
             return Err(stalled(reason));
         }
+
         // A new stream gets the same grace period as an open one, because its client's node may just have crashed.
         let is_leaderless = || if rpc.flow() == Flow::Unary { !self.has_leader() } else { self.node.is_leaderless() };
         if require_leader && is_leaderless() {
             return Err(no_leader());
         }
+
         let client_deadline = timeout.map(|timeout| started + timeout);
         let deadline = client_deadline.into_iter().fold(started + self.request_timeout, Ord::min);
         let caller = connection.caller();
@@ -177,18 +179,21 @@ impl Service {
         if !self.has_caught_up() && (request.reads_data() || request.rpc() == Rpc::Status) {
             Box::pin(self.await_first_catch_up(cx.deadline)).await?;
         }
+
         let generation = self.node.auth_generation();
         let reads = request.reads_data();
         let access = self.checks_access().then(|| Access::of(&request));
         if let Some(access) = &access {
             self.authorize(cx, access).await?;
         }
+
         let copies = self.node.migration_copies();
         if self.node.is_migrating()
             && let Some(response) = migration::proxy::intercept(self, cx, &request).await?
         {
             return Ok(response);
         }
+
         let response = match request {
             Request::Range(request) => kv::range(self, cx, request).await,
             Request::Put(request) => kv::put(self, cx, request).await,
@@ -196,6 +201,7 @@ impl Service {
             Request::Txn(request) => kv::txn(self, cx, request).await,
             other => self.execute_other_boxed(cx, other).await,
         }?;
+
         if reads && self.node.auth_generation() != generation {
             self.check_not_copied(copies)?;
             self.reauthorize(cx, access.as_ref())?;

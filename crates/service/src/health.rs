@@ -64,6 +64,7 @@ pub(crate) async fn watch(
     sink: &mut dyn Responses,
 ) -> Result<(), Status> {
     let request: HealthCheckRequest = requests.single().await?;
+
     let mut stalls = service.node.watch_stall();
     let mut sent = None;
     loop {
@@ -75,6 +76,7 @@ pub(crate) async fn watch(
         if is_last {
             return Err(server_stopped());
         }
+
         tokio::select! {
             biased;
             () = sink.gone() => return Err(cancelled()),

@@ -29,6 +29,7 @@ pub(crate) async fn node_status(service: &Service, _: &RequestContext, _: Status
     }
     errors.extend(status.quorum_lost);
     errors.extend(status.alarms.iter().map(|(member, kind)| format!("memberID:{member} alarm:{}", alarm_name(*kind))));
+
     Ok(Body::of(&StatusResponse {
         header: Some(service.header()),
         version: versions::of(&service.node).server.to_owned(),
@@ -84,12 +85,14 @@ pub(crate) async fn move_leader(
     if !node.is_primary() {
         return Err(Status::new(Code::FailedPrecondition, "etcdserver: not leader"));
     }
+
     if request.target_id != node.identity().member_id() {
         let target = node.member(request.target_id).await.filter(|member| !member.learner);
         let name = target.and_then(|member| node.node_of_member(member.id));
         let Some(name) = name else {
             return Err(Status::new(Code::FailedPrecondition, "etcdserver: bad leader transferee"));
         };
+
         let late = || Status::new(Code::Unknown, "etcdserver: request timed out, leader transfer took too long");
         let moved = until(cx.deadline, late, node.move_primary(Some(name.clone()))).await?;
         let primary = moved
@@ -102,6 +105,7 @@ pub(crate) async fn move_leader(
         // This only keeps leadership here for a while, so its failure does not matter.
         let _ = until(cx.deadline, timed_out, node.move_primary(Some(node.identity().node_id.clone()))).await;
     }
+
     Ok(Body::of(&MoveLeaderResponse { header: None }))
 }
 

@@ -197,6 +197,7 @@ impl Metrics {
         let received =
             counters(&registry, "grpc_server_msg_received_total", "Messages received from clients.", labels)?;
         let sent = counters(&registry, "grpc_server_msg_sent_total", "Messages sent to clients.", labels)?;
+
         let seconds = register(
             &registry,
             HistogramVec::new(
@@ -212,6 +213,7 @@ impl Metrics {
                 &["type", "success"],
             )?,
         )?;
+
         let calls = Rpc::ALL
             .iter()
             .map(|rpc| {
@@ -231,6 +233,7 @@ impl Metrics {
                 }
             })
             .collect();
+
         let panics = counter(&registry, "netsy_handler_panics_total", "Requests that panicked, which is a bug.")?;
         let client_api_versions = counters(
             &registry,
@@ -242,6 +245,7 @@ impl Metrics {
             counter(&registry, "etcd_server_health_failures", "Requests to /health that reported a failure.")?,
             counter(&registry, "etcd_server_health_success", "Requests to /health that reported a healthy node.")?,
         ];
+
         Ok(Self(Arc::new(Inner {
             registry,
             calls,

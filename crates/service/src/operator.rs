@@ -226,6 +226,7 @@ fn encoded(view: netsy_node::ClusterView) -> wire::ClusterView {
         stopped: node.stopped,
         log_end: node.log_end.map(|index| index.0),
     });
+
     wire::ClusterView {
         cluster_id: view.cluster_id,
         seen_by: view.seen_by.as_str().to_owned(),

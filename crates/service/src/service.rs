@@ -116,6 +116,7 @@ impl Service {
             started: Instant::now(),
             this: this.clone(),
         });
+
         service.node.set_forwarded(Arc::new(FromPeers { service: service.clone() }));
         netsy_runtime::spawn(service.clone().catch_up());
         netsy_runtime::spawn(write_history::record(service.this.clone()));

@@ -37,6 +37,7 @@ pub(crate) async fn snapshot(
 ) -> Result<(), Status> {
     let SnapshotRequest {} = requests.single().await?;
     service.metrics.received(Rpc::Snapshot);
+
     // As in etcd, a member without a leader can still be backed up. With one, the file has every acknowledged write.
     if service.has_leader() {
         until(cx.deadline, timed_out, service.node.read_index()).await?.map_err(status)?;
@@ -47,16 +48,20 @@ pub(crate) async fn snapshot(
         ));
     }
     Access::Root.check(&service.node, &service.node.auth(), &cx.caller)?;
+
     let permit =
         service.snapshots.clone().try_acquire_owned().map_err(|_| status(Unavailable::TooManyRequests.into()))?;
     let state = until(cx.deadline, timed_out, service.node.export_state()).await?.map_err(status)?;
+    // Permissions may have changed while the export waited.
     Access::Root.check(&service.node, &state.auth, &cx.caller)?;
     migration::check_serves(state.migration(), migration::copies(state.migration()))?;
+
     let (blobs, mut ready) = mpsc::channel(BLOBS_AHEAD);
     let writing = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         write(state, STORAGE_VERSION, blobs)
     });
+
     let send = async {
         while let Some(body) = ready.recv().await {
             tokio::time::timeout(BLOB_TIMEOUT, responses.send_body(body)).await.map_err(|_| not_read())??;
@@ -69,6 +74,7 @@ pub(crate) async fn snapshot(
         sent = send => sent?,
         () = service.draining() => return Err(server_stopped()),
     }
+
     service.node.metrics().etcd.snapshot_transfers.observe_duration(cx.started.elapsed());
     let written = writing.await.map_err(io::Error::other).flatten();
     written.map_err(|error| Status::new(Code::Unavailable, format!("netsy: the snapshot is incomplete: {error}")))

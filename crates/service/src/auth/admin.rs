@@ -30,6 +30,7 @@ pub(crate) async fn authenticate(
     if !auth.is_enabled() {
         return Err(refused(AuthError::NotEnabled));
     }
+
     let Ok(user) = auth.user(&request.name) else {
         // Unlike a wrong password, this costs the client no time.
         if let Some(not_logged) = service.authenticator.unknown_users.allow() {
@@ -41,6 +42,7 @@ pub(crate) async fn authenticate(
     if user.no_password {
         return Err(refused(AuthError::NoPasswordUser));
     }
+
     let matches = service.authenticator.passwords.matches(request.password.into_bytes(), user.password_hash.clone());
     // A burst of logins is served in turn, which may take longer than the server's own deadline.
     let matches = match cx.client_deadline {
@@ -51,6 +53,7 @@ pub(crate) async fn authenticate(
         tracing::warn!(event = "login_failed", user = logged_name(&request.name), "a login had the wrong password");
         return Err(refused(AuthError::AuthFailed));
     }
+
     let token = service.authenticator.tokens.issue(request.name, &auth, &service.node).await?;
     Ok(Body::of(&AuthenticateResponse { header: Some(service.header()), token }))
 }
@@ -64,6 +67,7 @@ pub(crate) async fn query(service: &Service, cx: &RequestContext, request: Reque
     };
     // A lagging node may have learned only now that authentication is enabled.
     Access::of(&request).check(&service.node, &auth, &cx.caller)?;
+
     let header = Some(service.header());
     Ok(match request {
         Request::AuthStatus(_) => {

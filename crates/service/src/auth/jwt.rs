@@ -91,6 +91,7 @@ impl Jwt {
                 _ => return Err(format!("{option:?} is not one of pub-key=, priv-key=, sign-method= and ttl=")),
             }
         }
+
         let has_private = private.is_some();
         let keys = match method.parse() {
             Ok(algorithm @ (Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)) => {
@@ -112,6 +113,7 @@ impl Jwt {
                 ));
             }
         };
+
         let jwt = Self { keys, ttl };
         let probe = Claims { username: String::new(), revision: 0, exp: None, jti: None };
         if has_private && jwt.sign(&probe).and_then(|token| jwt.verify(&token)).is_none() {

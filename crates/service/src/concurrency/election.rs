@@ -82,12 +82,14 @@ pub(crate) async fn observe(
 ) -> Result<(), Status> {
     let LeaderRequest { name } = requests.single().await?;
     service.metrics.received(Rpc::Observe);
+
     let mut sent = None;
     loop {
         let mut current = leader_at(service, cx, &name, None).await?;
         let RangeRequest { key, range_end, .. } = queue_end(&name, SortOrder::Ascend);
         let mut changes = Changes::new(service, cx.require_leader);
         changes.watch(key, range_end, current.header.unwrap_or_default().revision);
+
         // Ends when a compaction has overtaken the stream, which then starts again from the current leader.
         loop {
             if current.kv.is_some() && current.kv != sent {
@@ -95,6 +97,7 @@ pub(crate) async fn observe(
                 service.metrics.sent(Rpc::Observe);
                 sent = current.kv;
             }
+
             let revision = tokio::select! {
                 biased;
                 () = responses.gone() => return Err(crate::errors::cancelled()),
@@ -102,6 +105,7 @@ pub(crate) async fn observe(
                 revision = changes.next() => revision?,
             };
             let Some(revision) = revision else { break };
+
             current = match leader_at(service, cx, &name, Some(revision)).await {
                 Err(status) if status.code == Code::OutOfRange => break,
                 found => found?,

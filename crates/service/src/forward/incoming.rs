@@ -42,6 +42,7 @@ impl Forwarded for FromPeers {
                 let status = Status::unimplemented(format!("{} is not served by netsy", request.path));
                 return ForwardReply::Status(call_status(&status));
             };
+
             let span = span::begin_forwarded(rpc, &from.node_id, &request.trace);
             let outcome = within(span.clone(), serve(&service, &from, rpc, request)).await;
             let outcome = match outcome {
@@ -49,6 +50,7 @@ impl Forwarded for FromPeers {
                 Err(status) => Err(status),
             };
             span::record_status(span.as_ref(), outcome.as_ref().err().map_or(Code::Ok, |status| status.code));
+
             match outcome {
                 Ok(message) => ForwardReply::Answer(message),
                 Err(status) if Cause::of(&status) == Cause::NotPrimary => ForwardReply::NotRun(NotRun {

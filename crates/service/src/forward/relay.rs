@@ -123,6 +123,7 @@ async fn send(
     if let Err(refused) = until(cx.deadline, timed_out, reserved).await.and_then(|reserved| reserved.map_err(status)) {
         return ForwardOutcome::Done(Err(refused));
     }
+
     let span = trace::current().map(|span| span.call("forward", primary));
     // Boxed, as each nested future would otherwise store its own copy.
     let request = Box::new(ForwardRequest {
@@ -134,6 +135,7 @@ async fn send(
         token: encode_client(&cx.caller, cx.origin),
         trace: span.as_ref().map(Span::headers).unwrap_or_default(),
     });
+
     let target = is_idempotent(rpc).then(|| primary.clone());
     let outcome = tokio::select! {
         biased;
@@ -142,6 +144,7 @@ async fn send(
         () = service.node.leader_changed(&target), if target.is_some() => return ForwardOutcome::Retry,
     };
     drop(span);
+
     match outcome {
         Ok(Outcome::Answer { begin, rest }) => {
             ForwardOutcome::Done(adopt_response(service, cx, rpc, begin, rest, reservation).await)
@@ -187,10 +190,12 @@ async fn adopt_response(
         }
         _ => with_own_header(begin, service.node.identity().member_id(), Revision(i64::MAX))?,
     };
+
     let length = begin.len() + rest.iter().map(Bytes::len).sum::<usize>();
     // The write is committed, so the error must not say that it was refused.
     let adopted = service.node.response_budget().adopt(&mut reservation, length);
     until(cx.deadline, timed_out, adopted).await?.map_err(|_| timed_out())?;
+
     if let Some(revision) = revision {
         // Ignore a timeout or a shutdown: the write is committed regardless.
         let latest = cx.deadline.min(Instant::now() + CATCH_UP_MAX);
@@ -200,6 +205,7 @@ async fn adopt_response(
             until(latest, timed_out, service.node.wait_revision(revision)).await
         };
     }
+
     let mut framed = BytesMut::with_capacity(PREFIX_BYTES + begin.len());
     put_prefix(&mut framed, length);
     framed.extend_from_slice(&begin);

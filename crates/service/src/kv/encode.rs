@@ -40,6 +40,7 @@ pub(crate) fn range_response(
             return LazyMessage::range(Some(header), result).into_body(reservation);
         }
     }
+
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + length);
     put_prefix(&mut out, length);
     head.encode_raw(&mut out);
@@ -141,6 +142,7 @@ impl Iterator for Pieces {
             put_kv_tail(&kv, self.out.bytes());
             return Some(value);
         }
+
         let out = self.out.bytes();
         while out.len() < PIECE_BYTES {
             let next = match self.segments.front_mut() {
@@ -155,6 +157,7 @@ impl Iterator for Pieces {
                 self.segments.pop_front();
                 continue;
             };
+
             put_kv_head(field, &kv, out);
             match &kv.value {
                 ValueRef::Here(value) if value.len() >= OWN_PIECE_BYTES => {
@@ -165,6 +168,7 @@ impl Iterator for Pieces {
             }
             put_kv_tail(&kv, out);
         }
+
         if out.is_empty() {
             return None;
         }

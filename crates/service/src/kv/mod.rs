@@ -94,11 +94,13 @@ pub(crate) async fn txn(service: &Service, cx: &RequestContext, request: TxnRequ
                 None,
             )
         };
+
         timing.ended(true);
         service.node.metrics().etcd.operations.read_txn(compares, &result);
         let header = service.header_at(revision, service.node.term());
         return Ok(txn_response(header, result, reservation)?.with_slot(slot));
     }
+
     let mut reservation = Reservation::default();
     let written = write_reserved(service, cx, RequestType::Txn, WriteRequest::Txn(request), &mut reservation).await?;
     let Outcome::Txn(result) = written.outcome else { return Err(wrong_outcome("transaction")) };

@@ -63,12 +63,15 @@ async fn send_slices(
     if service.checks_access() {
         service.authorize(cx, &access).await?;
     }
+
     let copies = service.node.migration_copies();
     migration::proxy::before_read(service, cx, request.serializable, request.revision).await?;
+
     // Bounds the connection's long responses; see `long_read`.
     let _slot = cx.connection.long_reads.clone().acquire_owned().await.ok();
     service.node.metrics().etcd.operations.range();
     let deadline = Instant::now() + service.request_timeout;
+
     if request.sort_target != SortTarget::Key as i32 {
         // Without a sort order, Range sorts by the target. Only the whole result can be sorted, so it is one slice.
         if !request.serializable {
@@ -77,6 +80,7 @@ async fn send_slices(
         let (result, reservation) = while_connected(sink, service.node.range_reserved(&request, true)).await?;
         service.check_not_copied(copies)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
+
         let header = Some(service.header_at(result.header_revision, service.node.term()));
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, result));
         service.metrics.sent(Rpc::RangeStream);
@@ -84,8 +88,10 @@ async fn send_slices(
         observed.add_response(&body);
         return sink.send_body(body).await;
     }
+
     let pages = service.node.range_pages(request, FIRST_KEYS);
     let mut pages = until(deadline, timed_out, pages).await?.map_err(status)?;
+
     let mut keys = FIRST_KEYS;
     let mut reservation = Reservation::default();
     let mut compacted = None;
@@ -93,6 +99,7 @@ async fn send_slices(
     while let Some(mut slice) = while_connected(sink, pages.next_reserved(keys, &mut reservation)).await? {
         service.check_not_copied(copies)?;
         access.check(&service.node, &service.node.auth(), &cx.caller)?;
+
         keys = next_keys(keys, &slice, service.request_bytes_max);
         let header = if !pages.is_finished() {
             // Only the last message carries the header, `more` and `count`.
@@ -105,6 +112,7 @@ async fn send_slices(
         let message = LazyMessage::default().nested(RANGE_RESPONSE, LazyMessage::range(header, slice));
         let body = message.into_body(std::mem::take(&mut reservation))?;
         observed.add_response(&body);
+
         // The stream is finite, so a graceful stop waits for it, as for a Range.
         let mut sending = sink.send_body(body);
         loop {
@@ -118,6 +126,7 @@ async fn send_slices(
         fail_if_compacted(&pages, &mut compacted)?;
         service.metrics.sent(Rpc::RangeStream);
     }
+
     Ok(())
 }
 

@@ -51,6 +51,7 @@ pub(crate) async fn time_to_live(
 ) -> Result<Body, Status> {
     let requested = service.node.lease_time_to_live(LeaseId(request.id), request.keys);
     let found = until(cx.deadline, timed_out, requested).await?.map_err(status)?;
+
     // Keys may have been attached since the request was authorized.
     let auth = service.node.auth();
     found
@@ -58,6 +59,7 @@ pub(crate) async fn time_to_live(
         .flat_map(|info| &info.keys)
         .try_for_each(|key| auth.require_read(&cx.caller, key, &[]))
         .map_err(refused)?;
+
     let header = Some(service.header());
     let response = match found {
         Some(info) => LeaseTimeToLiveResponse {

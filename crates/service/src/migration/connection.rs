@@ -203,6 +203,7 @@ impl Member {
         request: Q,
     ) -> BoxFuture<'_, Result<Streaming<M>, Failure>> {
         *self.traffic.sent.lock().entry(rpc.method().to_owned()).or_default() += 1;
+
         let mut requests = self.requests.clone();
         let token = self.token.clone();
         let send = tower::service_fn(move |mut request: Request<Body>| {
@@ -213,6 +214,7 @@ impl Member {
             }
             requests.send_request(request).boxed()
         });
+
         let mut grpc =
             tonic::client::Grpc::with_origin(send, self.origin.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let path = PathAndQuery::from_static(rpc.path());

@@ -56,6 +56,7 @@ impl Follower<'_> {
         let (mut image, file) = self.download().await?;
         self.shared.report("copy", Ok(()));
         self.commit(vec![Step::Grant(take(&mut image.leases))]).await?;
+
         let own = self.node.export_state().await?;
         let (batches, mut ready) = mpsc::channel(1);
         let is_first = own.revision.0 == 1;
@@ -64,8 +65,10 @@ impl Follower<'_> {
             self.commit(batch).await?;
         }
         let mut image = reading.await?;
+
         let compaction = Step::Compact(image.compact_revision);
         let auth = Step::Auth(take(&mut image.records));
+
         // etcd may have been restored since the earlier part was copied.
         if is_first {
             drop(image);
@@ -76,8 +79,10 @@ impl Follower<'_> {
             }
         }
         file.free().await;
+
         self.shared.progress.begin("applying the writes made during the copy");
         spool.replay(self.node.revision(), &self.shared.progress, |steps| self.commit_revisions(steps)).await?;
+
         // The revision from before the copy would show no lag. With 0, `follow` waits for the next poll.
         self.etcd.last_revision.store(0, Ordering::Relaxed);
         // Nothing is served before this commit.
@@ -103,6 +108,7 @@ impl Follower<'_> {
         let (mut image, file) = self.download().await?;
         let leases = take(&mut image.leases);
         let records = take(&mut image.records);
+
         let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.node.wait_revision(image.revision));
         let Ok(caught_up) = caught_up.await else {
             return refuse(format!(
@@ -111,13 +117,16 @@ impl Follower<'_> {
             ));
         };
         caught_up.and(own.extend().await)?;
+
         if let Some(difference) = blocking(move || image.difference(&own)).await? {
             return Err(MigrationError::Diverged(format!(
                 "{difference}; check etcd with `etcdctl endpoint hashkv --cluster`, and start again on an empty bucket"
             )));
         }
+
         // Before the fence, whose commits would wait for it.
         file.free().await;
+
         for (id, ttl_seconds) in leases {
             self.shared.grants.note(id, ttl_seconds);
         }

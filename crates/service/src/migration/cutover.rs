@@ -65,6 +65,7 @@ impl Follower<'_> {
     async fn fence(&self, member: &Member, fencing: &Arc<Migration>) -> Result<Vec<Step>, MigrationError> {
         member.set_fence(fencing.fence(), AlarmAction::Activate).await?;
         let revision = self.etcd.revision(member, 0).await?;
+
         let auth = self.node.auth();
         let ((), (), auth_differs, compacted) = tokio::try_join!(
             self.node.wait_revision(revision).err_into::<MigrationError>(),
@@ -76,6 +77,7 @@ impl Follower<'_> {
         if auth_differs {
             return refuse("etcd's users or roles have just changed: try again");
         }
+
         let leases = loop {
             // etcd's leader reports the TTLs, and may apply a grant later than this member.
             let leases = self.lease_changes(member).await?;
@@ -89,6 +91,7 @@ impl Follower<'_> {
                 id.0
             ));
         }
+
         let done = transition(fencing, Migration { final_revision: revision.0, ..fencing.entering(State::Done) });
         Ok(vec![Step::Compact(compacted), Step::Grant(leases.granted), Step::Revoke(leases.ended), done])
     }

@@ -90,6 +90,7 @@ impl Etcd {
             // A member that was paused can serve one stale read, which must not end the migration.
             header = member.probe(at, false).await?;
         }
+
         let found = header.cluster_id;
         let wanted = self.cluster_id;
         if found != wanted {
@@ -97,6 +98,7 @@ impl Etcd {
                 "it belongs to cluster {found:x}, not {wanted:x}: name the members of one etcd"
             )));
         }
+
         if header.revision < own {
             let why = format!(
                 "etcd is at revision {}, behind netsy's {own}, so one of them was restored or recovered: start again on \
@@ -107,6 +109,7 @@ impl Etcd {
             self.behind.send_replace(Some(why.clone()));
             return Err(Failure::NotRun(why));
         }
+
         self.last_revision.fetch_max(header.revision, Ordering::Relaxed);
         Ok(Revision(header.revision))
     }

@@ -231,6 +231,7 @@ impl Follower<'_> {
         if is_aborted && record.attempts == 0 {
             return Ok(());
         }
+
         let member = self.etcd.member().await?;
         for alarm in member.alarms().await? {
             if record.has_abandoned(alarm.member_id) {
@@ -245,6 +246,7 @@ impl Follower<'_> {
                 return Err(MigrationError::ForgottenFence);
             }
         }
+
         if record.has_abandoned(record.fence()) {
             self.shared.lifted.fetch_max(record.attempts, Ordering::Relaxed);
         }

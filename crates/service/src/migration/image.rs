@@ -64,6 +64,7 @@ impl EtcdImage {
         let mut changes = self.outdated_keys(&own)?;
         // It keeps compacted rows from being deleted.
         drop(own);
+
         self.progress.begin("copying keys");
         self.file.for_each(&mut |revision, _, mutation| {
             if revision < current || !mutation.is_key_change() {
@@ -77,6 +78,7 @@ impl EtcdImage {
             changes.push(mutation);
             Ok(())
         })?;
+
         if !changes.is_empty() {
             visit(current, changes)?;
         }
@@ -90,6 +92,7 @@ impl EtcdImage {
         if own.revision >= self.compact_revision || own.revision == Revision(1) {
             return Ok(deletes);
         }
+
         let mut complete = vec![];
         self.file.for_each(&mut |revision, _, mutation| {
             if let Mutation::Put { key, .. } | Mutation::Delete { key } = &mutation
@@ -101,6 +104,7 @@ impl EtcdImage {
             Ok(())
         })?;
         complete.sort_unstable();
+
         own.for_each_key(|change| {
             if let RowMutation::Put { key, .. } = change.what
                 && own.is_live_at(&change, own.revision)
@@ -117,6 +121,7 @@ impl EtcdImage {
     /// because the result is logged.
     pub fn difference(mut self, own: &StateExport) -> io::Result<Option<String>> {
         self.progress.begin("comparing keys");
+
         let mut count = 0;
         let mut first = None;
         own.for_each_value(|change| {
@@ -137,6 +142,7 @@ impl EtcdImage {
             }
             Ok(())
         })?;
+
         let missing = self.keys.values().map(|(revision, _)| (*revision, "is missing in netsy")).min();
         Ok(first.or(missing).map(|(revision, how)| {
             let at = self.revision;

@@ -75,6 +75,7 @@ pub(crate) async fn check_cutover(
         return Err(status(Unavailable::NotPrimary.into()));
     }
     let record = node.migration().filter(|record| record.is_pending()).ok_or_else(|| declined(NOT_FOLLOWING))?;
+
     let mut check = CutoverCheck::default();
     if request.wants_warnings {
         check.warnings = until(cx.deadline, timed_out, warnings(node, &record)).await?;
@@ -82,6 +83,7 @@ pub(crate) async fn check_cutover(
     if let Some(options) = request.start {
         request_cutover(service, &record, options, true).map_err(declined)?;
     }
+
     // Read first: once it is false, the outcome is there.
     check.running = shared.cutover.borrow().as_ref().is_some_and(|running| running.is_dry_run);
     let outcome = shared.dry_run.lock().clone();
@@ -124,6 +126,7 @@ async fn follow(
     if !(1..=URLS_MAX).contains(&endpoints.len()) {
         return refuse(format!("--from has {} URLs: name each of etcd's members once", endpoints.len()));
     }
+
     let to = match &from {
         Some(record) if record.state() == State::Aborted => record.entering(State::Copying),
         Some(record) => Migration::clone(record),
@@ -139,6 +142,7 @@ async fn follow(
         }
     };
     let to = Migration { endpoints, ..to };
+
     preflight::check_everywhere(node, &to).await?;
     Ok(node.mirror(term, vec![Step::Transition { from, to }]).await?)
 }
@@ -158,6 +162,7 @@ fn request_cutover(
             options.metrics_urls.len()
         ));
     }
+
     let is_new = service.migrator.cutover.send_if_modified(|running| {
         let is_new = running.is_none();
         if is_new {

@@ -61,15 +61,18 @@ impl Census {
             let Ok((own, responses)) = tokio::time::timeout(pause_max, paused).await else {
                 return refuse(format!("etcd's metrics took more than {pause_max:?}, which is --max-pause"));
             };
+
             // etcd has read its counters before it sends the headers.
             let pages = try_join_all(responses?.into_iter().map(read_page)).await;
             let mut census = Self { own, ..Self::default() };
             urls.iter()
                 .zip(pages?)
                 .try_for_each(|(url, page)| census.add(&page).or_else(|why| refuse(format!("{url}: {why}"))))?;
+
             check_all_named(&*etcd.member().await?, &census.members).await?;
             Ok(census)
         };
+
         take.await.or_else(|why| {
             refuse(format!(
                 "cannot tell whether etcd has other clients: {why}; name every member's metrics URL in --metrics-from, or \
@@ -85,10 +88,12 @@ impl Census {
         if !page.contains("\ngrpc_server_started_total{") {
             return Err("its metrics have no request counters");
         }
+
         if !self.members.insert(id) {
             return Ok(());
         }
         self.near_quota = self.near_quota.or(could_lose_fence(page).then_some(id));
+
         for (series, value) in page.lines().filter_map(|line| line.rsplit_once(' ')) {
             let value: f64 = value.parse().unwrap_or_default();
             let counters = match series.split('{').next() {
@@ -100,12 +105,14 @@ impl Census {
                 }
                 _ => continue,
             };
+
             if let Some((service, method)) = label(series, "grpc_service").zip(label(series, "grpc_method"))
                 && SERVICES.contains(&service)
             {
                 *counters.entry(method.to_owned()).or_default() += value as u64;
             }
         }
+
         Ok(())
     }
 

@@ -208,12 +208,15 @@ impl Proxy<'_> {
             let bytes = service.node.estimate_result(estimate).await;
             service.node.response_budget().resize(&mut reservation, bytes).await.map_err(status)?;
         }
+
         // The permission to use a lease depends on its keys.
         if service.node.auth().require_root(&self.cx.caller).is_err() {
             catch_up(service, 0).await?;
         }
+
         while let Some((record, etcd)) = self.following().await? {
             service.node.authorize_write(&self.cx.caller, &write).map_err(refused)?;
+
             let send = async {
                 let member = etcd.trusted_member().await?;
                 if let WriteRequest::LeaseGrant { id, ttl_seconds, .. } = write {
@@ -230,6 +233,7 @@ impl Proxy<'_> {
                     continue;
                 }
             };
+
             if let Some(timing) =
                 RequestType::of_write(self.rpc).and_then(|what| crate::kv::timing(service, self.cx, what))
             {
@@ -237,6 +241,7 @@ impl Proxy<'_> {
             }
             return outcome;
         }
+
         Ok(None)
     }
 

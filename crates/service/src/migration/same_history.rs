@@ -30,6 +30,7 @@ pub(super) async fn check_keys(node: &Node, member: &Member, own: Revision) -> R
     if member.is_trusted() {
         return Ok(own);
     }
+
     let all = Bytes::from_static(&[0]);
     let request = RangeRequest {
         key: all.clone(),
@@ -46,10 +47,12 @@ pub(super) async fn check_keys(node: &Node, member: &Member, own: Revision) -> R
         }
         outcome => outcome?,
     };
+
     let ours = node.range_applied(&request).await?;
     if theirs.count != ours.count || !are_same_keys(&theirs.kvs, &ours.kvs) {
         return Err(diverged(own.0));
     }
+
     let compacted = member.compact_revision(node.compact_revision(), own).await?;
     let first = (compacted.0.max(1) + 1).max(own.0 + 1 - REVISIONS_MAX);
     if first > own.0 {

@@ -53,11 +53,13 @@ impl Spool {
                     frame.events.extend(response.events);
                 }
             }
+
             if bytes > 0 {
                 let frame = frame.encode_to_vec();
                 self.file.append([&(frame.len() as u64).to_le_bytes()[..], &frame].concat()).await?;
             }
         }
+
         Err(MigrationError::Watch(format!("the recorded changes exceed {} bytes", self.bytes_max)))
     }
 
@@ -80,6 +82,7 @@ impl Spool {
             }
             is_behind = batch.is_full();
             let steps = batch.take();
+
             for step in &steps {
                 let &Step::Revision(revision, _) = step else { continue };
                 // During a copy, the store would take a gap for a compaction.
@@ -88,6 +91,7 @@ impl Spool {
                 }
                 last = last.max(revision);
             }
+
             commit(steps).await?;
         }
         Ok(())

@@ -55,6 +55,7 @@ impl Follower<'_> {
             () = member.retired() => return Err(has_failed(&member)),
             first = check_keys(self.node, &member, start) => first?,
         };
+
         let mut responses = member.watch_all(first).await?;
         let mut batch = Batch::default();
         loop {
@@ -74,6 +75,7 @@ impl Follower<'_> {
                 *stall_timeout = STALL_TIMEOUT_MAX.min(limit * 2);
                 return Err(MigrationError::Watch(format!("{} has not sent its changes within {limit:?}", member.url)));
             }
+
             while let Some(response) = next.take() {
                 let response: WatchResponse = response.map_err(watch_error)?.ok_or(MigrationError::WatchEnded)?;
                 if response.compact_revision > start.0 {
@@ -86,10 +88,12 @@ impl Follower<'_> {
                     member.retire();
                     return Err(MigrationError::Watch(format!("etcd cancelled the watch: {}", response.cancel_reason)));
                 }
+
                 check_events(self.node, &member, &response.events, start).await?;
                 batch.add(response);
                 next = if batch.is_full() { None } else { member.next(&mut responses).now_or_never() };
             }
+
             self.commit_revisions(batch.take()).await?;
             if member.is_trusted() && (self.node.revision() > start || !self.is_behind()) {
                 *stall_timeout = STALL_TIMEOUT;

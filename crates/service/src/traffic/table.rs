@@ -67,12 +67,14 @@ impl Table {
             micros: took.as_micros() as u64,
             ..RequestLoad::default()
         };
+
         let mut shard = self.shards[SHARD.with(|shard| *shard)].lock();
         let Shard { row_key, periods } = &mut *shard;
         let period = &mut periods[number as usize % PERIODS];
         if period.number < number {
             *period = Period { number, rows: BTreeMap::new() };
         }
+
         write_row_key(row_key, sample, prefix);
         if let Some(row) = period.rows.get_mut(row_key.as_slice()) {
             row.add_load(&load);

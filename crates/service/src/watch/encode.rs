@@ -113,6 +113,7 @@ impl Encoder {
                 length += events[end].len();
                 end += 1;
             }
+
             let fragment = end < events.len();
             let revision = if fragment { Revision(revisions.start().0 - 1) } else { *revisions.end() };
             self.put(to.watch_id, revision, fragment, length, events[first..end].iter().copied(), out)?;
@@ -143,6 +144,7 @@ impl Encoder {
                 ),
             ));
         }
+
         out.reserve(PREFIX_BYTES + length);
         put_prefix(out, length);
         out.put_slice(header);

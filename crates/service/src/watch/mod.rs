@@ -58,6 +58,7 @@ pub(crate) async fn watch(
         // Boxed, so that the future of a stream stays small.
         Box::pin(caught_up(service, cx.require_leader, responses)).await?;
     }
+
     let identity = service.node.identity();
     let origin = Origin {
         cluster_id: identity.cluster_id,
@@ -66,6 +67,7 @@ pub(crate) async fn watch(
     };
     let stream = service.node.watch_hub().open(cx.require_leader);
     let session = Session::new(stream, requests, origin.encoder(), Some(Guard::new(service, cx, addr, token)));
+
     let stopped = async {
         tokio::select! {
             biased;

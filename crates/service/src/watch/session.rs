@@ -124,6 +124,7 @@ impl<'a> Session<'a> {
                 self.received += 1;
                 self.request(request);
             }
+
             if self.half_closed {
                 return Ok(());
             }
