@@ -62,6 +62,7 @@ fn verified_fields(what: &str, bytes: &[u8]) -> Result<Option<serde_json::Value>
         let size = bytes.len();
         return Err(ManifestError::Invalid(format!("{what} has {size} bytes, at most {JSON_BYTES_MAX} are read")));
     }
+
     // Check the version first: this binary cannot validate the fields of a newer schema.
     #[derive(Deserialize)]
     struct Versioned {
@@ -76,10 +77,12 @@ fn verified_fields(what: &str, bytes: &[u8]) -> Result<Option<serde_json::Value>
              use a newer netsy"
         )));
     }
+
     // One flipped bit turns version 3 into 2, so a checksum is verified wherever there is one.
     if version != CHECKSUMMED_SCHEMA_VERSION && checksum.is_none() {
         return Ok(None);
     }
+
     let mut fields: Extra = serde_json::from_slice(bytes).map_err(bad)?;
     let stored = fields.shift_remove(CHECKSUM_FIELD);
     let content = serde_json::Value::Object(fields);
@@ -253,6 +256,7 @@ impl JsonObject for ClusterManifest {
         self.check_feature_level()?;
         self.check_elections()?;
         self.check_encryption()?;
+
         if self.term.0 == 0 || self.config_version == 0 {
             return bad(format!("term {} and config_version {} begin at 1", self.term, self.config_version));
         }
@@ -262,11 +266,13 @@ impl JsonObject for ClusterManifest {
         if self.copies_min == 0 {
             return bad("copies_min is 0: a write is on at least 1 disk".to_string());
         }
+
         let mut names: Vec<&NodeId> = self.voters.iter().map(|voter| &voter.node_id).collect();
         names.sort();
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             return bad(format!("voter {} stands twice", pair[0]));
         }
+
         let mut ids: Vec<&MemberId> = self.members.values().collect();
         ids.sort();
         if let Some(pair) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -453,6 +459,7 @@ impl JsonObject for SnapshotManifest {
                 self.seq, self.term, self.revision, self.next_position
             ));
         }
+
         let mut before = TermRun { term: Term(0), last_index: LogIndex(0) };
         for run in &self.runs {
             if run.term <= before.term || run.last_index <= before.last_index || run.term > self.term {
@@ -463,9 +470,11 @@ impl JsonObject for SnapshotManifest {
         if before.last_index != self.last_index {
             return bad(format!("its runs end at index {}", before.last_index));
         }
+
         if self.base.is_some_and(|base| base >= self.last_index) {
             return bad("its base is not older".to_string());
         }
+
         let mut at = Position(0);
         let mut rows = 0u64;
         let mut digest = 0;
@@ -485,6 +494,7 @@ impl JsonObject for SnapshotManifest {
             rows = rows.saturating_add(part.rows);
             digest = crate::format::crc::combine(digest, part.rows_crc, part.rows_bytes);
         }
+
         if at >= self.next_position {
             return bad(format!("its parts reach position {at}, next_position is {}", self.next_position));
         }

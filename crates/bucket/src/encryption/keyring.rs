@@ -128,6 +128,7 @@ impl KeySettings {
                     attempts.push(async move { (key.name(), wrapping::unwrap(&**key, object.id, wrapping).await) });
                 }
             }
+
             let mut kind = ErrorKind::Refused;
             let mut reasons = vec![];
             while let Some((name, unwrapped)) = attempts.next().await {
@@ -139,6 +140,7 @@ impl KeySettings {
                     }
                 }
             }
+
             reasons.sort();
             reasons.dedup();
             let id = object.id;
@@ -283,10 +285,12 @@ impl Keyring {
             if self.current().is_some() {
                 return Ok(self.current());
             }
+
             let mut stored = vec![];
             for id in KeyObject::list(&*self.bucket).await? {
                 stored.push(KeyObject::read(&*self.bucket, id).await?.0);
             }
+
             let id = match stored.iter().max_by_key(|object| object.created_at) {
                 Some(newest) => {
                     let wrappings = self.settings.wrap(&*self.key(newest.id).await?).await?;
@@ -302,6 +306,7 @@ impl Keyring {
                     object.id
                 }
             };
+
             // A manifest that another node wrote meanwhile takes precedence.
             self.current.send_if_modified(|current| current.is_none() && current.replace(id).is_none());
             Ok(self.current())

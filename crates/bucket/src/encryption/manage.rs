@@ -158,6 +158,7 @@ pub async fn rewrap_below(
 pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
     let name = layout::data_key(object.id);
     let present = retried(backup, || backup.get(&name)).await?;
+
     let merged = match present.as_ref().map(|present| KeyObject::from_json(&present.bytes)) {
         Some(Ok(mut own)) if own.id == object.id => {
             let known = own.wrappings.len();
@@ -177,6 +178,7 @@ pub async fn merge(object: &KeyObject, backup: &dyn Bucket) -> Result<()> {
         // Missing or damaged.
         _ => object.clone(),
     };
+
     let is_written = merged.write(backup, present.as_ref().map(|present| &present.version)).await?;
     if is_written { Ok(()) } else { Err(changed_meanwhile(object.id)) }
 }

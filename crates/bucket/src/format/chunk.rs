@@ -222,6 +222,7 @@ impl EntryCheck {
         if entry.mutations.is_empty() {
             return Err(FormatError::invalid(format!("entry {} has no mutation", entry.index)));
         }
+
         self.next_index = self.next_index.saturating_add(1);
         self.next_position = self.next_position.saturating_add(entry.mutations.len() as u64);
         self.term = entry.term.0;

@@ -179,6 +179,7 @@ pub(crate) fn read_header(bytes: &Bytes) -> Result<(FileHeader, usize), FormatEr
     let message = frames.next(|| "header".to_string(), HEADER_BYTES_MAX)?;
     let header =
         FileHeader::decode(message).map_err(|e| FormatError::invalid(format!("invalid header message: {e}")))?;
+
     if ![SCHEMA_VERSION, ENCRYPTED_SCHEMA_VERSION].contains(&header.schema_version) {
         return Err(FormatError::unsupported(format!(
             "schema version {}, this binary reads {SCHEMA_VERSION} and {ENCRYPTED_SCHEMA_VERSION}: use a newer netsy",
@@ -198,6 +199,7 @@ pub(crate) fn read_header(bytes: &Bytes) -> Result<(FileHeader, usize), FormatEr
             header.records_count, header.body_bytes
         )));
     }
+
     Ok((header, frames.at()))
 }
 
@@ -297,12 +299,14 @@ impl FileReader {
         if header_bytes > end {
             return Err(FormatError::damaged("header and checksum overlap"));
         }
+
         let stored = match header.schema_version {
             ENCRYPTED_SCHEMA_VERSION => {
                 fill_buffer(end, pool, |body| decrypt_body(&bytes.slice(..end), header_bytes, key, body))?
             }
             _ => bytes.slice(header_bytes..end),
         };
+
         let body = match Compression::try_from(header.compression) {
             Ok(Compression::None) => stored,
             Ok(Compression::Zstd) => decompress(&stored, header.body_bytes, pool)?,
@@ -315,6 +319,7 @@ impl FileReader {
                 header.body_bytes
             )));
         }
+
         Ok(Self { header, checksum, frames: FrameReader::new(body.clone()), body, records: 0 })
     }
 

@@ -74,6 +74,7 @@ impl FrameReader {
     pub(super) fn next(&mut self, what: impl Fn() -> String, len_max: usize) -> Result<Bytes, FormatError> {
         let rest = &self.bytes[self.at..];
         let damaged = |reason: String| FormatError::damaged(format!("{} at byte {}: {reason}", what(), self.at));
+
         let (len, len_bytes) =
             read_varint(rest).ok_or_else(|| damaged("its length is truncated or not a number".to_string()))?;
         let available = rest
@@ -90,12 +91,14 @@ impl FrameReader {
                 self.at
             )));
         }
+
         let end = len_bytes + len as usize;
         let stored = u64::from_le_bytes(rest[end..end + CRC_BYTES].try_into().unwrap_or_default());
         let computed = crc::mask(crc::checksum(&rest[..end]));
         if stored != computed {
             return Err(damaged(format!("its checksum is {computed:016x}, expected {stored:016x}")));
         }
+
         let message = self.bytes.slice(self.at + len_bytes..self.at + end);
         self.at += end + CRC_BYTES;
         Ok(message)

@@ -48,9 +48,11 @@ pub fn read_legacy(bytes: &Bytes) -> Result<LegacyFile, FormatError> {
     let message = next(bytes, &mut at).map_err(|e| FormatError::damaged(format!("header: {e}")))?;
     let header = FileHeader::decode(message)
         .map_err(|e| FormatError::invalid(format!("header is no schema 0 header message: {e}")))?;
+
     let mut file = LegacyFile { header, records: Vec::new(), footer: None, faults: Vec::new() };
     let header = FileHeader { crc: 0, ..file.header.clone() };
     file.check("the header's checksum", file.header.crc, crc(&header));
+
     let rest = bytes.slice(at..);
     let body = match file.header.compression {
         1 => rest,
@@ -66,6 +68,7 @@ pub fn read_legacy(bytes: &Bytes) -> Result<LegacyFile, FormatError> {
             return Ok(file);
         }
     };
+
     file.read_body(&body);
     Ok(file)
 }
@@ -85,6 +88,7 @@ impl LegacyFile {
             self.faults.push(format!("the header names {count} records in {} bytes", body.len()));
             return;
         }
+
         for number in 0..count {
             let start = at;
             let record =
@@ -100,6 +104,7 @@ impl LegacyFile {
             self.check(&format!("record {number}'s checksum"), record.crc, xz(&plain));
             self.records.push(record);
         }
+
         let footer =
             match next(body, &mut at).and_then(|message| FileFooter::decode(message).map_err(BodyError::NoFooter)) {
                 Ok(footer) => footer,
@@ -108,6 +113,7 @@ impl LegacyFile {
                     return;
                 }
             };
+
         self.check("the footer's checksum", footer.crc, crc(&FileFooter { crc: 0, ..footer }));
         self.check("the records' checksum", footer.records_crc, digest.finalize());
         let ends = (self.records.first().map_or(0, |r| r.revision), self.records.last().map_or(0, |r| r.revision));
@@ -120,6 +126,7 @@ impl LegacyFile {
         if at < body.len() {
             self.faults.push(format!("{} bytes behind the footer", body.len() - at));
         }
+
         self.footer = Some(footer);
     }
 }

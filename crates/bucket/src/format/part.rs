@@ -198,6 +198,7 @@ pub(crate) fn decode_part_in(
 fn decode_opened(bytes: &Bytes, mut file: FileReader) -> Result<PartFile, FormatError> {
     let header = file.header.clone();
     netsy_api::ids::check_name("cluster id", &header.cluster_id).map_err(FormatError::invalid)?;
+
     let mut rows: Vec<Row> = Vec::with_capacity(file.records_count() as usize);
     let mut rows_bytes = 0;
     while let Some((number, message)) = file.next_record()? {
@@ -207,6 +208,7 @@ fn decode_opened(bytes: &Bytes, mut file: FileReader) -> Result<PartFile, Format
         rows_bytes = file.body_at() as u64;
     }
     let footer = file.finish()?;
+
     let fits = |first: &Row, last: &Row| {
         (first.position.0, first.index.0) == (header.first_position, header.first_index)
             && (last.position.0, last.index.0) == (header.last_position, header.last_index)
@@ -217,6 +219,7 @@ fn decode_opened(bytes: &Bytes, mut file: FileReader) -> Result<PartFile, Format
     if !fits(first, last) {
         return Err(FormatError::invalid("the rows are not those of the header"));
     }
+
     let summary = PartRows {
         first_position: first.position,
         last_position: last.position,

@@ -75,6 +75,7 @@ fn put_mutation(buf: &mut Vec<u8>, mutation: &Mutation) {
     let (field, len) = kind_len(mutation);
     put_varint(buf, field << 3 | LENGTH);
     put_varint(buf, len as u64);
+
     match mutation {
         Mutation::Put { key, value, create_revision, version, lease } => {
             put_bytes(buf, 1, key);

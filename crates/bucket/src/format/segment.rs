@@ -111,6 +111,7 @@ pub fn encode_segment(chunks: &[ChunkFile]) -> Result<EncodedFile, FormatError> 
     let (Some(first), Some(last)) = (chunks.first(), chunks.last()) else {
         return Err(FormatError::invalid("a segment of no chunks"));
     };
+
     let mut positions = first.meta.first_position;
     let mut bytes = 64;
     for chunk in chunks {
@@ -123,8 +124,10 @@ pub fn encode_segment(chunks: &[ChunkFile]) -> Result<EncodedFile, FormatError> 
         positions = chunk.meta.last_position.next();
         bytes += 96 + chunk.entries.iter().map(|e| entry_len(e) + 16).sum::<usize>();
     }
+
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
     check_chunks(&infos)?;
+
     let mut check = EntryCheck::new(first.meta.first_index, first.meta.first_position, last.meta.term);
     let mut body = BodyWriter::with_capacity(bytes);
     for entry in chunks.iter().flat_map(|chunk| &chunk.entries) {
@@ -132,6 +135,7 @@ pub fn encode_segment(chunks: &[ChunkFile]) -> Result<EncodedFile, FormatError> 
         body.entry(entry);
     }
     check.finish(last.meta.last_index, last.meta.last_position)?;
+
     let header = FileHeader {
         cluster_id: first.meta.cluster_id.clone(),
         seq: last.meta.seq.0,
@@ -158,11 +162,13 @@ pub fn decode_segment_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<Segme
     let mut file = FileReader::open(bytes, Kind::Segment, key, None)?;
     let header = file.header.clone();
     netsy_api::ids::check_name("cluster id", &header.cluster_id).map_err(FormatError::invalid)?;
+
     let first_index = LogIndex(header.first_index);
     let last_index = LogIndex(header.last_index);
     let first_position = Position(header.first_position);
     let last_position = Position(header.last_position);
     check_span(first_index, last_index, first_position, last_position, file.records_count())?;
+
     let mut check = EntryCheck::new(first_index, first_position, Term(header.term));
     let mut entries = Vec::with_capacity(file.records_count() as usize);
     while let Some((number, message)) = file.next_record()? {
@@ -171,6 +177,7 @@ pub fn decode_segment_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<Segme
         entries.push(Arc::new(entry));
     }
     check.finish(last_index, last_position)?;
+
     let footer = file.finish()?;
     let chunks = footer.chunks.into_iter().map(ChunkInfo::from_message).collect::<Result<Vec<_>, _>>()?;
     check_chunks(&chunks)?;
@@ -182,6 +189,7 @@ pub fn decode_segment_with(bytes: &Bytes, key: Option<&DataKey>) -> Result<Segme
         return Err(FormatError::invalid("the chunks listed are not those of the header"));
     }
     check_terms(&chunks, &entries)?;
+
     Ok(SegmentFile {
         cluster_id: header.cluster_id,
         chunks,

@@ -59,6 +59,7 @@ pub fn inspect_with(
     if let Some(id) = key_id {
         lines.line(json!({"type": "encryption", "key_id": id, "decrypted": key.is_some()}))?;
     }
+
     let inspection = if is_json(bytes) {
         inspect_json(name, bytes, key, &mut lines)?
     } else if key_id.is_some() {
@@ -68,6 +69,7 @@ pub fn inspect_with(
     } else {
         inspect_file(bytes, hides, &mut lines)?
     };
+
     let sound = inspection.faults.is_empty();
     lines.line(json!({"type": "result", "kind": inspection.kind, "sound": sound, "faults": inspection.faults}))?;
     Ok(inspection)
@@ -96,6 +98,7 @@ fn inspect_file(bytes: &Bytes, hides: Hides<'_>, lines: &mut Lines<'_>) -> io::R
     };
     let kind = kind_of(&file.header);
     lines.line(header_line(&file.header, kind))?;
+
     let rows = file.header.kind == Kind::SnapshotPart as i32;
     let end = loop {
         match file.next_record() {
@@ -114,10 +117,12 @@ fn inspect_file(bytes: &Bytes, hides: Hides<'_>, lines: &mut Lines<'_>) -> io::R
             Err(fault) => break Err(fault),
         }
     };
+
     match end {
         Ok(footer) => lines.line(footer_line(&footer, file.checksum))?,
         Err(fault) => faults.push(fault),
     }
+
     if faults.is_empty() {
         // Only the strict decoder checks every rule.
         faults.extend(check(&file.header, bytes).err());
@@ -158,6 +163,7 @@ fn header_line(header: &FileHeader, kind: &str) -> Value {
         "first_position": header.first_position,
         "last_position": header.last_position,
     });
+
     let more = match Kind::try_from(header.kind) {
         Ok(Kind::SnapshotPart) => json!({}),
         Ok(Kind::Segment) => json!({
@@ -174,6 +180,7 @@ fn header_line(header: &FileHeader, kind: &str) -> Value {
             "created_at": time_of(header.created_at_ms),
         }),
     };
+
     if let (Value::Object(line), Value::Object(more)) = (&mut line, more) {
         line.extend(more);
     }
@@ -219,6 +226,7 @@ fn inspect_json(name: &str, bytes: &Bytes, key: Option<&DataKey>, lines: &mut Li
         Ok(value) => value,
         Err(e) => return Ok(Inspection { kind: "unknown", faults: vec![format!("damaged: no JSON: {e}")] }),
     };
+
     let has = |field: &str| value.get(field).is_some();
     let (kind, checked) = if has("key_id") {
         let stored = EncryptedSnapshotManifest::from_json(bytes);
@@ -242,6 +250,7 @@ fn inspect_json(name: &str, bytes: &Bytes, key: Option<&DataKey>, lines: &mut Li
     } else {
         ("registration", Registration::from_json(bytes).map(drop))
     };
+
     lines.document(kind, value)?;
     Ok(Inspection { kind, faults: checked.err().iter().map(ToString::to_string).collect() })
 }

@@ -161,6 +161,7 @@ pub(super) fn legacy_record(number: usize, record: &legacy::Record, hides: Hides
     fields.insert("record".to_string(), number.into());
     fields.insert("revision".to_string(), record.revision.into());
     put_bytes(&mut fields, "key", &record.key);
+
     let rest = json!({
         "created": record.created,
         "deleted": record.deleted,
@@ -179,6 +180,7 @@ pub(super) fn legacy_record(number: usize, record: &legacy::Record, hides: Hides
     if let Value::Object(rest) = rest {
         fields.extend(rest);
     }
+
     put_value(&mut fields, &record.key, &record.value, hides);
     Value::Object(fields)
 }

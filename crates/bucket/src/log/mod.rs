@@ -124,6 +124,7 @@ impl LogListing {
     pub fn plan(&self, after: ChunkSeq, without: &HashSet<String>) -> Result<Vec<Source>, ReadError> {
         let end = self.end();
         let usable = |source: Source| (without.is_empty() || !without.contains(&source.key())).then_some(source);
+
         let mut segments = self.segments.iter().peekable();
         let mut reaching: Option<ListedSegment> = None;
         let mut plan = Vec::new();
@@ -141,6 +142,7 @@ impl LogListing {
                 plan.push(Source::Segment(segment));
                 continue;
             }
+
             let chunk = self.chunks.binary_search_by_key(&next, |chunk| chunk.seq).ok();
             let chunk = chunk.and_then(|at| self.chunks.get(at)).and_then(|&chunk| usable(Source::Chunk(chunk)));
             let Some(chunk) = chunk else { return Err(self.gap_at(next, end)) };
@@ -277,6 +279,7 @@ impl ObjectLog {
         match create_hedged(&*self.bucket, &key, chunk.file.bytes.clone(), &is_mine).await? {
             Resolved::Mine(_) => Ok(Created::Landed),
             Resolved::Missing => Ok(Created::CleanedUp),
+            // Only the simulator's mutant that breaks R3 takes this arm.
             Resolved::Theirs(_) if let Some(seq) = rules::seq_after_conflict(chunk.meta.seq) => {
                 let ours = self.decode(&key, chunk.meta.seq, &chunk.file.bytes).await?;
                 let next = NewChunk::encode(ChunkMeta { seq, ..ours.meta }, &ours.entries);
@@ -293,6 +296,7 @@ impl ObjectLog {
                         None => return Ok(Created::CleanedUp),
                     },
                 };
+
                 // R3: the same term, session and checksum identify our own write.
                 let ours = &chunk.meta;
                 let theirs = &found.meta;

@@ -145,6 +145,7 @@ impl ObjectLog {
         let decoded_budget = ReadBudget::new(self.decoded_bytes_max);
         let fetcher = self.clone();
         let decoder = self.clone();
+
         // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
         #[allow(clippy::async_yields_async)]
         let fetched = stream::iter(sources).then(move |source| {
@@ -155,6 +156,7 @@ impl ObjectLog {
                 async move { log.fetch(&source).await.map(|bytes| (source, bytes, permit)) }
             }
         });
+
         // A second round of permits, because an object's decoded size is known only after the fetch.
         #[allow(clippy::async_yields_async)]
         let decoded = fetched.buffered(READ_PARALLEL).then(move |fetched| {
@@ -171,6 +173,7 @@ impl ObjectLog {
                 }
             }
         });
+
         let mut failed = false;
         decoded
             .buffered(READ_PARALLEL)
@@ -246,6 +249,7 @@ impl LogPoint {
         if first.seq > self.seq.next() || last.seq <= self.seq {
             return Err(bad(format!("chunks {} to {} do not follow chunk {}", first.seq, last.seq, self.seq)));
         }
+
         let before = piece.chunks.iter().take_while(|chunk| chunk.seq <= self.seq).last();
         let (skip, position) = match before {
             Some(chunk) => {
@@ -272,6 +276,7 @@ impl LogPoint {
         if position != self.next_position {
             return Err(bad(format!("it continues at position {position}, expected position {}", self.next_position)));
         }
+
         if let Some(entry) = piece.entries.get(skip) {
             // The log's first entry may have any revision: see `bootstrap`.
             let begins = self.last_index == LogIndex(0) && entry.revision >= self.revision;
@@ -282,6 +287,7 @@ impl LogPoint {
                 )));
             }
         }
+
         let last_entry = piece.entries.get(skip..).and_then(<[_]>::last);
         *self = LogPoint {
             seq: last.seq,

@@ -87,6 +87,7 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
         let there = retried(bucket, || bucket.get_range(layout::BOOTSTRAP, 0..1)).await?.is_some();
         return Ok(LogStart::Log { file: there });
     }
+
     let (entries, created_at) = match twice(|| read_file(bucket)).await.map_err(with_remedy)? {
         Some(read) => read,
         None if before == ExistingLog::Nothing => return Ok(LogStart::Nothing),
@@ -98,16 +99,19 @@ pub async fn begin(log: &ObjectLog) -> Result<LogStart, ReadError> {
             });
         }
     };
+
     let begun = InitialData::with(&entries);
     let name = log.cluster_id().to_string();
     let content = entries.clone();
     let encode = move || meta(&name, created_at).and_then(|meta| NewChunk::encode(meta, &content));
     let chunk = blocking(encode).await?.map_err(|e| ReadError::format(layout::BOOTSTRAP, &e))?;
+
     // Check again, as the read may have taken minutes. A cluster may exist by now and have merged chunk 1 into a
     // segment, and the vacated key must not be reused.
     if existing_log(log).await? == ExistingLog::Log {
         return Ok(LogStart::Log { file: true });
     }
+
     match log.create(&chunk).await? {
         // Also the result if another node, or an earlier start, wrote the identical chunk.
         Created::Landed => Ok(LogStart::Keys(begun)),
@@ -179,6 +183,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
         let what = format!("it is chunk {} of cluster {}, not a bootstrap file", found.seq, found.cluster_id);
         return Err(ReadError::bad(layout::BOOTSTRAP, what));
     }
+
     let decoded_bytes = decoded_size(&head).map_err(damaged)?;
     if decoded_bytes >= LOG_READ_FROM_BYTES {
         tracing::info!(
@@ -188,6 +193,7 @@ async fn read_file(bucket: &dyn Bucket) -> Result<Option<(Vec<Arc<Entry>>, UnixM
             layout::BOOTSTRAP
         );
     }
+
     let bytes = match get(bucket, layout::BOOTSTRAP).await {
         Err(ReadError::Missing { .. }) => return Ok(None),
         read => read?,

@@ -147,6 +147,7 @@ pub(crate) fn read_parts(
     let pool = Arc::new(BufferPool::default());
     let read = PartReader { bucket, manifest, check, pool };
     let fetcher = read.clone();
+
     // Memory permits are acquired in order. The fetches are yielded as futures and then run concurrently.
     #[allow(clippy::async_yields_async)]
     let fetches = stream::iter(numbers).then(move |number| {
@@ -160,6 +161,7 @@ pub(crate) fn read_parts(
             async move { (number, read.fetch(number).await, permit) }
         }
     });
+
     let mut failed = false;
     fetches
         .buffered(PARTS_PARALLEL)
@@ -250,6 +252,7 @@ fn check_part(
     if part.cluster_id != manifest.cluster_id {
         return bad(format!("it belongs to cluster {}", part.cluster_id));
     }
+
     let found = &part.summary;
     let same = sha256.is_none_or(|sha256| sha256 == manifest_entry.sha256)
         && part.bytes == manifest_entry.bytes
@@ -259,6 +262,7 @@ fn check_part(
     if !same {
         return bad(format!("it is intact, but not the part that snapshot {} names", manifest.last_index));
     }
+
     let mut runs = manifest.runs.iter().peekable();
     for row in &part.rows {
         while runs.next_if(|run| run.last_index < row.index).is_some() {}

@@ -110,6 +110,7 @@ async fn follow_paths(log: &ObjectLog, sink: &mut dyn RestoreSink) -> Result<Res
             None => search.find().await?,
         };
         let Some(mut path) = found else { continue };
+
         match follow(log, &mut path, sink).await {
             Ok(end) if end.last_index >= path.reach => {
                 return Ok(Restored { snapshot: path.snapshot, end, passed_over: search.bad_objects.passed_over });
@@ -175,6 +176,7 @@ pub async fn catch_up(
         if listing.end() < from.seq {
             return Ok(CaughtUp::Shorter);
         }
+
         let plan = match listing.plan(from.seq, &bad_objects.bad) {
             Err(ReadError::Gap { .. }) => {
                 // A snapshot that covers only entries which this node has is an equally good starting point.
@@ -189,6 +191,7 @@ pub async fn catch_up(
             }
             plan => plan?,
         };
+
         match read_plan(log, &plan, &mut from, sink).await {
             Ok(()) => {
                 for wrong in &bad_objects.passed_over {
@@ -292,6 +295,7 @@ impl<'a> Search<'a> {
         let mut listing = self.log.list(ChunkSeq(0)).await?;
         let snapshots = list_snapshots(&**self.log.bucket()).await?;
         let reach = snapshots.last().copied().unwrap_or(LogIndex(0));
+
         let mut gap = None;
         for &index in snapshots.iter().rev() {
             let manifest = match self.manifest(index).await? {
@@ -299,6 +303,7 @@ impl<'a> Search<'a> {
                 Err(Next::Bad) => continue,
                 Err(Next::Relist) => return Ok(None),
             };
+
             if manifest.seq > listing.end() {
                 // The snapshot was written after the log was listed. Its chunk, or a later one, always exists.
                 listing = self.log.list(ChunkSeq(0)).await?;
@@ -316,6 +321,7 @@ impl<'a> Search<'a> {
                 )
                 .into());
             }
+
             if let Some(part) = manifest.parts.iter().find(|part| self.bad_objects.bad.contains(&part.key)) {
                 tracing::debug!(%index, part = %part.key, "snapshot skipped");
                 continue;
@@ -325,6 +331,7 @@ impl<'a> Search<'a> {
                 Err(error) => gap = gap.or(Some(error)),
             }
         }
+
         match self.plan(&listing, ChunkSeq(0)) {
             Ok(plan) => Ok(Some(RestorePath { snapshot: None, plan, restored_to: None, reach })),
             Err(error) => {

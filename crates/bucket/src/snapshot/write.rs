@@ -125,6 +125,7 @@ pub async fn write_snapshot_with_schema(
     let index = spec.covers.last_index;
     let base = find_base(bucket, &spec, known).await?;
     let key = key_to_write(bucket, &layout::snapshot_manifest(index)).await?;
+
     let mut writer =
         PartsWriter::new(bucket, &spec, base.as_ref().map(CheckedSnapshot::manifest), key.clone(), options);
     let mut rows = std::pin::pin!(rows);
@@ -134,8 +135,10 @@ pub async fn write_snapshot_with_schema(
     }
     let parts = writer.finish().await?;
     netsy_runtime::hold::point("snapshot.parts-written").await;
+
     let manifest = SnapshotManifest { schema_version, ..manifest_of(&spec, base.as_ref(), parts) };
     create_manifest(bucket, &manifest, key.as_deref()).await?;
+
     let checked = check_written(bucket, &manifest, base.as_ref()).await?;
     if **checked.manifest() != manifest {
         return Err(WriteError::NotNewer { wanted: index, existing: index });
@@ -154,6 +157,7 @@ async fn find_base(
     if newest >= wanted {
         return Err(WriteError::NotNewer { wanted, existing: newest });
     }
+
     if let Some(known) = known.filter(|known| known.index() == newest) {
         return Ok(Some(known.clone()));
     }
@@ -376,6 +380,7 @@ async fn upload(
     let encode = move |part: &mut FinishedPart| encrypt(part.encode().file, data_key.as_deref());
     let (_, file) = spawn_throttled(part, encode).await.map_err(|e| aborted(index, &e))?;
     let file = file.map_err(|error| WriteError::Format { index, error })?.bytes;
+
     let key = layout::snapshot_part(index, rows.first_position, &name);
     let mut bytes = file.len() as u64;
     match create_resolved(&**bucket, &key, file.clone(), &|found| found == file).await? {
@@ -392,6 +397,7 @@ async fn upload(
         }
         Resolved::Missing => return Err(ReadError::Missing { key }.into()),
     }
+
     Ok(SnapshotPart {
         key,
         sha256: name,

@@ -100,6 +100,7 @@ pub fn plan_merges(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) 
             runs.extend(open.take());
             continue;
         }
+
         open = match open {
             Some(run)
                 if run.last.next() == chunk.seq
@@ -114,6 +115,7 @@ pub fn plan_merges(listing: &LogListing, above: ChunkSeq, policy: &MergePolicy) 
             }
         };
     }
+
     runs.extend(open);
     runs.retain(|run| run.chunks() >= policy.run_chunks_min.max(2));
     runs
@@ -192,12 +194,14 @@ pub async fn merge(
     let seqs = (run.first.0..=run.last.0).map(ChunkSeq);
     let sources = seqs.map(|seq| Source::Chunk(ListedChunk { seq, bytes: policy.chunk_bytes_max })).collect();
     let mut objects = log.read_objects(sources);
+
     let mut chunks = Vec::new();
     let mut decoded_bytes = 0;
     let mut data_key = None;
     while let Some(read) = objects.next().await {
         let read = read?;
         let LogFile::Chunk(chunk) = read.file else { continue };
+
         if decoded_bytes + read.decoded_bytes > policy.unpacked_bytes_max {
             // A single chunk is left unmerged, like one with too many stored bytes.
             if chunks.len() > 1 {
@@ -206,10 +210,12 @@ pub async fn merge(
             chunks = Vec::new();
             decoded_bytes = 0;
         }
+
         decoded_bytes += read.decoded_bytes;
         data_key = read.data_key.or(data_key);
         chunks.push(chunk);
     }
+
     // A short remainder waits for more chunks, like any short run.
     if chunks.len() >= policy.run_chunks_min.max(2) {
         merged.push(write_segment(log, chunks, data_key).await?);
@@ -229,6 +235,7 @@ async fn write_segment(
     let key = layout::segment(first, last);
     let infos: Vec<ChunkInfo> = chunks.iter().map(ChunkInfo::of).collect();
     check_continues(log, &infos).await?;
+
     let data_key = match log.bucket().keyring().zip(data_key) {
         Some((keyring, id)) => Some(keyring.key(id).await?),
         None => key_to_write(log.bucket(), &key).await?,
@@ -237,11 +244,13 @@ async fn write_segment(
         .await
         .map_err(|e| ReadError::bad(&key, format!("merging was aborted: {e}")))?;
     let encoded = encoded.map_err(|e| ReadError::bad(&key, format!("its chunks cannot be merged: {e}")))?;
+
     // Every node that merges this run writes the same content. The read-back below verifies whichever copy won.
     let is_mine = |found: &[u8]| found == &encoded.bytes[..];
     if let Resolved::Missing = create_resolved(&**log.bucket(), &key, encoded.bytes.clone(), &is_mine).await? {
         return Err(ReadError::Missing { key });
     }
+
     let listed = ListedSegment { first, last, bytes: encoded.bytes.len() as u64 };
     let checked = check_segment(log, listed).await?;
     if checked.chunks != infos {

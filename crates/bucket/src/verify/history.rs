@@ -70,6 +70,7 @@ impl History {
         let mut indexes: Vec<_> = snapshots.keys().filter_map(|key| manifest_index(key)).collect();
         indexes.sort();
         self.manifests.retain(|index, _| indexes.contains(index));
+
         let is_complete_after = |seq| listing.plan(seq, &HashSet::new()).is_ok();
         let mut start = is_complete_after(ChunkSeq(0))
             .then_some((HistoryStart { revision: LogPoint::START.revision, time: None }, None));
@@ -77,6 +78,7 @@ impl History {
             if start.is_some() {
                 break;
             }
+
             let known = newest.filter(|newest| newest.last_index == index).or(self.manifests.get(&index));
             let manifest = match known {
                 Some(manifest) => manifest.clone(),
@@ -87,12 +89,14 @@ impl History {
                     Err(_) => continue,
                 },
             };
+
             if is_complete_after(manifest.seq) && check_part_sizes(&manifest, snapshots).is_ok() {
                 start =
                     Some((HistoryStart { revision: manifest.revision, time: Some(manifest.created_at) }, Some(index)));
             }
             self.manifests.insert(index, manifest);
         }
+
         self.start = start;
         self.checks_to_skip = (listing.chunks.len() / LIST_PAGE_KEYS).min(SKIPPED_CHECKS_MAX - 1);
     }

@@ -156,6 +156,7 @@ fn check_continuity(
         }
         reached = header.map(|header| header.last_index);
     }
+
     if let Some((reached, reach)) = reached.zip(reach).filter(|(reached, reach)| *reached < reach.last_index.0) {
         let LogReach { last_index, revision } = reach;
         let reason = format!(
@@ -163,6 +164,7 @@ fn check_continuity(
         );
         return Err(ReadError::bad(layout::LOG, reason));
     }
+
     let last = listing.end().max(start.seq);
     end.filter(|end| last < *end).map_or(Ok(()), |end| Err(ReadError::Gap { first: last.next(), last: end }))
 }

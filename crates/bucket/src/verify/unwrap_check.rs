@@ -89,6 +89,7 @@ impl UnwrapCheck {
         if self.sole_key == Some(current) {
             return Ok(needed);
         }
+
         let base = newest_snapshot_key(bucket).await?;
         if base != Some(current) {
             // A rotation that the nodes refused leaves a later key, which nothing uses.
@@ -99,6 +100,7 @@ impl UnwrapCheck {
                 since = Some(object.created_at);
                 needed.push(object);
             }
+
             for id in KeyObject::list(bucket).await? {
                 if id != current && Some(id) != base {
                     let (object, _) = KeyObject::read(bucket, id).await?;
@@ -108,6 +110,7 @@ impl UnwrapCheck {
                 }
             }
         }
+
         self.sole_key = (needed.len() == 1).then_some(current);
         Ok(needed)
     }

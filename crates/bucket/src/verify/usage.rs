@@ -36,9 +36,11 @@ pub fn by_key<'a>(
         if has_bootstrap_file(bucket).await? {
             objects.push(Listed { key: layout::BOOTSTRAP.to_owned(), size: 0 });
         }
+
         let read =
             |object: Listed| async move { protection(bucket, &object.key).await.map(|found| (found, object.size)) };
         let mut found = stream::iter(objects).map(read).buffer_unordered(READS_PARALLEL);
+
         let mut usage = BTreeMap::<_, Usage>::new();
         while let Some((protection, bytes)) = found.try_next().await? {
             progress(bytes as usize);

@@ -133,6 +133,7 @@ impl Verifier {
             let plan = listing.plan(point.seq, &HashSet::new())?;
             let sources: Vec<_> = plan.iter().copied().take_while(|source| budget.spend(source.bytes())).collect();
             let reaches_end = sources.len() == plan.len();
+
             let mut pieces = log.read(sources);
             while let Some(piece) = pieces.next().await {
                 let piece = piece?;
@@ -140,6 +141,7 @@ impl Verifier {
                 check_position(&piece.key, point, tail)?;
                 self.log_cursor = Some(point);
             }
+
             if !reaches_end {
                 return Ok(false);
             }

@@ -51,6 +51,7 @@ impl AwsKms {
         let default = format!("https://{host}.{}.{}", self.region, dns_suffix(&self.region));
         let url = self.endpoint(default, &credentials::env)? + "/";
         let wire = service::client(&["AWS_CA_BUNDLE"])?;
+
         let build = async {
             // Only the credentials of this client are used.
             let builder = AmazonS3Builder::from_env().with_bucket_name("unused").with_region(&self.region);
@@ -62,11 +63,13 @@ impl AwsKms {
             Some(own) => Arc::new(own),
             None => self.identity.get(Box::pin(build)).await?,
         };
+
         let body = json!({ "KeyId": self.arn, field: value, "EncryptionContext": { "netsy-data-key": id } });
         let target = format!("TrentService.{action}");
         let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", &target)];
         let mut request = service::request(Method::POST, &url, &headers, body.to_string())?;
         AwsAuthorizer::new(&credential, "kms", &self.region).try_authorize(&mut request, None)?;
+
         let response = service::send(&wire, request, &[]).await;
         self.identity.forget_after(response.as_ref().err()).await;
         response

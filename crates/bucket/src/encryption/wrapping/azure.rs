@@ -92,16 +92,19 @@ impl KeyVault {
             }
             (None, None) => return self.request_managed_token(wire).await,
         };
+
         let (tenant, client) = env("AZURE_TENANT_ID").zip(env("AZURE_CLIENT_ID")).ok_or_else(|| {
             Failure::refused(
                 "AZURE_CLIENT_SECRET and AZURE_FEDERATED_TOKEN_FILE need AZURE_CLIENT_ID and AZURE_TENANT_ID",
             )
         })?;
+
         let host = env("AZURE_AUTHORITY_HOST").unwrap_or_else(|| "login.microsoftonline.com".to_owned());
         let host = if host.contains("://") { host } else { format!("https://{host}") };
         let authority = service::secure_url("AZURE_AUTHORITY_HOST", &host).map_err(Failure::refused)?;
         let authority = authority.as_str().trim_end_matches('/');
         let url = format!("{authority}/{tenant}/oauth2/v2.0/token");
+
         let scope = format!("{}/.default", self.resource);
         let fields = [("grant_type", "client_credentials"), ("client_id", &client), ("scope", &scope)];
         let form = with_query(&url, fields.into_iter().chain(proof))?.query().unwrap_or_default().to_owned();

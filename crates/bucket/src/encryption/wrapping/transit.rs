@@ -44,6 +44,7 @@ impl Transit {
         let wire = service::client(&[own_ca[0].as_str(), own_ca[1].as_str(), "VAULT_CACERT", "BAO_CACERT"])?;
         let login = Login::of(&self.suffix, &env);
         let token = login.token().await?;
+
         // Without a token, an agent in between may add its own.
         let headers = [
             ("x-vault-token", token.as_deref().map(|token| token.trim())),
@@ -53,9 +54,12 @@ impl Transit {
         ];
         let headers: Vec<_> = headers.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
         let body = json!({ field: value, "associated_data": BASE64_STANDARD.encode(context(id)) });
+
+        // An agent that starts with this process may not have replaced an expired token yet.
         let is_early = self.first_used.get_or_init(Instant::now).elapsed() < AGENT_START_MAX;
         let transient: &[StatusCode] =
             if is_early && login.token_file.is_some() { &[StatusCode::FORBIDDEN] } else { &[] };
+
         let url = format!("{}/{operation}/{}", self.mount, self.key);
         let response = service::post(&wire, &url, &headers, body, transient).await;
         response.map_err(|failure| match token {

@@ -220,6 +220,7 @@ impl GarbageCollector {
                 }
             }
         }
+
         let unused: Vec<String> = parts
             .into_iter()
             .filter(|(index, key)| *index < newest.index() && !named.contains(key))
@@ -227,6 +228,7 @@ impl GarbageCollector {
             .collect();
         delete_all(&**self.log.bucket(), &unused).await?;
         report.parts += unused.len();
+
         let covered = oldest.filter(|(_, created_at)| *created_at <= horizon).map_or(ChunkSeq(0), |(seq, _)| seq);
         Ok(covered.min(newest.manifest().seq))
     }
@@ -275,6 +277,7 @@ impl GarbageCollector {
                 unneeded.push(layout::segment(segment.first, segment.last));
                 continue;
             }
+
             let chunks = self.deletable(listing, segment);
             if chunks.is_empty() {
                 continue;
@@ -291,6 +294,7 @@ impl GarbageCollector {
                 Err(error) => self.report_error(report, error),
             }
         }
+
         delete_all(&**self.log.bucket(), &unneeded).await?;
         report.segments += unneeded.len();
         Ok(())
@@ -384,12 +388,14 @@ fn expired(older: &[(LogIndex, UnixMillis)], newest: UnixMillis, policy: &GcPoli
     let horizon = policy.horizon().0;
     let step = (retention / SNAPSHOTS_PER_RETENTION).unsigned_abs();
     let spared = older.len().saturating_sub(SNAPSHOTS_MIN - 1);
+
     // The newest snapshot may itself be the anchor.
     let anchor = if newest.0 <= horizon {
         older.len()
     } else {
         older.iter().rposition(|(_, at)| at.0 > i64::MIN && at.0 <= horizon).unwrap_or(0)
     };
+
     let mut last_kept: Option<i64> = None;
     let mut expired = Vec::new();
     for (at, &(index, created_at)) in older.iter().enumerate() {

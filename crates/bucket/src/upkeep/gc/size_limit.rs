@@ -78,6 +78,7 @@ pub(super) fn apply(
         // The log is the only way around a damaged newest snapshot.
         return false;
     }
+
     let oldest = |from: usize| kept.get(from).map_or(newest, |(_, snapshot)| snapshot);
     let fits = |from: usize, after: ChunkSeq| {
         parts_bytes(kept[from..].iter().map(|(_, snapshot)| *snapshot), newest) + log_bytes(log, after) <= limit
@@ -86,6 +87,7 @@ pub(super) fn apply(
     if fits(0, if keeps_whole_log { ChunkSeq(0) } else { oldest(0).seq }) {
         return false;
     }
+
     let expirable = kept.len().saturating_sub(SNAPSHOTS_MIN - 1);
     let from = (0..expirable).find(|&from| fits(from, oldest(from).seq)).unwrap_or(expirable);
     expired.extend(kept[..from].iter().map(|(index, _)| *index));
