@@ -131,11 +131,13 @@ async fn settle(
     let mut unclear = false;
     let mut false_conflicts = 0;
     let is_unchanged = |found: &Object| Some(&found.version) == expected && !is_mine(&found.bytes);
+
     loop {
         let hedges_before = hedges_left;
         let written = write_hedged(bucket, key, expected, &bytes, &mut hedges_left).await;
         // Of several copies, any may have been applied.
         unclear |= hedges_left < hedges_before;
+
         let error = match written {
             Ok(Some(version)) => return Ok(Resolved::Mine(version)),
             // A conflict: read the object to find out who wrote it.
@@ -161,9 +163,11 @@ async fn settle(
             }
             Err(e) => e,
         };
+
         if error.kind == ErrorKind::Refused {
             return Err(with_unknown_outcome(error, unclear));
         }
+
         tracing::debug!(key, error = %error.reason, tries = tries.count, "conditional write not settled yet");
         if is_throttled(&error) && started.elapsed() < THROTTLE_WINDOW {
             tries.pause = THROTTLE_PAUSE;

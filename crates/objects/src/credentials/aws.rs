@@ -81,11 +81,13 @@ async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
         let own = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION")).or(profile_region().await);
         return sdk_chain(&why, own.or(region), wire).await;
     }
+
     let region = region.unwrap_or_else(|| DEFAULT_REGION.into());
     if !variables_select_source() && (cfg!(feature = "aws-profile") || metadata_disabled()) {
         return sdk_chain("without AWS_ACCESS_KEY_ID or a profile, the default AWS chain applies", Some(region), wire)
             .await;
     }
+
     // A private network has an endpoint only for the STS of its own region, which need not be the bucket's.
     let region = env("AWS_REGION").or_else(|| env("AWS_DEFAULT_REGION")).unwrap_or(region);
     let sts = env("AWS_ENDPOINT_URL_STS").unwrap_or_else(|| format!("https://sts.{region}.{}", dns_suffix(&region)));
@@ -97,6 +99,7 @@ async fn from_chain(builder: &AmazonS3Builder, wire: &Wire) -> Result<Found> {
     if let Some(endpoint) = env("AWS_METADATA_ENDPOINT").or_else(|| env("AWS_EC2_METADATA_SERVICE_ENDPOINT")) {
         builder = builder.with_metadata_endpoint(endpoint.trim_end_matches('/'));
     }
+
     let provider = rebuilt_after_suspend(move || {
         let store = builder.clone().build().map_err(|e| BucketError::refused("open", "", chain(&e)))?;
         Ok(Arc::clone(store.credentials()))

@@ -110,6 +110,7 @@ impl CredentialProvider for Bridge {
         {
             return Ok(Arc::clone(credential));
         }
+
         let found = self.provider.provide_credentials().await.map_err(|e| object_store::Error::Generic {
             store: "S3",
             source: format!("{}, but it provides no credentials: {}", self.why, chain(&e)).into(),
@@ -118,6 +119,7 @@ impl CredentialProvider for Bridge {
             let source = format!("{}, but its key has a control character: remove it", self.why).into();
             return Err(object_store::Error::Generic { store: "S3", source });
         }
+
         let credential = Arc::new(AwsCredential {
             key_id: found.access_key_id().to_string(),
             secret_key: found.secret_access_key().to_string(),

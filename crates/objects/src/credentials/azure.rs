@@ -61,6 +61,7 @@ fn from_chain(wire: &Wire) -> Result<AzureCredentialProvider> {
         builder = builder.with_authority_host(host.trim_end_matches('/'));
     }
     check_usable(&builder)?;
+
     // Only the credentials of this client are used.
     let builder = builder
         .with_account("unused")

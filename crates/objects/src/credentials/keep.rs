@@ -60,6 +60,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
         if failed.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return Ok(last);
         }
+
         let inner = Arc::clone(&self.inner);
         let cached = Arc::clone(&self.last);
         let errors = Arc::clone(&self.errors);
@@ -77,10 +78,12 @@ impl<T: Send + Sync + 'static> CredentialProvider for Fallback<T> {
             };
         }
         .boxed();
+
         // Usually `inner` has them cached. Otherwise the fetch continues in the background.
         if (&mut refresh).now_or_never().is_none() {
             tokio::spawn(refresh);
         }
+
         let newest = self.last.lock().as_ref().map(|(credential, _)| Arc::clone(credential));
         Ok(newest.unwrap_or(last))
     }

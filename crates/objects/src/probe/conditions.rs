@@ -31,10 +31,12 @@ impl ConditionCheck {
             return Ok(None);
         }
         self.clean_up(bucket).await?;
+
         // A new key each time: a delayed DELETE of a reused one would look like an ignored condition.
         let dir = unique_dir(netsy_runtime::unix_time().as_secs());
         let key = dir.map_err(|why| BucketError::unavailable("create", PROBE_PREFIX, why))? + "recheck";
         self.leftover = Some(key.clone());
+
         let vanished = || BucketError::unavailable("create", &key, "the object cannot be found after it was written");
         let Resolved::Mine(_) = resolved_create(bucket, &key, "first").await? else { return Err(vanished()) };
         let mut repeated = resolved_create(bucket, &key, "second").await?;
@@ -42,6 +44,7 @@ impl ConditionCheck {
             // Someone may have deleted the first object, as when the prefix is emptied.
             repeated = resolved_create(bucket, &key, "third").await?;
         }
+
         let finding = match repeated {
             Resolved::Theirs(_) => None,
             Resolved::Missing => return Err(vanished()),
@@ -51,6 +54,7 @@ impl ConditionCheck {
                 unfit_remedy(version.in_versioned_bucket)
             )),
         };
+
         if let Err(error) = self.clean_up(bucket).await {
             tracing::debug!(%error, "the next bucket check will delete this one's object");
         }

@@ -27,6 +27,7 @@ pub(super) async fn cluster_is_at_variable(of_file: &CloudBucket, of_variable: R
             return Err(BucketError { reason, ..error });
         }
     };
+
     let consequence = if at_variable {
         "is used, because this cluster's data is there: set storage.endpoint to its value"
     } else {

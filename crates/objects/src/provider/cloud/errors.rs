@@ -24,12 +24,14 @@ pub(crate) fn classify_conditional(op: &'static str, key: &str, e: &Error, note:
     let failure = Failure::of(e);
     let has = |symptom| failure.symptoms.has(symptom);
     let error = |kind| NotWritten::Error(BucketError::new(kind, op, key, failure.explain()));
+
     let status = match note.get() {
         // Never sent: no connection, or no credentials.
         None | Some(Outcome::NotSent) => return error(failure.credentials.unwrap_or(ErrorKind::Unavailable)),
         Some(Outcome::NoResponse) => return error(ErrorKind::Unclear),
         Some(Outcome::Responded(status)) => status,
     };
+
     match status {
         // Azure reports these as 409 or 412, although no other writer won.
         _ if has(Symptom::BlobLocked) => error(ErrorKind::Refused),
@@ -164,6 +166,7 @@ impl Failure {
             let received = text.replacen(&format!("{}: ", StatusCode::BAD_GATEWAY), "", 1);
             return format!("the store is down behind a proxy, or storage.endpoint is wrong ({received})");
         }
+
         let remedy = if has(Symptom::NoBucket) {
             "the bucket does not exist: create it, or correct storage.bucket_name"
         } else if has(Symptom::UntrustedCertificate) {

@@ -26,16 +26,19 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     }
     let endpoint = config.endpoint.clone().or_else(emulator);
     let prefix = prefix_of(config)?;
+
     let wire = Wire::to_services(None)?;
     let slot = credentials::TrialSlot::default();
     let template = builder(config, endpoint.as_deref(), &Wire::to_store(credentials::TIMEOUT, None)?);
     let once = Limits::control(config).once();
     let build = move |provider| template.clone().with_retry(once.clone()).with_credentials(provider).build();
     slot.get_or_init(|| trial(&prefix, build));
+
     let errors = &metrics.credential_errors;
     let scope = credentials::gcp::STORAGE_SCOPE;
     let credentials = credentials::gcp::provider(endpoint.as_deref(), scope, &wire, slot, errors.clone()).await?;
     let credentials = credentials::with_fallback(credentials, errors.clone());
+
     let headers = object_headers(config)?;
     let budget = Arc::new(RetryBudget::default());
     let bucket = |limits: Limits, class| {

@@ -24,6 +24,7 @@ impl CloudBucket {
             // Not validated as a key: `after` may be any string.
             Some(after) => self.retrying.list_with_offset(from, &Path::from(format!("{}{after}", self.prefix))),
         };
+
         let mut listed: Vec<Tagged> = Vec::new();
         // Without order, the smallest `limit` of all that come.
         let mut smallest: BinaryHeap<(String, u64, Option<String>)> = BinaryHeap::new();
@@ -35,6 +36,7 @@ impl CloudBucket {
             if key_error(key).is_some() || after.is_some_and(|a| key <= a) {
                 continue;
             }
+
             let tag = meta.e_tag.clone().filter(|tag| !tag.is_empty());
             if matches!(self.dialect, Dialect::S3Express) {
                 smallest.push((key.to_string(), meta.size, tag));
@@ -43,11 +45,13 @@ impl CloudBucket {
                 }
                 continue;
             }
+
             if listed.last().is_some_and(|(last, _)| last.key.as_str() >= key) {
                 return Err(BucketError::refused("list", prefix, "the store does not list keys in order"));
             }
             listed.push((Listed { key: key.to_string(), size: meta.size }, tag));
         }
+
         if matches!(self.dialect, Dialect::S3Express) {
             listed =
                 smallest.into_sorted_vec().into_iter().map(|(key, size, tag)| (Listed { key, size }, tag)).collect();

@@ -233,6 +233,7 @@ async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes>
         let why = format!("it has {expected} bytes, at most {OBJECT_BYTES_MAX} are read in one piece");
         return Err(BucketError::refused(op, key, why));
     }
+
     let mut body = found.into_stream();
     let mut whole: Option<Bytes> = None;
     let mut joined = BytesMut::new();
@@ -251,6 +252,7 @@ async fn collect(op: &'static str, key: &str, found: GetResult) -> Result<Bytes>
             break;
         }
     }
+
     let bytes = whole.unwrap_or_else(|| joined.freeze());
     if bytes.len() as u64 != expected {
         return Err(BucketError::unavailable(op, key, format_args!("{} bytes arrived of {expected}", bytes.len())));

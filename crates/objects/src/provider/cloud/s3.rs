@@ -31,6 +31,7 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     if let Some(warning) = endpoint_note(config) {
         tracing::warn!(event = "config_warning", "{warning}");
     }
+
     let wire = Wire::to_services(setup.extra_roots.as_deref())?;
     let slot = credentials::TrialSlot::default();
     let errors = &metrics.credential_errors;
@@ -38,6 +39,7 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
     setup.region = setup.region.or(found.region);
     setup.check_partition()?;
     let provider = credentials::with_fallback(found.provider, errors.clone());
+
     // Small and rewritten all the time: not for a class that bills by the month.
     let control = |setup: &Setup<'_>| setup.bucket(Limits::control(config), &provider, None, metrics);
     if let Some(variable) = setup.conflicting_endpoint() {
@@ -48,9 +50,11 @@ pub(crate) async fn open(config: &BucketConfig, metrics: &Arc<BucketMetrics>) ->
             setup = other;
         }
     }
+
     let wire = setup.wire_for(credentials::TIMEOUT)?;
     let template = setup.plain_builder().with_retry(Limits::control(config).once()).with_http_connector(wire);
     slot.get_or_init(|| trial(&setup.prefix, move |provider| template.clone().with_credentials(provider).build()));
+
     let data = setup.bucket(Limits::data(config), &provider, setup.class.clone(), metrics)?;
     Ok((Arc::new(data), Arc::new(control(&setup)?)))
 }
@@ -231,6 +235,7 @@ impl<'a> Setup<'a> {
             .with_s3_express(self.is_express())
             // One DELETE per key: not every store implements DeleteObjects.
             .with_disable_bulk_delete(true);
+
         if let Some(region) = &self.region {
             builder = builder.with_region(region);
         }
@@ -238,10 +243,12 @@ impl<'a> Setup<'a> {
             // This key takes precedence over every endpoint that `from_env` read.
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, self.bucket_endpoint(&endpoint));
         }
+
         // Object Lock requires a checksum header, and the signature needs this digest anyway. Other stores may reject it.
         if self.is_amazon() && env("AWS_CHECKSUM_ALGORITHM").is_none() {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
+
         match &self.config.encryption {
             Encryption::ProviderManaged | Encryption::None => builder,
             Encryption::CustomerManaged { kms_key_id } => {
@@ -279,6 +286,7 @@ impl<'a> Setup<'a> {
                 .build();
             Ok(Arc::new(built.map_err(|e| BucketError::refused("open", "", chain(&e)))?))
         };
+
         Ok(CloudBucket {
             dialect: self.dialect.clone(),
             once: build(limits.once())?,

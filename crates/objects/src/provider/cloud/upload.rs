@@ -113,14 +113,17 @@ impl Upload for CloudUpload {
             let put = self.store.put_opts(&self.path, whole, options).await;
             return put.map(drop).map_err(|e| classify("upload", &self.key, &e, ErrorKind::Unclear));
         }
+
         if self.part.content_length() > 0 {
             self.send_part().await?;
         }
         while let Some(part) = self.in_flight.next().await {
             part.map_err(|e| self.error(&e))?;
         }
+
         let Some(mut multipart) = self.multipart.take() else { return Ok(()) };
         let Err(e) = multipart.complete().await else { return Ok(()) };
+
         // If the response to a successful completion is lost, the retry finds no such upload. The object's size
         // decides, because nobody writes different bytes to this key.
         if let Ok(found) = self.store.head(&self.path).await
@@ -128,6 +131,7 @@ impl Upload for CloudUpload {
         {
             return Ok(());
         }
+
         // Whether or not it completed, the parts are no longer needed.
         if let Err(e) = multipart.abort().await {
             tracing::debug!(key = %self.key, error = %e, "could not remove the parts of a failed upload");

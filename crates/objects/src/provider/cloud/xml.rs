@@ -38,11 +38,13 @@ pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
     let page = String::from_utf8_lossy(page);
     let page = page.trim_start_matches(BYTE_ORDER_MARK);
     let has_path = |key: &str| unescape(key).is_ok_and(|key| !key.ends_with('/') && Path::parse(key).is_ok());
+
     let mut reader = Reader::from_str(page);
     let mut is_listing = false;
     reader.config_mut().allow_dangling_amp = true;
     let mut kept = String::with_capacity(page.len());
     let mut copied = 0;
+
     loop {
         let start = reader.buffer_position() as usize;
         let tag = match reader.read_event().ok()? {
@@ -54,12 +56,14 @@ pub(super) fn own_listing(page: &[u8]) -> Option<Bytes> {
             Event::Eof => return is_listing.then(|| (kept + &page[copied..]).into()),
             _ => continue,
         };
+
         // S3 and GCS, then Azure.
         let key = match tag.local_name().as_ref() {
             b"Contents" => "Key",
             b"Blob" => "Name",
             _ => continue,
         };
+
         reader.read_to_end(tag.name()).ok()?;
         let end = reader.buffer_position() as usize;
         if !element(page.get(start..end)?, key).is_none_or(has_path) {

@@ -148,6 +148,8 @@ where
             return Err(BucketError::unavailable(op, key, why));
         }
     };
+
+    // The task holds the permit, because the operation keeps running after a timeout.
     let task = tokio::task::spawn_blocking(move || {
         let done = work();
         drop(permit);

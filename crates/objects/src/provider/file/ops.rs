@@ -194,12 +194,15 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
     let path = root.path_of(key);
     let plain = |e: io::Error| unchanged_error("create", key, &e);
     root.prepare_write().map_err(plain)?;
+
     // Fast path that avoids the write. The rename below is authoritative.
     if exists_durably(root, key, &path)? {
         return Ok(CreateOutcome::Exists);
     }
+
     root.ensure_dir_of(&path).map_err(plain)?;
     let written = write_temporary(root, bytes, None).map_err(plain)?;
+
     let mut moved = root.fs.publish(&written.path, &path);
     if matches!(&moved, Err(e) if e.kind() == io::ErrorKind::NotFound)
         && let Some(dir) = path.parent()
@@ -219,6 +222,7 @@ pub(crate) fn create(root: &Root, key: &str, bytes: &[u8]) -> Result<CreateOutco
             return Err(plain(e));
         }
     }
+
     make_durable(root, &path).map_err(|e| {
         BucketError::outcome_unknown("create", key, format_args!("its directory cannot be synced: {e}"))
     })?;
@@ -258,16 +262,19 @@ pub(crate) fn swap(
         Err(e) if absent(&e) => Ok(None),
         Err(e) => Err(plain(e)),
     };
+
     root.prepare_write().map_err(plain)?;
     let _lock = root.lock(key, lock_timeout).map_err(plain)?;
     let Some(before) = current(root)?.filter(|s| s.is_file && version_of(s) == *expected) else {
         return Ok(SwapOutcome::Conflict);
     };
+
     let written = write_temporary(root, bytes, Some(before.modified_ns)).map_err(plain)?;
     if let Err(e) = root.fs.replace(&written.path, &path) {
         discard(root, &written.path);
         return Err(plain(e));
     }
+
     make_durable(root, &path)
         .map_err(|e| BucketError::outcome_unknown("swap", key, format_args!("its directory cannot be synced: {e}")))?;
     Ok(SwapOutcome::Swapped(written.version))
@@ -291,6 +298,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
             Err(e) => return Err(BucketError { kind: ErrorKind::Unclear, ..unchanged_error("delete", key, &e) }),
         }
     }
+
     for dir in &dirs {
         match root.fs.sync_dir(dir) {
             Ok(_) => {}
@@ -298,6 +306,7 @@ pub(crate) fn delete(root: &Root, keys: &[String], lock_timeout: Duration) -> Re
             Err(e) => return Err(BucketError::outcome_unknown("delete", keys[0].as_str(), e)),
         }
     }
+
     for key in keys {
         let path = root.path_of(key);
         if path.parent().is_some_and(|dir| dirs.contains(dir)) {
@@ -312,12 +321,14 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
     let start = root.path_of(prefix.trim_end_matches('/'));
     walk(root, &start, prefix, after, &mut keys).map_err(|e| unchanged_error("list", prefix, &e))?;
     keys.sort_unstable();
+
     let mut listed = Vec::with_capacity(limit.min(keys.len()));
     let mut synced: HashSet<PathBuf> = HashSet::new();
     for key in keys {
         if listed.len() == limit {
             break;
         }
+
         let path = root.path_of(&key);
         let stat = match root.fs.stat(&path) {
             Ok(stat) => stat,
@@ -327,12 +338,14 @@ pub(crate) fn list(root: &Root, prefix: &str, after: Option<&str>, limit: usize)
         if !stat.is_file {
             continue;
         }
+
         if stat.is_pending
             && let Some(dir) = path.parent()
             && synced.insert(dir.to_path_buf())
         {
             root.sync_name(&path).map_err(|e| unchanged_error("list", &key, &e))?;
         }
+
         let tag = version_of(&stat).as_str().to_owned();
         listed.push((Listed { key, size: stat.size }, Some(tag)));
     }

@@ -356,6 +356,7 @@ fn make_dirs(fs: &dyn FsOps, dir: &Path) -> io::Result<()> {
             Err(e) => return Err(e),
         }
     }
+
     // `made` runs from the deepest directory up. Create and sync them from the top down.
     for dir in made.iter().rev() {
         match fs.create_dir(dir) {

@@ -73,6 +73,7 @@ fn bucket(config: &BucketConfig, limits: Limits, client: AzureClient) -> Result<
             .with_http_connector(client.clone());
         Ok(Arc::new(builder.build().map_err(|e| invalid(chain(&e)))?))
     };
+
     let prefix = prefix_of(config)?;
     Ok(CloudBucket {
         once: build(limits.once())?,
