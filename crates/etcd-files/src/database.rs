@@ -112,13 +112,16 @@ fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<R
         visit(Revision(1), 0, Mutation::LeaseGrant { id, ttl_seconds: lease.ttl })?;
         visit(Revision(1), 0, Mutation::LeaseCheckpoint { id, remaining_seconds: lease.remaining_ttl })
     })?;
+
     read_auth(bolt, &mut |name, value| visit(Revision(1), 0, Record { name: name.as_bytes(), value: &value }.into()))?;
+
     let mut last = (Revision(1), 0);
     bolt.for_each("key", &mut |key, value| {
         let parsed = parse_revision_key(&key).filter(|&(revision, sub, _)| (revision, sub) > last);
         let (revision, sub, is_tombstone) =
             parsed.ok_or_else(|| damaged(format!("the revision after {} is malformed or out of order", last.0)))?;
         last = (revision, sub);
+
         let kv: KeyValue = decode(format_args!("revision {revision}"), value)?;
         let KeyValue { key, value, version, .. } = kv;
         // `etcdutl snapshot restore --bump-revision` stores an empty value.
@@ -128,6 +131,7 @@ fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<R
         if is_tombstone {
             return visit(revision, sub, Mutation::Delete { key });
         }
+
         let is_consistent =
             kv.mod_revision == revision.0 && version > 0 && (1..=revision.0).contains(&kv.create_revision);
         ensure(is_consistent && version < i64::MAX, || {
@@ -137,6 +141,7 @@ fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<R
         let lease = LeaseId(kv.lease);
         visit(revision, sub, Mutation::Put { key, value, create_revision, version, lease })
     })?;
+
     // etcd resumes a scheduled compaction when it starts.
     let mut compacted = Revision(0);
     bolt.for_each("meta", &mut |key, value| {
@@ -146,6 +151,7 @@ fn read<S: Storage>(bolt: &BoltFile<S>, visit: &mut Visitor<'_>) -> io::Result<R
         }
         Ok(())
     })?;
+
     let revision = last.0.max(compacted);
     visit(revision, 0, Mutation::Compact { revision: compacted })?;
     Ok(revision)
@@ -168,6 +174,7 @@ fn read_auth<S: Storage>(bolt: &BoltFile<S>, visit: &mut dyn FnMut(&str, Vec<u8>
     let revision = settings.revision;
     settings.enabled_revision = if settings.enabled { revision } else { 0 };
     visit(SETTINGS, settings.encode_to_vec())?;
+
     bolt.for_each("authUsers", &mut |_, value| {
         let StoredUser { name, password_hash, mut roles, options } = decode("a user", value)?;
         roles.sort();
@@ -175,6 +182,7 @@ fn read_auth<S: Storage>(bolt: &BoltFile<S>, visit: &mut dyn FnMut(&str, Vec<u8>
         let user = User { password_hash, no_password, roles, password_revision: revision };
         visit(&format!("{USER_PREFIX}{name}"), user.encode_to_vec())
     })?;
+
     bolt.for_each("authRoles", &mut |_, value| {
         let StoredRole { name, mut permissions } = decode("a role", value)?;
         permissions.sort_by(|a, b| a.key.cmp(&b.key));

@@ -109,6 +109,7 @@ fn encode_change(change: &KeyChange<'_>, out: &mut Vec<u8>) -> usize {
         }
         RowMutation::Other(_) => return 0,
     };
+
     KeyValue {
         key: key.to_vec().into(),
         create_revision,
@@ -125,6 +126,7 @@ fn encode_change(change: &KeyChange<'_>, out: &mut Vec<u8>) -> usize {
     if lease != 0 {
         prost::encoding::int64::encode(LEASE_FIELD, &lease, out);
     }
+
     if value.is_some() { 0 } else { value_bytes }
 }
 
@@ -132,6 +134,7 @@ fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
     let number = |number: u64| number.to_be_bytes().to_vec();
     let named =
         |items: Vec<(&str, Vec<u8>)>| items.into_iter().map(|(name, value)| (name.into(), value)).collect::<Items>();
+
     let mut meta = vec![
         ("consistent_index", number(state.index.0 + state.term.0)),
         ("term", number(state.term.0)),
@@ -142,11 +145,13 @@ fn small_buckets(state: &Outline<'_>) -> BTreeMap<&'static str, Items> {
             ["scheduledCompactRev", "finishedCompactRev"].map(|name| (name, revision_key(state.compact_revision, 0))),
         );
     }
+
     // Without a remaining time, etcd gives a restored lease its whole TTL, as it does with its own snapshots.
     let leases = state
         .leases
         .iter()
         .map(|&(id, ttl)| (id.0.to_be_bytes().into(), StoredLease { id: id.0, ttl, remaining_ttl: 0 }.encode_to_vec()));
+
     let auth = state.auth;
     BTreeMap::from([
         ("alarm", Items::new()),

@@ -110,6 +110,7 @@ pub(super) fn compare(
     let committed = &tail[..tail.partition_point(|(index, _)| *index <= commit)];
     let deleted = |(_, effect): &(u64, Effect)| if let Effect::Deletes(item) = effect { Some(*item) } else { None };
     let deleted: BTreeSet<_> = committed.iter().filter_map(deleted).collect();
+
     let mut applied = recorded;
     let mut existing = present.clone();
     for &(index, effect) in committed {
@@ -133,6 +134,7 @@ pub(super) fn compare(
         }
         applied = index;
     }
+
     // The entries before the tail were purged, so they are in a snapshot that the database is behind.
     let purged = tail.first().map(|(index, _)| index - 1);
     let pending = tail.iter().filter(|(_, effect)| *effect != Effect::None).map(|(index, _)| *index);

@@ -163,12 +163,14 @@ fn describe(
             paths.wal.display()
         )));
     }
+
     progress.begin("reading etcd's WAL");
     let recorded = consistent_index(bolt)?;
     let wal = Wal::read(&files, recorded)?;
     if wal.metadata.member_id == 0 || wal.metadata.cluster_id == 0 {
         return Err(damaged("its WAL ends before it names its member"));
     }
+
     // etcd elects its first leader in term 2, and only etcdutl writes a snapshot before that.
     let restored = wal.state.term == 1 && wal.snapshot_index > 0;
     let members = if restored { members::restored(&wal)? } else { members::current(paths, bolt, &wal)? };
@@ -177,6 +179,7 @@ fn describe(
         present.insert(Item::Lease(StoredLease::decode(value).map_err(damaged)?.id));
         Ok(())
     })?;
+
     // Most directories have no such request, and their keys need not be read.
     let database: OnceCell<io::Result<Database>> = OnceCell::new();
     let (applied, last_pending) =
@@ -187,6 +190,7 @@ fn describe(
             })
         });
     database.into_inner().transpose()?;
+
     let summary = DirectorySummary {
         cluster_id: MemberId(wal.metadata.cluster_id),
         member_id: MemberId(wal.metadata.member_id),

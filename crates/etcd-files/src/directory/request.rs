@@ -144,6 +144,7 @@ impl Auth {
             let role = self.roles.get(&names.subject);
             role.is_some_and(|role| role.permissions.iter().any(|granted| granted.key == names.object))
         };
+
         let verdicts = [
             request.auth_enable.as_ref().map(|_| self.is_enabled || !self.has_role(ROOT, ROOT.as_bytes())),
             request.auth_disable.as_ref().map(|_| !self.is_enabled),
@@ -245,6 +246,7 @@ impl Database {
     fn holds(&self, compare: &Compare) -> Option<bool> {
         let target = CompareTarget::try_from(compare.target).ok()?;
         let result = CompareResult::try_from(compare.result).ok()?;
+
         let mut keys = self.range(&compare.key, &compare.range_end);
         if keys.is_empty() {
             if target == CompareTarget::Value {
@@ -252,6 +254,7 @@ impl Database {
             }
             keys.push(Key::default());
         }
+
         let is_equality = matches!(result, CompareResult::Equal | CompareResult::NotEqual);
         for key in keys {
             let order = match (target, compare.target_union.as_ref()?) {

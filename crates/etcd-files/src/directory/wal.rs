@@ -113,6 +113,7 @@ impl Wal {
             if header == [0; LENGTH_BYTES as usize] {
                 break;
             }
+
             if length + padding > size - offset {
                 let mut rest = vec![];
                 file.read_to_end(&mut rest)?;
@@ -122,6 +123,7 @@ impl Wal {
                 }
                 return Err(damaged(format!("the record at byte {offset} is longer than the file")));
             }
+
             let mut bytes = vec![0; (length + padding) as usize];
             file.read_exact(&mut bytes)?;
             let bytes = Bytes::from(bytes);
@@ -172,10 +174,12 @@ impl Wal {
             SNAPSHOT => self.snapshot_index = self.snapshot_index.max(SnapshotMark::decode(record.data)?.index),
             ENTRY => {
                 let Entry { kind, index, data } = Entry::decode(record.data)?;
+
                 // A new leader's entry replaces the uncommitted ones from its index on.
                 self.tail.truncate(self.tail.partition_point(|(earlier, _)| *earlier < index));
                 drop(self.requests.split_off(&index));
                 self.last_index = index;
+
                 let change = (kind == CONF_CHANGE_ENTRY).then(|| ConfChange::decode(data.clone())).transpose()?;
                 if index > after {
                     let effect = match &change {
