@@ -66,9 +66,11 @@ pub async fn task<T: Send + 'static>(future: impl Future<Output = T> + Send + 's
             *self.0.future.lock() = None;
         }
     }
+
     if simulation::is_active() {
         return future.await;
     }
+
     // The handle also carries a panic back to this task.
     let (future, mut output) = future.remote_handle();
     let owner = Owner(Arc::new(Task {
@@ -77,6 +79,7 @@ pub async fn task<T: Send + 'static>(future: impl Future<Output = T> + Send + 's
         home: AtomicWaker::new(),
         runtime: Handle::current(),
     }));
+
     poll_fn(|cx| {
         owner.0.home.register(cx.waker());
         scope(|| owner.0.wake_by_ref());
@@ -130,6 +133,7 @@ pub async fn repolling<T>(future: impl Future<Output = T>) -> T {
     if simulation::is_active() {
         return future.await;
     }
+
     let state = Arc::new(Repolled::default());
     let waker = Waker::from(state.clone());
     poll_fn(|cx| {
@@ -144,6 +148,8 @@ pub async fn repolling<T>(future: impl Future<Output = T>) -> T {
                 break;
             }
         }
+
+        // Check the flag after registering, so that no wake is lost.
         state.home.register(cx.waker());
         if state.woken.load(Ordering::Acquire) {
             state.home.wake();

@@ -89,9 +89,11 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
     if URGENT.load(Ordering::Relaxed) > 0 || !is_throttled() {
         return Ok(work());
     }
+
     let _slot = (!activity::is_idle()).then(|| SLOTS.take());
     // The work may have become urgent while it waited for a slot.
     let lowered = !STARVATION.lock().is_starved() && URGENT.load(Ordering::Relaxed) == 0;
+
     let begun = Instant::now();
     let ended = scope(|scope| {
         let work = || {
@@ -107,6 +109,7 @@ pub fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T
         )
     })?;
     let (done, cpu_time) = ended.unwrap_or_else(|panic| resume_unwind(panic));
+
     if lowered {
         STARVATION.lock().add(begun.elapsed(), cpu_time);
     }
