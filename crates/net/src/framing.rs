@@ -77,6 +77,8 @@ impl Framing {
             if self.chunk.is_empty() {
                 return Ok(None);
             }
+
+            // A message that lies within one chunk needs no copy.
             if let Some(length) = self.length(&self.chunk)?
                 && self.chunk.len() >= PREFIX_BYTES + length
             {
@@ -85,6 +87,7 @@ impl Framing {
                 return Ok(Some(Message { compressed, bytes: self.chunk.split_to(length) }));
             }
         }
+
         while !self.chunk.is_empty() {
             let wanted = match self.length(&self.partial)? {
                 Some(length) => PREFIX_BYTES + length - self.partial.len(),
@@ -93,6 +96,7 @@ impl Framing {
             let part = self.chunk.split_to(wanted.min(self.chunk.len()));
             hold(part.len())?;
             self.partial.extend_from_slice(&part);
+
             if let Some(length) = self.length(&self.partial)?
                 && self.partial.len() == PREFIX_BYTES + length
             {

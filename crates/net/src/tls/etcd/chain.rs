@@ -86,6 +86,7 @@ impl<'a> Search<'a> {
             if issuer.subject().as_raw() != child.issuer().as_raw() || chain.iter().any(|c| is_same_holder(c, issuer)) {
                 continue;
             }
+
             if self.checks == SIGNATURE_CHECKS_MAX {
                 return false;
             }
@@ -93,6 +94,7 @@ impl<'a> Search<'a> {
             if !has_issued(issuer, child) {
                 continue;
             }
+
             let checked = check_certificate(issuer, self.now).and(check_issuer(issuer, is_root, chain.len() - 1));
             chain.push(issuer);
             match checked.and_then(|()| if is_root { check_chain(chain, self.usage) } else { Ok(()) }) {

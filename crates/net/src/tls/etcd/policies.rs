@@ -52,6 +52,7 @@ pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
     let mut until_explicit = u32::MAX;
     let mut until_no_mapping = u32::MAX;
     let mut until_no_any = u32::MAX;
+
     for (depth, certificate) in chain.iter().enumerate().rev().skip(1) {
         let stated = Stated::of(certificate);
         let is_rollover = depth > 0 && certificate.subject().as_raw() == certificate.issuer().as_raw();
@@ -60,6 +61,7 @@ pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
         if stated.policies.contains(ANY_POLICY) && (until_no_any > 0 || is_rollover) {
             next.extend(&valid);
         }
+
         if depth == 0 {
             let is_required = until_explicit <= 1 || stated.require_explicit == Some(0);
             if is_required && next.is_empty() {
@@ -68,12 +70,14 @@ pub(super) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), String> {
             }
             break;
         }
+
         if stated.mappings.iter().any(|(from, to)| *from == ANY_POLICY || *to == ANY_POLICY) {
             return Err(format!("{} maps anyPolicy: issue it without that mapping", describe(certificate)));
         }
         let mapped = stated.mappings.iter().filter(|(from, _)| until_no_mapping > 0 && next.contains(from));
         let kept = next.iter().copied().filter(|policy| stated.mappings.iter().all(|(from, _)| from != policy));
         valid = kept.chain(mapped.map(|(_, to)| *to)).collect();
+
         for (count, limit) in [
             (&mut until_explicit, stated.require_explicit),
             (&mut until_no_mapping, stated.inhibit_mapping),

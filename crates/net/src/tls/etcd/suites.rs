@@ -87,6 +87,7 @@ impl Protocols {
         if min > max {
             return Err("the minimum TLS version is above the maximum: lower it, or raise the maximum".to_owned());
         }
+
         let mut listed = vec![];
         let mut omitted = vec![];
         for name in suites {
@@ -98,6 +99,7 @@ impl Protocols {
                 }
             }
         }
+
         let mut provider = CryptoProvider::clone(&provider());
         let lists_tls13 = provider.cipher_suites.iter().any(|s| s.tls13().is_some() && listed.contains(&s.suite()));
         provider.cipher_suites.retain(|suite| {
@@ -107,6 +109,7 @@ impl Protocols {
             };
             (min..=max).contains(&version) && (unrestricted || listed.contains(&suite.suite()))
         });
+
         let mut versions = vec![&TLS13, &TLS12];
         versions.retain(|version| provider.cipher_suites.iter().any(|suite| suite.version() == *version));
         if versions.is_empty() {

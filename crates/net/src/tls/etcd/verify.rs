@@ -48,6 +48,7 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         self.trust.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify(leaf, intermediates, usage, now)?;
+
         if !self.revoked.is_empty() {
             for certificate in std::iter::once(leaf).chain(intermediates) {
                 if self.revoked.contains(&parse(certificate)?.serial.to_bytes_be()) {
@@ -55,6 +56,7 @@ impl Verifier {
                 }
             }
         }
+
         match &self.allowed {
             Allowed::Any => Ok(()),
             Allowed::CommonNames(names) => match common_name(leaf)? {
